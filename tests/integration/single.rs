@@ -28,6 +28,7 @@ mod polling;
 mod protocol;
 mod queue;
 mod queue_faults;
+mod queue_order;
 mod queue_races;
 mod recovery;
 mod redis_cli;

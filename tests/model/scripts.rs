@@ -159,7 +159,7 @@ fn call(step: Step, server: &mut Server, counts: &mut Counts) -> Option<Call> {
             let held = server.release(token, keep, leaves, fence_args);
             count(kind_of_release(held, server, &before));
             check_rules(&before, server);
-            let leaves = u8::from(leaves).to_string();
+            let leaves = if leaves { "abandoned" } else { "" }.to_owned();
             let mut args = vec![text::word(token), text::or_empty(keep), leaves];
             args.extend(text::fence_args(fence_args));
             return Some(("release", args, i32::from(held).to_string()));

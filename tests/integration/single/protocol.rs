@@ -125,7 +125,7 @@ async fn declares_the_keys_of_scripts() {
         let acquires = with(&all, &[&word, "1000", "", "", "1", "0", "0", "0"]);
         assert_eq!(acquires, 1, "no acquire among {scripts:#?}");
         assert!(with(&[key], &[&word, "1000"]) >= 1, "no renewal among {scripts:#?}");
-        let releases = with(&all, &[&word, "", "0", &seen, "0", "0"]);
+        let releases = with(&all, &[&word, "", "", &seen, "0", "0"]);
         assert_eq!(releases, 1, "no release among {scripts:#?}");
     }
     let declared: Vec<_> =

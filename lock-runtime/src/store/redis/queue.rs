@@ -1,7 +1,9 @@
 //! [`QueueStore`]: the protocol for one server that decides alone, with a fair queue of waiters.
 
 mod acquire;
+mod arguments;
 mod contention;
+pub(crate) mod lua;
 mod pending;
 mod release;
 mod word;
@@ -14,7 +16,7 @@ use self::contention::Contention;
 use self::pending::Pending;
 use self::word::Word;
 use super::client::config::Config;
-use super::client::connection::{Connection, PerConnection};
+use super::client::connection::PerConnection;
 use super::client::error::ClientError;
 use super::client::pubsub::PushHandler;
 use super::client::script::Script;
@@ -29,35 +31,11 @@ use crate::store::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Standing, Store,
     StoreError,
 };
-use crate::sync::lock;
 use crate::token::connection_name_of;
 
 static ACQUIRE: Script = Script::new(lua::ACQUIRE);
 static UNLOCK: Script = Script::new(lua::UNLOCK);
 static RELEASE: Script = Script::new(lua::RELEASE);
-
-/// The code of the scripts.
-#[allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
-pub(crate) mod lua {
-    /// Takes a lock, or joins its queue.
-    pub const ACQUIRE: &str = concat!(
-        include_str!("queue/lua/word.lua"),
-        include_str!("lua/fence.lua"),
-        include_str!("queue/lua/acquire.lua"),
-        include_str!("queue/lua/queue.lua"),
-        include_str!("queue/lua/enqueue.lua"),
-    );
-    /// Releases a lock that no client waits for.
-    pub const UNLOCK: &str = include_str!("queue/lua/unlock.lua");
-    /// Releases a lock, or leaves its queue.
-    pub const RELEASE: &str = concat!(
-        include_str!("queue/lua/word.lua"),
-        include_str!("queue/lua/release.lua"),
-        include_str!("lua/fence.lua"),
-        include_str!("queue/lua/queue.lua"),
-        include_str!("queue/lua/hand_over.lua"),
-    );
-}
 
 /// Keeps each lock in one server, as a string with an expiry: the [`Word`] of its holder, which is its token with a
 /// prefix.
@@ -132,16 +110,6 @@ impl QueueStore {
         }
         Ok(keys)
     }
-
-    fn fences(&self, connection: &Connection) -> Arc<std::sync::Mutex<Fences>> {
-        let epoch = (!self.router.is_cluster()).then(|| connection.epoch());
-        let new = || std::sync::Mutex::new(Fences::new(epoch, self.fence_floor));
-        self.fences.of(connection, new)
-    }
-
-    fn fence_args(&self, connection: &Connection) -> [String; 3] {
-        lock(&self.fences(connection)).script_args(self.router.version())
-    }
 }
 
 /// Delivers push messages to the pending acquires.
@@ -200,11 +168,7 @@ impl Store for QueueStore {
                 return Ok(released?);
             }
             let carrier = self.pending.end(release.token);
-            let released = Box::pin(self.release_by_script(carrier, release)).await?;
-            if release.standing == Standing::Revoked {
-                Box::pin(self.end_min_hold(release)).await?;
-            }
-            Ok(released)
+            Ok(Box::pin(self.release_by_script(carrier, release)).await?)
         })
     }
 

@@ -4,7 +4,7 @@ use super::word::Word;
 use super::{QueueStore, RELEASE, UNLOCK};
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::error::{ClientError, Kind};
-use crate::store::redis::client::script::{Call, millis};
+use crate::store::redis::client::script::Call;
 use crate::store::redis::keys::Keys;
 use crate::store::redis::leases::release_after;
 use crate::store::redis::reply::owned;
@@ -49,32 +49,12 @@ impl QueueStore {
     ) -> Result<Owned, ClientError> {
         let key = release.key.as_str();
         let request = async |connection: Connection| {
-            let keep = release.keep().map_or_else(String::new, millis);
-            let leaves = if release.standing == Standing::Abandoned { "1" } else { "0" };
-            let [seen, epoch, floor] = self.fence_args(&connection);
-            let [keep, leaves, seen, epoch, floor] =
-                [&keep, leaves, &seen, &epoch, &floor].map(str::as_bytes);
-            let word = Word::of(release.token);
-            let keys = Keys::of(&release.key);
-            let args = &[word.as_ref(), keep, leaves, seen, epoch, floor];
-            let call = Call { keys: &keys.all(), args };
+            let (keys, args) = (Keys::of(&release.key), self.release_args(&connection, release));
+            let call = Call { keys: &keys.all(), args: &args.each_ref().map(Vec::as_slice) };
             owned(&RELEASE.call(&connection, call).await?)
         };
         let release_on = |connection| self.router.send(key, connection, request);
         release_after(carrier, || self.router.connection(key), release_on).await
-    }
-
-    /// Deletes a lock that its holder has released and keeps for `min_hold`.
-    pub(super) async fn end_min_hold(&self, release: &Release) -> Result<(), ClientError> {
-        let key = release.key.as_str();
-        for word in Word::of(release.token).kept() {
-            let delete = async |connection| {
-                UNLOCK.call(&connection, Call { keys: &[key], args: &[&word] }).await
-            };
-            let connection = self.router.connection(key).await?;
-            self.router.send(key, connection, delete).await?;
-        }
-        Ok(())
     }
 }
 

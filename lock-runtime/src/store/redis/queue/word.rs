@@ -24,12 +24,6 @@ impl Word {
         Self(word)
     }
 
-    /// The content of a key after the holder has released the lock and keeps it for `min_hold`: without
-    /// and with the mark.
-    pub(super) fn kept(self) -> [Vec<u8>; 2] {
-        [&b"~"[..], b"~!"].map(|suffix| [self.as_ref(), suffix].concat())
-    }
-
     /// The token of a word; `None` if the text is not one.
     pub(super) fn token(text: &str) -> Option<Token> {
         Token::parse(text.strip_prefix(std::str::from_utf8(PREFIX).ok()?)?)

@@ -12,7 +12,7 @@ if owner ~= token then
   end
   return 0
 end
-if kept ~= '' then
+if kept ~= '' and not is_revoked then
   return 1 -- a repeated release
 end
 
@@ -30,7 +30,7 @@ end
 local times = redis.pcall('HMGET', KEYS[3], 'since', 'others')
 local since, others = tonumber(times[1]), tonumber(times[2]) or 0
 local continuous = since and now - since or 0
-if continuous >= (others > now and 1000 or 5000) and redis.pcall('ZCARD', KEYS[2]) ~= 0 then
+if not is_revoked and continuous >= (others > now and 1000 or 5000) and redis.pcall('ZCARD', KEYS[2]) ~= 0 then
   redis.call('DEL', KEYS[1]) -- first, because a server without memory refuses `HSET`
   redis.call('HSET', KEYS[3], 'since', now + TURN, 'turn', now + TURN)
   announce(TURN_POLL)

@@ -1,9 +1,10 @@
 -- Releases the lock KEYS[1] if the token ARGV[1] holds it: hands it over to the first waiter at once, or,
 -- if ARGV[2] is not empty, frees it in that many milliseconds.
--- ARGV[3]  1 if the token may be in the queue, which it then leaves, else 0
+-- ARGV[3]  `abandoned`: the token may be in the queue, which it then leaves; `revoked`: `min_hold` ends, too
 -- ARGV[4], ARGV[5], ARGV[6]  the arguments of next_fence()
 -- Returns 1 if the token held the lock, else 0.
-local token, keep, leaves = ARGV[1], ARGV[2], ARGV[3] == '1'
+local token, keep, leaves = ARGV[1], ARGV[2], ARGV[3] == 'abandoned'
+local is_revoked = ARGV[3] == 'revoked'
 
 if owner == token and kept == '' and mark == '' and not leaves then
   if keep == '' then
