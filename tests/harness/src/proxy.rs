@@ -154,6 +154,16 @@ impl Proxy {
         self.order(Order::Cut);
     }
 
+    /// Drops all further bytes of the open connections without closing them, as a balancer does that has
+    /// forgotten them. New connections pass.
+    ///
+    /// # Panics
+    ///
+    /// If the proxy's thread has panicked.
+    pub fn forget_connections(&self) {
+        self.order(Order::Forget);
+    }
+
     /// Redirects new connections to another server, as a DNS name with a new address does.
     pub fn redirect_to(&self, target: SocketAddr) {
         *self.shared.target.lock().unwrap_or_else(PoisonError::into_inner) = target;

@@ -35,6 +35,7 @@ pub(super) type Request = (Order, mpsc::Sender<()>);
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Order {
     Cut,
+    Forget,
     Refuse,
     Accept,
 }
@@ -66,6 +67,7 @@ pub(super) async fn serve(
     let addr = listener.local_addr()?;
     listener.set_nonblocking(true)?;
     let mut listener = Some(Closing(TcpListener::from_std(listener)?));
+    let forget = watch::Sender::new(());
     let mut relays = JoinSet::new();
     loop {
         select! {
@@ -73,6 +75,7 @@ pub(super) async fn serve(
                 let Some((order, done)) = request else { return Ok(()) };
                 match order {
                     Order::Cut => relays.shutdown().await,
+                    Order::Forget => forget.send_replace(()),
                     Order::Refuse => listener = None,
                     Order::Accept if listener.is_some() => {}
                     Order::Accept => listener = Some(Closing(TcpListener::bind(addr).await?)),
@@ -81,7 +84,7 @@ pub(super) async fn serve(
             }
             Ok(client) = accept(listener.as_ref()) => {
                 shared.connections.fetch_add(1, Ordering::Relaxed);
-                relays.spawn(relay(client, Arc::clone(&shared)));
+                relays.spawn(relay(client, Arc::clone(&shared), forget.subscribe()));
             }
             Some(_) = relays.join_next() => {}
         }
@@ -96,7 +99,11 @@ async fn accept(listener: Option<&Closing<TcpListener>>) -> io::Result<TcpStream
 }
 
 /// Relays one connection until both directions have ended or it has lost bytes.
-async fn relay(client: TcpStream, shared: Arc<Shared>) -> io::Result<()> {
+async fn relay(
+    client: TcpStream,
+    shared: Arc<Shared>,
+    mut forgotten: watch::Receiver<()>,
+) -> io::Result<()> {
     let mut client = Closing(client);
     let mut server = Closing(TcpStream::connect(shared.target()).await?);
     client.0.set_nodelay(true)?;
@@ -121,8 +128,11 @@ async fn relay(client: TcpStream, shared: Arc<Shared>) -> io::Result<()> {
     let up = pump(from_client, to_server, up_mode, sent_up);
     let down = pump(from_server, to_client, down_mode, sent_down);
     // A connection that has lost bytes is closed like any other: by dropping it.
-    let _ = try_join!(up, down);
-    Ok(())
+    select! {
+        biased;
+        Ok(()) = forgotten.changed() => pending().await,
+        _ = async { try_join!(up, down) } => Ok(()),
+    }
 }
 
 fn count(total: &AtomicU64, bytes: &[u8]) {
