@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::runtime;
 use tokio::sync::oneshot;
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use crate::clock::Moment;
 use crate::error::{LockError, Step};
@@ -15,12 +14,9 @@ use crate::lease::release::ReleaseJob;
 use crate::lease::shared::{Grant, SharedLease};
 use crate::lease::terms::Terms;
 use crate::manager::LockManager;
-use crate::store::{
-    Acquired, Claim, Owned, RETRY_DELAY, Release, Standing, StoreError, retry_delay,
-};
-use crate::sync::now;
+use crate::store::{Acquired, Claim, RETRY_DELAY, Release, Standing, StoreError, retry_delay};
+use crate::sync::{now, runtime_with_timers};
 use crate::token::Token;
-use crate::turns::Turn;
 
 /// The longest outage that a request with a wait tolerates, in timeouts.
 const MAX_OUTAGE: u32 = 5;
@@ -29,8 +25,6 @@ const MAX_OVERRUN: u32 = 3;
 /// How many grants in a row may arrive after their leases have run out. The store is then too slow
 /// for this ttl, and further attempts would only keep the lock from other clients.
 const MAX_LATE: u32 = 3;
-/// How long a request waits for its turn among those of the same process.
-const MAX_TURN: Duration = Duration::from_secs(2);
 
 /// The outcome of one attempt that has not failed for good.
 enum Attempted {
@@ -47,6 +41,18 @@ struct Failure {
     failing_since: Option<Instant>,
     /// Whether the grant arrived too late.
     late: bool,
+    /// Closed after the first try to release what the attempt may have taken.
+    clean_up: Option<oneshot::Receiver<()>>,
+}
+
+impl Failure {
+    /// Waits for the clean-up, so that the next attempt does not find this one in its way.
+    async fn cleaned_up(&mut self) {
+        if let Some(clean_up) = &mut self.clean_up {
+            let _ = clean_up.await;
+        }
+        self.clean_up = None;
+    }
 }
 
 /// A valid request, and the attempts that it makes.
@@ -65,62 +71,92 @@ impl Attempts<'_> {
     /// Makes attempts until the store has granted the lock or refused it for good. The retries take
     /// no longer than [`MAX_OVERRUN`] beyond the wait.
     pub(crate) async fn run(&self) -> Result<LockGuard, LockError> {
-        let watchdog = self.manager.watchdog();
-        watchdog.start().map_err(|error| self.failed(StoreError::Refused(error.into())))?;
-        let has_queue = self.manager.store().has_queue();
-        let _turn = if has_queue { None } else { Box::pin(self.turn()).await };
+        self.manager.start().map_err(|error| self.failed(error))?;
+        if self.manager.store().has_queue() || !self.can_wait() {
+            self.compete(self.started).await
+        } else {
+            Box::pin(self.compete_in_turn()).await
+        }
+    }
+
+    /// Competes when it is the turn of this request among those of the process.
+    async fn compete_in_turn(&self) -> Result<LockGuard, LockError> {
+        let Some(turn) = self.manager.turns().wait(self.key, self.wait_until).await else {
+            return self.compete(self.started).await;
+        };
+        let result = turn.run(self.compete(now())).await;
+        if result.as_ref().is_err_and(LockError::is_unavailable) {
+            turn.dismiss_others(); // or each of them would wait out the outage in its turn
+        }
+        result
+    }
+
+    /// An outage at the first attempt counts from `since`.
+    async fn compete(&self, since: Instant) -> Result<LockGuard, LockError> {
         match self.attempt_until_failure().await? {
             Ok(guard) => Ok(guard),
             // Boxed, because few requests fail, and this would be part of the future of each.
-            Err(failure) => Box::pin(self.retry_in_time(failure)).await,
+            Err(failure) => Box::pin(self.recover(failure, since)).await,
         }
     }
 
-    /// Waits for the turn of a request among those of this process, if it has time to wait.
-    async fn turn(&self) -> Option<Turn<'_>> {
-        if !self.has_time_for(Duration::ZERO) || runtime::Handle::try_current().is_err() {
-            return None;
+    async fn recover(&self, mut failure: Failure, since: Instant) -> Result<LockGuard, LockError> {
+        let since = failure.failing_since.unwrap_or(since);
+        if matches!(failure.error, StoreError::Disconnected(_)) {
+            failure = match self.reconnect(failure).await? {
+                Ok(guard) => return Ok(guard),
+                Err(failure) => failure,
+            };
         }
-        let limit = now() + MAX_TURN;
-        let limit = self.wait_until.map_or(limit, |until| until.min(limit));
-        self.manager.turns().wait(self.key, limit).await
-    }
-
-    async fn retry_in_time(&self, failure: Failure) -> Result<LockGuard, LockError> {
+        if !self.can_wait() {
+            return Err(self.failed(failure.error));
+        }
         let overrun = self.manager.timeout() * MAX_OVERRUN;
-        let limit = self.wait_until.and_then(|until| until.checked_add(overrun));
-        match limit {
-            // Without a runtime there are no timers, and stores that need them fail at once.
-            Some(limit) if runtime::Handle::try_current().is_ok() => {
-                let granted = timeout_at(limit.into(), self.retry(failure)).await;
-                granted.unwrap_or_else(|_| Err(self.failed(StoreError::no_reply())))
+        let Some(limit) = self.wait_until.and_then(|until| until.checked_add(overrun)) else {
+            return self.retry(failure, since).await;
+        };
+        let granted = timeout_at(limit.into(), self.retry(failure, since)).await;
+        granted.unwrap_or_else(|_| Err(self.failed(StoreError::no_reply())))
+    }
+
+    /// Tries once more, even without time to wait. The connection may have been dead for a long time, and only a
+    /// new one shows whether the server is dead as well.
+    async fn reconnect(&self, mut first: Failure) -> Result<Result<LockGuard, Failure>, LockError> {
+        // The clean-up may meet dead connections too, and matters only if the first attempt took the lock.
+        if runtime_with_timers().is_ok() {
+            let _ = timeout(self.manager.timeout() / 4, first.cleaned_up()).await;
+        }
+        loop {
+            self.manager.check_open()?;
+            match self.attempt_until_failure().await {
+                Err(LockError::Busy { .. }) if first.clean_up.is_some() => first.cleaned_up().await,
+                outcome => return outcome,
             }
-            _ => self.retry(failure).await,
         }
     }
 
-    async fn retry(&self, mut failure: Failure) -> Result<LockGuard, LockError> {
-        let max_outage = self.max_outage();
-        let mut failing_since = self.started;
-        let mut reconnected = false;
+    /// Repeats a failed attempt while there is time to wait, and the outage is short enough.
+    async fn retry(
+        &self,
+        mut failure: Failure,
+        mut failing_since: Instant,
+    ) -> Result<LockGuard, LockError> {
         let mut late_in_a_row = 0;
         loop {
-            let Failure { error, late, .. } = failure;
+            if self.has_time_for(Duration::ZERO) {
+                failure.cleaned_up().await;
+            }
             // A reply to a request that waits ends the previous outage.
             failing_since = failure.failing_since.unwrap_or(failing_since);
-            late_in_a_row = if late { late_in_a_row + 1 } else { 0 };
-            if matches!(error, StoreError::Refused(_)) || late_in_a_row == MAX_LATE {
-                return Err(self.failed(error));
+            late_in_a_row = if failure.late { late_in_a_row + 1 } else { 0 };
+            let is_final =
+                matches!(failure.error, StoreError::Refused(_)) || late_in_a_row == MAX_LATE;
+            let has_time =
+                self.has_time_for(RETRY_DELAY) && now() - failing_since < self.max_outage();
+            if is_final || !has_time {
+                return Err(self.failed(failure.error));
             }
-            if matches!(error, StoreError::Disconnected(_)) && !reconnected {
-                // The connection may have been dead for a long time. A new one shows whether the
-                // server is dead as well.
-                reconnected = true;
-            } else if self.has_time_for(RETRY_DELAY) && now() - failing_since < max_outage {
-                retry_delay().await;
-            } else {
-                return Err(self.failed(error));
-            }
+            retry_delay().await;
             self.manager.check_open()?;
             failure = match self.attempt_until_failure().await? {
                 Ok(guard) => return Ok(guard),
@@ -158,7 +194,7 @@ impl Attempts<'_> {
             Claim::new(key.clone(), token, terms.ttl, wait_until, earlier, fenced, max_outage);
         let clock = manager.watchdog().clock();
         let begun = Moment::now(clock);
-        let attempt = Attempt { request: self, token, open: true };
+        let attempt = Attempt { request: self, claim: &claim, open: true };
         let (error, late) = match manager.store().acquire(&claim).await {
             Ok(Acquired::Granted { sent, fence, contended }) => {
                 let fence = fence.filter(|_| fenced);
@@ -182,7 +218,9 @@ impl Attempts<'_> {
                 attempt.settle();
                 let waits = wait_until.is_none_or(|until| until > started);
                 let waited = if waits { now() - started } else { Duration::ZERO };
-                return Err(LockError::Busy { key: key.clone(), waited, holder, retry_after });
+                let (key, kept_by) = (key.clone(), claim.keeper.get().cloned());
+                let retry_after = retry_after.filter(|_| kept_by.is_none());
+                return Err(LockError::Busy { key, waited, holder, retry_after, kept_by });
             }
             Ok(Acquired::Again) => {
                 attempt.settle();
@@ -194,22 +232,24 @@ impl Attempts<'_> {
             }
             Err(error) => (error, false),
         };
+        if let Some(reason) = claim.key_error.get() {
+            attempt.settle();
+            return Err(LockError::invalid_key(key.clone(), reason.clone()));
+        }
         let failing_since = claim.has_waited().then(|| claim.note_failure());
-        self.clean_up(attempt, &claim, &error).await;
-        Ok(Attempted::Failed(Failure { error, failing_since, late }))
+        // After a reply, the claim has a place in the queue, and must not be handed the lock there.
+        let clean_up = if error.may_have_run() || claim.has_waited() {
+            Some(attempt.abandon())
+        } else {
+            attempt.settle();
+            None
+        };
+        Ok(Attempted::Failed(Failure { error, failing_since, late, clean_up }))
     }
 
-    /// Ends a failed attempt, and releases what it may have taken.
-    async fn clean_up(&self, attempt: Attempt<'_>, claim: &Claim, error: &StoreError) {
-        // After a reply, the claim has a place in the queue, and must not be handed the lock there.
-        if !error.may_have_run() && !claim.has_waited() {
-            return attempt.settle();
-        }
-        let released = attempt.abandon();
-        // The next attempt, if there is one, must not find this one in its way.
-        if matches!(error, StoreError::Disconnected(_)) || self.has_time_for(Duration::ZERO) {
-            let _ = released.await;
-        }
+    /// Whether the wait has not ended, and there are timers for it.
+    fn can_wait(&self) -> bool {
+        self.has_time_for(Duration::ZERO) && runtime_with_timers().is_ok()
     }
 
     fn max_outage(&self) -> Duration {
@@ -229,7 +269,7 @@ impl Attempts<'_> {
 /// An attempt that may have taken the lock. Dropped before it is settled, it releases the lock.
 struct Attempt<'a> {
     request: &'a Attempts<'a>,
-    token: Token,
+    claim: &'a Claim,
     open: bool,
 }
 
@@ -240,18 +280,21 @@ impl Attempt<'_> {
     }
 
     /// Ends the attempt with an unknown outcome: releases the lock in the background. The receiver
-    /// yields the result of the first try.
-    fn abandon(mut self) -> oneshot::Receiver<Result<Owned, StoreError>> {
+    /// is closed after the first try.
+    fn abandon(mut self) -> oneshot::Receiver<()> {
         self.open = false;
         let (first, released) = oneshot::channel();
         self.release(Some(first));
         released
     }
 
-    fn release(&self, first: Option<oneshot::Sender<Result<Owned, StoreError>>>) {
+    fn release(&self, first: Option<oneshot::Sender<()>>) {
+        if self.claim.footprint.is_empty() {
+            return;
+        }
         let Attempts { manager, key, template, terms, started, .. } = *self.request;
         let waited = now() - started;
-        let release = Release::new(key.clone(), self.token, Standing::Abandoned);
+        let release = Release::new(key.clone(), self.claim.token, Standing::Abandoned);
         let until = now() + terms.ttl;
         // Before the events, because a subscriber may panic.
         manager.watchdog().release(ReleaseJob { release, template, waited, until, first });

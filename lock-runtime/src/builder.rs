@@ -10,13 +10,13 @@ use crate::error::{LockError, Step};
 #[cfg(feature = "redis")]
 use crate::fence::Fence;
 use crate::manager::LockManager;
+use crate::store::Store;
 use crate::store::options::Options;
 #[cfg(feature = "redis")]
 use crate::store::redis;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
 use crate::store::remote::credentials::Credentials;
 use crate::store::url;
-use crate::store::{Store, StoreError};
 
 /// How long connecting, or waiting for a reply, may take by default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,6 +36,9 @@ impl Builder {
 
     /// How long connecting to the store, or waiting for its reply, may take: one second by default,
     /// at least 10 ms, at most one minute.
+    ///
+    /// It limits the silence of a connection. While the store replies to others, a request of a burst may take 30
+    /// times as long, and 100,000 may wait for one connection; beyond that, they fail as overloaded.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = timeout.clamp(Duration::from_millis(10), Duration::from_secs(60));
         self
@@ -49,7 +52,7 @@ impl Builder {
     }
 
     /// Counts a grant or a renewal only when this many replicas of the server (in a cluster, of the
-    /// node that owns the lock's slot) have acknowledged it: 0 by default.
+    /// node that owns the lock's slot) have acknowledged it: 0 by default. For Redis; other stores warn or refuse.
     ///
     /// After a failover to one of those replicas, the lock is still held; after a failover to
     /// another replica, it may be granted twice. If all replicas acknowledge, and the old master is
@@ -66,7 +69,7 @@ impl Builder {
         self
     }
 
-    /// Makes every fence greater than this number: 0 by default.
+    /// Makes every fence greater than this number: 0 by default. For Redis; other stores warn that they ignore it.
     ///
     /// Set it when you replace the Redis servers by empty ones, but keep the data that the locks protect. Each
     /// failover has put the fences of the old servers a minute ahead of the clock, so the first ones of the new
@@ -169,13 +172,12 @@ impl Builder {
         manager.store().verify().await.map_err(failed)?;
         // The thread follows the sentinels, so that the first lock does not go to a replaced
         // master.
-        manager.watchdog().start().map_err(|error| failed(StoreError::Refused(error.into())))?;
+        manager.start().map_err(failed)?;
         Ok(manager)
     }
 
     /// Returns a manager that connects when it is first used, for services that may start before their
-    /// store. While the store is unreachable, requests fail with [`LockError::Unavailable`]. With `postgres://`,
-    /// the schema has to exist, because only [`connect`](Self::connect) creates it.
+    /// store. While the store is unreachable, requests fail with [`LockError::Unavailable`].
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};
@@ -192,7 +194,10 @@ impl Builder {
         let store = match endpoint.into().0 {
             Location::Url(url) => url::open(&url, &self.options)?,
             #[cfg(feature = "redis")]
-            Location::Client(client) => redis::open_client(&client, &self.options)?,
+            Location::Client(client) => {
+                self.options.warn_about_ignored("redis");
+                redis::open_client(&client, &self.options)?
+            }
         };
         Ok(LockManager::new(store, self.options.timeout, self.key_prefix))
     }
@@ -200,6 +205,7 @@ impl Builder {
     /// Creates a manager that keeps its locks in a custom store.
     #[must_use]
     pub fn store(self, store: impl Store) -> LockManager {
+        self.options.warn_about_ignored("custom");
         LockManager::new(Arc::new(store), self.options.timeout, self.key_prefix)
     }
 }

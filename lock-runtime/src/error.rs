@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::key::Key;
 use crate::store::error::StoreError;
+use crate::text::{SHOWN, printable, quoted};
 
 /// Why a lock could not be taken or kept.
 ///
@@ -31,8 +32,10 @@ pub enum LockError {
         /// The content of the key: the token of the holder, or what another program wrote.
         holder: Option<Box<str>>,
         /// How long until the lock expires if its holder does not renew it. `None` for a key
-        /// without an expiry, which this crate never writes.
+        /// without an expiry, which this crate never writes, and with `kept_by`.
         retry_after: Option<Duration>,
+        /// What keeps the lock although its lease is over, such as an open transaction in PostgreSQL.
+        kept_by: Option<Box<str>>,
     },
 
     /// The lock was held and then lost. The body may have run in part, or even to its end, and
@@ -152,9 +155,9 @@ impl LockError {
 impl fmt::Display for LockError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Busy { key, waited, holder, retry_after } => {
+            Self::Busy { key, waited, holder, retry_after, kept_by } => {
                 write!(f, "lock {key:?} is busy")?;
-                write_holder(f, *waited, holder.as_deref(), *retry_after)
+                write_holder(f, *waited, holder.as_deref(), *retry_after, kept_by.as_deref())
             }
             Self::Lost { key, cause } => write!(f, "lock {key:?} was lost: {cause}"),
             Self::Unavailable { key, step, store, source } => {
@@ -276,18 +279,22 @@ fn write_holder(
     waited: Duration,
     holder: Option<&str>,
     retry_after: Option<Duration>,
+    kept_by: Option<&str>,
 ) -> fmt::Result {
     if !waited.is_zero() {
         write!(f, " after a wait of {waited:.1?}")?;
     }
-    match (holder, retry_after) {
+    if let Some(keeper) = kept_by {
+        return write!(f, "; its lease is over, but it is kept by {}", printable(keeper, SHOWN));
+    }
+    match (holder.map(quoted), retry_after) {
         (Some(holder), Some(left)) => {
-            write!(f, "; held by {holder:?}, whose lease ends in {left:.1?} unless renewed")
+            write!(f, "; held by {holder}, whose lease ends in {left:.1?} unless renewed")
         }
         (Some(holder), None) => {
             write!(
                 f,
-                "; its key holds {holder:?} without an expiry, so it is not a lock of this crate; delete the key if it is not needed"
+                "; its key holds {holder} without an expiry, so it is not a lock of this crate; delete the key if it is not needed"
             )
         }
         (None, _) => Ok(()),
@@ -341,6 +348,7 @@ mod tests {
     #[test]
     fn busy_describes_the_holder() {
         let busy = |holder: Option<&str>, retry_after| LockError::Busy {
+            kept_by: None,
             key: "k".into(),
             waited: Duration::ZERO,
             holder: holder.map(Into::into),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::runtime;
 use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -19,7 +18,8 @@ use crate::lease::release::ReleaseJob;
 use crate::lease::shared::SharedLease;
 use crate::manager::LockManager;
 use crate::reentry;
-use crate::store::{BoxFuture, Owned};
+use crate::store::{BoxFuture, retry};
+use crate::sync::runtime_with_timers;
 
 /// A held lock.
 ///
@@ -145,7 +145,7 @@ impl LockGuard {
     /// # Errors
     ///
     /// [`LockError::Lost`] when the lease was lost before. [`LockError::Unavailable`] when the
-    /// store did not reply; the release is then retried in the background.
+    /// store did not reply, so that this is unknown; the release is then retried in the background.
     ///
     /// # Cancel safety
     ///
@@ -157,16 +157,22 @@ impl LockGuard {
         }
         self.lease.end().map_err(|cause| self.lease.lost_error(cause))?;
         // A renewal in flight must not arrive after the release.
-        if self.lease.renewal_in_flight() && runtime::Handle::try_current().is_ok() {
+        if self.lease.renewal_in_flight() && runtime_with_timers().is_ok() {
             let _ = timeout(self.manager.timeout(), self.lease.renewals_finished()).await;
         }
-        let released = self.manager.store().release(&self.lease.release()).await;
+        let released = retry::release(self.manager.store(), &self.lease.release()).await;
         self.manager.watchdog().forget(&self.lease);
         match released {
-            Ok(Owned::No) if !self.lease.is_overdue() => {
+            Ok(Some(false)) if !self.lease.is_overdue() => {
                 self.release_on_drop = false;
                 self.lease.stop_holder(LossCause::Taken);
                 Err(self.lease.lost_error(LossCause::Taken))
+            }
+            Ok(None) => {
+                self.release_on_drop = false;
+                self.lease.report_unconfirmed_release();
+                let key = Some(self.key().clone());
+                Err(self.manager.unavailable(key, Step::Release, retry::unconfirmed()))
             }
             // A key that expired while the release was in flight counts as released: the holder
             // finished in time.

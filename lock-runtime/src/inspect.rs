@@ -1,15 +1,17 @@
 //! Looking at locks, and releasing them by force.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::error::{LockError, Step};
 use crate::key::Key;
 use crate::manager::LockManager;
-use crate::store::{Holder, Owned, Release, Standing, StoreError};
-use crate::sync::NO_RUNTIME;
+use crate::store::retry::{self, once_more};
+use crate::store::{Holder, Release, Standing, StoreError};
+use crate::sync::runtime_with_timers;
+use crate::text::quoted;
 use crate::token::Token;
 
 /// How many holders [`LockManager::list`] looks up at the same time.
@@ -53,7 +55,7 @@ impl LockManager {
     /// Cancel safe.
     pub async fn holder(&self, key: impl Into<Key>) -> Result<Option<Holder>, LockError> {
         let key = self.usable(key)?;
-        let holder = self.store().holder(&key).await;
+        let holder = once_more(|| self.store().holder(&key)).await;
         holder.map_err(|source| self.unavailable(Some(key), Step::Inspect, source))
     }
 
@@ -81,10 +83,10 @@ impl LockManager {
     pub async fn inspect(&self, key: impl Into<Key>) -> Result<Option<Inspection>, LockError> {
         let key = self.usable(key)?;
         let failed = |source| self.unavailable(Some(key.clone()), Step::Inspect, source);
-        let Some(holder) = self.store().holder(&key).await.map_err(failed)? else {
+        let Some(holder) = self.holder(&key).await? else {
             return Ok(None);
         };
-        let waiters = self.store().waiters(&key).await.map_err(failed)?;
+        let waiters = once_more(|| self.store().waiters(&key)).await.map_err(failed)?;
         let address = self.store().address(&key, &holder.token).await;
         Ok(Some(Inspection { holder, address, waiters }))
     }
@@ -115,10 +117,12 @@ impl LockManager {
     ///
     /// Cancel safe.
     pub async fn list(&self, prefix: &str) -> Result<Vec<(Key, Holder)>, LockError> {
-        let own = self.usable("")?;
-        let found = match Handle::try_current() {
-            Ok(_) => self.store().keys(&format!("{own}{prefix}")).await,
-            Err(_) => Err(StoreError::Refused(NO_RUNTIME.into())),
+        self.prepare()?;
+        let own = self.prefixed("".into());
+        let prefix = format!("{own}{prefix}");
+        let found = match runtime_with_timers() {
+            Ok(_) => once_more(|| self.store().keys(&prefix)).await,
+            Err(why) => Err(StoreError::Refused(why.into())),
         };
         let mut keys =
             found.map_err(|source| self.unavailable(None, Step::Inspect, source))?.into_iter();
@@ -126,11 +130,16 @@ impl LockManager {
         loop {
             for key in keys.by_ref().take(AT_ONCE - look_ups.len()) {
                 let manager = self.clone();
-                look_ups.spawn(async move { (manager.store().holder(&key).await, key) });
+                look_ups
+                    .spawn(async move { (once_more(|| manager.store().holder(&key)).await, key) });
             }
             match look_ups.join_next().await {
                 None => return Ok(held.into_iter().collect()),
-                Some(Ok((Ok(None), _)) | Err(_)) => {}
+                Some(Ok((Ok(None), _))) => {}
+                Some(Err(interrupted)) => {
+                    let source = StoreError::Unknown(interrupted.into());
+                    return Err(self.unavailable(None, Step::Inspect, source));
+                }
                 Some(Ok((Ok(Some(holder)), key))) => {
                     held.insert(key.as_str()[own.as_str().len()..].into(), holder);
                 }
@@ -151,7 +160,8 @@ impl LockManager {
     /// # Errors
     ///
     /// [`LockError::InvalidKey`] when the token is not one of this crate, so that the key belongs to another
-    /// program, [`LockError::Unavailable`] when the store cannot be used.
+    /// program, [`LockError::Busy`] when the lock is still [kept](Holder::kept_by), [`LockError::Unavailable`] when
+    /// the store cannot be used.
     ///
     /// # Cancel safety
     ///
@@ -159,20 +169,38 @@ impl LockManager {
     pub async fn force_release(&self, key: impl Into<Key>, token: &str) -> Result<bool, LockError> {
         let key = self.usable(key)?;
         let Some(token) = Token::parse(token) else {
-            let reason = format!("{token:?} is not the token of a lock of this crate");
+            let reason = format!("{} is not the token of a lock of this crate", quoted(token));
             return Err(LockError::invalid_key(key, reason));
         };
         let release = Release::new(key.clone(), token, Standing::Revoked);
-        match self.store().release(&release).await {
-            Ok(owned) => Ok(owned != Owned::No),
-            Err(source) => Err(self.unavailable(Some(key), Step::Release, source)),
+        let released = retry::release(self.store(), &release).await;
+        // After a reply of any kind, the lock may still be kept.
+        if !released.as_ref().is_err_and(StoreError::may_have_run)
+            && let Ok(Some(Holder { token: holder, kept_by: kept_by @ Some(_), .. })) =
+                self.store().holder(&key).await
+            && holder.as_bytes() == token.as_bytes()
+        {
+            let (waited, holder) = (Duration::ZERO, Some(holder));
+            return Err(LockError::Busy { key, waited, holder, retry_after: None, kept_by });
         }
+        let released = released.and_then(|was_held| was_held.ok_or_else(retry::unconfirmed));
+        released.map_err(|source| self.unavailable(Some(key), Step::Release, source))
     }
 
-    /// Returns the name of a lock in the store, if the manager can be used.
-    fn usable(&self, key: impl Into<Key>) -> Result<Key, LockError> {
+    /// Fails unless the manager can be used. Starts its thread, on which some stores keep their sessions.
+    fn prepare(&self) -> Result<(), LockError> {
         self.check_process()?;
         self.check_open()?;
-        Ok(self.prefixed(key.into()))
+        self.start().map_err(|source| self.unavailable(None, Step::Connect, source))
+    }
+
+    /// Returns the name of a lock in the store, if the manager and the name can be used.
+    fn usable(&self, key: impl Into<Key>) -> Result<Key, LockError> {
+        self.prepare()?;
+        let key = self.prefixed(key.into());
+        match self.store().key_error(&key) {
+            Some(reason) => Err(LockError::invalid_key(key, reason)),
+            None => Ok(key),
+        }
     }
 }

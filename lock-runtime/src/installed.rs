@@ -60,4 +60,14 @@ impl LockManager {
             )
         })
     }
+
+    /// Returns the same manager as [`current`](Self::current).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::NotConfigured`] when there is none.
+    #[deprecated(note = "use `LockManager::current`")]
+    pub fn global() -> Result<Self, LockError> {
+        Self::current()
+    }
 }

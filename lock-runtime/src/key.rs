@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::{cmp, fmt};
 
 use crate::sync::lock;
+use crate::text::{SHOWN, printable, quoted};
 
 /// Longest key, in bytes.
 const MAX_KEY: usize = 4096;
@@ -49,7 +50,11 @@ impl Key {
     }
 
     /// The key as log events show it.
-    pub(crate) fn logged(&self) -> &str {
+    pub(crate) fn logged(&self) -> impl fmt::Display {
+        printable(self.unless_hidden(), SHOWN)
+    }
+
+    fn unless_hidden(&self) -> &str {
         if HIDDEN.load(Ordering::Relaxed) { "(hidden)" } else { &self.text }
     }
 
@@ -158,12 +163,7 @@ impl fmt::Display for Key {
 /// Writes the key in quotes, and only the beginning of a long key, because errors quote it.
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const SHOWN: usize = 200;
-        let text = self.logged();
-        match text.char_indices().nth(SHOWN) {
-            None => fmt::Debug::fmt(text, f),
-            Some((end, _)) => write!(f, "{:?}…", &text[..end]),
-        }
+        f.write_str(&quoted(self.unless_hidden()))
     }
 }
 

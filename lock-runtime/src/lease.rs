@@ -1,5 +1,6 @@
 //! [`Lease`]: the view of a held lock that can be cloned and shared.
 
+mod backlog;
 pub(crate) mod release;
 mod schedule;
 pub(crate) mod shared;
@@ -52,12 +53,24 @@ impl Lease {
 
     /// The number of this grant, for the data that the lock protects; see [`fence`](crate::fence).
     ///
-    /// Zero, below the fence of any grant, for a lease that has not begun, and for a lease that was
-    /// requested without [`fenced`](crate::LockRequest::fenced). A locked function with `lease = name`
-    /// requests a fence.
+    /// A locked function with `lease = name` always has one. For a lease that was requested without
+    /// [`fenced`](crate::LockRequest::fenced), this logs an error and returns zero, which protects nothing;
+    /// [`try_fence`](Self::try_fence) returns `None` instead.
     #[must_use]
     pub fn fence(&self) -> Fence {
-        self.granted.get().and_then(|lease| lease.fence).unwrap_or(Fence::new(0))
+        self.try_fence().unwrap_or_else(|| {
+            tracing::error!(
+                key = %self.key.logged(),
+                "this lease has no fence, and 0 protects nothing; request the lock with `.fenced()`"
+            );
+            Fence::new(0)
+        })
+    }
+
+    /// The number of this grant; `None` unless it was requested with [`fenced`](crate::LockRequest::fenced).
+    #[must_use]
+    pub fn try_fence(&self) -> Option<Fence> {
+        self.granted.get()?.fence
     }
 
     /// How long the lease lasts from now if no further renewal is confirmed; zero when it is lost

@@ -43,6 +43,7 @@ pub mod store;
 mod sync;
 #[cfg(feature = "test-util")]
 pub mod testing;
+mod text;
 mod token;
 mod turns;
 

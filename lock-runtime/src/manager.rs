@@ -106,6 +106,11 @@ impl LockManager {
         Self::builder().store(MemoryStore::default())
     }
 
+    /// Starts the manager's thread unless it is running.
+    pub(crate) fn start(&self) -> Result<(), StoreError> {
+        self.0.watchdog.start().map_err(|error| StoreError::Refused(error.into()))
+    }
+
     /// Identifies the manager among all live ones.
     pub(crate) fn id(&self) -> usize {
         Arc::as_ptr(&self.0).addr()

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tracing::Instrument as _;
+use tracing::field::display;
 
 use crate::acquire::Attempts;
 use crate::error::LockError;
@@ -16,6 +17,7 @@ use crate::lease::terms::Terms;
 use crate::manager::LockManager;
 use crate::reentry;
 use crate::sync::now;
+use crate::text::{SHOWN, printable};
 
 /// The default ttl of a lease.
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
@@ -42,9 +44,9 @@ const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// [`InvalidKey`](LockError::InvalidKey) or [`InvalidOption`](LockError::InvalidOption) when the
 /// request itself is invalid.
 ///
-/// A request without a wait ends within three times the manager's
+/// If the store is silent, a request without a wait ends within three times the manager's
 /// [timeout](crate::Builder::timeout). A request with a wait tolerates an outage of the store of up
-/// to five times that long.
+/// to five times that long. In a burst, requests [wait for their turn](crate::Builder::timeout) to be sent.
 ///
 /// # Cancel safety
 ///
@@ -218,7 +220,7 @@ impl LockRequest {
 
 /// Fails if the request can never succeed.
 fn check(manager: &LockManager, key: &Key, terms: &Terms) -> Result<(), LockError> {
-    if let Some(reason) = key.length_error() {
+    if let Some(reason) = key.length_error().or_else(|| manager.store().key_error(key)) {
         return Err(LockError::invalid_key(key.clone(), reason));
     }
     if let Some(reason) = terms.error() {
@@ -235,7 +237,7 @@ fn check(manager: &LockManager, key: &Key, terms: &Terms) -> Result<(), LockErro
 fn report_failure(error: &LockError, key: &Key, template: Option<&'static str>, waited: Duration) {
     match error {
         LockError::Busy { holder, retry_after, .. } => {
-            let holder = holder.as_deref();
+            let holder = holder.as_deref().map(|holder| display(printable(holder, SHOWN)));
             tracing::debug!(key = %key.logged(), template, ?waited, holder, ?retry_after, "busy");
         }
         error => tracing::warn!(key = %key.logged(), template, ?waited, %error, "acquire failed"),

@@ -51,9 +51,9 @@ impl LockManager {
     /// a process that exits does not release its locks.
     ///
     /// Requests that wait for a lock fail at once. Holders have ten seconds to finish. Then they are stopped,
-    /// with [`LossCause::ShutDown`], and after another second their locks are released. Releases take no longer
-    /// than three times the manager's [timeout](crate::Builder::timeout): when the store is unreachable, the
-    /// locks expire by themselves.
+    /// with [`LossCause::ShutDown`], and after another second their locks are released. Releases go on until
+    /// the store has confirmed none for three times the manager's [timeout](crate::Builder::timeout): when it is
+    /// unreachable, the locks expire by themselves.
     ///
     /// [`LossCause::ShutDown`]: crate::LossCause::ShutDown
     ///
@@ -66,7 +66,7 @@ impl LockManager {
         activity.requests.close();
         activity.closed.notify_waiters();
         let is_unused = activity.requests.is_empty() && activity.guards.is_empty();
-        let is_idle = is_unused && self.watchdog().pending_releases() == 0;
+        let is_idle = is_unused && self.watchdog().backlog().pending() == 0;
         if self.is_inherited() || is_idle || self.watchdog().start().is_err() {
             return;
         }
@@ -92,8 +92,9 @@ impl LockManager {
                 }
             }
         }
-        if timeout(self.timeout() * 3, watchdog.released()).await.is_err() {
-            let (left, store) = (watchdog.pending_releases(), self.store_name());
+        watchdog.backlog().drain(self.timeout() * 3).await;
+        let (left, store) = (watchdog.backlog().pending(), self.store_name());
+        if left > 0 {
             tracing::warn!(left, %store, "shut down with pending releases, their locks will expire");
         }
     }

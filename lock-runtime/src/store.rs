@@ -3,6 +3,7 @@
 pub(crate) mod error;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
+pub(crate) mod footprint;
 pub(crate) mod memory;
 pub(crate) mod options;
 #[cfg(feature = "postgres")]
@@ -11,6 +12,7 @@ pub(crate) mod postgres;
 pub(crate) mod redis;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod remote;
+pub(crate) mod retry;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 mod sessions;
 pub(crate) mod url;
@@ -22,10 +24,11 @@ mod zookeeper;
 use std::fmt;
 use std::future::{Future, ready};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 pub use self::error::StoreError;
+use self::footprint::Footprint;
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::sync::{Jitter, lock, now};
@@ -51,6 +54,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     fn shard(&self, key: &Key) -> u64 {
         let _ = key;
         0
+    }
+
+    /// Why this store cannot keep a lock of this name, if it cannot. Calls then fail with
+    /// [`InvalidKey`](crate::LockError::InvalidKey), without a request.
+    fn key_error(&self, key: &Key) -> Option<String> {
+        let _ = key;
+        None
     }
 
     /// Whether waiters are served in order. Otherwise, a manager lets only one of its requests for a lock
@@ -79,6 +89,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     ///
     /// The store calls `alarm` when leases may be lost. The manager then renews all of them at once.
     fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
+        let _ = alarm;
+        Box::pin(ready(()))
+    }
+
+    /// Checks that the servers are still those that granted the leases, and calls `alarm` otherwise. Called about
+    /// once a second on the manager's thread, but only while it holds locks.
+    fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
         let _ = alarm;
         Box::pin(ready(()))
     }
@@ -144,22 +161,31 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 pub struct Holder {
     /// Its [token](Token), or what another program wrote into the key.
     pub token: Box<str>,
-    /// How long until the lock expires if it is not renewed; `None` if it never does.
+    /// How long until the lock expires if it is not renewed; `None` if it never does, or is [kept](Self::kept_by).
     pub expires_in: Option<Duration>,
     /// The number of its grant, if the store keeps it: PostgreSQL, etcd and ZooKeeper do.
     pub fence: Option<Fence>,
+    /// What keeps the lock although its lease is over, such as an open transaction in PostgreSQL. Its end is
+    /// then unknown.
+    pub kept_by: Option<Box<str>>,
 }
 
 impl Holder {
     /// A holder with this token, whose lease ends in `expires_in`.
     pub fn new(token: impl Into<Box<str>>, expires_in: Option<Duration>) -> Self {
-        Self { token: token.into(), expires_in, fence: None }
+        Self { token: token.into(), expires_in, fence: None, kept_by: None }
     }
 
     /// The same holder, with the number of its grant.
     #[must_use]
     pub fn with_fence(self, fence: Option<Fence>) -> Self {
         Self { fence, ..self }
+    }
+
+    /// The same holder, whose lock is kept beyond its lease by `keeper`: a phrase such as "an open transaction".
+    #[must_use]
+    pub fn with_keeper(self, keeper: impl Into<Box<str>>) -> Self {
+        Self { expires_in: None, kept_by: Some(keeper.into()), ..self }
     }
 }
 
@@ -207,6 +233,9 @@ pub struct Claim {
     pub fenced: bool,
     /// How long an outage may last while the claim waits.
     pub max_outage: Duration,
+    pub(crate) footprint: Footprint,
+    pub(crate) keeper: OnceLock<Box<str>>,
+    pub(crate) key_error: OnceLock<String>,
     contact: Mutex<Contact>,
 }
 
@@ -229,8 +258,31 @@ impl Claim {
         fenced: bool,
         max_outage: Duration,
     ) -> Self {
-        let contact = Mutex::default();
-        Self { key, token, ttl, wait_until, attempt, fenced, max_outage, contact }
+        let (footprint, keeper, key_error, contact) = Default::default();
+        Self {
+            key,
+            token,
+            ttl,
+            wait_until,
+            attempt,
+            fenced,
+            max_outage,
+            footprint,
+            keeper,
+            key_error,
+            contact,
+        }
+    }
+
+    /// Records what [keeps](Holder::kept_by) the lock, before the claim ends with [`Acquired::Busy`].
+    pub fn note_keeper(&self, keeper: impl Into<Box<str>>) {
+        let _ = self.keeper.set(keeper.into());
+    }
+
+    /// Records why the server cannot keep this key, before the claim fails. The call ends with `InvalidKey`.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn reject_key(&self, reason: String) {
+        let _ = self.key_error.set(reason);
     }
 
     /// Records a reply of the store while the claim waits. The token is released if the claim fails later.

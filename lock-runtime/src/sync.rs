@@ -2,13 +2,33 @@
 
 #![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
 
+use std::cell::Cell;
+use std::panic;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tokio::runtime;
+
 use crate::token::Token;
 
-/// The error message where Tokio's timers and sockets would panic.
-pub(crate) const NO_RUNTIME: &str = "this needs a Tokio runtime, and none is running here";
+/// Returns the current runtime, or the reason why Tokio's timers would panic here.
+pub(crate) fn runtime_with_timers() -> Result<runtime::Handle, &'static str> {
+    thread_local! {
+        /// The runtime that was checked last, and whether it has timers.
+        static CHECKED: Cell<Option<(runtime::Id, bool)>> = const { Cell::new(None) };
+    }
+    let runtime = runtime::Handle::try_current()
+        .map_err(|_| "this needs a Tokio runtime, and none is running here")?;
+    let has_timers = match CHECKED.get() {
+        Some((id, has_timers)) if id == runtime.id() => has_timers,
+        // The panic is the only way in which Tokio reports this.
+        _ => panic::catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).is_ok(),
+    };
+    CHECKED.set(Some((runtime.id(), has_timers)));
+    has_timers
+        .then_some(runtime)
+        .ok_or("this Tokio runtime has no timers; build it with `enable_all()`")
+}
 
 /// Locks a mutex even if another thread panicked while it held it, because other leases still have to be
 /// renewed. Such a panic may lose the change that was being made.

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 
 use super::shared::SharedLease;
-use crate::store::{Owned, Release, Store, StoreError};
+use crate::store::retry::once_more;
+use crate::store::{Release, Store};
 use crate::sync::now;
 
 /// The backoff between two tries: the first delay and the longest.
@@ -22,8 +23,8 @@ pub(crate) struct ReleaseJob {
     pub(crate) waited: Duration,
     /// When the lease has run out on the server at the latest, and further tries are pointless.
     pub(crate) until: Instant,
-    /// Receives the result of the first try.
-    pub(crate) first: Option<oneshot::Sender<Result<Owned, StoreError>>>,
+    /// Closed after the first try.
+    pub(crate) first: Option<oneshot::Sender<()>>,
 }
 
 impl ReleaseJob {
@@ -34,34 +35,37 @@ impl ReleaseJob {
         Self { release: lease.release(), template, waited, until, first: None }
     }
 
-    /// Releases the lock, and retries until the store has replied or the lease has run out.
-    pub(super) async fn run(self, store: &dyn Store) {
-        let Self { release, template, waited, until, mut first } = self;
+    /// Tries to release the lock, and returns whether the store has replied.
+    pub(super) async fn attempt(&mut self, store: &dyn Store) -> bool {
+        let Self { release, template, waited, until, first } = self;
+        let result = once_more(|| store.release(release)).await;
+        let (key, name) = (release.key.logged(), store.name());
+        match &result {
+            Ok(_) => tracing::debug!(%key, template, ?waited, "released"),
+            Err(error) if now() >= *until => tracing::warn!(
+                %key, template, ?waited, store = name, %error,
+                "release failed, the lock will expire"
+            ),
+            Err(error) => tracing::debug!(
+                %key, template, ?waited, store = name, %error,
+                "release failed, will be retried"
+            ),
+        }
+        *first = None;
+        result.is_ok()
+    }
+
+    /// Retries until the lease has run out, each time in one of `places`. Returns whether the store has replied.
+    pub(super) async fn retry(&mut self, store: &dyn Store, places: &Semaphore) -> bool {
         let (mut delay, longest) = BACKOFF;
-        loop {
-            let result = store.release(&release).await;
-            let give_up = now() + delay >= until;
-            let (key, name) = (release.key.logged(), store.name());
-            match &result {
-                Ok(_) => tracing::debug!(%key, template, ?waited, "released"),
-                Err(error) if give_up => tracing::warn!(
-                    %key, template, ?waited, store = name, %error,
-                    "release failed, the lock will expire"
-                ),
-                Err(error) => tracing::debug!(
-                    %key, template, ?waited, store = name, %error,
-                    "release failed, will be retried"
-                ),
+        while now() < self.until {
+            sleep(delay.min(self.until - now())).await;
+            let _place = places.acquire().await;
+            if self.attempt(store).await {
+                return true;
             }
-            let is_done = result.is_ok() || give_up;
-            if let Some(first) = first.take() {
-                let _ = first.send(result);
-            }
-            if is_done {
-                return;
-            }
-            sleep(delay).await;
             delay = (delay * 2).min(longest);
         }
+        false
     }
 }

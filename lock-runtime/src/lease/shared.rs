@@ -286,6 +286,16 @@ impl SharedLease {
         self.report(|| tracing::debug!(key = %key.logged(), template, ?waited, ?held, "released"));
     }
 
+    pub(crate) fn report_unconfirmed_release(&self) {
+        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
+        self.report(|| {
+            tracing::warn!(
+                key = %key.logged(), template, ?waited, ?held,
+                "released, but whether the lock was held to the end is unknown"
+            );
+        });
+    }
+
     pub(crate) fn report_failed_release(&self, error: &StoreError, store: &str) {
         let (Self { key, template, waited, .. }, held) = (self, self.held_for());
         self.report(|| {

@@ -10,12 +10,13 @@ use std::io;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{mem, process, thread};
 
 use tokio::runtime;
 use tokio::sync::Notify;
 
+use super::backlog::Backlog;
 use super::release::ReleaseJob;
 use super::schedule::{Due, Schedule};
 use super::shared::SharedLease;
@@ -23,6 +24,9 @@ use super::state::{Action, Event};
 use crate::clock::Clock;
 use crate::store::{Alarm, BoxFuture, Owned, Renewal, Renewed, Store};
 use crate::sync::lock;
+
+/// How often the store is probed while locks are held.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The handle of the thread, which ends when this is dropped and no release is pending.
 pub(crate) struct Watchdog(Arc<Shared>);
@@ -36,8 +40,9 @@ struct Shared {
     state: Mutex<State>,
     /// Notified when the thread has to wake earlier than planned.
     wake: Notify,
-    /// Notified when a release is done.
-    released: Notify,
+    /// Notified when a lease begins while probes are suspended.
+    resume_probes: Notify,
+    backlog: Arc<Backlog>,
 }
 
 #[derive(Default)]
@@ -47,9 +52,8 @@ struct State {
     /// Whether to renew all leases at once, because the store may have lost them.
     alarm: bool,
     schedule: Schedule,
-    releases: Vec<ReleaseJob>,
-    /// How many releases are queued or in flight.
-    pending_releases: usize,
+    /// Whether probes are suspended, because no lock is held.
+    is_idle: bool,
     /// Work that other tasks have handed to the thread.
     tasks: Vec<BoxFuture<'static, ()>>,
     /// When the thread plans to wake; `None`: not at all.
@@ -65,7 +69,8 @@ impl Watchdog {
             running: AtomicBool::new(false),
             state: Mutex::default(),
             wake: Notify::new(),
-            released: Notify::new(),
+            resume_probes: Notify::new(),
+            backlog: Arc::new(Backlog::new()),
         }))
     }
 
@@ -121,6 +126,7 @@ impl Watchdog {
                     let _ = report.send(Ok(()));
                     let starting = Arc::clone(&running.0);
                     runtime.spawn(async move { starting.store.start(alarm(&starting)).await });
+                    runtime.spawn(probe(Arc::clone(&running.0)));
                     // A subscriber of events, or a waker, may panic. All leases depend on this thread, so it
                     // goes on.
                     let watch = || runtime.block_on(run(&running.0));
@@ -135,6 +141,9 @@ impl Watchdog {
     /// Renews a lease and watches its deadline until it is forgotten.
     pub(crate) fn watch(&self, lease: &Arc<SharedLease>) {
         let mut state = self.0.state();
+        if mem::take(&mut state.is_idle) {
+            self.0.resume_probes.notify_one();
+        }
         if let Some(tick) = state.schedule.add(lease)
             && state.sleeps_beyond(tick, self.0.clock)
         {
@@ -150,12 +159,7 @@ impl Watchdog {
 
     /// Releases a lock in the background, and retries until the store has replied.
     pub(crate) fn release(&self, job: ReleaseJob) {
-        let mut state = self.0.state();
-        state.pending_releases += 1;
-        state.releases.push(job);
-        if state.releases.len() == 1 {
-            self.0.wake.notify_one();
-        }
+        self.0.backlog.add(job);
     }
 
     /// Runs a task on the thread, which has timers wherever this is called.
@@ -177,20 +181,9 @@ impl Watchdog {
         leases
     }
 
-    /// Waits until all background releases are done.
-    pub(crate) async fn released(&self) {
-        loop {
-            let released = self.0.released.notified();
-            if self.pending_releases() == 0 {
-                return;
-            }
-            released.await;
-        }
-    }
-
-    /// How many background releases are queued or in flight.
-    pub(crate) fn pending_releases(&self) -> usize {
-        self.0.state().pending_releases
+    /// The background releases.
+    pub(crate) fn backlog(&self) -> &Backlog {
+        &self.0.backlog
     }
 }
 
@@ -274,8 +267,8 @@ impl Shared {
         }
     }
 
-    /// Starts the renewals, the releases and the tasks that are due. Returns when to wake next, or `None` when
-    /// the manager is gone and no release is pending.
+    /// Starts the renewals and the tasks that are due. Returns when to wake next, or `None` when
+    /// the manager is gone.
     fn start_due(self: &Arc<Self>) -> Option<Wake> {
         let Due { renewals, lost } = self.due(self.clock.now());
         for (lease, cause) in lost {
@@ -289,21 +282,17 @@ impl Shared {
         for batch in shards.values().flat_map(|shard| shard.chunks(self.store.batching().size)) {
             tokio::spawn(Arc::clone(self).renew(batch.to_vec()));
         }
-        let (releases, tasks, next) = {
+        let (tasks, next) = {
             let mut state = self.state();
-            if state.closed && state.pending_releases == 0 {
+            if state.closed {
                 return None;
             }
             // A plan for a lease that has ended meanwhile is kept: otherwise each new lease would wake the
             // thread, which finds that the lease has ended, and sleeps without a plan again.
             let planned = state.asleep_until.filter(|until| *until > self.clock.now());
             state.asleep_until = state.schedule.next().into_iter().chain(planned).min();
-            (mem::take(&mut state.releases), mem::take(&mut state.tasks), state.asleep_until)
+            (mem::take(&mut state.tasks), state.asleep_until)
         };
-        for job in releases {
-            let pending = PendingRelease(Arc::clone(self));
-            tokio::spawn(async move { job.run(&*pending.0.store).await });
-        }
         for task in tasks {
             tokio::spawn(task);
         }
@@ -342,19 +331,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.0.running.store(false, Ordering::Release);
-        // A caller must not wait for a release that itself waits for the next thread.
-        self.0.state().releases.iter_mut().for_each(|job| job.first = None);
-    }
-}
-
-/// Counts a release as pending until it is dropped.
-struct PendingRelease(Arc<Shared>);
-
-impl Drop for PendingRelease {
-    fn drop(&mut self) {
-        self.0.state().pending_releases -= 1;
-        self.0.released.notify_waiters();
-        self.0.wake.notify_one();
+        self.0.backlog.dismiss_callers();
     }
 }
 
@@ -367,12 +344,39 @@ fn alarm(shared: &Arc<Shared>) -> Alarm {
     })
 }
 
-async fn run(shared: &Arc<Shared>) {
-    while let Some(next) = shared.start_due() {
-        tokio::select! {
-            () = shared.wake.notified() => {}
-            () = next.sleep() => {}
+/// Probes the store while locks are held. An idle manager sends nothing, so that a serverless database can sleep.
+async fn probe(shared: Arc<Shared>) {
+    let alarm = alarm(&shared);
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let is_idle = {
+            let mut state = shared.state();
+            state.is_idle = state.schedule.next().is_none();
+            state.is_idle
+        };
+        if is_idle {
+            shared.resume_probes.notified().await;
+        } else {
+            shared.store.probe(&alarm).await;
         }
+    }
+}
+
+/// Runs until the manager is gone and no release is pending.
+async fn run(shared: &Arc<Shared>) {
+    let leases = async {
+        while let Some(next) = shared.start_due() {
+            tokio::select! {
+                () = shared.wake.notified() => {}
+                () = next.sleep() => {}
+            }
+        }
+        shared.backlog.emptied().await;
+    };
+    tokio::select! {
+        biased;
+        () = leases => {}
+        () = shared.backlog.run(&shared.store) => {}
     }
 }
 

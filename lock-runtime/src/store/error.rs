@@ -1,24 +1,26 @@
 //! [`StoreError`]: why a store did not carry out a request.
 
 use std::error::Error;
+use std::fmt;
 
 use crate::sync::timed_out;
+use crate::text::printable;
+
+/// How many characters of a message are shown.
+const MAX_MESSAGE: usize = 2000;
 
 /// Why a store did not carry out a request.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug)]
 #[non_exhaustive]
 pub enum StoreError {
     /// The request was not executed, and a retry cannot help: wrong password, missing permission.
-    #[error(transparent)]
     Refused(Box<dyn Error + Send + Sync>),
     /// The request was not executed, and a retry may help: server down, loading, read-only.
-    #[error(transparent)]
     NotExecuted(Box<dyn Error + Send + Sync>),
-    /// The connection broke before the reply: the request may have been executed.
-    #[error(transparent)]
+    /// The connection broke before the reply, or was stale: the request may have been executed. The manager
+    /// repeats it once.
     Disconnected(Box<dyn Error + Send + Sync>),
     /// The reply did not arrive in time, or makes no sense: the request may have been executed.
-    #[error(transparent)]
     Unknown(Box<dyn Error + Send + Sync>),
 }
 
@@ -32,5 +34,26 @@ impl StoreError {
     #[must_use]
     pub fn may_have_run(&self) -> bool {
         matches!(self, Self::Disconnected(_) | Self::Unknown(_))
+    }
+
+    fn inner(&self) -> &(dyn Error + 'static) {
+        let (Self::Refused(inner)
+        | Self::NotExecuted(inner)
+        | Self::Disconnected(inner)
+        | Self::Unknown(inner)) = self;
+        &**inner
+    }
+}
+
+/// Writes the cause on one line, because a server may quote a key in it.
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        printable(&self.inner().to_string(), MAX_MESSAGE).fmt(f)
+    }
+}
+
+impl Error for StoreError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        self.inner().source()
     }
 }

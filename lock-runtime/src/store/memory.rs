@@ -6,7 +6,6 @@ use std::mem;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
@@ -15,7 +14,7 @@ use super::{
 };
 use crate::fence::Fence;
 use crate::key::Key;
-use crate::sync::{NO_RUNTIME, lock, now};
+use crate::sync::{lock, now, runtime_with_timers};
 use crate::token::Token;
 
 /// Keeps locks in the memory of this process, each with a fair queue, on the clock of Tokio's timers.
@@ -238,7 +237,7 @@ impl MemoryStore {
             };
             place.get_or_insert_with(|| Place { store: self, claim });
             claim.note_reply();
-            Handle::try_current().map_err(|_| StoreError::Refused(NO_RUNTIME.into()))?;
+            runtime_with_timers().map_err(|why| StoreError::Refused(why.into()))?;
             let until = claim.wait_until.map_or(poll_at, |until| until.min(poll_at));
             let _ = timeout_at(until.into(), wake.notified()).await;
         }

@@ -46,4 +46,35 @@ impl Options {
             redis: RedisOptions::default(),
         }
     }
+
+    /// Logs a warning for each option that is set, and has no effect on this kind of store.
+    #[allow(clippy::unused_self, reason = "without features, there are no such options")]
+    pub(crate) fn warn_about_ignored(&self, store: &str) {
+        let options: &[(&str, bool, &[&str])] = &[
+            #[cfg(feature = "redis")]
+            ("replicas", self.redis.replicas > 0, &["redis"]),
+            #[cfg(feature = "redis")]
+            ("fence_floor", self.redis.fence_floor > 0, &["redis"]),
+            #[cfg(feature = "postgres")]
+            ("notifications", self.postgres.notifications.is_some(), &["postgres"]),
+            #[cfg(feature = "tls")]
+            ("certificates", !self.certificates.is_empty(), &["redis", "postgres", "etcd"]),
+            #[cfg(any(
+                feature = "redis",
+                feature = "postgres",
+                feature = "etcd",
+                feature = "zookeeper"
+            ))]
+            (
+                "credentials",
+                self.credentials.is_some(),
+                &["redis", "postgres", "etcd", "zookeeper"],
+            ),
+        ];
+        for (option, is_set, stores) in options {
+            if *is_set && !stores.contains(&store) {
+                tracing::warn!(option, store, "this store ignores the option");
+            }
+        }
+    }
 }

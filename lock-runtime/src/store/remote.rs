@@ -10,11 +10,27 @@ pub(crate) mod credentials;
 pub(crate) mod error;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd"))]
 pub(crate) mod pool;
+pub(crate) mod sender;
 pub(crate) mod single_flight;
 
 use tokio::runtime;
 
-use crate::sync::NO_RUNTIME;
+use crate::sync::runtime_with_timers;
+
+/// How long a connection is idle before TCP keep-alive begins: less than the minute after which the most eager
+/// balancers forget it.
+#[cfg(any(feature = "redis", feature = "postgres", feature = "etcd"))]
+pub(crate) const KEEP_ALIVE: std::time::Duration = std::time::Duration::from_secs(30);
+
+/// What is known about a failed request, as in [`StoreError`](super::StoreError).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    #[cfg(any(feature = "postgres", feature = "etcd", feature = "zookeeper", test))]
+    Refused,
+    NotExecuted,
+    Disconnected,
+    Unknown,
+}
 
 /// An error that several callers can receive.
 pub(crate) trait SharedError: Clone + Send + Sync + 'static {
@@ -33,5 +49,5 @@ pub(crate) fn authority(host: &str, port: u16) -> String {
 /// The runtime that this is called on. Tokio panics where its timers or sockets are used without
 /// one.
 pub(crate) fn current_runtime<E: SharedError>() -> Result<runtime::Handle, E> {
-    runtime::Handle::try_current().map_err(|_| E::refused(NO_RUNTIME.to_owned()))
+    runtime_with_timers().map_err(|why| E::refused(why.to_owned()))
 }

@@ -20,6 +20,17 @@ struct Scheme {
     open: Option<Open>,
 }
 
+impl Scheme {
+    /// The kind of server, whatever the topology and the encryption.
+    fn family(&self) -> &'static str {
+        match self.feature {
+            "" => self.name,
+            "tls" => "redis",
+            feature => feature.trim_end_matches("-tls"),
+        }
+    }
+}
+
 /// Describes a kind of URL. Without its feature, the path to its store is not compiled.
 macro_rules! scheme {
     ($name:literal, $feature:literal, $open:path) => {
@@ -90,7 +101,9 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
         );
         return Err(LockError::not_configured(what));
     }
-    open(&format!("{name}:{rest}"), options)
+    let store = open(&format!("{name}:{rest}"), options)?;
+    options.warn_about_ignored(scheme.family());
+    Ok(store)
 }
 
 #[cfg_attr(

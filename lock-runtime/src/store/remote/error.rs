@@ -1,5 +1,6 @@
 //! [`RemoteError`]: the error of stores whose clients have none of their own.
 
+pub(crate) use super::Kind;
 use super::SharedError;
 use crate::store::StoreError;
 use crate::sync::timed_out;
@@ -10,15 +11,6 @@ use crate::sync::timed_out;
 pub(crate) struct RemoteError {
     pub(crate) kind: Kind,
     message: String,
-}
-
-/// What is known about the request, as in [`StoreError`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Refused,
-    NotExecuted,
-    Disconnected,
-    Unknown,
 }
 
 impl RemoteError {

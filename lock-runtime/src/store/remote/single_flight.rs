@@ -53,7 +53,10 @@ impl<T: Clone + Send + Sync + 'static, E: SharedError> SingleFlight<T, E> {
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let Attempt { mut outcome, until } = self.join_or_start(limit, attempt)?;
-        let interrupted = || E::not_executed("the attempt was interrupted".to_owned());
+        let interrupted = || {
+            let why = "its runtime has ended, or was built without `enable_all()`";
+            E::not_executed(format!("the attempt was interrupted: {why}"))
+        };
         match timeout_at(until, outcome.wait_for(Option::is_some)).await {
             Ok(Ok(outcome)) => outcome.clone().unwrap_or_else(|| Err(interrupted())),
             Ok(Err(_)) => Err(interrupted()),

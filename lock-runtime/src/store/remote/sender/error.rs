@@ -1,0 +1,55 @@
+//! [`SendError`]: why a request has no reply.
+
+use std::time::Duration;
+
+use crate::store::remote::Kind;
+use crate::sync::timed_out;
+
+/// Why a request has no reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SendError {
+    /// The connection is silent.
+    #[error("{}", timed_out("no reply"))]
+    NoReply,
+    /// The connection is silent, and the request never left the queue.
+    #[error("{}", timed_out("no reply"))]
+    NotSent,
+    /// The connection is silent after an idle time, so a new one may work.
+    #[error("{}", timed_out("no reply"))]
+    Stale,
+    #[error("the runtime of the connection has ended")]
+    Closed,
+    #[error("the store is overloaded: no reply within {0:?}")]
+    Overdue(Duration),
+    #[error("the store is overloaded: the request could not be sent within {0:?}")]
+    QueuedTooLong(Duration),
+    #[error("the store is overloaded: {0} requests are waiting to be sent")]
+    QueueFull(usize),
+}
+
+impl SendError {
+    /// What is known about the request.
+    pub(crate) fn kind(self) -> Kind {
+        match self {
+            Self::NoReply | Self::Overdue(_) => Kind::Unknown,
+            Self::Stale | Self::Closed => Kind::Disconnected,
+            Self::NotSent | Self::QueuedTooLong(_) | Self::QueueFull(_) => Kind::NotExecuted,
+        }
+    }
+
+    /// The same error of a request that never left the queue.
+    pub(super) fn unsent(self) -> Self {
+        match self {
+            Self::NoReply => Self::NotSent,
+            Self::Overdue(limit) => Self::QueuedTooLong(limit),
+            other => other,
+        }
+    }
+}
+
+#[cfg(any(feature = "postgres", feature = "etcd", feature = "zookeeper"))]
+impl From<SendError> for crate::store::remote::error::RemoteError {
+    fn from(error: SendError) -> Self {
+        Self::new(error.kind(), error.to_string())
+    }
+}

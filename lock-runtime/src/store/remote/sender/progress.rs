@@ -1,0 +1,95 @@
+//! [`Progress`]: when a connection last had a reply, and so how long its requests may wait.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::time::timeout_at;
+
+use super::error::SendError;
+use crate::sync::{lock, now};
+
+/// How long a request may take while others get replies, in timeouts.
+pub(super) const MAX_TIMEOUTS: u32 = 30;
+
+#[derive(Debug)]
+pub(super) struct Progress {
+    timeout: Duration,
+    silence: Mutex<Silence>,
+    is_stalled: AtomicBool,
+}
+
+/// The time since the last reply.
+#[derive(Debug)]
+struct Silence {
+    since: Instant,
+    /// Whether it began with a timeout or more without requests, in which a balancer may have forgotten the
+    /// connection.
+    began_idle: bool,
+    /// Until when it is excused, because this process was too busy to send or to read. At most once.
+    excused_until: Option<Instant>,
+}
+
+impl Silence {
+    fn begin() -> Self {
+        Self { since: now(), began_idle: false, excused_until: None }
+    }
+}
+
+impl Progress {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout, silence: Mutex::new(Silence::begin()), is_stalled: AtomicBool::new(false) }
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Records a request on a connection that had none.
+    pub(super) fn resume(&self, at: Instant) {
+        let mut silence = lock(&self.silence);
+        silence.began_idle |= !self.is_stalled() && at - silence.since >= self.timeout;
+    }
+
+    pub(super) fn note_reply(&self) {
+        let mut silence = lock(&self.silence);
+        *silence = Silence::begin();
+        self.is_stalled.store(false, Ordering::Relaxed);
+    }
+
+    /// Awaits the reply to a request that began at `since`, for as long as the connection makes progress. Calls
+    /// `stalled` if it is the first to see that there is none.
+    pub(super) async fn in_time<F: Future + Unpin>(
+        &self,
+        since: Instant,
+        mut reply: F,
+        stalled: impl FnOnce(),
+    ) -> Result<F::Output, SendError> {
+        let mut deadline = since + self.timeout;
+        loop {
+            if let Ok(reply) = timeout_at(deadline.into(), &mut reply).await {
+                return Ok(reply);
+            }
+            let (mut silence, now) = (lock(&self.silence), now());
+            let (late, next) = (now - deadline, silence.since + self.timeout);
+            if next <= now && late > self.timeout / 10 {
+                silence.excused_until.get_or_insert(now + late.min(self.timeout));
+            }
+            deadline = silence.excused_until.map_or(next, |excused| excused.max(next));
+            if deadline <= now {
+                let error = if silence.began_idle { SendError::Stale } else { SendError::NoReply };
+                let was_stalled = self.is_stalled.swap(true, Ordering::Relaxed);
+                drop(silence);
+                if !was_stalled {
+                    stalled();
+                }
+                return Err(error);
+            }
+            let limit = self.timeout * MAX_TIMEOUTS;
+            if now >= since + limit {
+                return Err(SendError::Overdue(limit));
+            }
+            deadline = deadline.min(since + limit);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The sender on a made-up clock, with a server that echoes numbers.
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::*;
+use crate::store::footprint::Footprint;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+const SLOW: Duration = Duration::from_millis(400);
+const SILENT: Duration = Duration::from_secs(3600);
+
+struct Echo {
+    delay: Duration,
+    batches: Mutex<Vec<Vec<usize>>>,
+    finished: Mutex<Vec<usize>>,
+}
+
+impl Transport for Echo {
+    type Request = usize;
+    type Reply = usize;
+
+    const BATCH: usize = 3;
+    const IN_FLIGHT: usize = 1;
+
+    async fn send(&self, batch: Vec<usize>) -> Vec<usize> {
+        lock(&self.batches).push(batch.clone());
+        sleep(self.delay).await;
+        lock(&self.finished).extend(&batch);
+        batch
+    }
+}
+
+fn sender(delay: Duration) -> Sender<Echo> {
+    Sender::new(Echo { delay, batches: Mutex::default(), finished: Mutex::default() }, TIMEOUT)
+}
+
+fn batches(sender: &Sender<Echo>) -> Vec<Vec<usize>> {
+    lock(&sender.shared.transport.batches).clone()
+}
+
+async fn burst(sender: &Sender<Echo>, size: usize) -> Vec<Outcome<Echo>> {
+    join_all((0..size).map(|n| sender.send(Lane::Other, n))).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_a_burst_in_order_beyond_the_timeout() {
+    let (sender, began) = (sender(SLOW), now());
+    let sent: Vec<_> = burst(&sender, 12).await.into_iter().map(Result::unwrap).collect();
+    assert!(sent.iter().map(|sent| sent.reply).eq(0..12));
+    assert_eq!(batches(&sender), [&[0][..], &[1, 2, 3], &[4, 5, 6], &[7, 8, 9], &[10, 11]]);
+    assert_eq!(sent[11].at - began, SLOW * 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_renewals_at_once_and_releases_next() {
+    let (sender, began) = (sender(SLOW), now());
+    let later = async {
+        sleep(SLOW / 2).await;
+        tokio::join!(sender.send(Lane::Release, 100), sender.send(Lane::Renewal, 200)).1
+    };
+    let (_, renewed) = tokio::join!(burst(&sender, 7), later);
+    assert_eq!(renewed.unwrap().at - began, SLOW / 2);
+    assert_eq!(batches(&sender), [&[0][..], &[1, 2, 3], &[200], &[100, 4, 5], &[6]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn finishes_a_dropped_request_only_if_it_was_sent() {
+    let (sender, sent, queued) = (sender(SLOW), Footprint::default(), Footprint::default());
+    assert!(sender.send(Lane::Acquire(&sent), 1).now_or_never().is_none());
+    assert!(sender.send(Lane::Acquire(&queued), 2).now_or_never().is_none());
+    sender.send(Lane::Other, 3).await.unwrap();
+    assert_eq!(*lock(&sender.shared.transport.finished), [1, 3]);
+    assert!(!sent.is_empty() && queued.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn passes_callers_that_are_not_polled() {
+    let sender = sender(SLOW);
+    let mut parked = Box::pin(burst(&sender, 8));
+    assert!(parked.as_mut().now_or_never().is_none());
+    assert_eq!(sender.send(Lane::Other, 8).await.unwrap().reply, 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn fails_all_requests_after_one_timeout_of_silence() {
+    let (sender, began) = (sender(SILENT), now());
+    let errors: Vec<_> = burst(&sender, 20).await.into_iter().map(Result::unwrap_err).collect();
+    assert_eq!((errors[0], errors[19]), (SendError::NoReply, SendError::NotSent));
+    assert_eq!(now() - began, TIMEOUT);
+    assert!(sender.is_stalled());
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_silence_after_an_idle_time_as_stale() {
+    let sender = sender(SILENT);
+    sleep(TIMEOUT).await;
+    assert!(burst(&sender, 20).await.iter().all(|sent| matches!(sent, Err(SendError::Stale))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn limits_the_time_in_the_queue() {
+    let (sender, began) = (sender(SLOW), now());
+    let last = burst(&sender, 300).await.pop().unwrap();
+    assert_eq!(last.unwrap_err(), SendError::QueuedTooLong(TIMEOUT * 30));
+    assert_eq!(now() - began, TIMEOUT * 30);
+    assert!(!sender.is_stalled());
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_acquires_but_no_releases_when_full() {
+    let sender = sender(SLOW);
+    let admit = |lane| sender.shared.admit(lane, 0, now());
+    let _waiting: Vec<_> = (0..=MAX_QUEUED).map(|_| admit(Lane::Other).ok().unwrap()).collect();
+    assert_eq!(admit(Lane::Other).err(), Some(SendError::QueueFull(MAX_QUEUED)));
+    assert!(admit(Lane::Release).is_ok() && admit(Lane::Renewal).is_ok());
+}
