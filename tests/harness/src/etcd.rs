@@ -14,7 +14,7 @@ use crate::{Certificates, Child, eventually, port};
 const READY: &str = "ready to serve client requests";
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Three members of a running cluster.
+/// The members of a running cluster.
 #[derive(Debug)]
 pub struct Etcd {
     members: Vec<Member>,
@@ -37,7 +37,7 @@ impl Etcd {
     ///
     /// If etcd is not installed or does not start.
     pub async fn start() -> Self {
-        Self::create(None, &[]).await
+        Self::create(3, None, &[]).await
     }
 
     /// Starts three members with further settings, such as `--quota-backend-bytes=16777216`.
@@ -46,7 +46,7 @@ impl Etcd {
     ///
     /// If etcd is not installed or does not start.
     pub async fn start_with(settings: &[&str]) -> Self {
-        Self::create(None, settings).await
+        Self::create(3, None, settings).await
     }
 
     /// Starts three members whose clients have to use TLS.
@@ -55,12 +55,21 @@ impl Etcd {
     ///
     /// If etcd is not installed or does not start.
     pub async fn start_with_tls(certificates: &Certificates) -> Self {
-        Self::create(Some(certificates.clone()), &[]).await
+        Self::create(3, Some(certificates.clone()), &[]).await
     }
 
-    async fn create(certificates: Option<Certificates>, settings: &[&str]) -> Self {
+    /// Starts a cluster of one member, with further settings.
+    ///
+    /// # Panics
+    ///
+    /// If etcd is not installed or does not start.
+    pub async fn start_alone(settings: &[&str]) -> Self {
+        Self::create(1, None, settings).await
+    }
+
+    async fn create(count: usize, certificates: Option<Certificates>, settings: &[&str]) -> Self {
         let dir = TempDir::with_prefix("etcd-").expect("a folder can be created");
-        let addresses: Vec<_> = (0..3).map(|_| (port::free(), port::free())).collect();
+        let addresses: Vec<_> = (0..count).map(|_| (port::free(), port::free())).collect();
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
         let mut cluster = Self { members: Vec::new(), dir, certificates, settings };
         for number in 0..addresses.len() {
@@ -92,6 +101,40 @@ impl Etcd {
         command.args(["--initial-advertise-peer-urls", &format!("http://{peers}")]);
         command.args(["--initial-cluster", &all.join(",")]);
         Child::spawn(command.args(&self.settings))
+    }
+
+    /// Returns the address of a member for clients.
+    #[must_use]
+    pub fn addr(&self, member: usize) -> SocketAddr {
+        self.members[member].clients
+    }
+
+    /// Demands logins: `root:secret`, or `app:pw` for the keys below `lock-runtime/`. Returns the URL of `app`.
+    #[must_use]
+    pub fn enable_logins(&self) -> String {
+        for command in [
+            "user add root:secret",
+            "user grant-role root root",
+            "role add app",
+            "role grant-permission app --prefix=true readwrite lock-runtime/",
+            "user add app:pw",
+            "user grant-role app app",
+            "auth enable",
+        ] {
+            self.ctl(&command.split(' ').collect::<Vec<_>>());
+        }
+        self.url().replace("://", "://app:pw@")
+    }
+
+    /// Starts `etcd grpc-proxy` in front of the first member, and returns its process and its URL.
+    pub async fn grpc_proxy(&self) -> (Child, String) {
+        let (addr, mut command) = (port::free(), Command::new("etcd"));
+        command.current_dir(self.dir.path()).args(["grpc-proxy", "start"]);
+        command.arg(format!("--endpoints={}", self.addr(0))).arg(format!("--listen-addr={addr}"));
+        let child = Child::spawn(command.arg(format!("--advertise-client-url={addr}")));
+        eventually("the proxy listens", LIMIT, async || TcpStream::connect(addr).await.is_ok())
+            .await;
+        (child, format!("etcd://{addr}"))
     }
 
     /// Returns the URL of all members.
@@ -130,17 +173,9 @@ impl Etcd {
     ///
     /// If a member does not reply.
     pub async fn load(&self) -> (u64, u64) {
-        let (mut messages, mut connections) = (0, 0);
+        let messages = self.metric("grpc_server_msg_received_total").await;
+        let mut connections = 0;
         for member in &self.members {
-            let mut stream = TcpStream::connect(member.clients).await.expect("the member accepts");
-            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.expect("the member reads");
-            let mut reply = String::new();
-            stream.read_to_string(&mut reply).await.expect("the member replies");
-            let received =
-                reply.lines().filter(|line| line.starts_with("grpc_server_msg_received_total"));
-            messages += received
-                .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
-                .sum::<u64>();
             let port = format!("sport = :{}", member.clients.port());
             let sockets = Command::new("ss").args(["-Htn", "state", "established", &port]).output();
             let sockets =
@@ -148,6 +183,25 @@ impl Etcd {
             connections += sockets.lines().count() as u64;
         }
         (messages, connections)
+    }
+
+    /// Returns the sum of a metric over all members and labels.
+    ///
+    /// # Panics
+    ///
+    /// If a member does not reply.
+    pub async fn metric(&self, name: &str) -> u64 {
+        let mut sum = 0;
+        for member in &self.members {
+            let mut stream = TcpStream::connect(member.clients).await.expect("the member accepts");
+            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.expect("the member reads");
+            let mut reply = String::new();
+            stream.read_to_string(&mut reply).await.expect("the member replies");
+            let series = reply.lines().filter(|line| line.starts_with(name));
+            sum +=
+                series.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>();
+        }
+        sum
     }
 
     /// Returns the number of the leader.

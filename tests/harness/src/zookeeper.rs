@@ -31,7 +31,7 @@ const JARS: [&str; 7] = [
 #[derive(Debug)]
 pub struct ZooKeeper {
     servers: Vec<Member>,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 #[derive(Debug)]
@@ -48,6 +48,15 @@ impl ZooKeeper {
     ///
     /// If ZooKeeper is not installed or does not start.
     pub async fn start(count: usize) -> Self {
+        Self::start_with(count, "").await
+    }
+
+    /// Starts servers with further lines of `zoo.cfg`, which override the usual ones.
+    ///
+    /// # Panics
+    ///
+    /// If ZooKeeper is not installed or does not start.
+    pub async fn start_with(count: usize, settings: &str) -> Self {
         let dir = TempDir::with_prefix("zookeeper-").expect("a folder can be created");
         let mut members = String::new();
         for number in 1..=count {
@@ -62,7 +71,7 @@ impl ZooKeeper {
             let settings = format!(
                 "tickTime=200\nmaxSessionTimeout=120000\ninitLimit=50\nsyncLimit=25\ndataDir={}\n\
                  clientPort={}\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n\
-                 4lw.commands.whitelist=srvr\n{}",
+                 4lw.commands.whitelist=srvr\n{}{settings}\n",
                 data.display(),
                 addr.port(),
                 if count > 1 { &members } else { "" }
@@ -76,7 +85,7 @@ impl ZooKeeper {
             let child = Child::spawn(&java);
             servers.push(Member { command: java, child, addr });
         }
-        let ensemble = Self { servers, _dir: dir };
+        let ensemble = Self { servers, dir };
         for server in 0..count {
             ensemble.wait_until_ready(server).await;
         }
@@ -90,6 +99,12 @@ impl ZooKeeper {
                 && self.reconnect_and_close(server, 0).await.is_some_and(|granted| granted > 0)
         };
         eventually("the server is ready", LIMIT, is_ready).await;
+    }
+
+    /// Returns the address of a server for clients.
+    #[must_use]
+    pub fn addr(&self, server: usize) -> SocketAddr {
+        self.servers[server].addr
     }
 
     /// Returns the URL of all servers.
@@ -209,6 +224,27 @@ impl ZooKeeper {
     /// Kills a server.
     pub fn kill(&self, server: usize) {
         self.servers[server].child.kill();
+    }
+
+    /// Overrides a line of `zoo.cfg` for the next start of a server.
+    ///
+    /// # Panics
+    ///
+    /// If the file cannot be changed.
+    pub fn configure(&self, server: usize, setting: &str) {
+        let file = self.dir.path().join(format!("{}/zoo.cfg", server + 1));
+        let settings = fs::read_to_string(&file).expect("the file is readable");
+        fs::write(file, format!("{settings}{setting}\n")).expect("the file is writable");
+    }
+
+    /// Deletes the data of a killed server.
+    ///
+    /// # Panics
+    ///
+    /// If it has none.
+    pub fn erase(&self, server: usize) {
+        let data = self.dir.path().join(format!("{}/version-2", server + 1));
+        fs::remove_dir_all(data).expect("the server has data");
     }
 
     /// Starts a killed server again, with its data.
