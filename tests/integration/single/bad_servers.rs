@@ -108,13 +108,16 @@ async fn hides_passwords_in_errors_about_invalid_urls() {
         "redis://user:sw0rd%40f1sh@localhost:port",
         "redis://user:sw0rd%2Ff1sh@localhost:port",
         "redis://sw0rdf1sh:port",
+        "redis+unix:///user:sw0rdf1sh@/no/such/socket",
+        "redis+unix:///no/such/socket?pass=x&swordfish",
+        "redis+unix:///no/such/socket&pass=sw0rdf1sh",
         "rediss://user:sw0rdf1sh@localhost:port",
         "redis+unix://user:sw0rdf1sh@?db=x",
         "redis+unix:///no/such/socket?pass=sw0rdf1sh&db=x",
         "redis+unix:///no/such/socket?pass=sw0rdf1sh",
     ];
     for url in urls {
-        let error = refused(url, &["sw0rd", "f1sh", "%40", "%2F"]).await;
+        let error = refused(url, &["sw0rd", "f1sh", "swordfish", "%40", "%2F"]).await;
         let typed =
             matches!(error, LockError::NotConfigured { .. } | LockError::Unavailable { .. });
         assert!(typed, "{error}");

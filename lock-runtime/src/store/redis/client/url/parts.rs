@@ -88,7 +88,13 @@ impl Url {
         let (text, query) = text.split_once('?').unwrap_or((text, ""));
         let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
         let is_socket = kind == Kind::Socket;
-        if fragment.contains('@') || !is_socket && path.contains('@') {
+        // The path is shown in errors and logs.
+        if path.contains("pass=") || path.contains("password=") {
+            return Err("there is no `?` before the options".into());
+        }
+        let has_login =
+            path.rsplit_once('@').is_some_and(|(login, _)| !is_socket || login.contains(':'));
+        if fragment.contains('@') || has_login {
             // What is taken for a path is the rest of a password.
             return Err("`/`, `?` or `#` comes before the `@`".into());
         }
@@ -211,13 +217,15 @@ impl Options {
     }
 }
 
-/// Describes an unknown option. If an `@` follows, its name is the rest of a password.
+/// Describes an unknown option. Before an `@` or behind a password, its name may be the rest of a password.
 fn unknown(kind: Kind, query: &str, name: &str) -> String {
     if query.contains('@') {
         return "`?` comes before the `@`, or an option is unknown".into();
     }
     let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    let name = if is_name { format!(" `{name}`") } else { String::new() };
+    let mut earlier = query.split('&').take_while(|option| option.split('=').next() != Some(name));
+    let is_secret = earlier.any(|option| option.contains("pass"));
+    let name = if is_name && !is_secret { format!(" `{name}`") } else { String::new() };
     let known: Vec<_> = kind.options().iter().map(|known| format!("`{known}`")).collect();
     format!(
         "unknown option{name}: a URL can set {}; `LockManager::builder()` sets the rest, such as \
