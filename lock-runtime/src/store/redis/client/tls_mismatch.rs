@@ -41,22 +41,28 @@ pub(crate) async fn explain<T>(
 async fn is_plain(address: &ConnectionAddr, patience: Duration) {
     if let ConnectionAddr::TcpTls { host, port, .. } = address {
         sleep(patience).await;
-        if matches!(first_byte(host, *port, b"PING\r\n").await, Ok(b'+' | b'-')) {
+        if replies_plainly(host, *port).await {
             return;
         }
     }
     pending::<()>().await;
 }
 
-/// Whether a server that should not speak TLS does.
+/// Whether a server that should not speak TLS does. A plain server is ruled out first, because it would not reply
+/// to the handshake, and no new connection is made in that time.
 async fn speaks_tls(address: &ConnectionAddr) -> bool {
     const ALERT: u8 = 21;
     match address {
         ConnectionAddr::Tcp(host, port) => {
-            matches!(first_byte(host, *port, &CLIENT_HELLO).await, Ok(ALERT))
+            !replies_plainly(host, *port).await
+                && matches!(first_byte(host, *port, &CLIENT_HELLO).await, Ok(ALERT))
         }
         _ => false,
     }
+}
+
+async fn replies_plainly(host: &str, port: u16) -> bool {
+    matches!(first_byte(host, port, b"PING\r\n").await, Ok(b'+' | b'-'))
 }
 
 /// Returns the first byte of the reply to `request`, on a connection of its own.
