@@ -47,7 +47,16 @@ impl<C: Connect> Pool<C> {
 
     /// Returns a healthy connection for the current runtime, connecting if necessary.
     pub(crate) async fn connection(&self) -> Result<C::Connection, C::Error> {
-        self.of_current_runtime()?.connection().await
+        self.of_current_runtime()?.connection(Duration::MAX).await
+    }
+
+    /// The same for a renewal, which joins no attempt to connect that has taken longer than `patience`. That
+    /// attempt may have begun in an outage, and fail only after the lease has run out.
+    pub(crate) async fn connection_within(
+        &self,
+        patience: Duration,
+    ) -> Result<C::Connection, C::Error> {
+        self.of_current_runtime()?.connection(patience).await
     }
 
     fn of_current_runtime(&self) -> Result<Arc<RuntimeConnection<C>>, C::Error> {
@@ -101,9 +110,12 @@ impl<C: Connect> RuntimeConnection<C> {
         self.runtime_ended.load(Ordering::Acquire)
     }
 
-    async fn connection(&self) -> Result<C::Connection, C::Error> {
+    async fn connection(&self, patience: Duration) -> Result<C::Connection, C::Error> {
         if let Some(connection) = self.current.value().filter(C::is_healthy) {
             return Ok(connection);
+        }
+        if lock(&self.connecting_since).is_some_and(|since| since.elapsed() > patience) {
+            self.current.detach();
         }
         let connect = || {
             let connector = Arc::clone(&self.connector);

@@ -73,6 +73,12 @@ impl<T: Clone + Send + Sync + 'static, E: SharedError> SingleFlight<T, E> {
         let _ = self.join_or_start(limit, attempt);
     }
 
+    /// Lets the next caller start a new attempt. The one in progress goes on for its callers.
+    #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd"))]
+    pub(super) fn detach(&self) {
+        lock(&self.0).attempt = None;
+    }
+
     fn join_or_start<F>(
         &self,
         limit: Duration,
