@@ -16,6 +16,7 @@ needs() { # program, and the Debian packages that contain it
 }
 needs redis-server redis-server
 needs redis-cli redis-tools
+PATH="$PATH:/usr/sbin" needs nutcracker nutcracker
 needs faketime faketime
 needs ip iproute2
 needs openssl openssl

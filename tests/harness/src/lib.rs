@@ -1,6 +1,6 @@
 //! Starts real servers for tests, watches them and disturbs them.
 //!
-//! - [`Server`] is a `redis-server` process for one test.
+//! - [`Server`] is a `redis-server` process for one test, [`Twemproxy`] a proxy in front of it.
 //! - [`Sentinels`] is a master with replicas and sentinels, [`Cluster`] a Redis Cluster.
 //! - [`Network`] gives each server a node of its own, and partitions them.
 //! - [`Etcd`] is a cluster of three members, [`ZooKeeper`] one server or several.
@@ -40,6 +40,7 @@ mod proxy;
 mod sentinels;
 mod server;
 mod spawn;
+mod twemproxy;
 mod url;
 mod zookeeper;
 
@@ -61,5 +62,6 @@ pub use proxy::{Mode, Proxy};
 pub use rustix::process::Signal;
 pub use sentinels::Sentinels;
 pub use server::{Server, ServerBuilder};
+pub use twemproxy::Twemproxy;
 pub use url::redlock_url;
 pub use zookeeper::ZooKeeper;
