@@ -3,3 +3,4 @@
 mod failover;
 mod locks;
 mod slots;
+mod stale_map;

@@ -5,4 +5,5 @@ mod faults;
 mod identity;
 mod input;
 mod leases;
+mod look_ups;
 mod votes;

@@ -1,4 +1,5 @@
-//! What every topology has: users, passwords and TLS.
+//! What every topology has: users, passwords, TLS and bursts.
 
+mod bursts;
 mod permissions;
 mod tls;

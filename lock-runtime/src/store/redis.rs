@@ -139,9 +139,12 @@ impl From<ClientError> for StoreError {
     fn from(error: ClientError) -> Self {
         let kind = match error.kind {
             Kind::Refused => StoreError::Refused,
-            Kind::Moved(_) | Kind::Ask(_) | Kind::TryAgain | Kind::NoScript | Kind::NotExecuted => {
-                StoreError::NotExecuted
-            }
+            Kind::Moved(_)
+            | Kind::Ask(_)
+            | Kind::TryAgain
+            | Kind::NoScript
+            | Kind::Stale
+            | Kind::NotExecuted => StoreError::NotExecuted,
             Kind::Disconnected => StoreError::Disconnected,
             Kind::Failed | Kind::Unknown => StoreError::Unknown,
         };

@@ -110,11 +110,13 @@ async fn f02_leaves_nothing_of_a_call_dropped_before_sending() {
         let end = run(&locks, id, &runs).now_or_never(); // polled once, and dropped
         assert!(end.is_none(), "{end:?}");
     }
-    for id in 200..250 {
-        let key = format!("orphan:{id}");
-        log.wait_for(|entry| is_release(entry, &key), SOON).await;
-        assert!(words(&log, &key).is_empty(), "the request was sent");
-        wait_until_absent(&mut redis, &key, AT_ONCE).await;
+    // The first request found the connection idle, and went out at once.
+    log.wait_for(|entry| is_release(entry, "orphan:200"), SOON).await;
+    wait_until_absent(&mut redis, "orphan:200", AT_ONCE).await;
+    locks.shutdown().await;
+    log.settle().await;
+    for id in 201..250 {
+        assert!(log.commands_on(&format!("orphan:{id}")).is_empty(), "a request was sent");
     }
     assert_eq!(runs.load(Ordering::Relaxed), 0);
 }

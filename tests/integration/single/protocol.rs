@@ -132,7 +132,11 @@ async fn declares_the_keys_of_scripts() {
         KEYS.iter().flat_map(|(key, helpers)| [key].into_iter().chain(helpers)).collect();
     let inside = |entry: &Entry| {
         let has_no_key = ["TIME", "PUBSUB", "PUBLISH"].iter().any(|name| entry.is(name));
-        entry.from_script() && !has_no_key && !declared.iter().any(|key| entry.has(key))
+        let is_check = entry.has("lock-runtime:fence:{start}"); // of `connect`
+        entry.from_script()
+            && !has_no_key
+            && !is_check
+            && !declared.iter().any(|key| entry.has(key))
     };
     assert_eq!(log.count(inside), 0, "a script touches a key that it does not declare");
 }

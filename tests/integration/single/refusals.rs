@@ -299,11 +299,19 @@ async fn f52_reports_a_server_without_free_connections() {
     eventually("a connection is free", SOON, connected).await;
 }
 
+/// Returns a manager whose user has lost the permission for a command.
+async fn connect_and_forbid(server: &Server, command: &str) -> LockManager {
+    let mut redis = server.connection().await;
+    run(&mut redis, "ACL SETUSER app reset on >pass ~* &* +@all").await;
+    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    run(&mut redis, &format!("ACL SETUSER app -{command}")).await;
+    locks
+}
+
 #[tokio::test]
 async fn f50_names_a_missing_permission_of_a_script_at_once() {
     let (server, _, mut redis) = setup().await;
-    run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -set").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = connect_and_forbid(&server, "set").await;
     let start = Instant::now();
     let error = locks.lock("k").wait(SOON).await.unwrap_err();
     assert!(start.elapsed() < ms(1_000), "{:?}", start.elapsed());
@@ -318,8 +326,7 @@ async fn f58_leaves_no_lock_when_a_script_fails_midway() {
     let (server, holder, mut redis) = setup().await;
     let mut failed = Vec::new();
     for command in COMMANDS {
-        run(&mut redis, &format!("ACL SETUSER app reset on >pass ~* &* +@all -{command}")).await;
-        let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+        let locks = connect_and_forbid(&server, command).await;
         let held = holder.lock("busy").await.unwrap();
         for key in ["free", "busy"] {
             match locks.lock(key).fenced().wait(ms(50)).await {
@@ -342,9 +349,8 @@ async fn f58_leaves_no_lock_when_a_script_fails_midway() {
 
 #[tokio::test]
 async fn f50_names_a_missing_permission_to_read_the_lock() {
-    let (server, _, mut redis) = setup().await;
-    run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -get").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let server = Server::start().await;
+    let locks = connect_and_forbid(&server, "get").await;
     let error = locks.lock("k").fenced().await.unwrap_err();
     assert!(error.is_unavailable() && has_code(&error, "PERMISSIONS"), "{error}");
 }

@@ -118,13 +118,12 @@ async fn sends_no_renewal_after_the_release() {
     let mut renewed = 0;
     let mut released = HashMap::new();
     for entry in log.entries() {
-        let Some(key) = entry.args.iter().find(|arg| arg.starts_with("released-key:")) else {
-            continue;
-        };
-        assert!(!released.contains_key(key), "{entry:?} after the release");
-        renewed += usize::from(entry.is("pexpire"));
-        if entry.is_deletion() {
-            released.insert(key.clone(), entry);
+        for key in entry.args.iter().filter(|arg| arg.starts_with("released-key:")) {
+            assert!(!released.contains_key(key), "{entry:?} after the release");
+            renewed += usize::from(entry.is("pexpire"));
+            if entry.is_deletion() {
+                released.insert(key.clone(), entry.clone());
+            }
         }
     }
     assert_eq!(released.len(), 1_000);

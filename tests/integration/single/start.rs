@@ -44,3 +44,13 @@ async fn f56_reports_a_server_without_scripts_at_start() {
     assert!(error.is_unavailable(), "{error}");
     assert!(error.to_string().contains("EVAL"), "{error}");
 }
+
+#[tokio::test]
+async fn names_a_missing_permission_at_start() {
+    let (server, _, mut redis) = setup().await;
+    for command in ["set", "get", "del", "pexpire", "evalsha"] {
+        run(&mut redis, &format!("ACL SETUSER app reset on >pass ~* &* +@all -{command}")).await;
+        let error = LockManager::connect(server.url_as("app", "pass")).await.expect_err(command);
+        assert!(error.to_string().contains(&format!("'{command}' command")), "{error}");
+    }
+}

@@ -48,7 +48,11 @@ pub(crate) fn is_native_release(entry: &Entry) -> bool {
 /// Returns whether a client releases `key`, or leaves its queue.
 pub(crate) fn is_release(entry: &Entry, key: &str) -> bool {
     let is_native = is_native_release(entry) && entry.args[1] == key;
-    let is_short = |(keys, args): (&[String], &[String])| keys == [key] && args.len() == 1;
+    let is_short = |(keys, args): (&[String], &[String])| {
+        keys.iter().any(|other| other == key)
+            && args.len() == keys.len()
+            && args.iter().all(|word| word.starts_with("w1"))
+    };
     is_native
         || script(entry).is_some_and(is_short)
         || queue_script(entry, key).is_some_and(|args| args.len() == 6)

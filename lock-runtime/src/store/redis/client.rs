@@ -7,13 +7,16 @@ pub(super) mod connector;
 pub(super) mod error;
 pub(super) mod fan_out;
 pub(super) mod handshake;
+mod introduction;
 pub(super) mod pubsub;
 pub(super) mod replication;
 pub(super) mod script;
+mod state;
 #[cfg(feature = "tls")]
 pub(super) mod tls;
 pub(super) mod tls_mismatch;
 pub(super) mod url;
+mod wire;
 mod write;
 
 use self::connector::Connector;

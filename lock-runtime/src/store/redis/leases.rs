@@ -4,10 +4,11 @@ use std::future::Future;
 use std::time::Duration;
 
 use redis::Value;
+use tokio::time::timeout;
 
 use super::client::connection::Connection;
-use super::client::error::{ClientError, Kind};
-use super::client::replication::{WriteReply, Written};
+use super::client::error::{ClientError, Reply};
+use super::client::replication::Written;
 use super::client::script::{Call, Script, millis};
 use super::reply::renewed;
 use crate::store::{Owned, Renewal};
@@ -20,47 +21,82 @@ static SCRIPT: Script = Script::new(RENEW);
 /// The result of one renewal on one server.
 pub(super) type RenewReply = Result<Owned, ClientError>;
 
-/// Renews leases with one request, and returns the result of each. `content` is what the keys hold while
-/// no client waits. Keys that must not share a script differ in `group`; leases of one group are adjacent.
-pub(super) async fn renew_all<C: AsRef<[u8]>, G: PartialEq>(
+/// How long these renewals may take before the connection becomes suspect.
+pub(super) fn patience(leases: &[Renewal]) -> Duration {
+    leases.iter().map(|lease| lease.patience).min().unwrap_or(Duration::MAX)
+}
+
+/// Renews leases together, and returns the result of each. `content` is what the keys hold while no client waits.
+///
+/// They share a script only on a server without shards: a proxy sends a script to the server of its first key, and
+/// may not go by slots. A proxy can also pass for such a server, so only a script of its own proves a lease lost.
+pub(super) async fn renew_all<C: AsRef<[u8]>>(
     connection: &Connection,
     leases: &[Renewal],
-    content: impl Fn(&Renewal) -> C,
-    group: impl Fn(&Renewal) -> G,
+    content: fn(&Renewal) -> C,
 ) -> Result<Vec<RenewReply>, ClientError> {
-    let patience = leases.iter().map(|lease| lease.patience).min().unwrap_or(Duration::MAX);
+    if leases.len() < 2 || !connection.is_unsharded() {
+        return renew(connection, leases, content, 1).await;
+    }
+    let mut results = renew(connection, leases, content, leases.len()).await?;
+    let is_doubtful = |result: &RenewReply| {
+        result.as_ref().map_or_else(ClientError::is_rejection, |owned| *owned == Owned::No)
+    };
+    let doubtful = results.iter_mut().zip(leases).filter(|(result, _)| is_doubtful(result));
+    let (doubtful, leases): (Vec<_>, Vec<_>) =
+        doubtful.map(|(result, lease)| (result, lease.clone())).unzip();
+    if !leases.is_empty() {
+        let again = renew(connection, &leases, content, 1).await;
+        let again = again.unwrap_or_else(|error| vec![Err(error); leases.len()]);
+        if again.iter().any(is_renewed) {
+            connection.note_sharded();
+        }
+        doubtful.into_iter().zip(again).for_each(|(result, again)| *result = again);
+    }
+    Ok(results)
+}
+
+/// Renews leases with one request, `per_script` in each script.
+async fn renew<C: AsRef<[u8]>>(
+    connection: &Connection,
+    leases: &[Renewal],
+    content: fn(&Renewal) -> C,
+    per_script: usize,
+) -> Result<Vec<RenewReply>, ClientError> {
     let keys: Vec<_> = leases.iter().map(|lease| lease.key.as_str()).collect();
     let contents: Vec<_> = leases.iter().map(content).collect();
     let ttls: Vec<_> = leases.iter().map(|lease| millis(lease.ttl)).collect();
     let args: Vec<_> =
         contents.iter().zip(&ttls).flat_map(|(c, ttl)| [c.as_ref(), ttl.as_bytes()]).collect();
-    let (mut calls, mut begin) = (Vec::new(), 0);
-    for chunk in leases.chunk_by(|one, other| group(one) == group(other)) {
-        let end = begin + chunk.len();
-        calls.push(Call { keys: &keys[begin..end], args: &args[2 * begin..2 * end] });
-        begin = end;
+    let calls = keys.chunks(per_script).zip(args.chunks(2 * per_script));
+    let calls: Vec<_> = calls.map(|(keys, args)| Call { keys, args }).collect();
+    let Written { reply, acknowledgement, .. } =
+        SCRIPT.write_timed(connection, &calls, patience(leases)).await?;
+    let mut results: Vec<_> =
+        reply.into_iter().flat_map(|reply| results_of(reply, per_script)).collect();
+    // A loss needs no acknowledgement.
+    if results.iter().any(is_renewed)
+        && let Err(error) = connection.acknowledged(acknowledgement).await.check()
+    {
+        for result in results.iter_mut().filter(|result| is_renewed(result)) {
+            *result = Err(error.clone());
+        }
     }
-    let replies = SCRIPT.write_timed(connection, &calls, patience).await?;
-    let results = replies.into_iter().zip(&calls);
-    Ok(results.flat_map(|(written, call)| results_of(written, call.keys.len())).collect())
+    Ok(results)
+}
+
+fn is_renewed(result: &RenewReply) -> bool {
+    matches!(result, Ok(Owned::Yes | Owned::Contended))
 }
 
 /// The results of the renewals in one script.
-fn results_of(written: WriteReply, leases: usize) -> Vec<RenewReply> {
-    let Written { reply, acknowledgement } = match written {
-        Ok(written) => written,
-        Err(error) => return vec![Err(error); leases],
-    };
-    let result = |reply: &Value| {
-        let owned = renewed(reply)?;
-        if owned != Owned::No {
-            acknowledgement.check()?; // a loss needs none
+fn results_of(reply: Reply, leases: usize) -> Vec<RenewReply> {
+    match reply {
+        Ok(Value::Array(replies)) if replies.len() == leases => {
+            replies.iter().map(renewed).collect()
         }
-        Ok(owned)
-    };
-    match &reply {
-        Value::Array(replies) if replies.len() == leases => replies.iter().map(result).collect(),
-        other => vec![Err(ClientError::unexpected(other)); leases],
+        Ok(other) => vec![Err(ClientError::unexpected(&other)); leases],
+        Err(error) => vec![Err(error); leases],
     }
 }
 
@@ -77,17 +113,16 @@ where
     C: Future<Output = Result<Connection, ClientError>>,
     R: Future<Output = Result<Owned, ClientError>>,
 {
-    if let Some(carrier) = carrier.filter(Connection::is_usable)
-        && let Ok(owned) = release(carrier).await
-    {
-        return Ok(owned);
+    let elsewhere = async { release(connection().await?).await };
+    let Some(carrier) = carrier.filter(Connection::is_usable) else { return elsewhere.await };
+    if carrier.is_healthy() {
+        let released = release(carrier).await;
+        return if released.is_ok() { released } else { elsewhere.await };
     }
-    match release(connection().await?).await {
-        // The connection may have been dead for a long time. The result of the second try does not
-        // say whether the first one has released the lock.
-        Err(ClientError { kind: Kind::Disconnected, .. }) => {
-            release(connection().await?).await.map(|_| Owned::Yes)
-        }
-        result => result,
+    // A silent carrier gets the time to send the release, but no reply is expected.
+    let behind_acquire = timeout(carrier.timeout() / 4, release(carrier));
+    match tokio::join!(behind_acquire, elsewhere) {
+        (Ok(Ok(Owned::Yes)), _) => Ok(Owned::Yes),
+        (_, released) => released,
     }
 }

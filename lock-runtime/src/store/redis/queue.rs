@@ -24,8 +24,8 @@ use super::fences::Fences;
 use super::inspect;
 use super::keys::Keys;
 use super::leases;
+use super::topology::monitor::Monitor;
 use super::topology::router::Router;
-use super::topology::slot::Slot;
 use crate::key::Key;
 use crate::store::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Standing, Store,
@@ -47,6 +47,7 @@ static RELEASE: Script = Script::new(lua::RELEASE);
 pub(super) struct QueueStore {
     name: String,
     router: Router,
+    monitor: Monitor,
     pending: Arc<Pending>,
     contention: Contention,
     /// Whether a message proves a grant.
@@ -72,18 +73,26 @@ impl QueueStore {
         let trusts_messages = is_asynchronous && !router.is_cluster();
         let fences = PerConnection::default();
         let contention = Contention::new();
-        Self { name, router, pending, contention, trusts_messages, fences, fence_floor }
+        Self {
+            name,
+            router,
+            monitor: Monitor::default(),
+            pending,
+            contention,
+            trusts_messages,
+            fences,
+            fence_floor,
+        }
     }
 
     /// Renews the leases of one server with one request, and each lease that a cluster redirects
     /// with another.
     async fn renew_all(&self, leases: &[Renewal], report: &Report<'_>) -> Result<(), ClientError> {
         let Some(first) = leases.first() else { return Ok(()) };
-        let connection = &self.router.connection(first.key.as_str()).await?;
+        let connection =
+            &self.router.connection_within(first.key.as_str(), leases::patience(leases)).await?;
         let word = |lease: &Renewal| Word::of(lease.token);
-        let is_cluster = self.router.is_cluster();
-        let slot = |lease: &Renewal| is_cluster.then(|| Slot::of(lease.key.as_str()));
-        let replies = leases::renew_all(connection, leases, word, slot).await?;
+        let replies = leases::renew_all(connection, leases, word).await?;
         let mut redirected = Vec::new();
         for (index, (reply, lease)) in replies.into_iter().zip(leases).enumerate() {
             match reply {
@@ -91,7 +100,7 @@ impl QueueStore {
                 Err(error) => redirected.push(async move {
                     let renew = |connection| async move {
                         let lease = std::slice::from_ref(lease);
-                        let replies = leases::renew_all(&connection, lease, word, slot).await?;
+                        let replies = leases::renew_all(&connection, lease, word).await?;
                         replies.into_iter().next().unwrap_or_else(|| Err(ClientError::no_reply()))
                     };
                     let resent = self.router.resend(lease.key.as_str(), connection, error, renew);
@@ -106,7 +115,15 @@ impl QueueStore {
     async fn find_keys(&self, prefix: &str) -> Result<Vec<Key>, ClientError> {
         let mut keys = Vec::new();
         for connection in self.router.connections().await? {
-            keys.extend(inspect::keys(&connection, prefix, word::is_word).await?);
+            let found = inspect::keys(&connection, prefix, word::is_word).await?;
+            keys.extend(found.locks);
+            for name in found.redirected {
+                let query =
+                    async |connection| inspect::holds_lock(&connection, &name, word::is_word).await;
+                if self.router.send(&name, self.router.connection(&name).await?, query).await? {
+                    keys.push(name.into());
+                }
+            }
         }
         Ok(keys)
     }
@@ -135,12 +152,25 @@ impl Store for QueueStore {
         Box::pin(async { Ok(self.router.verify(&self.name).await?) })
     }
 
-    fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
-        Box::pin(async move { self.router.follow(&alarm).await })
+    fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.router.follow();
+            self.monitor.check(&self.router).await;
+        })
+    }
+
+    fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            self.router.check_masters().await;
+            if self.monitor.check(&self.router).await {
+                alarm();
+            }
+        })
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(async {
+            let _unsent = self.pending.end_if_unsent(claim);
             if !claim.fenced
                 && !self.contention.is_recent(claim.key.as_str())
                 && let Some(granted) = self.take_free(claim).await?
@@ -185,7 +215,7 @@ impl Store for QueueStore {
         Box::pin(async {
             let keys = Keys::of(key);
             let connection = self.router.connection(key.as_str()).await?;
-            let query = async |connection| inspect::queue(&connection, &keys).await;
+            let query = async |connection| inspect::queue(&connection, &keys, word::is_word).await;
             let words = self.router.send(key.as_str(), connection, query).await?;
             let tokens = words.iter().filter_map(|word| Word::token(word));
             Ok(tokens.map(|token| token.to_string().into()).collect())

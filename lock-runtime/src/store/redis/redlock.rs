@@ -12,22 +12,22 @@ mod acquire;
 mod backoff;
 mod eligibility;
 mod error;
+mod look_up;
 mod node;
 mod notify;
 mod pending;
 pub(crate) mod quorum;
 
-use std::collections::{BTreeSet, HashSet};
-use std::future::Future;
+use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use redis::ConnectionInfo;
 use tokio::time::{sleep_until, timeout_at};
 
 use self::acquire::{Acquire, Defeat};
 use self::eligibility::Voters;
-use self::node::{Node, Nodes};
+use self::node::Nodes;
 use self::notify::Channels;
 use self::pending::{Pending, ReleaseOrder};
 use self::quorum::ReplyCount;
@@ -140,25 +140,15 @@ impl Redlock {
         Ok(Acquired::Again)
     }
 
-    /// Counts the replies about some leases, and reports each lease once it is decided, or when the limit
-    /// is reached.
-    async fn count(
-        &self,
-        mut replies: Replies,
-        leases: usize,
-        limit: Duration,
-        done: &str,
-        report: &Report<'_>,
-    ) {
-        let limit = Instant::now() + limit;
+    /// Counts the replies about some leases, and reports each lease once it is decided, or when all requests
+    /// have ended.
+    async fn count(&self, mut replies: Replies, leases: usize, done: &str, report: &Report<'_>) {
         let count = self.nodes.len();
-        let mut missing: Vec<_> = (0..count).collect();
         let mut open: Vec<_> =
             (0..leases).map(|index| (index, ReplyCount::default(), Vec::new())).collect();
-        while !open.is_empty() {
-            let reply = timeout_at(limit.into(), replies.next()).await;
-            let Ok(Some((node, reply))) = reply else { break };
-            missing.retain(|other| *other != node);
+        while !open.is_empty()
+            && let Some((node, reply)) = replies.next().await
+        {
             open.retain_mut(|(index, replies, causes)| {
                 match reply.as_ref().and_then(|reply| reply[*index].as_ref()) {
                     Ok(owned) => replies.add(*owned),
@@ -169,8 +159,7 @@ impl Redlock {
             });
         }
         replies.detach();
-        for (index, replies, mut causes) in open {
-            causes.extend(missing.iter().map(|node| (*node, ClientError::no_reply())));
+        for (index, replies, causes) in open {
             let done = format!("{} of {count} servers {done} it", replies.yes);
             report(index, Err(self.nodes.too_few(done, &causes)));
         }
@@ -194,7 +183,7 @@ impl Redlock {
             }
             report(index, result);
         };
-        self.count(replies, leases.len(), self.nodes.timeout, "renewed", &report).await;
+        self.count(replies, leases.len(), "renewed", &report).await;
     }
 
     /// Releases a lock on all servers, on the connection that carries a request without a reply, if
@@ -209,61 +198,12 @@ impl Redlock {
         })
     }
 
-    /// Sends a request to all servers, and returns the replies of at least a majority.
-    async fn query_majority<T, F>(
-        &self,
-        request: impl Fn(Arc<Node>) -> F,
-    ) -> Result<Vec<T>, StoreError>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, ClientError>> + Send + 'static,
-    {
-        current_runtime::<ClientError>()?;
-        let mut running = self.nodes.fan_out(|_, node| request(node));
-        let (mut replies, mut causes) = (Vec::new(), Vec::new());
-        while let Some((index, reply)) = running.next().await {
-            match reply {
-                Ok(reply) => replies.push(reply),
-                Err(error) => causes.push((index, error)),
-            }
-        }
-        if replies.len() < self.nodes.quorum() {
-            let done = format!("{} of {} servers replied", replies.len(), self.nodes.len());
-            return Err(self.nodes.too_few(done, &causes));
-        }
-        Ok(replies)
-    }
-
-    async fn find_keys(&self, prefix: &str) -> Result<Vec<Key>, StoreError> {
-        let keys = self.query_majority(|node| node.keys(prefix.to_owned())).await?;
-        let keys: BTreeSet<_> = keys.into_iter().flatten().collect();
-        Ok(keys.into_iter().collect())
-    }
-
-    /// Returns the holder on a majority of the servers.
-    async fn find_holder(&self, key: &Key) -> Result<Option<Holder>, StoreError> {
-        let quorum = self.nodes.quorum();
-        let look = |node: Arc<Node>| {
-            let key = key.clone();
-            async move { node.holder(&key).await }
-        };
-        let mut holders = self.query_majority(look).await?;
-        // The majority ends with the first of its keys that expires.
-        holders
-            .sort_by_key(|holder| holder.as_ref().map(|(_, left)| left.unwrap_or(Duration::MAX)));
-        let holders: Vec<_> = holders.into_iter().flatten().rev().collect();
-        let found = holders.iter().find_map(|(token, _)| {
-            holders.iter().filter(|(other, _)| other == token).nth(quorum - 1)
-        });
-        Ok(found.map(|(token, expires_in)| Holder::new(&**token, *expires_in)))
-    }
-
     async fn release_all(&self, release: &Release) -> Result<Owned, StoreError> {
         current_runtime::<ClientError>()?;
         let replies = self.release_everywhere(release.clone());
         let result = Mutex::new(Err(ClientError::no_reply().into()));
         let report = |_, owned| *lock(&result) = owned;
-        self.count(replies, 1, self.nodes.timeout * 2, "released", &report).await;
+        self.count(replies, 1, "released", &report).await;
         result.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -311,10 +251,10 @@ impl Store for Redlock {
     }
 
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
-        Box::pin(self.find_holder(key))
+        Box::pin(look_up::holder(&self.nodes, key))
     }
 
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
-        Box::pin(self.find_keys(prefix))
+        Box::pin(look_up::keys(&self.nodes, prefix))
     }
 }

@@ -2,6 +2,8 @@
 //! cluster.
 
 mod cluster;
+pub(super) mod monitor;
 pub(super) mod router;
 mod sentinel;
 pub(super) mod slot;
+mod slot_map;

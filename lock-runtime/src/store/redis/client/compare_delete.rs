@@ -5,7 +5,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use redis::{Cmd, Value};
 
 use super::connection::Connection;
-use super::error::{ClientError, Kind};
+use super::error::Reply;
+use super::script::{Call, Script};
+use super::wire::Request;
+use crate::store::remote::sender::Lane;
 
 /// A server's own command for this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +50,15 @@ impl CompareDelete {
         self.0.store(dialect as u8, Ordering::Relaxed);
     }
 
+    fn command(&self, key: &str, value: &[u8]) -> Option<Cmd> {
+        let new = || Cmd::with_capacity(4, 16 + key.len() + value.len());
+        match self.dialect() {
+            Dialect::None => None,
+            Dialect::Delifeq => Some(new().arg("DELIFEQ").arg(key).arg(value).take()),
+            Dialect::Delex => Some(new().arg("DELEX").arg(key).arg("IFEQ").arg(value).take()),
+        }
+    }
+
     fn dialect(&self) -> Dialect {
         let index = usize::from(self.0.load(Ordering::Relaxed));
         Self::DIALECTS.get(index).copied().unwrap_or(Dialect::None)
@@ -54,28 +66,20 @@ impl CompareDelete {
 }
 
 impl Connection {
-    /// Deletes `key` if it holds `value`, and returns whether it did; `None` if the server has no command
-    /// for this, or refuses it.
-    pub(crate) async fn delete_if_equal(
-        &self,
-        key: &str,
-        value: &[u8],
-    ) -> Result<Option<bool>, ClientError> {
+    /// Deletes `key` if it holds `value`; the reply is 1 if it did, else 0. `script` does the same where the server
+    /// has no command for this, or refuses it.
+    pub(crate) async fn delete_if_equal(&self, key: &str, value: &[u8], script: &Script) -> Reply {
         let known = &self.state().compare_delete;
-        let command = match known.dialect() {
-            Dialect::None => return Ok(None),
-            Dialect::Delifeq => redis::cmd("DELIFEQ").arg(key).arg(value).take(),
-            Dialect::Delex => redis::cmd("DELEX").arg(key).arg("IFEQ").arg(value).take(),
-        };
-        match self.call(&command).await {
-            Ok(Value::Int(deleted)) => Ok(Some(deleted == 1)),
-            Ok(other) => Err(ClientError::unexpected(&other)),
-            // Also if the key holds something else than a string, for which the script has an answer.
-            Err(error) if matches!(error.kind, Kind::Refused | Kind::Failed) => {
-                known.0.store(Dialect::None as u8, Ordering::Relaxed);
-                Ok(None)
+        if let Some(command) = known.command(key, value) {
+            match self.request(Lane::Release, command).await {
+                Err(error) if error.is_wrong_type() => return Ok(Value::Int(0)),
+                Err(error) if error.is_rejection() => {
+                    known.0.store(Dialect::None as u8, Ordering::Relaxed);
+                }
+                sent => return Ok(sent?.reply),
             }
-            Err(error) => Err(error),
         }
+        let call = Call { keys: &[key], args: &[value] };
+        Ok(script.call_as(self, Lane::Release, Request::Delete, call).await?.reply)
     }
 }

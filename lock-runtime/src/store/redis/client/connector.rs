@@ -2,25 +2,27 @@
 
 use std::fmt;
 use std::future::Future;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use redis::aio::{MultiplexedConnection, SendError};
+use redis::aio::SendError;
+use redis::io::tcp::socket2::TcpKeepalive;
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, Pipeline, ProtocolVersion,
-    PushInfo, PushKind, RedisConnectionInfo, RedisError, Value,
+    AsyncConnectionConfig, Client, ConnectionInfo, ProtocolVersion, PushInfo, PushKind,
+    RedisConnectionInfo, RedisError,
 };
 
-use super::compare_delete::CompareDelete;
 use super::config::Config;
-use super::connection::{Connection, State};
+use super::connection::Connection;
 use super::error::{self, ClientError};
 use super::handshake;
+use super::introduction::introduce;
 use super::pubsub::{self, PushHandler};
+use super::state::State;
 use super::tls_mismatch;
+use crate::store::remote::KEEP_ALIVE;
 use crate::store::remote::pool::Connect;
 
 /// Finds the server anew for each connection.
@@ -75,7 +77,7 @@ impl Connect for Connector {
             Target::Resolved(resolver) => {
                 let (info, epoch) = resolver.resolve().await?;
                 let connection = self.connect_to(&info, epoch).await?;
-                handshake::require_master(&connection, &info).await.map(|()| connection)
+                handshake::require_master(&connection).await.map(|()| connection)
             }
         }
     }
@@ -141,14 +143,13 @@ impl Connector {
         info: &ConnectionInfo,
         epoch: u64,
     ) -> Result<Connection, RedisError> {
-        let Config { timeout, client_name, on_push, .. } = &*self.config;
+        let Config { timeout, on_push, .. } = &*self.config;
         let resp3 = protocol.supports_resp3();
-        let no_push = (!resp3).then(|| "the connection uses RESP2".to_owned());
         let address = info.addr().to_string();
-        let state = Arc::new(State::new(Arc::clone(&self.config), address, epoch, no_push));
+        let state = Arc::new(State::new(Arc::clone(&self.config), address, epoch, resp3));
         let mut config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(*timeout))
-            .set_response_timeout(Some(*timeout))
+            .set_response_timeout(None)
             // When the buffer is full, the next place in it belongs to a request whose future may not be polled,
             // and all others wait. Its memory is allocated when it is used.
             .set_pipeline_buffer_size(1 << 20);
@@ -156,93 +157,27 @@ impl Connector {
             let receiver = push_receiver(Arc::clone(&state), Arc::clone(on_push));
             config = config.set_push_sender(receiver);
         }
-        let tcp = info.tcp_settings().clone().set_nodelay(!is_loopback(info.addr()));
         // The first command goes alone: a server that accepts no further clients replies once and closes
         // the connection, and the client reports only the end if further replies are missing.
         let settings = info.redis_settings();
-        let (login, database) = (settings.clone().set_db(0).set_protocol(protocol), settings.db());
+        let login = settings.clone().set_db(0).set_protocol(protocol);
         let login = if resp3 { login } else { RedisConnectionInfo::default() };
         let redis = login.set_skip_set_lib_name();
         #[cfg(feature = "tls")]
         super::tls::install_provider(info.addr());
-        let client = Client::open(info.clone().set_tcp_settings(tcp).set_redis_settings(redis))?;
+        let client = Client::open(with_tcp_settings(info).set_redis_settings(redis))?;
         let multiplexed = client.get_multiplexed_async_connection_with_config(&config).await?;
-        let refused = if resp3 { None } else { greet(&multiplexed, settings).await? };
-        let took = introduce(&multiplexed, database, client_name, refused, &state).await?;
-        let connection = Connection::new(multiplexed, state);
-        connection.set_pace(took);
-        Ok(connection)
+        introduce(multiplexed.clone(), settings, &state).await?;
+        Ok(Connection::new(multiplexed, state))
     }
 }
 
-/// Selects the database, names the connection, and finds out which commands the server has. Returns how long the
-/// server took to reply. If it does not, the connection fails with the error of the first command, if there is one.
-async fn introduce(
-    connection: &MultiplexedConnection,
-    database: i64,
-    client_name: &str,
-    refused: Option<RedisError>,
-    state: &State,
-) -> Result<Duration, RedisError> {
-    let mut introduction = Pipeline::new();
-    if database != 0 {
-        introduction.cmd("SELECT").arg(database);
-    }
-    introduction.cmd("CLIENT").arg("SETNAME").arg(client_name);
-    for (name, value) in [("LIB-NAME", "lock-runtime"), ("LIB-VER", env!("CARGO_PKG_VERSION"))] {
-        introduction.cmd("CLIENT").arg("SETINFO").arg(name).arg(value);
-    }
-    introduction.add_command(CompareDelete::request());
-    let (sent, count) = (Instant::now(), introduction.len());
-    let replies = connection.clone().send_packed_commands(&introduction, 0, count).await;
-    let mut replies = replies.map_err(|error| refused.unwrap_or(error))?.into_iter();
-    if database != 0 {
-        replies.next().unwrap_or(Value::Nil).extract_error()?;
-    }
-    // Other refusals do not matter: names are for readers of `CLIENT LIST`, and the rest has a fallback.
-    state.compare_delete.record(&replies.next_back().unwrap_or(Value::Nil));
-    Ok(sent.elapsed())
-}
-
-/// Sends the first command on a connection with RESP2: the login, if there is one. Returns the error of
-/// another command, which does not matter unless the server closes the connection after it.
-async fn greet(
-    connection: &MultiplexedConnection,
-    settings: &RedisConnectionInfo,
-) -> Result<Option<RedisError>, RedisError> {
-    let call = async |command: &str, args: &[&str]| {
-        let command = redis::cmd(command).arg(args).take();
-        connection.clone().send_packed_command(&command).await?.extract_error()
-    };
-    let Some(password) = settings.password() else {
-        return match call("PING", &[]).await {
-            Err(error) if error.code().is_none() => Err(error),
-            greeted => Ok(greeted.err()),
-        };
-    };
-    let login = match settings.username() {
-        Some(user) => call("AUTH", &[user, password]).await,
-        None => call("AUTH", &[password]).await,
-    };
-    match login {
-        // Redis before 6 knows no users.
-        Err(error) if error::text(&error).starts_with("wrong number of arguments") => {
-            call("AUTH", &[password]).await.map(|_| None)
-        }
-        login => login.map(|_| None),
-    }
-}
-
-/// Whether a server runs on this machine. There, Nagle's algorithm costs no time, because every segment is
-/// acknowledged at once, and it saves system calls: the commands of many tasks leave together. On a
-/// network, it would hold each command back until the previous one is acknowledged.
-fn is_loopback(address: &ConnectionAddr) -> bool {
-    match address {
-        ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => {
-            host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
-        }
-        _ => false,
-    }
+/// Turns Nagle's algorithm off, because requests are batched already, and keep-alive on, unless the application
+/// has configured it.
+pub(crate) fn with_tcp_settings(info: &ConnectionInfo) -> ConnectionInfo {
+    let tcp = info.tcp_settings().clone();
+    let keep_alive = tcp.keepalive().cloned().unwrap_or(TcpKeepalive::new().with_time(KEEP_ALIVE));
+    info.clone().set_tcp_settings(tcp.set_nodelay(true).set_keepalive(keep_alive))
 }
 
 /// Receives the push messages of one connection, and the report of its end.

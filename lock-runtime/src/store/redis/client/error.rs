@@ -5,20 +5,25 @@ use std::fmt;
 
 use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisError, Value};
 
-use crate::store::remote::SharedError;
+use crate::store::remote::sender::SendError;
+use crate::store::remote::{self, SharedError};
 use crate::sync::timed_out;
 
 /// Codes of error replies to commands that were not executed; a retry may succeed.
-const TEMPORARY: [&str; 8] =
-    ["BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM", "READONLY"];
+const TEMPORARY: [&str; 7] =
+    ["BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
 
 /// Codes of error replies to commands that were not executed; no retry succeeds.
-const PERMANENT: [&str; 7] =
-    ["CROSSSLOT", "DENIED", "FENCE", "NOAUTH", "NOPERM", "WRONGPASS", "WRONGTYPE"];
+const PERMANENT: [&str; 6] = ["CROSSSLOT", "DENIED", "FENCE", "NOPERM", "WRONGPASS", "WRONGTYPE"];
 
 /// Texts of error replies to commands that the server, or a proxy, does not know in this form.
-const REJECTED: [&str; 3] =
-    ["unknown command", "unsupported command", "wrong number of arguments for"];
+const REJECTED: [&str; 5] = [
+    "unknown command",
+    "unsupported command",
+    "wrong number of arguments for",
+    "bad lua script",
+    "eval/evalsha command keys must",
+];
 
 /// The error reply of Envoy to a command that it has not forwarded.
 const NOT_FORWARDED: &str = "no upstream host";
@@ -49,6 +54,8 @@ pub(crate) enum Kind {
     Refused,
     /// Not executed, and a retry may help.
     NotExecuted,
+    /// Not executed, and the connection is given up: a new one may work.
+    Stale,
     /// The connection broke before the reply.
     Disconnected,
     /// The server, or a proxy, replied with an error that does not say whether it was executed.
@@ -85,7 +92,8 @@ impl ClientError {
 
     /// The error of a reply that no Redis server sends.
     pub(crate) fn unexpected(reply: &Value) -> Self {
-        Self::unknown(format!("unexpected reply from the server: {reply:?}"))
+        let reply = format!("{reply:?}");
+        Self::unknown(format!("unexpected reply from the server: {reply:.200}"))
     }
 
     /// Classifies an error while connecting with these settings: no command was executed.
@@ -104,9 +112,10 @@ impl ClientError {
                      its `maxclients`",
                 )
             }
-            _ if is_closed(error) => {
-                Self::not_executed("the server closed the connection without a reply")
-            }
+            _ if is_closed(error) => Self::not_executed(
+                "the server closed the connection without a reply; a proxy that does so at \
+                 `HELLO`, `CLIENT` or `COMMAND`, such as twemproxy, cannot be used",
+            ),
             _ => Self::not_executed(explained(error)),
         }
     }
@@ -119,13 +128,13 @@ impl ClientError {
             Some("ASK") => node().map_or(Kind::NotExecuted, Kind::Ask),
             Some("TRYAGAIN") => Kind::TryAgain,
             Some("NOSCRIPT") => Kind::NoScript,
+            Some(_) if breaks_connection(error) => Kind::Stale,
             Some(code) if TEMPORARY.contains(&code) => Kind::NotExecuted,
             Some(code) if PERMANENT.contains(&code) || is_forbidden_in_script(error) => {
                 Kind::Refused
             }
             Some(_) if is_rejected(error) => Kind::Refused,
             Some(_) if text(error) == NOT_FORWARDED => Kind::NotExecuted,
-            None if error.is_timeout() => return Self::no_reply(),
             None if error.is_io_error() => Kind::Disconnected,
             // A proxy may have forwarded the command before it failed.
             Some(_) => Kind::Failed,
@@ -149,6 +158,11 @@ impl ClientError {
         self.message.contains("WRONGTYPE")
     }
 
+    /// Whether the server, or a proxy, replied with an error that is not known to be temporary.
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self.kind, Kind::Refused | Kind::Failed)
+    }
+
     /// Whether the command may have been executed, or may still be.
     pub(crate) fn may_have_run(&self) -> bool {
         matches!(self.kind, Kind::Disconnected | Kind::Failed | Kind::Unknown)
@@ -162,6 +176,17 @@ impl SharedError for ClientError {
 
     fn refused(message: String) -> Self {
         Self::new(Kind::Refused, message)
+    }
+}
+
+impl From<SendError> for ClientError {
+    fn from(error: SendError) -> Self {
+        let kind = match error.kind() {
+            remote::Kind::NotExecuted => Kind::NotExecuted,
+            remote::Kind::Disconnected => Kind::Disconnected,
+            _ => Kind::Unknown,
+        };
+        Self::new(kind, error.to_string())
     }
 }
 
@@ -233,7 +258,7 @@ fn is_forbidden_in_script(error: &RedisError) -> bool {
 pub(crate) fn breaks_connection(error: &RedisError) -> bool {
     match error.code() {
         Some(code) => matches!(code, "READONLY" | "NOAUTH"),
-        None => !error.is_timeout(),
+        None => true,
     }
 }
 

@@ -1,10 +1,12 @@
 //! The checks that a server has to pass before it is used.
 
-use redis::{ConnectionInfo, Value};
+use redis::Value;
 
 use super::connection::Connection;
-use super::error::{ClientError, Kind};
-use super::replication::WrittenTogether;
+use super::error::{ClientError, Kind, Reply};
+use super::script::{Call, Script};
+
+static CHECK: Script = Script::new(include_str!("lua/check.lua"));
 
 /// The keys of a script that runs at the start. Like the keys of a lock, they share a slot, and a user with
 /// the permissions of the guide may use them. A proxy needs keys to find a server.
@@ -23,35 +25,46 @@ pub(crate) enum Role {
     ClusterNode,
 }
 
-/// Checks that a server replies, is a Redis server, accepts writes, runs scripts and has the
-/// required replicas. Warns of settings that let it evict keys.
+/// Checks that a server replies, is a Redis server, accepts writes, permits the commands of a lock and has
+/// the required replicas. Warns of settings that let it evict keys.
 pub(crate) async fn verify(
     connection: &Connection,
     store: &str,
     role: Role,
 ) -> Result<(), ClientError> {
     let mut requests = redis::pipe();
-    requests.cmd("PING").cmd("EVAL").arg("return #KEYS").arg(KEYS.len()).arg(&KEYS).cmd("INFO");
-    let WrittenTogether { replies, acknowledgement } = connection.write_together(requests).await?;
+    let call = Call { keys: &KEYS, args: &[] };
+    requests
+        .cmd("PING")
+        .add_command(CHECK.in_full(call))
+        .add_command(CHECK.by_hash(call))
+        .cmd("INFO");
+    let (replies, acknowledgement) =
+        tokio::join!(connection.send(&requests), connection.acknowledged(None));
+    let replies = replies?;
     acknowledgement.check_at_start()?;
-    let Ok([pong, script, info]) = <[_; 3]>::try_from(replies) else {
+    let Ok([pong, in_full, by_hash, info]) = <[_; 4]>::try_from(replies) else {
         return Err(ClientError::unexpected(&Value::Nil));
     };
     match pong? {
         Value::SimpleString(pong) if pong == "PONG" => {}
         other => return Err(ClientError::unexpected(&other)),
     }
-    let script = match script {
+    let check = |script: Reply| match script {
         // The user may be limited to the keys of some locks.
         Err(error) if error.is_forbidden_key() => Ok(()),
+        Err(error) if error.kind == Kind::NoScript => Ok(()),
         // Another node has the slot, or none.
         Err(error) if role == Role::ClusterNode && error.kind != Kind::Refused => Ok(()),
         script => script.map(drop),
     };
+    let script = check(in_full).and(check(by_hash));
     // Without permission for `INFO`, the remaining checks are skipped.
     let Ok(info) = info else { return script };
     let field = |name| self::field(&info, name);
-    if field("cluster_enabled") == Some("1") && role == Role::Standalone {
+    // Envoy always reports a cluster, but no process.
+    let is_node = field("cluster_enabled") == Some("1") && field("process_id").is_some();
+    if is_node && role == Role::Standalone {
         return Err(ClientError::refused("this server is a cluster node; use redis-cluster://"));
     }
     if field("role") == Some("slave") && role == Role::Standalone {
@@ -75,17 +88,14 @@ pub(crate) async fn verify(
 
 /// Checks that a server that the sentinels reported is a master. Without permission for `INFO`, the first
 /// write shows it.
-pub(super) async fn require_master(
-    connection: &Connection,
-    settings: &ConnectionInfo,
-) -> Result<(), ClientError> {
+pub(super) async fn require_master(connection: &Connection) -> Result<(), ClientError> {
     let request = redis::cmd("INFO").arg("replication").take();
-    match connection.call_stale(&request).await {
+    match connection.call(&request).await {
         Ok(info) if field(&info, "role").is_some_and(|role| role != "master") => {
             let address = connection.address();
             Err(ClientError::not_executed(format!("{address} is not a master yet")))
         }
-        Err(error) if error.code().is_none() => Err(ClientError::connecting(&error, settings)),
+        Err(error) if !connection.is_healthy() => Err(ClientError::not_executed(error.to_string())),
         _ => Ok(()),
     }
 }

@@ -4,6 +4,7 @@ use redis::{PushInfo, PushKind, Value};
 
 use super::connection::Connection;
 use super::error::ClientError;
+use crate::store::remote::sender::Lane;
 
 /// Receives the push messages of all connections: channel and payload.
 pub(crate) type PushHandler = dyn Fn(&[u8], &[u8]) + Send + Sync;
@@ -26,7 +27,7 @@ impl Connection {
         if state.push.get().is_none() {
             let connection = self.clone();
             let subscribe = || async move { connection.subscribe_to_inbox().await };
-            Box::pin(state.subscribing.run(self.timeout(), subscribe)).await?;
+            Box::pin(state.subscribing.run(self.timeout() * 2, subscribe)).await?;
         }
         if let Some(Err(why)) = state.push.get() {
             self.warn_no_push(why);
@@ -35,11 +36,17 @@ impl Connection {
         Ok(&state.inbox)
     }
 
+    /// Has priority, because all waiters depend on it.
     async fn subscribe_to_inbox(&self) -> Result<(), ClientError> {
-        let push = match self.subscribe(&self.state().inbox).await {
-            Ok(()) => Ok(()),
-            Err(error) if error.code().is_some() => Err(error.to_string()),
-            Err(error) => return Err(ClientError::sending(&error)),
+        self.subscribe(Lane::Release, &self.state().inbox).await
+    }
+
+    /// Subscribes to a channel, and records whether the server allows it. A temporary error decides nothing.
+    async fn subscribe(&self, lane: Lane<'_>, channel: &str) -> Result<(), ClientError> {
+        let push = match self.request(lane, redis::cmd("SUBSCRIBE").arg(channel).take()).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.is_rejection() => Err(error.to_string()),
+            Err(error) => return Err(error),
         };
         let _ = self.state().push.set(push);
         Ok(())
@@ -52,13 +59,9 @@ impl Connection {
 
     /// Subscribes to a channel, unless push messages cannot arrive.
     pub(crate) async fn subscribe_if_possible(&self, channel: &str) {
-        let push = &self.state().push;
-        if let Some(Err(why)) = push.get() {
-            self.warn_no_push(why);
-        } else if let Err(error) = self.subscribe(channel).await
-            && error.code().is_some()
-        {
-            let _ = push.set(Err(error.to_string()));
+        match self.state().push.get() {
+            Some(Err(why)) => self.warn_no_push(why),
+            _ => drop(self.subscribe(Lane::Other, channel).await),
         }
     }
 

@@ -1,11 +1,12 @@
 //! [`Replication`]: how many replicas acknowledge a write, and what their acknowledgement means.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use redis::{Cmd, Value};
 use tokio::sync::oneshot;
 
 use super::error::{ClientError, Reply};
+use crate::store::remote::sender::Sent;
 
 /// How many replicas have to acknowledge a write, and how long the server waits for them.
 #[derive(Debug, Clone, Copy)]
@@ -14,21 +15,14 @@ pub(crate) struct Replication {
     limit: Duration,
 }
 
-/// The reply to a command that writes.
+/// The reply to a request that writes.
 #[derive(Debug)]
-pub(crate) struct Written {
-    pub(crate) reply: Value,
-    pub(crate) acknowledgement: Acknowledgement,
-}
-
-/// The reply to one of several commands that write.
-pub(crate) type WriteReply = Result<Written, ClientError>;
-
-/// The replies to several commands that write, and one acknowledgement for all of them.
-#[derive(Debug)]
-pub(crate) struct WrittenTogether {
-    pub(crate) replies: Vec<Reply>,
-    pub(crate) acknowledgement: Acknowledgement,
+pub(crate) struct Written<R> {
+    /// An instant before the request was sent.
+    pub(crate) at: Instant,
+    pub(crate) reply: R,
+    /// `None` if no `WAIT` went with the request.
+    pub(crate) acknowledgement: Option<Acknowledgement>,
 }
 
 /// The reply to `WAIT`.
@@ -104,13 +98,8 @@ impl Acknowledgement {
     }
 }
 
-impl WrittenTogether {
-    /// Returns the reply to each command, with the acknowledgement of all of them.
-    pub(crate) fn separate(self) -> Vec<WriteReply> {
-        let Self { replies, acknowledgement } = self;
-        let written = |reply: Reply| {
-            reply.map(|reply| Written { reply, acknowledgement: acknowledgement.clone() })
-        };
-        replies.into_iter().map(written).collect()
+impl<R> From<Sent<R>> for Written<R> {
+    fn from(Sent { at, reply }: Sent<R>) -> Self {
+        Self { at, reply, acknowledgement: None }
     }
 }

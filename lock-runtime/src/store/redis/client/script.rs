@@ -3,11 +3,14 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use redis::{Cmd, Pipeline};
+use redis::{Cmd, Value};
 
 use super::connection::Connection;
 use super::error::{ClientError, Kind, Reply};
-use super::replication::WriteReply;
+use super::replication::Written;
+use super::state::State;
+use super::wire::Request;
+use crate::store::remote::sender::{Lane, Sent};
 
 /// A script. Each call passes all keys that it uses.
 #[derive(Debug)]
@@ -29,66 +32,92 @@ impl Script {
     }
 
     /// Runs the script.
-    pub(crate) async fn call(&self, connection: &Connection, call: Call<'_>) -> Reply {
-        match connection.call(&self.command(connection, call)).await {
+    pub(crate) fn call(
+        &self,
+        connection: &Connection,
+        lane: Lane<'_>,
+        call: Call<'_>,
+    ) -> impl Future<Output = Result<Sent<Value>, ClientError>> {
+        self.call_as(connection, lane, Request::Command, call)
+    }
+
+    pub(super) async fn call_as(
+        &self,
+        connection: &Connection,
+        lane: Lane<'_>,
+        kind: fn(Cmd) -> Request,
+        call: Call<'_>,
+    ) -> Result<Sent<Value>, ClientError> {
+        match connection.request_as(lane, kind, self.command(connection, call)).await {
             Err(error) if error.kind == Kind::NoScript => {
-                Box::pin(async { connection.call(&self.in_full(call)).await }).await
+                Box::pin(connection.request(lane, self.in_full(call))).await
             }
             reply => reply,
         }
     }
 
-    /// Runs the script, and lets replicas acknowledge what it writes.
-    pub(crate) async fn write(&self, connection: &Connection, call: Call<'_>) -> WriteReply {
-        match connection.write(self.command(connection, call)).await {
+    /// Runs the script, as [`Connection::write`].
+    pub(crate) async fn write(
+        &self,
+        connection: &Connection,
+        lane: Lane<'_>,
+        call: Call<'_>,
+    ) -> Result<Written<Value>, ClientError> {
+        match connection.write(lane, self.command(connection, call)).await {
             Err(error) if error.kind == Kind::NoScript => {
-                connection.write(self.in_full(call)).await
+                connection.write(lane, self.in_full(call)).await
             }
             written => written,
         }
     }
 
-    /// Runs the script once for each call, with one acknowledgement for all; as
-    /// [`Connection::write_timed`].
+    /// Runs the script once for each call, as [`Connection::write_timed`].
     pub(crate) async fn write_timed(
         &self,
         connection: &Connection,
         calls: &[Call<'_>],
         patience: Duration,
-    ) -> Result<Vec<WriteReply>, ClientError> {
-        let mut commands = Pipeline::new();
-        for call in calls {
-            commands.add_command(self.command(connection, *call));
+    ) -> Result<Written<Vec<Reply>>, ClientError> {
+        let commands = calls.iter().map(|call| self.command(connection, *call));
+        let written = connection.write_timed(commands.collect(), patience).await?;
+        let is_unknown =
+            |reply: &Reply| reply.as_ref().is_err_and(|error| error.kind == Kind::NoScript);
+        if !written.reply.iter().any(is_unknown) {
+            return Ok(written);
         }
-        let mut replies = connection.write_timed(commands, patience).await?.separate();
-        for (reply, call) in replies.iter_mut().zip(calls) {
-            if reply.as_ref().is_err_and(|error| error.kind == Kind::NoScript) {
-                *reply = connection.write(self.in_full(*call)).await;
-            }
-        }
-        Ok(replies)
+        // All in full, because a proxy may send each call to another server.
+        connection
+            .write_timed(calls.iter().map(|call| self.in_full(*call)).collect(), patience)
+            .await
     }
 
-    /// Sends the script in full in its first call on a connection: the server may be new, and a
-    /// renewal may have no time for a second round trip. Later calls find the script in the
-    /// server's cache.
     fn command(&self, connection: &Connection, call: Call<'_>) -> Cmd {
-        if connection.is_first_call(self.code) {
-            return self.in_full(call);
-        }
-        let hash = self.hash.get_or_init(|| redis::Script::new(self.code).get_hash().to_owned());
-        command("EVALSHA", hash, call)
+        command(self.head(connection.state()), call)
+    }
+
+    /// Returns the beginning of a command. It has the script in full in its first call on a connection: the server
+    /// may be new, and a renewal may have no time for a second round trip.
+    pub(super) fn head(&self, state: &State) -> [&str; 2] {
+        if state.is_first_call(self.code) { ["EVAL", self.code] } else { ["EVALSHA", self.hash()] }
     }
 
     /// `EVAL` also adds the script to the server's cache.
-    fn in_full(&self, call: Call<'_>) -> Cmd {
-        command("EVAL", self.code, call)
+    pub(super) fn in_full(&self, call: Call<'_>) -> Cmd {
+        command(["EVAL", self.code], call)
+    }
+
+    pub(super) fn by_hash(&self, call: Call<'_>) -> Cmd {
+        command(["EVALSHA", self.hash()], call)
+    }
+
+    fn hash(&self) -> &str {
+        self.hash.get_or_init(|| redis::Script::new(self.code).get_hash().to_owned())
     }
 }
 
-fn command(name: &str, script: &str, Call { keys, args }: Call<'_>) -> Cmd {
+fn command(head: [&str; 2], Call { keys, args }: Call<'_>) -> Cmd {
     let mut command = Cmd::with_capacity(3 + keys.len() + args.len(), 256);
-    command.arg(name).arg(script).arg(keys.len()).arg(keys).arg(args);
+    command.arg(&head).arg(keys.len()).arg(keys).arg(args);
     command
 }
 

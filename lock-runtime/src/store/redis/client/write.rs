@@ -1,81 +1,88 @@
 //! Commands that write, and `WAIT` behind them if replicas have to acknowledge.
+//!
+//! `WAIT` blocks its connection, so one for each write would add up. A write takes its own along only if none is
+//! pending; all others share the next one.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use redis::{Cmd, Pipeline, Value};
+use redis::{Cmd, Value};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::connection::Connection;
 use super::error::{ClientError, Reply};
-use super::replication::{Acknowledgement, Replication, WriteReply, Written, WrittenTogether};
+use super::replication::{Acknowledgement, Replication, Written};
+use crate::store::remote::sender::{Lane, Sent};
 use crate::sync::lock;
 
 impl Connection {
-    /// Sends commands together, with `WAIT` behind them if replicas have to acknowledge.
-    pub(crate) async fn write_together(
+    /// Sends a command that probably has to be [acknowledged](Self::acknowledged).
+    pub(crate) async fn write(
         &self,
-        mut commands: Pipeline,
-    ) -> Result<WrittenTogether, ClientError> {
-        let replication @ Replication { replicas: wanted, .. } = self.replication();
-        let waits = !replication.is_asynchronous();
-        if waits {
-            commands.add_command(replication.command());
+        lane: Lane<'_>,
+        command: Cmd,
+    ) -> Result<Written<Value>, ClientError> {
+        if !self.is_replicated() {
+            return Ok(self.request(lane, command).await?.into());
         }
-        let mut replies = self.send(&commands).await?;
-        let reply = waits.then(|| last(&mut replies));
-        Ok(WrittenTogether { replies, acknowledgement: Acknowledgement { wanted, reply } })
+        let Written { at, mut reply, acknowledgement } =
+            Box::pin(self.write_all(lane, vec![command])).await?;
+        Ok(Written { at, reply: last(&mut reply)?, acknowledgement })
     }
 
-    /// Sends commands that write together. If the replies take longer than `patience`, and twice as long
-    /// as the last time, the connection becomes suspect; the replies are awaited nevertheless. A slow
-    /// connection is not replaced, because the next one would be as slow.
-    pub(crate) async fn write_timed(
+    async fn write_all(
         &self,
-        commands: Pipeline,
+        lane: Lane<'_>,
+        mut commands: Vec<Cmd>,
+    ) -> Result<Written<Vec<Reply>>, ClientError> {
+        let replication @ Replication { replicas: wanted, .. } = self.replication();
+        let reserved = self.reserve_wait();
+        commands.extend(reserved.is_some().then(|| replication.command()));
+        let Sent { at, mut reply } = self.request_all(lane, commands).await?;
+        let acknowledgement =
+            reserved.map(|_| Acknowledgement { wanted, reply: Some(last(&mut reply)) });
+        Ok(Written { at, reply, acknowledgement })
+    }
+
+    /// Sends renewals together. If the connection is silent for longer than `patience`, and twice as long
+    /// as the last renewals took, it becomes suspect; the replies are awaited nevertheless. A slow
+    /// connection is not replaced, because the next one would be as slow.
+    pub(super) async fn write_timed(
+        &self,
+        commands: Vec<Cmd>,
         patience: Duration,
-    ) -> Result<WrittenTogether, ClientError> {
-        let sent = Instant::now();
-        let patience = patience.max(self.pace() * 2);
-        let mut written = pin!(self.write_together(commands));
+    ) -> Result<Written<Vec<Reply>>, ClientError> {
+        let (state, sent) = (self.state(), Instant::now());
+        let patience = patience.max(*lock(&state.pace) * 2);
+        let mut written = pin!(self.write_all(Lane::Renewal, commands));
         let written = if let Ok(written) = timeout(patience, written.as_mut()).await {
             written?
         } else {
-            self.note_missing_reply();
+            state.note_late(sent);
             written.await?
         };
-        self.set_pace(sent.elapsed());
+        *lock(&state.pace) = sent.elapsed();
         Ok(written)
     }
 
-    /// Sends one command, with `WAIT` behind it if replicas have to acknowledge.
-    pub(crate) async fn write(&self, command: Cmd) -> WriteReply {
-        if self.replication().is_asynchronous() {
-            let reply = self.call(&command).await?;
-            return Ok(Written { reply, acknowledgement: Acknowledgement::not_needed() });
-        }
-        let mut commands = Pipeline::new();
-        commands.add_command(command);
-        let WrittenTogether { mut replies, acknowledgement } =
-            self.write_together(commands).await?;
-        Ok(Written { reply: last(&mut replies)?, acknowledgement })
-    }
-
     /// Waits until replicas have acknowledged every write that had its reply on this connection before
-    /// this call. While a `WAIT` is pending, all calls share the next one.
+    /// this call, unless the write in question has its `own` acknowledgement.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: a task of its own sends `WAIT`, and ends when no call is left.
-    pub(crate) async fn acknowledged(&self) -> Acknowledgement {
+    pub(crate) async fn acknowledged(&self, own: Option<Acknowledgement>) -> Acknowledgement {
+        if let Some(own) = own {
+            return own;
+        }
         let replication @ Replication { replicas: wanted, .. } = self.replication();
         if replication.is_asynchronous() {
             return Acknowledgement::not_needed();
         }
         let (sender, acknowledgement) = oneshot::channel();
         {
-            let mut unacknowledged = lock(self.unacknowledged());
+            let mut unacknowledged = lock(&self.state().unacknowledged);
             unacknowledged.waiting.push(sender);
             if !std::mem::replace(&mut unacknowledged.is_waiting, true) {
                 tokio::spawn(self.clone().acknowledge());
@@ -90,14 +97,15 @@ impl Connection {
         let replication @ Replication { replicas: wanted, .. } = self.replication();
         loop {
             let waiting = {
-                let mut unacknowledged = lock(self.unacknowledged());
+                let mut unacknowledged = lock(&self.state().unacknowledged);
                 if unacknowledged.waiting.is_empty() {
                     unacknowledged.is_waiting = false;
                     return;
                 }
                 std::mem::take(&mut unacknowledged.waiting)
             };
-            let reply = self.call(&replication.command()).await;
+            let reply =
+                self.request(Lane::Renewal, replication.command()).await.map(|sent| sent.reply);
             for sender in waiting {
                 // An error means that the caller has gone.
                 let _ = sender.send(Acknowledgement { wanted, reply: Some(reply.clone()) });
@@ -106,11 +114,11 @@ impl Connection {
     }
 
     /// Reserves the next `WAIT` for one write, so that both are sent together, unless one is pending.
-    pub(crate) fn reserve_wait(&self) -> Option<ReservedWait> {
+    fn reserve_wait(&self) -> Option<ReservedWait> {
         if self.replication().is_asynchronous() {
             return None;
         }
-        let mut unacknowledged = lock(self.unacknowledged());
+        let mut unacknowledged = lock(&self.state().unacknowledged);
         let is_free = !unacknowledged.is_waiting && !unacknowledged.is_reserved;
         unacknowledged.is_reserved |= is_free;
         is_free.then(|| ReservedWait(self.clone()))
@@ -120,11 +128,11 @@ impl Connection {
 /// A `WAIT` that is sent together with one write. Other calls do not depend on it, because the future of this
 /// one may not be polled.
 #[derive(Debug)]
-pub(crate) struct ReservedWait(Connection);
+struct ReservedWait(Connection);
 
 impl Drop for ReservedWait {
     fn drop(&mut self) {
-        lock(self.0.unacknowledged()).is_reserved = false;
+        lock(&self.0.state().unacknowledged).is_reserved = false;
     }
 }
 

@@ -9,10 +9,12 @@ use super::word::Word;
 use super::{ACQUIRE, QueueStore};
 use crate::fence::Fence;
 use crate::store::redis::client::connection::Connection;
-use crate::store::redis::client::error::{ClientError, Kind, Reply};
+use crate::store::redis::client::error::{ClientError, Kind};
+use crate::store::redis::client::replication::Written;
 use crate::store::redis::client::script::{Call, millis};
 use crate::store::redis::keys::Keys;
 use crate::store::redis::reply::Acquisition;
+use crate::store::remote::sender::{Lane, Sent};
 use crate::store::waiter::{Message, WaitTerms, Waiter};
 use crate::store::{Acquired, Claim};
 use crate::sync::{Jitter, lock};
@@ -40,9 +42,9 @@ impl QueueStore {
     pub(super) async fn take_free(&self, claim: &Claim) -> Result<Option<Acquired>, ClientError> {
         let key = claim.key.as_str();
         let connection = self.router.connection(key).await?;
-        let sent = Instant::now();
-        let is_granted = match self.request_free(&connection, claim).await {
-            Ok(is_granted) => is_granted,
+        let Sent { at: sent, reply: is_granted } = match self.request_free(&connection, claim).await
+        {
+            Ok(sent) => sent,
             Err(error) => {
                 let request = async |connection| self.request_free(&connection, claim).await;
                 Box::pin(self.router.resend(key, &connection, error, request)).await?
@@ -59,22 +61,27 @@ impl QueueStore {
         &self,
         connection: &Connection,
         claim: &Claim,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<Sent<bool>, ClientError> {
         let in_flight = self.pending.in_flight(claim.token, connection);
         let mut command = Cmd::with_capacity(6, 160);
         command.arg("SET").arg(claim.key.as_str()).arg(Word::of(claim.token).as_ref());
         command.arg("NX").arg("PX").arg(millis(claim.ttl));
+        let lane = Lane::Acquire(&claim.footprint);
         let reply = if connection.is_replicated() {
-            Box::pin(call_acquire(connection, Request::Free(command), true)).await
+            Box::pin(async {
+                acknowledged(connection, connection.write(lane, command).await?).await
+            })
+            .await
         } else {
-            connection.call(&command).await
+            connection.request(lane, command).await
         };
         if !reply.as_ref().is_err_and(ClientError::may_have_run) {
             in_flight.replied();
         }
-        match reply? {
-            Value::Okay => Ok(true),
-            Value::Nil => Ok(false),
+        let Sent { at, reply } = reply?;
+        match reply {
+            Value::Okay => Ok(Sent { at, reply: true }),
+            Value::Nil => Ok(Sent { at, reply: false }),
             other => Err(ClientError::unexpected(&other)),
         }
     }
@@ -144,11 +151,9 @@ impl QueueStore {
             Some(carrier) if carrier.is_healthy() => carrier,
             _ => self.router.connection(claim.key.as_str()).await?,
         };
-        let sent = Instant::now();
-        let interval = waiter.may_queue(sent).then(|| waiter.poll_interval());
+        let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
         let request = |connection| self.request(connection, claim, interval, expects_grant);
-        let (reply, connection) = self.router.send(claim.key.as_str(), connection, request).await?;
-        Ok(Polled { sent, reply, connection })
+        self.router.send(claim.key.as_str(), connection, request).await
     }
 
     /// Waits for the hand-over until the next poll is due.
@@ -186,7 +191,7 @@ impl QueueStore {
         claim: &Claim,
         poll_interval: Option<Duration>,
         expects_grant: bool,
-    ) -> Result<(Acquisition, Connection), ClientError> {
+    ) -> Result<Polled, ClientError> {
         let (interval, inbox) = match poll_interval {
             Some(interval) => (millis(interval), connection.inbox().await?),
             None => (String::new(), ""),
@@ -199,58 +204,51 @@ impl QueueStore {
         let args = &[word.as_ref(), ttl, interval, inbox, fenced, seen, epoch, floor];
         let call = Call { keys: &keys.all(), args };
         self.pending.sent(claim.token, &connection);
-        let reply = call_acquire(&connection, Request::Script(call), expects_grant).await;
-        let reply = reply.and_then(|reply| Acquisition::read(&reply));
+        let reply = call_acquire(&connection, claim, call, expects_grant).await;
+        let reply = reply.and_then(|Sent { at, reply }| Ok((at, Acquisition::read(&reply)?)));
         match &reply {
-            Ok(Acquisition::Queued(_)) => self.pending.queued(claim.token),
+            Ok((_, Acquisition::Queued(_))) => self.pending.queued(claim.token),
             Err(error) if error.may_have_run() => {}
             _ => drop(self.pending.end(claim.token)),
         }
-        let reply = reply?;
+        let (sent, reply) = reply?;
         if let Acquisition::Granted { fence, epoch, .. } = reply
             && claim.fenced
         {
             lock(&self.fences(&connection)).record(fence, epoch);
         }
-        Ok((reply, connection))
+        Ok(Polled { sent, reply, connection })
     }
 }
 
-/// A request for a lock.
-enum Request<'a> {
-    /// If the lock is free.
-    Free(Cmd),
-    /// By the acquire script.
-    Script(Call<'a>),
+/// Runs the acquire script. Only a request that expects a grant takes `WAIT` along.
+async fn call_acquire(
+    connection: &Connection,
+    claim: &Claim,
+    call: Call<'_>,
+    expects_grant: bool,
+) -> Result<Sent<Value>, ClientError> {
+    let lane = Lane::Acquire(&claim.footprint);
+    let written = if expects_grant {
+        ACQUIRE.write(connection, lane, call).await?
+    } else {
+        ACQUIRE.call(connection, lane, call).await?.into()
+    };
+    acknowledged(connection, written).await
 }
 
-/// Sends a request for a lock. If a grant is expected, and no `WAIT` is pending, `WAIT` is sent together
-/// with the request. A grant counts once it is acknowledged.
-async fn call_acquire(connection: &Connection, request: Request<'_>, expects_grant: bool) -> Reply {
-    let reserved = if expects_grant { connection.reserve_wait() } else { None };
-    let (reply, acknowledgement) = if reserved.is_some() {
-        let written = match request {
-            Request::Free(command) => connection.write(command).await,
-            Request::Script(call) => ACQUIRE.write(connection, call).await,
-        }?;
-        (written.reply, Some(written.acknowledgement))
-    } else {
-        let reply = match &request {
-            Request::Free(command) => connection.call(command).await,
-            Request::Script(call) => ACQUIRE.call(connection, *call).await,
-        }?;
-        (reply, None)
-    };
-    drop(reserved);
+/// Returns the reply to a request for a lock. A grant counts once it is acknowledged.
+async fn acknowledged(
+    connection: &Connection,
+    written: Written<Value>,
+) -> Result<Sent<Value>, ClientError> {
+    let Written { at, reply, acknowledgement } = written;
     let is_granted = match &reply {
         Value::Array(parts) => parts.first() == Some(&Value::Int(0)),
         reply => *reply == Value::Okay,
     };
     if is_granted {
-        match acknowledgement {
-            Some(acknowledgement) => acknowledgement.check()?,
-            None => connection.acknowledged().await.check()?,
-        }
+        connection.acknowledged(acknowledgement).await.check()?;
     }
-    Ok(reply)
+    Ok(Sent { at, reply })
 }

@@ -10,6 +10,7 @@ use tokio::time::timeout_at;
 
 use super::word::Word;
 use crate::fence::Fence;
+use crate::store::Claim;
 use crate::store::redis::client::connection::Connection;
 use crate::store::waiter::Message;
 use crate::sync::lock;
@@ -48,6 +49,11 @@ impl Pending {
         connection: &'a Connection,
     ) -> InFlight<'a> {
         InFlight { pending: self, token, connection, replied: false }
+    }
+
+    /// Returns a guard that ends an acquire if none of its requests was sent, because no release follows then.
+    pub(super) fn end_if_unsent<'a>(&'a self, claim: &'a Claim) -> Unsent<'a> {
+        Unsent { pending: self, claim }
     }
 
     /// Records the reply that the token is in the queue.
@@ -139,6 +145,21 @@ impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         if !self.replied {
             self.pending.sent(self.token, self.connection);
+        }
+    }
+}
+
+/// The guard of [`Pending::end_if_unsent`].
+#[derive(Debug)]
+pub(super) struct Unsent<'a> {
+    pending: &'a Pending,
+    claim: &'a Claim,
+}
+
+impl Drop for Unsent<'_> {
+    fn drop(&mut self) {
+        if self.claim.footprint.is_empty() {
+            self.pending.end(self.claim.token);
         }
     }
 }

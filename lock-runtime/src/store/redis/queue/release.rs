@@ -3,11 +3,12 @@
 use super::word::Word;
 use super::{QueueStore, RELEASE, UNLOCK};
 use crate::store::redis::client::connection::Connection;
-use crate::store::redis::client::error::{ClientError, Kind};
+use crate::store::redis::client::error::ClientError;
 use crate::store::redis::client::script::Call;
 use crate::store::redis::keys::Keys;
 use crate::store::redis::leases::release_after;
 use crate::store::redis::reply::owned;
+use crate::store::remote::sender::Lane;
 use crate::store::{Owned, Release, Standing};
 
 impl QueueStore {
@@ -32,11 +33,6 @@ impl QueueStore {
         match deleted {
             Ok(Owned::No) => None,
             Err(error) if !error.may_have_run() => None,
-            Err(ClientError { kind: Kind::Disconnected, .. }) => {
-                // The connection may have been dead for a long time. The result of the second try does not
-                // say whether the first one has released the lock.
-                Some(Box::pin(self.release_by_script(None, release)).await.map(|_| Owned::Yes))
-            }
             deleted => Some(deleted),
         }
     }
@@ -51,7 +47,7 @@ impl QueueStore {
         let request = async |connection: Connection| {
             let (keys, args) = (Keys::of(&release.key), self.release_args(&connection, release));
             let call = Call { keys: &keys.all(), args: &args.each_ref().map(Vec::as_slice) };
-            owned(&RELEASE.call(&connection, call).await?)
+            owned(&RELEASE.call(&connection, Lane::Release, call).await?.reply)
         };
         let release_on = |connection| self.router.send(key, connection, request);
         release_after(carrier, || self.router.connection(key), release_on).await
@@ -61,9 +57,5 @@ impl QueueStore {
 /// Deletes the key if it holds the token of the release, and no client waits.
 async fn delete(connection: &Connection, release: &Release) -> Result<Owned, ClientError> {
     let (key, word) = (release.key.as_str(), Word::of(release.token));
-    if let Some(deleted) = connection.delete_if_equal(key, word.as_ref()).await? {
-        return Ok(deleted.into());
-    }
-    let call = Call { keys: &[key], args: &[word.as_ref()] };
-    owned(&UNLOCK.call(connection, call).await?)
+    owned(&connection.delete_if_equal(key, word.as_ref(), &UNLOCK).await?)
 }

@@ -27,8 +27,8 @@ pub(super) struct Acquire<'a> {
     sent: Instant,
     votes: Vec<Vote>,
     replies: FanOut<(usize, Reply)>,
-    /// When the missing replies no longer count.
-    deadline: Instant,
+    /// When the missing replies no longer count; set once the votes are split.
+    deadline: Option<Instant>,
 }
 
 /// The reply of a server.
@@ -74,8 +74,7 @@ impl<'a> Acquire<'a> {
             async move { Reply::Acquired(node.acquire(index, attempt).await) }
         });
         let votes = nodes.iter().map(|_| Vote::Unknown).collect();
-        let deadline = sent + nodes.patience(claim.ttl);
-        Self { nodes, pending, claim, attempt, sent, votes, replies, deadline }
+        Self { nodes, pending, claim, attempt, sent, votes, replies, deadline: None }
     }
 
     /// Returns the instant from which the lease counts, and its fence. After a lost round, no vote
@@ -83,12 +82,12 @@ impl<'a> Acquire<'a> {
     pub(super) async fn run(mut self) -> Result<(Instant, Fence), Defeat> {
         let mut round = Round::new(self.votes.len());
         loop {
-            let event = self.next_event().await;
+            let event = self.next_event().await.unwrap_or(Event::Deadline);
             for action in round.step(event) {
                 match action {
                     Action::Confirm { node, fence } => self.confirm(node, Fence::new(fence)),
                     Action::Win { fence } => {
-                        let sent = self.sent;
+                        let sent = self.attempt.sent().unwrap_or(self.sent);
                         self.finish();
                         return Ok((sent, Fence::new(fence)));
                     }
@@ -101,20 +100,19 @@ impl<'a> Acquire<'a> {
         }
     }
 
-    async fn next_event(&mut self) -> Event {
-        loop {
-            match timeout_at(self.deadline.into(), self.replies.next()).await {
-                Ok(Some((index, reply))) => return apply(&mut self.votes[index], index, reply),
-                // Connecting may take longer than a reply.
-                Err(_)
-                    if self.attempt.sent() < self.nodes.quorum()
-                        && self.deadline < self.sent + self.nodes.timeout =>
-                {
-                    self.deadline = self.sent + self.nodes.timeout;
-                }
-                Ok(None) | Err(_) => return Event::Deadline,
-            }
+    /// Applies the next reply, if one arrives in time. Each request ends by the timeout of its connection. Split
+    /// votes cannot wait that long for a silent server, because they keep the lock from all contenders.
+    async fn next_event(&mut self) -> Option<Event> {
+        let has = |is: fn(&Vote) -> bool| self.votes.iter().any(is);
+        if has(|vote| matches!(vote, Vote::Granted(_))) && has(|vote| matches!(vote, Vote::Busy(_)))
+        {
+            self.deadline.get_or_insert(Instant::now() + self.nodes.patience(self.claim.ttl));
         }
+        let (index, reply) = match self.deadline {
+            Some(deadline) => timeout_at(deadline.into(), self.replies.next()).await.ok()??,
+            None => self.replies.next().await?,
+        };
+        Some(apply(&mut self.votes[index], index, reply))
     }
 
     /// Awaits further replies to a lost round, until it is clear whether other contenders or
@@ -127,9 +125,9 @@ impl<'a> Acquire<'a> {
             if unknown == 0 || failed > count - quorum || count - failed - unknown >= quorum {
                 return;
             }
-            let reply = timeout_at(self.deadline.into(), self.replies.next()).await;
-            let Ok(Some((index, reply))) = reply else { return };
-            apply(&mut self.votes[index], index, reply);
+            if self.next_event().await.is_none() {
+                return;
+            }
         }
     }
 
@@ -138,7 +136,7 @@ impl<'a> Acquire<'a> {
             let server = Arc::clone(self.nodes.get(node));
             let confirmed = server.confirm(connection.clone(), Arc::clone(&self.attempt), fence);
             self.replies.add(async move { (node, Reply::Confirmed(confirmed.await)) });
-            self.deadline = Instant::now() + self.nodes.patience(self.claim.ttl);
+            self.deadline = None;
         }
     }
 
@@ -163,7 +161,7 @@ impl<'a> Acquire<'a> {
         while let Some(Some((index, reply))) = self.replies.next().now_or_never() {
             apply(&mut self.votes[index], index, reply);
         }
-        let is_late = Instant::now() >= self.deadline;
+        let is_late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
         let (order, mut releases, mut granted) = (self.release_order(), FanOut::default(), 0);
         let carriers = self.pending.release(&order, self.votes.len());
         for (((_, node), vote), carrier) in self.nodes.iter().zip(&mut self.votes).zip(carriers) {

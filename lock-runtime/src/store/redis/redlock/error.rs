@@ -24,7 +24,7 @@ pub(super) fn too_few(mut text: String, all: usize, causes: &[(&str, &ClientErro
     let count = |kind: &Kind| causes.iter().filter(|(_, error)| error.kind == *kind).count();
     if count(&Kind::Refused) > all - quorum(all) {
         StoreError::Refused(text.into())
-    } else if count(&Kind::Disconnected) > 0 {
+    } else if count(&Kind::Disconnected) + count(&Kind::Stale) > 0 {
         StoreError::Disconnected(text.into())
     } else if count(&Kind::Unknown) > 0 {
         StoreError::Unknown(text.into())

@@ -14,7 +14,7 @@ use crate::key::Key;
 use crate::store::redis::client::config::Config;
 use crate::store::redis::client::connection::{Connection, PerConnection};
 use crate::store::redis::client::connector::{Connector, Target};
-use crate::store::redis::client::error::ClientError;
+use crate::store::redis::client::error::{ClientError, Kind};
 use crate::store::redis::client::fan_out::FanOut;
 use crate::store::redis::client::handshake::{self, Role};
 use crate::store::redis::client::script::{Call, Script, millis};
@@ -24,6 +24,7 @@ use crate::store::redis::fences::Fences;
 use crate::store::redis::inspect::{self, Content};
 use crate::store::redis::leases::{self, RenewReply, release_after};
 use crate::store::redis::reply::{Acquisition, owned};
+use crate::store::remote::sender::Lane;
 use crate::store::{Owned, Release, Renewal, StoreError};
 use crate::sync::lock;
 use crate::token::Token;
@@ -42,7 +43,7 @@ static RELEASE: Script =
 #[derive(Debug, Clone)]
 pub(super) struct Nodes {
     all: Arc<[Arc<Node>]>,
-    pub(super) timeout: Duration,
+    timeout: Duration,
 }
 
 impl Nodes {
@@ -89,7 +90,7 @@ impl Nodes {
         quorum(self.len())
     }
 
-    /// How long a server may take to reply before a round goes on without it.
+    /// How long a server may take to reply before a round with split votes ends without it.
     pub(super) fn patience(&self, ttl: Duration) -> Duration {
         self.timeout.min((ttl / 10).max(Duration::from_millis(50)))
     }
@@ -162,7 +163,7 @@ impl Node {
                 identity.compare(&mut lock(&this.last));
                 Ok(identity)
             };
-            known.run(self.timeout, query).await?
+            known.run(self.timeout * 2, query).await?
         };
         if let Some(last) = &mut *lock(&self.last) {
             last.record(&identity);
@@ -188,8 +189,10 @@ impl Node {
         let (ttl, [seen, _, floor]) = (millis(attempt.ttl), lock(&fences).script_args(0));
         let args = [attempt.token.as_bytes(), ttl.as_bytes(), seen.as_bytes(), floor.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
-        let reply = ACQUIRE.call(&connection, call).await;
-        let reply = reply.and_then(|reply| Acquisition::read(&reply));
+        let reply = ACQUIRE.call(&connection, Lane::Other, call).await;
+        let reply = reply
+            .inspect(|sent| attempt.note_sent(sent.at))
+            .and_then(|sent| Acquisition::read(&sent.reply));
         if !reply.as_ref().is_err_and(ClientError::may_have_run) {
             attempt.replied(index);
         }
@@ -209,7 +212,8 @@ impl Node {
         let number = fence.to_string();
         let args = [attempt.token.as_bytes(), number.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
-        owned(&CONFIRM.call(&connection, call).await?)
+        // Before further requests for votes, because the lease has begun.
+        owned(&CONFIRM.call(&connection, Lane::Release, call).await?.reply)
     }
 
     fn fences(&self, connection: &Connection) -> Arc<Mutex<Fences>> {
@@ -223,10 +227,10 @@ impl Node {
         leases: Arc<[Renewal]>,
         voters: Arc<Voters>,
     ) -> Result<Vec<RenewReply>, ClientError> {
-        let connection = self.pool.connection().await?;
+        let connection = self.pool.connection_within(leases::patience(&leases)).await?;
         let identity = self.identity(&connection).await?;
         voters.admit(&self.name, &identity)?;
-        let replies = leases::renew_all(&connection, &leases, |lease| lease.token, |_| ()).await?;
+        let replies = leases::renew_all(&connection, &leases, |lease| lease.token).await?;
         let eligible = |(reply, lease): (RenewReply, &Renewal)| {
             let owned = reply?;
             if owned == Owned::Yes {
@@ -245,7 +249,7 @@ impl Node {
     /// Returns the locks on this server whose keys begin with `prefix`.
     pub(super) async fn keys(self: Arc<Self>, prefix: String) -> Result<Vec<Key>, ClientError> {
         let is_lock = |content: &str| Token::parse(content).is_some();
-        inspect::keys(&self.pool.connection().await?, &prefix, is_lock).await
+        Ok(inspect::keys(&self.pool.connection().await?, &prefix, is_lock).await?.locks)
     }
 
     /// Releases the lock on this server, on the connection that carries a request without a reply,
@@ -256,7 +260,15 @@ impl Node {
         carrier: Option<Connection>,
     ) -> Result<Owned, ClientError> {
         let request = |connection| release(connection, &order);
-        release_after(carrier, || self.pool.connection(), request).await
+        let error = match release_after(carrier, || self.pool.connection(), request).await {
+            Err(error) if matches!(error.kind, Kind::Disconnected | Kind::Stale) => error,
+            released => return released,
+        };
+        // The manager repeats no release that a majority has confirmed, so this vote would stay.
+        match request(self.pool.connection().await?).await? {
+            Owned::No if error.may_have_run() => Err(error),
+            owned => Ok(owned),
+        }
     }
 }
 
@@ -264,5 +276,6 @@ async fn release(connection: Connection, order: &ReleaseOrder) -> Result<Owned, 
     let Release { key, token, .. } = &order.release;
     let keep = order.release.keep().map_or_else(String::new, millis);
     let args = [token.as_bytes(), keep.as_bytes(), order.channel.as_bytes()];
-    owned(&RELEASE.call(&connection, Call { keys: &[key.as_str()], args: &args }).await?)
+    let call = Call { keys: &[key.as_str()], args: &args };
+    owned(&RELEASE.call(&connection, Lane::Release, call).await?.reply)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::eligibility::Voters;
 use crate::store::redis::client::connection::Connection;
@@ -26,7 +26,7 @@ pub(super) struct ReleaseOrder {
 
 impl Pending {
     pub(super) fn begin(&self, claim: &Claim, nodes: usize) -> Arc<Attempt> {
-        let requests = Requests { sent: 0, carriers: vec![None; nodes], released: None };
+        let requests = Requests { sent: None, carriers: vec![None; nodes], released: None };
         let attempt = Arc::new(Attempt {
             keys: Keys::of(&claim.key),
             token: claim.token,
@@ -75,7 +75,8 @@ pub(super) struct Attempt {
 
 #[derive(Debug)]
 struct Requests {
-    sent: usize,
+    /// An instant before all requests that have a reply.
+    sent: Option<Instant>,
     /// The connection that carries the request to each server, while the reply is missing.
     carriers: Vec<Option<Connection>>,
     /// How the lock was released, once it was.
@@ -89,14 +90,19 @@ impl Attempt {
         let mut requests = lock(&self.requests);
         let is_wanted = requests.released.is_none();
         if is_wanted {
-            requests.sent += 1;
             requests.carriers[node] = Some(connection.clone());
         }
         is_wanted
     }
 
-    /// How many requests were sent.
-    pub(super) fn sent(&self) -> usize {
+    /// Records when a request that has its reply was sent.
+    pub(super) fn note_sent(&self, at: Instant) {
+        let sent = &mut lock(&self.requests).sent;
+        *sent = Some(sent.map_or(at, |other| other.min(at)));
+    }
+
+    /// An instant before all requests that have a reply.
+    pub(super) fn sent(&self) -> Option<Instant> {
         lock(&self.requests).sent
     }
 

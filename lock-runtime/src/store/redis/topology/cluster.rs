@@ -1,22 +1,23 @@
 //! [`Cluster`]: the nodes of a Redis Cluster, and the owners of its slots.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use redis::{ConnectionInfo, Value, from_redis_value};
-use tokio::time::{sleep, sleep_until};
+use redis::{Cmd, ConnectionInfo, Value, from_redis_value};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::slot::Slot;
+use super::slot_map::SlotMap;
 use crate::store::redis::client::config::Config;
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::connector::{Connector, Target};
 use crate::store::redis::client::error::{ClientError, Kind};
 use crate::store::redis::client::{Pool, SingleFlight};
 use crate::store::redis::client::{fan_out, handshake, url};
+use crate::store::remote::sender::Lane;
 use crate::sync::{Jitter, lock};
 
 /// The delay before a request is retried because its keys are being moved.
@@ -37,52 +38,6 @@ pub(crate) struct Cluster {
 /// The owners of ranges of slots, as one node reports them: first slot, last slot, address.
 type Ranges = Vec<(u16, u16, Arc<str>)>;
 
-#[derive(Debug, Default)]
-struct SlotMap {
-    /// When the last refresh began.
-    refreshed: Option<Instant>,
-    nodes: BTreeMap<Arc<str>, Arc<Pool>>,
-    /// The address of the owner of each range, by the first slot of the range, with the last slot.
-    ranges: BTreeMap<u16, (u16, Arc<str>)>,
-}
-
-impl SlotMap {
-    fn owner(&self, slot: Slot) -> Option<&Arc<str>> {
-        let (_, (last, owner)) = self.ranges.range(..=slot.number()).next_back()?;
-        (slot.number() <= *last).then_some(owner)
-    }
-
-    /// Changes the owner of one slot.
-    fn set_owner(&mut self, slot: Slot, owner: Arc<str>) {
-        let number = slot.number();
-        if let Some((&first, range)) = self.ranges.range_mut(..=number).next_back()
-            && number <= range.0
-        {
-            let (last, before) = range.clone();
-            range.0 = number.wrapping_sub(1);
-            if first == number {
-                self.ranges.remove(&first);
-            }
-            if number < last {
-                self.ranges.insert(number + 1, (last, before));
-            }
-        }
-        self.ranges.insert(number, (number, owner));
-    }
-
-    /// The first range of slots without an owner.
-    fn gap(&self) -> Option<(u16, u16)> {
-        let mut next = 0;
-        for (&first, &(last, _)) in &self.ranges {
-            if first > next {
-                return Some((next, first - 1));
-            }
-            next = last + 1;
-        }
-        (next < Slot::COUNT).then_some((next, Slot::COUNT - 1))
-    }
-}
-
 impl Cluster {
     pub(super) fn new(seeds: Vec<ConnectionInfo>, config: Arc<Config>) -> Arc<Self> {
         let (map, refreshing, version) = Default::default();
@@ -90,11 +45,15 @@ impl Cluster {
     }
 
     /// Returns a connection to the node that owns the slot of `key`, as far as is known. If the node cannot
-    /// be reached, the slot map is refreshed in the background: requests to other nodes do not wait for it.
-    pub(super) async fn connection(self: &Arc<Self>, key: &str) -> Result<Connection, ClientError> {
+    /// be reached, a replica may have taken over, which a new slot map shows.
+    pub(super) async fn connection(
+        self: &Arc<Self>,
+        key: &str,
+        patience: Duration,
+    ) -> Result<Connection, ClientError> {
         let slot = Slot::of(key);
         let owner = || lock(&self.map).owner(slot).cloned();
-        let owner = if let Some(owner) = owner() {
+        let known = if let Some(owner) = owner() {
             owner
         } else {
             self.refresh().await?;
@@ -103,11 +62,37 @@ impl Cluster {
                 ClientError::not_executed(format!("no node of the cluster owns slot {number}"))
             })?
         };
-        self.connection_to(&owner).await
+        let connection = self.connection_to(&known, patience).await;
+        if connection.is_err() {
+            let _ = timeout(self.config.timeout / 2, self.refresh()).await;
+            if let Some(successor) = owner().filter(|owner| *owner != known) {
+                return self.connection_to(&successor, patience).await;
+            }
+        }
+        connection
     }
 
-    async fn connection_to(self: &Arc<Self>, owner: &Arc<str>) -> Result<Connection, ClientError> {
-        let connection = self.node(owner).connection().await;
+    /// Refreshes the slot map unless each node still serves one of its slots. A master that was demoted keeps its
+    /// connections.
+    pub(super) async fn check_owners(self: &Arc<Self>) {
+        let serves = |(owner, slot): (Arc<str>, Slot)| async move {
+            // A key that every user may read.
+            let request = Cmd::exists(format!("lock-runtime:fence:{{{}}}", slot.tag()));
+            self.node(&owner).connection().await?.request(Lane::Renewal, request).await
+        };
+        let owners = lock(&self.map).owners();
+        let replies = join_all(owners.into_iter().map(serves)).await;
+        if replies.into_iter().filter_map(Result::err).any(|error| error.kind != Kind::Refused) {
+            let _ = self.refresh().await;
+        }
+    }
+
+    async fn connection_to(
+        self: &Arc<Self>,
+        owner: &Arc<str>,
+        patience: Duration,
+    ) -> Result<Connection, ClientError> {
+        let connection = self.node(owner).connection_within(patience).await;
         connection.map_err(|error| {
             self.refresh_soon(); // a replica may have taken over
             error.at(owner)
@@ -134,9 +119,9 @@ impl Cluster {
             }
             Kind::TryAgain => {
                 sleep(TRY_AGAIN_DELAY).await;
-                self.connection(key).await.map(Some)
+                self.connection(key, Duration::MAX).await.map(Some)
             }
-            Kind::NotExecuted | Kind::NoScript => {
+            Kind::NotExecuted | Kind::NoScript | Kind::Stale => {
                 self.refresh_soon(); // the node may no longer own the slot
                 Ok(None)
             }
@@ -165,10 +150,9 @@ impl Cluster {
         {
             return vec![Err(error)];
         }
-        let (gap, mut owners) = {
+        let (gap, owners) = {
             let map = lock(&self.map);
-            let owners = map.ranges.values().map(|(_, owner)| Arc::clone(owner));
-            (map.gap(), owners.collect::<Vec<_>>())
+            (map.gap(), map.owners())
         };
         let gap = gap.map(|(first, last)| {
             let slots = if first == last {
@@ -178,9 +162,8 @@ impl Cluster {
             };
             Err(ClientError::not_executed(format!("no node of the cluster owns {slots}")))
         });
-        owners.sort_unstable();
-        owners.dedup();
-        let connections = join_all(owners.iter().map(|owner| self.connection_to(owner))).await;
+        let connections =
+            join_all(owners.keys().map(|owner| self.connection_to(owner, Duration::MAX))).await;
         gap.into_iter().chain(connections).collect()
     }
 
@@ -207,7 +190,7 @@ impl Cluster {
     }
 
     /// Waits for a refresh of the slot map.
-    async fn refresh(self: &Arc<Self>) -> Result<(), ClientError> {
+    pub(super) async fn refresh(self: &Arc<Self>) -> Result<(), ClientError> {
         let this = Arc::clone(self);
         self.refreshing.run(self.config.timeout * 3, || this.query_soon()).await
     }
@@ -314,51 +297,6 @@ fn split(address: &str) -> Option<(&str, u16)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn map(ranges: &[(u16, u16, &str)]) -> SlotMap {
-        let ranges = ranges.iter().map(|(first, last, owner)| (*first, (*last, (*owner).into())));
-        SlotMap { ranges: ranges.collect(), ..SlotMap::default() }
-    }
-
-    #[test]
-    fn slot_has_the_owner_of_its_range() {
-        let map = map(&[(0, 99, "a:1"), (200, Slot::COUNT - 1, "b:2")]);
-        for (number, owner) in [
-            (0, Some("a:1")),
-            (99, Some("a:1")),
-            (100, None),
-            (199, None),
-            (200, Some("b:2")),
-            (Slot::COUNT - 1, Some("b:2")),
-        ] {
-            assert_eq!(map.owner(Slot::numbered(number)).map(|owner| &**owner), owner, "{number}");
-        }
-        assert_eq!(map.gap(), Some((100, 199)));
-    }
-
-    #[test]
-    fn moves_one_slot_alone() {
-        for number in [0, 1, 50, 98, 99] {
-            let mut map = map(&[(0, 99, "a:1"), (100, Slot::COUNT - 1, "b:2")]);
-            map.set_owner(Slot::numbered(number), "b:2".into());
-            for other in 0..Slot::COUNT {
-                let owner = if other == number || other > 99 { "b:2" } else { "a:1" };
-                assert_eq!(
-                    map.owner(Slot::numbered(other)),
-                    Some(&owner.into()),
-                    "{number} {other}"
-                );
-            }
-            assert_eq!(map.gap(), None);
-        }
-    }
-
-    #[test]
-    fn finds_gaps_at_both_ends() {
-        assert_eq!(map(&[]).gap(), Some((0, Slot::COUNT - 1)));
-        assert_eq!(map(&[(5, Slot::COUNT - 1, "a:1")]).gap(), Some((0, 4)));
-        assert_eq!(map(&[(0, 9, "a:1")]).gap(), Some((10, Slot::COUNT - 1)));
-    }
 
     #[test]
     fn completes_addresses_without_a_host() {

@@ -4,14 +4,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_all};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
 
 use super::cluster::Cluster;
 use super::sentinel::Sentinels;
-use crate::store::Alarm;
 use crate::store::redis::client::Pool;
 use crate::store::redis::client::config::Config;
 use crate::store::redis::client::connection::Connection;
@@ -19,15 +16,9 @@ use crate::store::redis::client::connector::{Connector, Target};
 use crate::store::redis::client::error::{ClientError, Kind};
 use crate::store::redis::client::handshake::{self, Role};
 use crate::store::redis::client::url::SentinelSettings;
-use crate::sync::Jitter;
 
 /// How many redirections a request follows before it fails.
 const MAX_REDIRECTIONS: u32 = 50;
-/// The shortest and the longest delay before the next check, after a connection has ended or a server has not
-/// replied. Jitter adds up to half of it.
-const RECONNECT_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-/// How often idle connections are checked. Only the end of a connection with RESP3 is noticed at once.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The servers of one manager.
 #[derive(Debug)]
@@ -61,68 +52,72 @@ impl Router {
     }
 
     /// Returns a connection to the server that keeps `key`.
-    pub(crate) async fn connection(&self, key: &str) -> Result<Connection, ClientError> {
+    pub(crate) fn connection(
+        &self,
+        key: &str,
+    ) -> impl Future<Output = Result<Connection, ClientError>> {
+        self.connection_within(key, Duration::MAX)
+    }
+
+    /// The same for a renewal: see [`Pool::connection_within`].
+    pub(crate) async fn connection_within(
+        &self,
+        key: &str,
+        patience: Duration,
+    ) -> Result<Connection, ClientError> {
         match self {
-            Self::Server(pool) | Self::Sentinel(pool, _) => pool.connection().await,
-            Self::Cluster(cluster) => Box::pin(cluster.connection(key)).await,
+            Self::Server(pool) | Self::Sentinel(pool, _) => pool.connection_within(patience).await,
+            Self::Cluster(cluster) => Box::pin(cluster.connection(key, patience)).await,
         }
     }
 
-    /// Sends a request about `key`, and sends it again where a cluster redirects it.
+    /// Sends a request about `key`, and [again](Self::resend) if another connection has to carry it.
     pub(crate) async fn send<T, F>(
         &self,
         key: &str,
-        mut connection: Connection,
+        connection: Connection,
         request: impl Fn(Connection) -> F,
     ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let mut redirections = 0;
-        loop {
-            let error = match request(connection.clone()).await {
-                Ok(reply) => return Ok(reply),
-                Err(error) => error,
-            };
-            redirections += 1;
-            // Boxed, because few requests fail, and this would be part of the future of each.
-            match Box::pin(self.redirected(key, &connection, &error)).await? {
-                Some(other) if redirections <= MAX_REDIRECTIONS => connection = other,
-                _ => return Err(self.with_address(&connection, error)),
-            }
-        }
+        let error = match request(connection.clone()).await {
+            Ok(reply) => return Ok(reply),
+            Err(error) => error,
+        };
+        // Boxed, because few requests fail, and this would be part of the future of each.
+        Box::pin(self.resend(key, &connection, error, request)).await
     }
 
-    /// Sends a request about `key` where a cluster redirects it, after `error` on `connection`.
-    /// Returns any other error.
+    /// Sends a request about `key` again after `error` on `connection`: where a cluster redirects it, or once on
+    /// the successor of a stale connection. Returns any other error.
     pub(crate) async fn resend<T, F>(
         &self,
         key: &str,
         connection: &Connection,
-        error: ClientError,
+        mut error: ClientError,
         request: impl Fn(Connection) -> F,
     ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        match self.redirected(key, connection, &error).await? {
-            Some(other) => self.send(key, other, request).await,
-            None => Err(error),
+        let mut connection = connection.clone();
+        for redirections in 0..MAX_REDIRECTIONS {
+            let next = match self {
+                _ if error.kind == Kind::Stale && redirections == 0 => {
+                    Some(self.connection(key).await?)
+                }
+                Self::Server(_) | Self::Sentinel(..) => None,
+                Self::Cluster(cluster) => cluster.redirected(key, &connection, &error).await?,
+            };
+            let Some(next) = next else { break };
+            connection = next;
+            error = match request(connection.clone()).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
         }
-    }
-
-    /// Returns the connection to which an error on `connection` redirects a request about `key`, if
-    /// it does.
-    async fn redirected(
-        &self,
-        key: &str,
-        connection: &Connection,
-        error: &ClientError,
-    ) -> Result<Option<Connection>, ClientError> {
-        match self {
-            Self::Server(_) | Self::Sentinel(..) => Ok(None),
-            Self::Cluster(cluster) => cluster.redirected(key, connection, error).await,
-        }
+        Err(self.with_address(&connection, error))
     }
 
     /// Adds the address of the server to an error, where there are several servers.
@@ -143,40 +138,32 @@ impl Router {
         Ok(())
     }
 
-    /// Follows the servers for as long as the current runtime runs. Raises the alarm whenever a server replies again,
-    /// or on a new connection: it may have restarted without its data, or be a replica that lacks the last leases.
-    pub(crate) async fn follow(&self, alarm: &Alarm) {
+    /// Follows the announcements of the sentinels, if there are any, for as long as the current runtime runs.
+    pub(crate) fn follow(&self) {
         if let Self::Sentinel(_, sentinels) = self {
             sentinels.follow();
         }
-        let (mut known, mut delay) = (None::<Vec<usize>>, RECONNECT_DELAYS.0);
-        loop {
-            let connections = self.each_connection().await;
-            let all = connections.len();
-            let replying = join_all(connections.into_iter().map(replying)).await;
-            let replying: Vec<_> = replying.into_iter().flatten().collect();
-            let ids: Vec<_> = replying.iter().map(Connection::id).collect();
-            if known.is_some_and(|known| ids.iter().any(|id| !known.contains(id))) {
-                alarm();
-            }
-            known = Some(ids);
-            let ends = replying.iter().map(|connection| Box::pin(connection.unusable()));
-            if replying.len() == all && timeout(CHECK_INTERVAL, select_all(ends)).await.is_err() {
-                delay = RECONNECT_DELAYS.0;
-            } else {
-                sleep(delay + Jitter::random().up_to(delay / 2)).await;
-                delay = RECONNECT_DELAYS.1.min(delay * 2);
-            }
+    }
+
+    /// Looks for a failover that has closed no connection.
+    pub(crate) async fn check_masters(&self) {
+        match self {
+            Self::Server(_) => {}
+            Self::Sentinel(_, sentinels) => sentinels.check(),
+            Self::Cluster(cluster) => cluster.check_owners().await,
         }
     }
 
-    /// Returns a connection to each server.
+    /// Returns a connection to each server that keeps keys now.
     pub(crate) async fn connections(&self) -> Result<Vec<Connection>, ClientError> {
+        if let Self::Cluster(cluster) = self {
+            cluster.refresh().await?;
+        }
         self.each_connection().await.into_iter().collect()
     }
 
     /// Returns a connection to each server, or an error in its place.
-    async fn each_connection(&self) -> Vec<Result<Connection, ClientError>> {
+    pub(super) async fn each_connection(&self) -> Vec<Result<Connection, ClientError>> {
         match self {
             Self::Server(pool) | Self::Sentinel(pool, _) => vec![pool.connection().await],
             Self::Cluster(cluster) => cluster.connections().await,
@@ -202,12 +189,4 @@ impl Router {
             Self::Cluster(cluster) => cluster.version(),
         }
     }
-}
-
-/// Returns a connection if its server replies. While it loads its data, it does not count.
-async fn replying(connection: Result<Connection, ClientError>) -> Option<Connection> {
-    let connection = connection.ok()?;
-    let reply = connection.call(&redis::cmd("PING")).await;
-    let replies = reply.map_or_else(|error| error.kind == Kind::Refused, |_| true);
-    replies.then_some(connection)
 }

@@ -11,10 +11,10 @@ use redis::{
     AsyncConnectionConfig, Client, ConnectionInfo, ProtocolVersion, PushInfo, PushKind, RedisError,
     Value, from_redis_value,
 };
-use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::sleep;
 
-use crate::store::redis::client::connector::{Resolver, Resolving};
+use crate::store::redis::client::connector::{Resolver, Resolving, with_tcp_settings};
 use crate::store::redis::client::error::{self, ClientError};
 use crate::store::redis::client::fan_out;
 #[cfg(feature = "tls")]
@@ -27,7 +27,7 @@ use crate::sync::lock;
 const SWITCH: &str = "+switch-master";
 /// The delay before reconnecting to a sentinel.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// How often an idle connection to a sentinel is checked.
+/// How often an idle connection to a sentinel is checked at most.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a majority may know an older master than another sentinel. They exchange what they know every two
@@ -42,6 +42,8 @@ pub(crate) struct Sentinels {
     newest_epoch: watch::Sender<u64>,
     /// The newest epoch when a majority first reported an older master, and when that was.
     outvoted: Mutex<Option<(u64, Instant)>>,
+    /// Notified when the connections are to be checked.
+    checks: Arc<Notify>,
 }
 
 /// The master that one sentinel reports.
@@ -59,7 +61,7 @@ impl Sentinels {
         timeout: Duration,
         newest_epoch: watch::Sender<u64>,
     ) -> Self {
-        Self { settings, timeout, newest_epoch, outvoted: Mutex::default() }
+        Self { settings, timeout, newest_epoch, outvoted: Mutex::default(), checks: Arc::default() }
     }
 
     /// Returns how to connect to the master, and its epoch.
@@ -168,17 +170,23 @@ impl Sentinels {
         })
     }
 
+    /// Checks in the background that announcements can still arrive.
+    pub(super) fn check(&self) {
+        self.checks.notify_waiters();
+    }
+
     /// Subscribes to the announcements of each sentinel, on the current runtime, until the runtime
     /// ends or the manager is dropped.
     pub(super) fn follow(self: &Arc<Self>) {
         for sentinel in &self.settings.sentinels {
             let (sentinel, service) = (sentinel.clone(), self.settings.service.clone());
             let (this, timeout) = (Arc::downgrade(self), self.timeout);
+            let checks = Arc::clone(&self.checks);
             tokio::spawn(async move {
                 while this.strong_count() > 0 {
                     // An error does not matter: there are other sentinels, and this one is tried
                     // again.
-                    let _ = listen(&sentinel, &service, timeout, &this).await;
+                    let _ = listen(&sentinel, &service, timeout, &checks, &this).await;
                     sleep(RECONNECT_DELAY).await;
                 }
             });
@@ -230,6 +238,7 @@ async fn listen(
     sentinel: &ConnectionInfo,
     service: &str,
     limit: Duration,
+    checks: &Notify,
     sentinels: &Weak<Sentinels>,
 ) -> Result<(), RedisError> {
     let (sender, mut announcements) = mpsc::unbounded_channel();
@@ -248,14 +257,18 @@ async fn listen(
     // The announcement may have preceded the subscription.
     record_master(&connection, service, sentinels).await?;
     loop {
-        match timeout(PING_INTERVAL, announcements.recv()).await {
-            Ok(Some(Some(announcement))) => {
+        let check = async {
+            sleep(PING_INTERVAL).await;
+            checks.notified().await;
+        };
+        tokio::select! {
+            announcement = announcements.recv() => {
+                let Some(Some(announcement)) = announcement else { return Ok(()) };
                 if announcement.split(' ').next() == Some(service) {
                     record_master(&connection, service, sentinels).await?;
                 }
             }
-            Ok(_) => return Ok(()),
-            Err(_) => drop(connection.send_packed_command(&redis::cmd("PING")).await?),
+            () = check => drop(connection.send_packed_command(&redis::cmd("PING")).await?),
         }
     }
 }
@@ -286,7 +299,7 @@ async fn connect(
     let settings = settings.set_protocol(ProtocolVersion::RESP3);
     #[cfg(feature = "tls")]
     tls::install_provider(sentinel.addr());
-    let client = Client::open(sentinel.clone().set_redis_settings(settings))?;
+    let client = Client::open(with_tcp_settings(sentinel).set_redis_settings(settings))?;
     let connecting = client.get_multiplexed_async_connection_with_config(&config);
     tls_mismatch::explain(sentinel.addr(), timeout, connecting).await
 }

@@ -10,9 +10,8 @@ pub(crate) struct Slot(u16);
 impl Slot {
     pub(crate) const COUNT: u16 = 16_384;
 
-    #[cfg(test)]
     pub(crate) fn numbered(number: u16) -> Self {
-        Self(number)
+        Self(number % Self::COUNT)
     }
 
     /// Returns the slot of a key: of its hash tag if it has one, or else of the whole key.

@@ -1,0 +1,156 @@
+//! [`Wire`]: a batch of requests as one pipeline.
+
+use std::sync::Arc;
+
+use redis::aio::MultiplexedConnection;
+use redis::{Arg, Cmd, Pipeline, RedisResult, Value};
+
+use super::error::{ClientError, Kind, Reply};
+use super::script::Script;
+use super::state::State;
+use crate::store::remote::sender::Transport;
+
+static DELETE_ALL: Script = Script::new(include_str!("lua/delete_all.lua"));
+
+/// What one caller sends.
+pub(super) enum Request {
+    Command(Cmd),
+    /// A command about a slot that is being moved to this server.
+    Asking(Cmd),
+    /// Commands that stay together; their replies form an array.
+    Commands(Vec<Cmd>),
+    /// A script that compares and deletes, with the key and the value as its last arguments. On a server without
+    /// shards, one script replaces all of these in a batch.
+    Delete(Cmd),
+}
+
+/// Where the reply to a request is among those of its pipeline.
+enum Source {
+    Next,
+    AfterNext,
+    Several(usize),
+    DeleteAll,
+}
+
+/// Carries batches over one connection. Error replies of the server remain values.
+pub(super) struct Wire {
+    pub(super) multiplexed: MultiplexedConnection,
+    pub(super) state: Arc<State>,
+}
+
+impl Transport for Wire {
+    type Request = Request;
+    type Reply = Reply;
+
+    /// Small enough that the server works on one batch while the client prepares the next.
+    const BATCH: usize = 32;
+    /// Enough for a distant server, and a few milliseconds of work for a near one.
+    const IN_FLIGHT: usize = 64;
+
+    async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
+        let mut multiplexed = self.multiplexed.clone();
+        if let [Request::Command(command) | Request::Delete(command)] = &batch[..] {
+            return vec![self.note(multiplexed.send_packed_command(command).await)];
+        }
+        Box::pin(self.send_pipeline(multiplexed, batch)).await
+    }
+}
+
+impl Wire {
+    async fn send_pipeline(
+        &self,
+        mut multiplexed: MultiplexedConnection,
+        batch: Vec<Request>,
+    ) -> Vec<Reply> {
+        let mut pipeline = Pipeline::with_capacity(batch.len());
+        let is_merged = self.delete_all(&batch).map(|all| pipeline.add_command(all)).is_some();
+        let sources: Vec<_> =
+            batch.into_iter().map(|request| request.add_to(&mut pipeline, is_merged)).collect();
+        let replies = multiplexed.send_packed_commands(&pipeline, 0, pipeline.len()).await;
+        let mut replies = match self.note(replies) {
+            Ok(replies) => replies.into_iter(),
+            Err(error) => return vec![Err(error); sources.len()],
+        };
+        let deleted = if is_merged { self.deleted(replies.next()) } else { Ok(Vec::new()) };
+        let mut deleted = deleted.map(Vec::into_iter);
+        let reply = |source| {
+            let reply = match source {
+                Source::Next => replies.next(),
+                Source::AfterNext => replies.nth(1),
+                Source::Several(count) => {
+                    Some(Value::Array(replies.by_ref().take(count).collect()))
+                }
+                Source::DeleteAll => deleted.as_mut().map_err(|error| error.clone())?.next(),
+            };
+            reply.ok_or_else(|| ClientError::unexpected(&Value::Nil))
+        };
+        sources.into_iter().map(reply).collect()
+    }
+
+    /// Returns one script for the deletions of a batch, if there are several and they may share it.
+    fn delete_all(&self, batch: &[Request]) -> Option<Cmd> {
+        let deletions = batch.iter().filter_map(Request::deletion);
+        let count = deletions.clone().count();
+        (count > 1 && self.state.is_unsharded()).then(|| {
+            let mut command = Cmd::with_capacity(3 + 2 * count, 128 * count);
+            command.arg(&DELETE_ALL.head(&self.state)).arg(count);
+            let keys = deletions.clone().map(|(key, _)| key);
+            for arg in keys.chain(deletions.map(|(_, value)| value)) {
+                command.arg(arg);
+            }
+            command
+        })
+    }
+
+    /// Reads the reply to [`delete_all`](Self::delete_all).
+    fn deleted(&self, reply: Option<Value>) -> Result<Vec<Value>, ClientError> {
+        let error = match reply.unwrap_or(Value::Nil).extract_error() {
+            Ok(Value::Array(replies)) => return Ok(replies),
+            Ok(other) => ClientError::unexpected(&other),
+            Err(error) => self.state.note_error(&error),
+        };
+        if error.kind == Kind::NoScript {
+            self.state.forget_scripts();
+        } else if error.is_rejection() {
+            self.state.set_unsharded(false);
+        }
+        Err(error)
+    }
+
+    /// Records a reply, or the end of the connection.
+    fn note<T>(&self, reply: RedisResult<T>) -> Result<T, ClientError> {
+        reply.inspect(|_| self.state.note_reply()).map_err(|error| self.state.note_error(&error))
+    }
+}
+
+impl Request {
+    /// The key and the value, if this compares and deletes.
+    fn deletion(&self) -> Option<(&[u8], &[u8])> {
+        let Self::Delete(command) = self else { return None };
+        let mut args = command.args_iter();
+        match (args.nth(args.len().checked_sub(2)?)?, args.next()?) {
+            (Arg::Simple(key), Arg::Simple(value)) => Some((key, value)),
+            _ => None,
+        }
+    }
+
+    /// Adds the commands to a pipeline, except a deletion that `is_merged` with others.
+    fn add_to(self, pipeline: &mut Pipeline, is_merged: bool) -> Source {
+        match self {
+            Self::Delete(_) if is_merged => Source::DeleteAll,
+            Self::Command(command) | Self::Delete(command) => {
+                pipeline.add_command(command);
+                Source::Next
+            }
+            Self::Asking(command) => {
+                pipeline.cmd("ASKING").add_command(command);
+                Source::AfterNext
+            }
+            Self::Commands(commands) => {
+                let count = commands.len();
+                commands.into_iter().fold(pipeline, Pipeline::add_command);
+                Source::Several(count)
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! A healthy server, and a client whose connections are out of date.
+
+use harness::{Mode, Proxy, Server, eventually, run};
+use lock_runtime::{Endpoint, LockError, LockManager, LossCause};
+use redis::{AsyncTypedCommands as _, Client};
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+
+use crate::support::{SOON, clients, ms, setup};
+
+/// Both ways to a connection with RESP2, which does not report its end.
+fn with_resp2(server: &Server) -> [Endpoint; 2] {
+    [Client::open(server.url()).unwrap().into(), (server.url() + "?protocol=resp2").into()]
+}
+
+#[tokio::test]
+async fn reports_a_loss_at_the_release_with_resp2() {
+    let mut server = Server::start().await;
+    for endpoint in with_resp2(&server) {
+        let locks = LockManager::connect(endpoint).await.unwrap();
+        let guard = locks.lock("k").ttl(ms(60_000)).renew(false).await.unwrap();
+        server.restart().await;
+        let other = LockManager::connect(server.url()).await.unwrap();
+        let second = other.lock("k").await.unwrap();
+        let released = guard.release().await;
+        assert!(matches!(released, Err(LockError::Lost { .. })), "{released:?}");
+        second.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn stops_a_holder_after_a_restart_with_resp2() {
+    let mut server = Server::start().await;
+    for endpoint in with_resp2(&server) {
+        let locks = LockManager::connect(endpoint).await.unwrap();
+        let guard = locks.lock("k").ttl(ms(60_000)).await.unwrap();
+        let mut redis = server.connection().await;
+        let both = async || clients(&mut redis).await.len() == 2;
+        eventually("the connection for renewals is there, too", SOON, both).await;
+        server.restart().await;
+        assert_eq!(timeout(SOON, guard.lost()).await, Ok(LossCause::Taken));
+    }
+}
+
+#[tokio::test]
+async fn subscribes_again_after_a_busy_server() {
+    let (server, locks, mut redis) = setup().await;
+    run(&mut redis, "CONFIG SET busy-reply-threshold 10").await;
+    let _guard = locks.lock("k").await.unwrap();
+    let mut hanging = server.connection().await;
+    let script = tokio::spawn(async move {
+        redis::cmd("EVAL").arg("while true do end").arg(0).exec_async(&mut hanging).await
+    });
+    eventually("the server is busy", SOON, async || redis.ping().await.is_err()).await;
+    assert!(locks.lock("k").fenced().wait(ms(90)).await.unwrap_err().is_unavailable());
+    run(&mut redis, "SCRIPT KILL").await;
+    script.await.unwrap().unwrap_err();
+
+    let _waiter = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+    let listens = async || clients(&mut redis).await.iter().any(|c| c.contains(" sub=1 "));
+    eventually("the waiter has subscribed", SOON, listens).await;
+}
+
+#[tokio::test]
+async fn follows_a_name_to_the_new_master_without_a_wait() {
+    let (old, new) = tokio::join!(Server::start(), Server::start());
+    let name = Proxy::start(old.addr());
+    let locks = LockManager::connect(name.url()).await.unwrap();
+    name.redirect_to(new.addr());
+    run(&mut old.connection().await, &format!("REPLICAOF 127.0.0.1 {}", new.port())).await;
+    locks.lock("k").await.unwrap().release().await.unwrap();
+}
+
+/// The attempt to connect that began in the black hole gets no reply, and outlasts the next lease.
+#[tokio::test]
+async fn keeps_the_first_lease_after_a_black_hole() {
+    let (server, hole) = (Server::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::builder().timeout(SOON).connect(proxy.url()).await.unwrap();
+    let guard = locks.lock("first").ttl(ms(2_000)).await.unwrap();
+    proxy.redirect_to(hole.local_addr().unwrap());
+    let mut redis = server.connection().await;
+    run(&mut redis, "CLIENT KILL TYPE normal").await;
+    assert_eq!(guard.lost().await, LossCause::Expired);
+
+    proxy.redirect_to(server.addr());
+    let guard = locks.lock("next").ttl(ms(2_000)).await.unwrap();
+    guard.run(sleep(ms(2_100))).await.unwrap();
+}
+
+#[tokio::test]
+async fn keeps_the_first_lease_after_lost_bytes() {
+    let server = Server::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::connect(proxy.url()).await.unwrap();
+    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
+    proxy.both_ways(Mode::Lose);
+    let (cause, ()) = tokio::join!(async move { guard.lost().await }, sleep(ms(2_000)));
+    assert_eq!(cause, LossCause::Expired);
+
+    proxy.both_ways(Mode::Pass);
+    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
+    guard.run(sleep(ms(1_100))).await.unwrap();
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn turns_tcp_keep_alive_on() {
+    let server = Server::start().await;
+    let _locks = LockManager::connect(server.url()).await.unwrap();
+    let port = format!(":{:04X}", server.port());
+    eventually("a connection has a keep-alive timer", SOON, async || {
+        std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|socket| {
+            let fields: Vec<_> = socket.split_whitespace().collect();
+            fields[2].ends_with(&port) && fields[5].starts_with("02:")
+        })
+    })
+    .await;
+}
+
+/// A server that goes to sleep closes its connections, and a new one would wake it.
+#[tokio::test]
+async fn leaves_the_server_alone_without_locks() {
+    let server = Server::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::connect(proxy.url()).await.unwrap();
+    locks.lock("k").await.unwrap().release().await.unwrap();
+    eventually("the manager is silent", SOON * 2, async || {
+        let before = proxy.sent_by_clients();
+        proxy.cut();
+        sleep(ms(3_000)).await;
+        proxy.sent_by_clients() == before
+    })
+    .await;
+}
