@@ -1,29 +1,49 @@
-//! The stores of `lock-runtime`, each with the whole [suite](stores).
+//! The stores of `lock-runtime`, each with the whole [suite](stores), and their servers in both profiles.
 
-mod backends;
 mod table;
 
 mod memory {
-    stores::suite!(crate::backends::Memory);
+    stores::suite!(stores::backends::Memory);
 }
 mod redis {
-    stores::suite!(crate::backends::Redis);
+    stores::suite!(stores::backends::Redis);
+    mod restricted {
+        stores::suite!(restricted: stores::backends::Redis);
+    }
 }
 mod sentinel {
-    stores::suite!(crate::backends::Sentinel);
+    stores::suite!(stores::backends::Sentinel);
+    mod restricted {
+        stores::suite!(restricted: stores::backends::Sentinel);
+    }
 }
 mod cluster {
-    stores::suite!(crate::backends::Cluster);
+    stores::suite!(stores::backends::Cluster);
+    mod restricted {
+        stores::suite!(restricted: stores::backends::Cluster);
+    }
 }
 mod etcd {
-    stores::suite!(crate::backends::Etcd);
+    stores::suite!(stores::backends::Etcd);
+    mod restricted {
+        stores::suite!(restricted: stores::backends::Etcd);
+    }
 }
 mod postgres {
-    stores::suite!(crate::backends::Postgres);
+    stores::suite!(stores::backends::Postgres);
+    mod restricted {
+        stores::suite!(restricted: stores::backends::Postgres);
+    }
 }
 mod redlock {
-    stores::suite!(crate::backends::Redlock);
+    stores::suite!(stores::backends::Redlock);
+    mod restricted {
+        stores::suite!(restricted: stores::backends::Redlock);
+    }
 }
 mod zookeeper {
-    stores::suite!(crate::backends::ZooKeeper);
+    stores::suite!(stores::backends::ZooKeeper);
+    mod restricted {
+        stores::suite!(restricted: stores::backends::ZooKeeper);
+    }
 }

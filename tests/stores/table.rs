@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::{env, fs};
 
+use stores::backends::{Cluster, Etcd, Memory, Postgres, Redis, Redlock, Sentinel, ZooKeeper};
 use stores::{BEHAVIOUR, Backend};
-
-use crate::backends::{Cluster, Etcd, Memory, Postgres, Redis, Redlock, Sentinel, ZooKeeper};
 
 const BEGIN: &str = "<!-- written by `UPDATE=1 cargo test -p stores table` -->\n";
 const END: &str = "<!-- end -->";

@@ -7,7 +7,7 @@ use std::task::Poll;
 use lock_runtime::LockError;
 use tokio::time::sleep;
 
-use crate::{Backend, SOON, ms};
+use crate::{SOON, Store, ms};
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -25,7 +25,7 @@ async fn drop_after(mut work: Work, polls: usize) -> bool {
 }
 
 /// Drops calls that take, wait for or release a lock, at every poll.
-pub async fn leaves_nothing_of_a_dropped_call(store: &impl Backend) {
+pub async fn leaves_nothing_of_a_dropped_call(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
     for kind in ["take", "wait", "release"] {
         for polls in 0.. {
@@ -60,7 +60,7 @@ pub async fn leaves_nothing_of_a_dropped_call(store: &impl Backend) {
 }
 
 /// Shuts down with dropped guards, and with a holder that finishes meanwhile.
-pub async fn releases_all_locks_at_shutdown(store: &impl Backend) {
+pub async fn releases_all_locks_at_shutdown(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let keys = (0..20).map(|number| format!("shutdown:{number}"));
     for key in keys.clone() {

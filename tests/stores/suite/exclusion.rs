@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use lock_runtime::{Fence, LockError};
 use tokio::task::{JoinSet, yield_now};
 
-use crate::{Backend, SOON, ms};
+use crate::{SOON, Store, ms};
 
 /// Tasks of three managers compete for one lock.
-pub async fn excludes_other_holders(store: &impl Backend) {
+pub async fn excludes_other_holders(store: &dyn Store) {
     let inside = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     for _ in 0..3 {
@@ -31,7 +31,7 @@ pub async fn excludes_other_holders(store: &impl Backend) {
 }
 
 /// A request for a busy lock gets the holder's token and the end of its lease, which may outlive the ttl by a third.
-pub async fn names_the_holder_of_a_busy_lock(store: &impl Backend) {
+pub async fn names_the_holder_of_a_busy_lock(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
     assert_eq!(others.holder("busy").await.unwrap(), None);
     let guard = locks.lock("busy").ttl(SOON).await.unwrap();
@@ -49,7 +49,7 @@ pub async fn names_the_holder_of_a_busy_lock(store: &impl Backend) {
 }
 
 /// Lists locks by prefix, with unusual characters in their keys.
-pub async fn lists_held_locks(store: &impl Backend) {
+pub async fn lists_held_locks(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let keys = ["list*:a/b", "list*:%2F", "list*:é"];
     let mut guards = Vec::new();
@@ -62,7 +62,10 @@ pub async fn lists_held_locks(store: &impl Backend) {
     expected.sort_unstable();
     assert_eq!(listed.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>(), expected);
     for (key, holder) in listed {
-        let guard = guards.iter().find(|guard| *guard.key() == key).expect("it is held");
+        let guard = guards
+            .iter()
+            .find(|guard| guard.key().as_str().ends_with(key.as_str()))
+            .expect("it is held");
         assert_eq!(*holder.token, *guard.lease().token().expect("it has begun").to_string());
     }
     for guard in guards {
@@ -71,7 +74,7 @@ pub async fn lists_held_locks(store: &impl Backend) {
 }
 
 /// A holder that has lost its lock cannot release that of the next one.
-pub async fn gives_each_grant_a_token_of_its_own(store: &impl Backend) {
+pub async fn gives_each_grant_a_token_of_its_own(store: &dyn Store) {
     let locks = store.connect().await;
     let first = locks.lock("token").ttl(ms(400)).renew(false).await.unwrap();
     let token = locks.holder("token").await.unwrap().expect("the lock is held").token;
@@ -83,7 +86,7 @@ pub async fn gives_each_grant_a_token_of_its_own(store: &impl Backend) {
 }
 
 /// Compares fences across managers, with unfenced grants in between.
-pub async fn grows_fences(store: &impl Backend) {
+pub async fn grows_fences(store: &dyn Store) {
     let managers = [store.connect().await, store.connect().await];
     let mut last = Fence::new(0);
     for _ in 0..5 {

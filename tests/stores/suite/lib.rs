@@ -3,26 +3,43 @@
 //! To test a store, implement [`Backend`] for its servers, and call [`suite!`] in a module of its own:
 //!
 //! ```ignore
-//! stores::suite!(crate::backends::Redis);
+//! stores::suite!(stores::backends::Redis);
 //! ```
 
 #![allow(clippy::missing_panics_doc, reason = "a test that fails panics")]
 
+pub mod backends;
 mod cancellation;
+mod connections;
 mod exclusion;
 mod holding;
+mod keys;
+mod load;
 mod outage;
+mod relay;
+mod restricted;
+mod sharing;
+mod store;
 mod waiting;
 
 use std::future::Future;
 use std::time::Duration;
 
-use lock_runtime::LockManager;
+use futures_util::future::LocalBoxFuture;
+use lock_runtime::{LockGuard, LockManager};
+use tokio::runtime::Builder;
 
 pub use cancellation::*;
+pub use connections::*;
 pub use exclusion::*;
 pub use holding::*;
+pub use keys::*;
+pub use load::*;
 pub use outage::*;
+pub use relay::Relay;
+pub use restricted::{Restrict, Restricted};
+pub use sharing::*;
+pub use store::Store;
 pub use waiting::*;
 
 /// The limit for what should happen soon, on a busy machine.
@@ -30,6 +47,10 @@ const SOON: Duration = Duration::from_secs(10);
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
+}
+
+fn token(guard: &LockGuard) -> String {
+    guard.lease().token().expect("the lease has begun").to_string()
 }
 
 /// A store under test, with its servers.
@@ -49,6 +70,19 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// Returns a manager with connections of its own, as another process would have it.
     fn connect(&self) -> impl Future<Output = LockManager> {
         async { LockManager::connect(self.url()).await.unwrap() }
+    }
+
+    /// Returns the names of all keys, rows or nodes that the servers store for locks.
+    fn stored(&self) -> impl Future<Output = Vec<String>>;
+
+    /// Puts proxies in front of the servers.
+    fn relay(&self) -> impl Future<Output = Relay> {
+        async { Relay::start(&self.url()) }
+    }
+
+    /// Checks what has to be true after each test.
+    fn check(&self) -> impl Future<Output = ()> {
+        async {}
     }
 
     /// Stops the processes of all servers, so that nothing replies.
@@ -81,12 +115,38 @@ pub const BEHAVIOUR: &[(&str, &str)] = &[
     ),
     ("releases_all_locks_at_shutdown", "`shutdown` releases all locks"),
     ("survives_an_outage", "an outage ends in an error, stops holders, and needs no restart"),
+    (
+        "replaces_a_forgotten_connection",
+        "calls succeed after a balancer has forgotten their connection",
+    ),
+    ("renews_the_first_lease_after_a_black_hole", "the first lease after an outage is renewed"),
+    ("reports_a_loss_at_the_release", "the release of a lost lock is an error"),
+    ("reports_a_loss_over_a_broken_connection", "… also if the connection breaks"),
+    ("hands_over_a_kept_lock_by_force", "`force_release` passes a kept lock to the first waiter"),
+    ("ends_min_hold_after_a_shutdown", "`min_hold` ends on time after `shutdown`"),
+    ("takes_or_refuses_odd_keys", "any text is a key, or is `InvalidKey` at once"),
+    ("stores_nothing_of_past_locks", "nothing stays in the store for a key that is no longer used"),
+    ("serves_a_burst", "a burst fails no call and costs no lease"),
+    (
+        "survives_a_storm_of_dropped_calls",
+        "a storm of dropped calls leaves the lock free and costs no lease",
+    ),
 ];
 
 /// Defines the tests of a [`Backend`], which share its servers.
+///
+/// `suite!(restricted: Backend)` defines those of its [second profile](Restricted).
 #[macro_export]
 macro_rules! suite {
-    ($backend:ty) => {
+    (restricted: $backend:ty) => {
+        $crate::suite!(@common $crate::Restricted<$backend>);
+        $crate::suite! { $crate::Restricted<$backend>, shared().await =>
+            leaves_neighbouring_data_alone
+            lists_no_neighbouring_data
+            works_after_an_idle_time
+        }
+    };
+    (@common $backend:ty) => {
         async fn shared() -> &'static $backend {
             static SHARED: tokio::sync::OnceCell<$backend> = tokio::sync::OnceCell::const_new();
             SHARED.get_or_init(<$backend as $crate::Backend>::start).await
@@ -110,20 +170,49 @@ macro_rules! suite {
             hands_over_without_polling
             leaves_nothing_of_a_dropped_call
             releases_all_locks_at_shutdown
+            reports_a_loss_at_the_release
+            hands_over_a_kept_lock_by_force
+            ends_min_hold_after_a_shutdown
+            stores_nothing_of_past_locks
+            serves_a_burst
+            #[ignore = "nightly: 10,000 calls"]
+            nightly_serves_a_large_burst
+        }
+    };
+    ($backend:ty) => {
+        $crate::suite!(@common $backend);
+        $crate::suite! { $backend, shared().await =>
+            takes_or_refuses_odd_keys
+            replaces_a_forgotten_connection
+            renews_the_first_lease_after_a_black_hole
+            reports_a_loss_over_a_broken_connection
+            survives_a_storm_of_dropped_calls
+            #[ignore = "nightly: 40,000 calls"]
+            nightly_survives_a_long_storm
         }
         // With servers of its own, which it stops.
         $crate::suite! { $backend, &<$backend as $crate::Backend>::start().await =>
             survives_an_outage
         }
     };
-    ($backend:ty, $start:expr => $($test:ident)*) => {$(
-        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        async fn $test() {
+    ($backend:ty, $start:expr => $($(#[$attribute:meta])* $test:ident)*) => {$(
+        $(#[$attribute])*
+        #[test]
+        fn $test() {
             if !$crate::is_exception::<$backend>(stringify!($test)) {
-                $crate::$test($start).await;
+                $crate::block_on(Box::pin(async {
+                    let store: &dyn $crate::Store = $start;
+                    $crate::$test(store).await;
+                    store.check().await;
+                }));
             }
         }
     )*};
+}
+
+/// Runs a test on a runtime of its own.
+pub fn block_on(test: LocalBoxFuture<'_, ()>) {
+    Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(test);
 }
 
 /// Whether the store does not show this behaviour.

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use lock_runtime::{LockError, LossCause};
 
-use crate::{Backend, SOON, ms};
+use crate::{SOON, Store, ms};
 
 /// Requests fail within a bounded time, holders stop at their deadline, and afterwards all works as before.
-pub async fn survives_an_outage(store: &impl Backend) {
+pub async fn survives_an_outage(store: &dyn Store) {
     let locks = store.connect().await;
     let guard = locks.lock("outage").ttl(ms(1_500)).wait(SOON).await.unwrap();
     let began = Instant::now();

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::{Backend, SOON, ms};
+use crate::{SOON, Store, ms};
 
 /// Requests a held lock without a wait, with a limit, and without a limit.
-pub async fn waits_as_long_as_requested(store: &impl Backend) {
+pub async fn waits_as_long_as_requested(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let guard = locks.lock("wait").await.unwrap();
     assert!(others.lock("wait").await.unwrap_err().is_busy());
@@ -26,7 +26,7 @@ pub async fn waits_as_long_as_requested(store: &impl Backend) {
 }
 
 /// No task has more than a few turns before the others have theirs.
-pub async fn serves_waiters_alike(store: &impl Backend) {
+pub async fn serves_waiters_alike(store: &dyn Store) {
     const TASKS: usize = 6;
     let turns = Arc::new(Mutex::new(vec![0; TASKS]));
     let mut managers = Vec::new();
@@ -51,7 +51,7 @@ pub async fn serves_waiters_alike(store: &impl Backend) {
 }
 
 /// Waiters that arrive apart are served in this order.
-pub async fn serves_waiters_in_order(store: &impl Backend) {
+pub async fn serves_waiters_in_order(store: &dyn Store) {
     let (locks, served) = (store.connect().await, Arc::new(Mutex::new(Vec::new())));
     let guard = locks.lock("order").await.unwrap();
     let mut tasks = JoinSet::new();
@@ -73,7 +73,7 @@ pub async fn serves_waiters_in_order(store: &impl Backend) {
 }
 
 /// A waiter that only polls would be late most of the time. A free lock shows how busy the machine is.
-pub async fn hands_over_without_polling(store: &impl Backend) {
+pub async fn hands_over_without_polling(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let (mut delays, mut floors) = (Vec::<Duration>::new(), Vec::<Duration>::new());
     for _ in 0..9 {

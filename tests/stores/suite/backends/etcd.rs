@@ -1,0 +1,87 @@
+//! etcd.
+
+use super::as_app;
+use crate::{Backend, Restrict};
+
+const UNFRIENDLY: &[&str] = &[
+    "--auth-token-ttl=2",
+    "--auto-compaction-retention=2s",
+    "--max-concurrent-streams=100",
+    "--bcrypt-cost=4", // saves processor time at each login
+];
+
+const NEIGHBOURS: [&str; 5] = [
+    "lock-runtime",
+    "lock-runtime0",
+    "lock-runtime-app-data/order:mail/1",
+    "lock-runtime/order:app-cart",
+    "lock-runtime/order:mail0",
+];
+
+/// Three members of etcd.
+#[derive(Debug)]
+pub struct Etcd(harness::Etcd);
+
+impl Etcd {
+    /// Runs a command as root; a cluster without users ignores the login.
+    fn ctl(&self, command: &str) -> String {
+        self.0.ctl(&command.split(' ').chain(["--user=root:secret"]).collect::<Vec<_>>())
+    }
+}
+
+impl Backend for Etcd {
+    const SCHEME: &'static str = "etcd";
+
+    async fn start() -> Self {
+        Self(harness::Etcd::start().await)
+    }
+
+    fn url(&self) -> String {
+        self.0.url()
+    }
+
+    async fn stored(&self) -> Vec<String> {
+        self.ctl("get lock-runtime --prefix --keys-only").lines().map(str::to_owned).collect()
+    }
+
+    fn pause(&self) {
+        (0..3).for_each(|member| self.0.pause(member));
+    }
+
+    fn resume(&self) {
+        (0..3).for_each(|member| self.0.resume(member));
+    }
+}
+
+impl Restrict for Etcd {
+    async fn start_unfriendly() -> Self {
+        let store = Self(harness::Etcd::start_with(UNFRIENDLY).await);
+        for key in NEIGHBOURS {
+            store.ctl(&format!("put {key} private"));
+        }
+        store
+    }
+
+    async fn restrict(&self) -> String {
+        for command in [
+            "user add root:secret",
+            "user grant-role root root",
+            "role add app",
+            "role grant-permission app --prefix=true readwrite lock-runtime/",
+            "user add app:pw",
+            "user grant-role app app",
+            "auth enable",
+        ] {
+            self.ctl(command);
+        }
+        as_app(&self.url())
+    }
+
+    async fn neighbours(&self) -> Vec<String> {
+        let all = self.ctl("get lock-runtime --prefix --write-out=fields");
+        // The key, two revisions, the version, the value and the lease.
+        let entries =
+            all.split("\"Key\" : ").map(|entry| entry.lines().take(6).collect::<String>());
+        entries.filter(|entry| entry.contains("private")).collect()
+    }
+}

@@ -1,0 +1,300 @@
+//! The topologies of Redis.
+
+use std::slice;
+
+use harness::{Proxy, Sentinels, Server, eventually, redlock_url, run};
+use redis::AsyncTypedCommands as _;
+
+use super::as_app;
+use crate::{Backend, Relay, Restrict, SOON};
+
+// The permissions that the last release documents. They have to suffice, so nothing is added here.
+const LOCKING: &str = "~order:* ~{order:*}:queue ~{order:*}:waiting ~lock-runtime:fence:* \
+    &lock-runtime:* +eval +evalsha +get +set +append +del +pexpire +pttl +exists +type +time +incr \
+    +decr +zpopmin +zadd +zrem +zcard +zscore +zrank +zrange +hget +hmget +hset +hdel +publish \
+    +pubsub|numsub +subscribe +ping";
+const LISTING: &str = "+scan +getrange";
+const IN_A_CLUSTER: &str = "+cluster|slots +cluster|info +asking";
+const WITH_REDLOCK: &str = "+info +config|get +unsubscribe";
+const AT_SENTINELS: &str =
+    "+sentinel|get-master-addr-by-name +sentinel|master +subscribe +ping &+switch-master";
+
+const UNFRIENDLY: &str =
+    "CONFIG SET timeout 2 notify-keyspace-events KEA maxmemory 1gb maxmemory-policy allkeys-lru";
+
+/// The application's data: the command that writes it, its key, and the other arguments.
+const NEIGHBOURS: [(&str, &str, &str); 6] = [
+    ("ZADD", "{order:mail}:queue", "1 welcome 2 invoice"),
+    ("HSET", "{order:sms}:waiting", "alice 1"),
+    ("SET", "order:app-cart", "private EX 86400"),
+    ("SET", "order:app-total", "17"),
+    ("HSET", "order:app-items", "book 2"),
+    ("SET", "app-session", "private EX 86400"),
+];
+
+const SERVICE: &str = "orders";
+
+/// One server.
+#[derive(Debug)]
+pub struct Redis(Server);
+
+/// A master with two replicas and three sentinels.
+#[derive(Debug)]
+pub struct Sentinel(Sentinels);
+
+/// Three masters with one replica each.
+#[derive(Debug)]
+pub struct Cluster(harness::Cluster);
+
+/// Three independent servers.
+#[derive(Debug)]
+pub struct Redlock([Server; 3]);
+
+impl Backend for Redis {
+    const SCHEME: &'static str = "redis";
+
+    async fn start() -> Self {
+        Self(Server::start().await)
+    }
+
+    fn url(&self) -> String {
+        self.0.url()
+    }
+
+    async fn stored(&self) -> Vec<String> {
+        keys(slice::from_ref(&self.0)).await
+    }
+
+    fn pause(&self) {
+        self.0.pause();
+    }
+
+    fn resume(&self) {
+        self.0.resume();
+    }
+}
+
+impl Restrict for Redis {
+    async fn start_unfriendly() -> Self {
+        let store = Self::start().await;
+        make_unfriendly(slice::from_ref(&store.0)).await;
+        store
+    }
+
+    async fn restrict(&self) -> String {
+        add_user(slice::from_ref(&self.0), &[LOCKING, LISTING]).await;
+        as_app(&self.url())
+    }
+
+    async fn neighbours(&self) -> Vec<String> {
+        neighbours(slice::from_ref(&self.0)).await
+    }
+}
+
+impl Backend for Sentinel {
+    const SCHEME: &'static str = "redis-sentinel";
+
+    async fn start() -> Self {
+        Self(Sentinels::start(SERVICE).await)
+    }
+
+    fn url(&self) -> String {
+        self.0.url()
+    }
+
+    async fn stored(&self) -> Vec<String> {
+        keys(self.0.servers()).await
+    }
+
+    /// Starts other sentinels, because they name the address of the master's proxy to all clients.
+    async fn relay(&self) -> Relay {
+        let group = Sentinels::start(SERVICE).await;
+        let master = Proxy::start(group.master().await.addr());
+        let (host, port) = (master.addr().ip(), master.addr().port());
+        run_on_all(group.sentinels(), &format!("SENTINEL REMOVE {SERVICE}")).await;
+        run_on_all(group.sentinels(), &format!("SENTINEL MONITOR {SERVICE} {host} {port} 2")).await;
+        Relay::start(&group.url()).with_proxies([master]).with_servers(group)
+    }
+
+    fn pause(&self) {
+        self.0.servers().iter().chain(self.0.sentinels()).for_each(Server::pause);
+    }
+
+    fn resume(&self) {
+        self.0.servers().iter().chain(self.0.sentinels()).for_each(Server::resume);
+    }
+}
+
+impl Restrict for Sentinel {
+    async fn start_unfriendly() -> Self {
+        let store = Self::start().await;
+        make_unfriendly(store.0.servers()).await;
+        store
+    }
+
+    async fn restrict(&self) -> String {
+        add_user(self.0.servers(), &[LOCKING, LISTING]).await;
+        add_user(self.0.sentinels(), &[AT_SENTINELS]).await;
+        as_app(&self.url()) + "?sentinel_username=app&sentinel_password=pw"
+    }
+
+    async fn neighbours(&self) -> Vec<String> {
+        neighbours(slice::from_ref(self.0.master().await)).await
+    }
+}
+
+impl Backend for Cluster {
+    const SCHEME: &'static str = "redis-cluster";
+
+    async fn start() -> Self {
+        Self(harness::Cluster::start().await)
+    }
+
+    fn url(&self) -> String {
+        self.0.url()
+    }
+
+    async fn stored(&self) -> Vec<String> {
+        keys(self.0.nodes()).await
+    }
+
+    /// Starts another cluster, because nodes announce the addresses of their proxies to all clients.
+    async fn relay(&self) -> Relay {
+        let cluster = harness::Cluster::start().await;
+        let relay = Relay::start(&cluster.url());
+        for (master, proxy) in relay.proxies().enumerate() {
+            let port = proxy.addr().port();
+            cluster.run(master, &format!("CONFIG SET cluster-announce-port {port}")).await;
+        }
+        for node in 0..cluster.nodes().len() {
+            eventually("the node knows the proxies", SOON, async || {
+                let known: String = cluster.query(node, "CLUSTER NODES").await;
+                relay.proxies().all(|proxy| known.contains(&format!("{}@", proxy.addr())))
+            })
+            .await;
+        }
+        relay.with_servers(cluster)
+    }
+
+    fn pause(&self) {
+        self.0.nodes().iter().for_each(Server::pause);
+    }
+
+    fn resume(&self) {
+        self.0.nodes().iter().for_each(Server::resume);
+    }
+}
+
+impl Restrict for Cluster {
+    async fn start_unfriendly() -> Self {
+        let store = Self::start().await;
+        make_unfriendly(store.0.nodes()).await;
+        store
+    }
+
+    async fn restrict(&self) -> String {
+        add_user(self.0.nodes(), &[LOCKING, LISTING, IN_A_CLUSTER]).await;
+        as_app(&self.url())
+    }
+
+    async fn neighbours(&self) -> Vec<String> {
+        neighbours(self.0.nodes()).await
+    }
+}
+
+impl Backend for Redlock {
+    const SCHEME: &'static str = "redlock";
+    const EXCEPTIONS: &'static [(&'static str, &'static str)] = &[
+        ("serves_waiters_alike", "at random"),
+        ("serves_waiters_in_order", "in no particular order"),
+        ("hands_over_a_kept_lock_by_force", "to any caller"),
+    ];
+
+    async fn start() -> Self {
+        let start = || Server::builder().durable().start();
+        Self([start().await, start().await, start().await])
+    }
+
+    fn url(&self) -> String {
+        redlock_url(self.0.iter().map(Server::addr))
+    }
+
+    async fn stored(&self) -> Vec<String> {
+        keys(&self.0).await
+    }
+
+    fn pause(&self) {
+        self.0.iter().for_each(Server::pause);
+    }
+
+    fn resume(&self) {
+        self.0.iter().for_each(Server::resume);
+    }
+}
+
+impl Restrict for Redlock {
+    async fn start_unfriendly() -> Self {
+        let store = Self::start().await;
+        make_unfriendly(&store.0).await;
+        store
+    }
+
+    async fn restrict(&self) -> String {
+        add_user(&self.0, &[LOCKING, LISTING, WITH_REDLOCK]).await;
+        as_app(&self.url())
+    }
+
+    async fn neighbours(&self) -> Vec<String> {
+        neighbours(&self.0).await
+    }
+}
+
+async fn run_on_all(servers: &[Server], command: &str) {
+    for server in servers {
+        run(&mut server.connection().await, command).await;
+    }
+}
+
+async fn add_user(servers: &[Server], permissions: &[&str]) {
+    let permissions = permissions.join(" ");
+    run_on_all(servers, &format!("ACL SETUSER app on >pw resetchannels -@all {permissions}")).await;
+}
+
+async fn keys(servers: &[Server]) -> Vec<String> {
+    let mut keys = Vec::new();
+    for server in servers {
+        keys.extend(server.connection().await.keys("*").await.unwrap());
+    }
+    keys
+}
+
+/// Changes the settings, and writes the application's data to each server that accepts it.
+async fn make_unfriendly(servers: &[Server]) {
+    run_on_all(servers, UNFRIENDLY).await;
+    for (name, key, arguments) in NEIGHBOURS {
+        let mut write = redis::cmd(name);
+        write.arg(key).arg(arguments.split(' ').collect::<Vec<_>>());
+        let mut is_written = false;
+        for server in servers {
+            is_written |= write.exec_async(&mut server.connection().await).await.is_ok();
+        }
+        assert!(is_written, "no server accepts {key}");
+    }
+}
+
+/// Returns the content and the expiry of the application's keys, from each server that serves them.
+async fn neighbours(servers: &[Server]) -> Vec<String> {
+    let mut found = Vec::new();
+    for server in servers {
+        let mut connection = server.connection().await;
+        for (_, key, _) in NEIGHBOURS {
+            let mut read = redis::pipe();
+            read.cmd("DUMP").arg(key).cmd("PEXPIRETIME").arg(key);
+            if let Ok((dump, expiry)) = read.query_async::<(Vec<u8>, i64)>(&mut connection).await {
+                found.push(format!("{key} until {expiry}: {}", dump.escape_ascii()));
+            }
+        }
+    }
+    found.sort();
+    found
+}

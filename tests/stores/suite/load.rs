@@ -1,0 +1,127 @@
+//! Many calls, and what they leave in the store.
+
+use std::time::{Duration, Instant};
+
+use lock_runtime::{LockGuard, LockManager};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::{SOON, Store, ms};
+
+/// The ttl of the leases that have to survive.
+const SHORT: Duration = ms(3_000);
+
+/// The ttl of the other calls: a lock that they leave behind outlasts the test.
+const LONG: Duration = ms(100_000);
+
+/// A thousand calls at once.
+pub async fn serves_a_burst(store: &dyn Store) {
+    burst(store, "burst:", 1_000).await;
+}
+
+/// Ten thousand calls at once.
+pub async fn nightly_serves_a_large_burst(store: &dyn Store) {
+    burst(store, "large-burst:", 10_000).await;
+}
+
+/// A thousand calls for one key that are dropped.
+pub async fn survives_a_storm_of_dropped_calls(store: &dyn Store) {
+    storm(store, "storm:", 40, 25).await;
+}
+
+/// Forty thousand calls for one key that are dropped.
+pub async fn nightly_survives_a_long_storm(store: &dyn Store) {
+    storm(store, "long-storm:", 80, 500).await;
+}
+
+/// Ends locks in each way, on keys that are never used again.
+pub async fn stores_nothing_of_past_locks(store: &dyn Store) {
+    let (locks, others) = (store.connect().await, store.connect().await);
+    let guard = locks.lock("past:contended").await.unwrap();
+    assert!(store.stored().await.iter().any(|name| name.contains("past:contended")));
+    assert!(others.lock("past:contended").wait(ms(100)).await.unwrap_err().is_busy());
+    guard.release().await.unwrap();
+    let mut expiring = Vec::new();
+    for number in 0..5 {
+        let lock = |kind| locks.lock(format!("past:{kind}:{number}"));
+        lock("released").await.unwrap().release().await.unwrap();
+        lock("fenced").fenced().await.unwrap().release().await.unwrap();
+        lock("kept").min_hold(ms(300)).await.unwrap().release().await.unwrap();
+        drop(lock("dropped").await.unwrap());
+        expiring.push(lock("expired").ttl(ms(1_000)).renew(false).await.unwrap());
+        assert_eq!(others.holder(format!("past:inspected:{number}")).await.unwrap(), None);
+    }
+    wait_until_gone(store, &locks, "past:").await;
+}
+
+/// Calls for free keys, without a wait: none fails, none stays, and no held lease is lost.
+async fn burst(store: &dyn Store, prefix: &str, calls: usize) {
+    let locks = store.connect().await;
+    let held = hold_until_renewals_begin(&locks, prefix).await;
+    let mut tasks = JoinSet::new();
+    for number in 0..calls {
+        let request = locks.lock(format!("{prefix}{number}")).ttl(LONG);
+        let request = if number % 4 == 0 { request.fenced() } else { request };
+        tasks.spawn(async { request.await?.release().await });
+    }
+    let errors: Vec<_> = tasks.join_all().await.into_iter().filter_map(Result::err).collect();
+    assert!(errors.is_empty(), "{} of {calls} calls failed: {}", errors.len(), errors[0]);
+    release_after_renewal(held).await;
+    assert_eq!(locks.list(prefix).await.unwrap(), []);
+}
+
+/// Drops waiting calls after some milliseconds: the lock is free afterwards, and no held lease is lost.
+async fn storm(store: &dyn Store, prefix: &str, tasks: u64, calls: u64) {
+    let (locks, others) = (store.connect().await, store.connect().await);
+    let key = format!("{prefix}hot");
+    locks.lock(&key).ttl(LONG).await.unwrap().release().await.unwrap();
+    let held = hold_until_renewals_begin(&locks, prefix).await;
+    let mut all = JoinSet::new();
+    for task in 0..tasks {
+        let (locks, key) = (locks.clone(), key.clone());
+        all.spawn(async move {
+            for call in 0..calls {
+                let request = locks.lock(&key).ttl(LONG).wait_forever();
+                if let Ok(granted) = timeout(ms((task + call) % 14), request).await {
+                    drop(granted.unwrap());
+                }
+            }
+        });
+    }
+    all.join_all().await;
+    others.lock(&key).wait(SOON).await.unwrap().release().await.unwrap();
+    release_after_renewal(held).await;
+    wait_until_gone(store, &locks, &key).await;
+}
+
+async fn hold_until_renewals_begin(locks: &LockManager, prefix: &str) -> Vec<LockGuard> {
+    let mut held = Vec::new();
+    for number in 0..10 {
+        held.push(locks.lock(format!("{prefix}held:{number}")).ttl(SHORT).await.unwrap());
+    }
+    sleep(held[0].remaining().saturating_sub(SHORT * 2 / 5)).await;
+    held
+}
+
+async fn release_after_renewal(held: Vec<LockGuard>) {
+    sleep(SHORT / 2).await;
+    for guard in held {
+        assert!(!guard.is_lost(), "{guard:?}");
+        guard.release().await.unwrap();
+    }
+}
+
+/// Waits until no stored name contains `text`. Another lock is in use, since an idle manager does not clean up.
+async fn wait_until_gone(store: &dyn Store, locks: &LockManager, text: &str) {
+    let began = Instant::now();
+    loop {
+        let mut left = store.stored().await;
+        left.retain(|name| name.contains(text));
+        if left.is_empty() {
+            return;
+        }
+        assert!(began.elapsed() < SOON * 3, "{} are left, such as {}", left.len(), left[0]);
+        locks.lock("in-use").wait(SOON).await.unwrap().release().await.unwrap();
+        sleep(ms(500)).await;
+    }
+}

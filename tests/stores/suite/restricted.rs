@@ -1,0 +1,60 @@
+//! The second profile of a server: least privileges, unfriendly defaults, and the application's data next door.
+
+use lock_runtime::LockManager;
+
+use crate::Backend;
+
+/// A store whose servers have users and settings.
+pub trait Restrict: Backend {
+    /// Starts servers with unfriendly defaults, and with data of an application.
+    ///
+    /// The names of that data are close to those of the locks `order:mail` and `order:sms`, or contain `app-`. Its
+    /// strings are `private`.
+    fn start_unfriendly() -> impl Future<Output = Self>;
+
+    /// Adds a user with the least privileges for locks that begin with `order:`, and returns its URL.
+    fn restrict(&self) -> impl Future<Output = String>;
+
+    /// Returns the data of the application, with its expiries and versions.
+    fn neighbours(&self) -> impl Future<Output = Vec<String>>;
+}
+
+/// A store in the second profile.
+#[derive(Debug)]
+pub struct Restricted<B> {
+    servers: B,
+    url: String,
+    neighbours: Vec<String>,
+}
+
+impl<B: Restrict> Backend for Restricted<B> {
+    const SCHEME: &'static str = B::SCHEME;
+    const EXCEPTIONS: &'static [(&'static str, &'static str)] = B::EXCEPTIONS;
+
+    async fn start() -> Self {
+        let servers = B::start_unfriendly().await;
+        let (url, neighbours) = (servers.restrict().await, servers.neighbours().await);
+        assert!(!neighbours.is_empty());
+        Self { servers, url, neighbours }
+    }
+
+    fn url(&self) -> String {
+        self.url.clone()
+    }
+
+    async fn connect(&self) -> LockManager {
+        LockManager::builder().key_prefix("order:").connect(&self.url).await.unwrap()
+    }
+
+    async fn stored(&self) -> Vec<String> {
+        self.servers.stored().await
+    }
+
+    async fn check(&self) {
+        assert_eq!(
+            self.servers.neighbours().await,
+            self.neighbours,
+            "the application's data changed"
+        );
+    }
+}
