@@ -28,5 +28,7 @@ jobs:
     timeout-minutes: 350
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # `.ci/compat` builds the last release
       - run: bash tests/run.sh --install --no-run
       - run: bash .ci/nightly

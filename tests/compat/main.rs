@@ -1,0 +1,86 @@
+//! Processes of the last release beside current ones, with no more permissions than that release documents.
+//!
+//! `.ci/compat` builds the release and runs these tests.
+
+mod process;
+mod promises;
+
+use stores::backends::{self, Postgres};
+use stores::{Backend as _, Restrict as _};
+
+use process::Version::{Current, Released};
+use promises::check_all;
+
+macro_rules! stores {
+    ($($test:ident: $backend:ident,)*) => {$(
+        #[tokio::test]
+        #[ignore = "needs the last release: run `.ci/compat`"]
+        async fn $test() {
+            let store = backends::$backend::start().await;
+            check_all::<backends::$backend>(&store.restrict().await).await;
+        }
+    )*};
+}
+
+stores! {
+    shares_one_redis: Redis,
+    shares_sentinels: Sentinel,
+    shares_a_cluster: Cluster,
+    shares_redlock: Redlock,
+    shares_etcd: Etcd,
+    shares_zookeeper: ZooKeeper,
+    shares_a_new_database: Postgres,
+}
+
+#[tokio::test]
+#[ignore = "needs the last release: run `.ci/compat`"]
+async fn shares_a_database_that_it_may_not_migrate() {
+    let (database, url) = released_database().await;
+    let before = version(&database).await;
+    check_all::<Postgres>(&url).await;
+    assert_eq!(version(&database).await, before);
+}
+
+#[tokio::test]
+#[ignore = "needs the last release: run `.ci/compat`"]
+async fn migrates_a_database_while_locks_are_held() {
+    let (database, url) = released_database().await;
+    let before = version(&database).await;
+    let mut holder = Released.connect(&url).await;
+    let mut waiters = [Current.connect(&url).await, Released.connect(&url).await];
+    holder.check("wait-fenced held", "granted").await;
+    let mut fences = vec![holder.fence("held").await];
+    for (place, waiter) in waiters.iter_mut().enumerate() {
+        waiter.send("wait-fenced held").await;
+        holder.until_queued("held", place + 1).await;
+    }
+
+    let mut owner = Current.connect(&database.url()).await;
+    let migrated = version(&database).await;
+    assert!(migrated > before, "the schema still has version {migrated}");
+
+    owner.check("try held", "busy").await;
+    holder.check("outlast-ttl held", "held").await;
+    holder.check("release held", "released").await;
+    for waiter in &mut waiters {
+        waiter.expect("granted").await;
+        fences.push(waiter.fence("held").await);
+        waiter.check("release held", "released").await;
+    }
+    assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
+    Released.connect(&database.url()).await;
+    assert_eq!(version(&database).await, migrated);
+    check_all::<Postgres>(&url).await;
+}
+
+/// Returns a database that the release has set up, and the URL of a user that does not own it.
+async fn released_database() -> (Postgres, String) {
+    let database = Postgres::start().await;
+    Released.connect(&database.url()).await;
+    let url = database.add_user().await;
+    (database, url)
+}
+
+async fn version(database: &Postgres) -> u32 {
+    database.query("SELECT lock_runtime.version()").await[0].parse().unwrap()
+}

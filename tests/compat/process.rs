@@ -1,0 +1,86 @@
+//! A running `peer`, of either version.
+
+use std::env;
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::time::timeout;
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Version {
+    Released,
+    Current,
+}
+
+/// A connected process, killed on drop.
+pub(crate) struct Peer {
+    version: Version,
+    child: Child,
+    replies: Lines<BufReader<ChildStdout>>,
+    last_command: String,
+}
+
+impl Version {
+    pub(crate) async fn connect(self, url: &str) -> Peer {
+        let mut command = Command::new(match self {
+            Self::Released => env::var("RELEASED_PEER").expect("`.ci/compat` names the program"),
+            Self::Current => env!("CARGO_BIN_EXE_peer").to_owned(),
+        });
+        command.arg(url).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().unwrap();
+        let replies = BufReader::new(child.stdout.take().unwrap()).lines();
+        let mut peer = Peer { version: self, child, replies, last_command: url.to_owned() };
+        peer.expect("connected").await;
+        peer
+    }
+}
+
+impl Peer {
+    /// Sends a command without waiting for its reply.
+    pub(crate) async fn send(&mut self, command: &str) {
+        self.last_command = format!("{command}\n");
+        self.child.stdin.as_mut().unwrap().write_all(self.last_command.as_bytes()).await.unwrap();
+    }
+
+    /// Checks the next reply.
+    pub(crate) async fn expect(&mut self, reply: &str) {
+        assert_eq!(self.reply().await, reply, "{:?}: {}", self.version, self.last_command);
+    }
+
+    /// Sends a command and checks its reply.
+    pub(crate) async fn check(&mut self, command: &str, reply: &str) {
+        self.send(command).await;
+        self.expect(reply).await;
+    }
+
+    /// Sends a command and returns its reply, which must not be an error.
+    pub(crate) async fn query(&mut self, command: &str) -> String {
+        self.send(command).await;
+        let reply = self.reply().await;
+        assert!(!reply.starts_with("error"), "{:?}: {command}: {reply}", self.version);
+        reply
+    }
+
+    /// Waits until a lock has this many waiters.
+    pub(crate) async fn until_queued(&mut self, key: &str, waiters: usize) {
+        harness::eventually("the waiter is queued", LIMIT, async || {
+            self.query(&format!("waiters {key}")).await == waiters.to_string()
+        })
+        .await;
+    }
+
+    pub(crate) async fn fence(&mut self, key: &str) -> u64 {
+        self.query(&format!("fence {key}")).await.parse().unwrap()
+    }
+
+    async fn reply(&mut self) -> String {
+        match timeout(LIMIT, self.replies.next_line()).await {
+            Ok(Ok(Some(reply))) => reply,
+            other => panic!("{:?}: no reply to {}: {other:?}", self.version, self.last_command),
+        }
+    }
+}
