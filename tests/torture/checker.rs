@@ -1,6 +1,7 @@
 //! Checks whether the locks kept their promises: a pure function of the history.
 
 mod accesses;
+mod bursts;
 mod expiry;
 mod fences;
 mod holds;
@@ -39,6 +40,8 @@ pub(crate) struct Verdict {
     pub(crate) refused: usize,
     /// The longest time without a grant of a lock that was requested and free on healthy servers.
     pub(crate) longest_outage: Duration,
+    /// Bursts in times without faults.
+    pub(crate) bursts: usize,
     pub(crate) violations: Vec<Violation>,
 }
 
@@ -63,6 +66,8 @@ pub(crate) enum Kind {
     Orphan,
     /// A lock was not granted for too long.
     Outage,
+    /// A burst failed a call or lost a lease, although there was no fault.
+    Burst,
 }
 
 /// Checks a history, which is sorted by time.
@@ -80,10 +85,12 @@ pub(crate) fn check(history: &[Entry], rules: &Rules) -> Verdict {
     violations.extend(orphans::check(history, &holds, rules.ttl));
     let (longest_outage, found) = outages::check(history, &holds, rules);
     violations.extend(found);
+    let (bursts, found) = bursts::check(history);
+    violations.extend(found);
     violations.sort_by_key(|violation| violation.at);
 
     let faults = history.iter().filter(|entry| matches!(entry.event, Event::Faulty { .. })).count();
-    Verdict { faults, grants: holds.len(), overlaps, refused, longest_outage, violations }
+    Verdict { faults, grants: holds.len(), overlaps, refused, longest_outage, bursts, violations }
 }
 
 impl Verdict {
@@ -94,15 +101,17 @@ impl Verdict {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { faults, grants, overlaps, refused, longest_outage, .. } = self;
+        let Self { faults, grants, overlaps, refused, longest_outage, bursts, .. } = self;
         write!(
             f,
             "{faults} faults, {grants} grants, {overlaps} overlaps, {} fenced violations, \
-             {refused} late writes refused, {} lost updates, {} orphans, longest outage {:.1} s",
+             {refused} late writes refused, {} lost updates, {} orphans, longest outage {:.1} s, \
+             {} of {bursts} bursts failed",
             self.count(Kind::Fence),
             self.count(Kind::LostUpdate),
             self.count(Kind::Orphan),
             longest_outage.as_secs_f64(),
+            self.count(Kind::Burst),
         )
     }
 }

@@ -14,8 +14,8 @@ use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::history::{Attempt, Event, Log};
-use crate::millis;
 use crate::operation::{Operation, PlannedPanic, Usage};
+use crate::{burst, millis};
 
 /// The file whose presence in the folder stops the clients.
 pub(crate) const STOP: &str = "stop";
@@ -66,6 +66,7 @@ pub(crate) async fn run(options: Options) {
     let locks = connect(&options).await;
     let mut random = Rng::with_seed(options.seed);
     let client = Arc::new(Client { locks, log, options, operations: AtomicU32::new(0) });
+    tokio::spawn(burst::serve(Arc::clone(&client)));
     let mut tasks = JoinSet::new();
     for _ in 0..TASKS {
         tasks.spawn(run_operations(Arc::clone(&client), random.fork()));

@@ -26,6 +26,8 @@ pub(crate) enum ProcessFault {
     Stop(Duration),
     /// The process is killed and replaced.
     Kill,
+    /// The process requests many free locks at once.
+    Burst,
 }
 
 /// A fault of the connections of one client.
@@ -136,13 +138,14 @@ impl Iterator for Schedule {
         let random = &mut self.random;
         let after = millis(random.u64(100..700));
         let client = random.usize(..CLIENTS);
-        let has_proxies = matches!(self.topology, Topology::Server | Topology::Postgres);
+        let has_proxies = self.topology.is_postgres()
+            || matches!(self.topology, Topology::Server | Topology::DistantReplica);
         let fault = match random.u8(..10) {
             _ if !has_proxies => topology_fault(self.topology, random),
             0..2 => Fault::Process(process_fault(random)),
             2..5 => Fault::Network(network_fault(random)),
             5 => Fault::Freeze(millis(random.u64(100..2_500))),
-            _ if self.topology == Topology::Postgres => topology_fault(self.topology, random),
+            _ if self.topology.is_postgres() => topology_fault(self.topology, random),
             _ if self.amnesia && random.u8(..4) == 0 => Fault::Server(ServerFault::Flush),
             _ => Fault::Server(server_fault(random)),
         };
@@ -174,8 +177,9 @@ fn topology_fault(topology: Topology, random: &mut Rng) -> Fault {
 }
 
 fn process_fault(random: &mut Rng) -> ProcessFault {
-    match random.u8(..3) {
-        0 => ProcessFault::Kill,
+    match random.u8(..7) {
+        0 => ProcessFault::Burst,
+        1..3 => ProcessFault::Kill,
         _ => ProcessFault::Stop(millis(random.u64(100..2_500))),
     }
 }

@@ -41,6 +41,8 @@ pub(crate) enum Event {
     Confirmed { attempt: Attempt, key: Key, value: u64 },
     /// The resource has accepted a read or, with a value, a write, or refused it for its old fence.
     Accessed { attempt: Attempt, key: Key, fence: u64, write: Option<u64>, accepted: bool },
+    /// All calls of a burst have returned.
+    Burst { began: Duration, failure: Option<String> },
     /// A fault begins. With `of_server`, locks may not be grantable until it is healed.
     Faulty { fault: usize, what: String, of_server: bool },
     /// The fault has ended.

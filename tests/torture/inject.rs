@@ -8,8 +8,8 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::{sleep, timeout};
 
 use crate::faults::{Direction, NetworkFault, ProcessFault, ServerFault};
-use crate::millis;
 use crate::testbed::Process;
+use crate::{burst, millis};
 
 impl ProcessFault {
     pub(crate) async fn inject(self, process: &mut Process) {
@@ -20,6 +20,7 @@ impl ProcessFault {
                 process.child.resume();
             }
             Self::Kill => process.restart(),
+            Self::Burst => burst::request(&process.options).await,
         }
     }
 }

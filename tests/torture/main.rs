@@ -6,6 +6,7 @@
 //! may then hold the same lock for a while, and only the fences keep their writes apart. With
 //! `--topology`, several servers keep the locks, and the faults hit those servers.
 
+mod burst;
 mod checker;
 mod client;
 mod database;
@@ -15,6 +16,7 @@ mod history;
 mod inject;
 mod observer;
 mod operation;
+mod replica;
 mod resource;
 mod testbed;
 mod topology;
@@ -117,10 +119,12 @@ async fn torture(args: &Args, dir: &Path) {
         if number % FAULTS_PER_PHASE == FAULTS_PER_PHASE - 1 {
             wait_until_healed(&mut faults).await;
             testbed.recover().await;
+            testbed.burst(planned.client).await;
         }
     }
     wait_until_healed(&mut faults).await;
     testbed.recover().await;
+    testbed.burst(0).await;
     testbed.stop().await;
     observer.abort();
 }

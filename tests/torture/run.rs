@@ -13,5 +13,6 @@ fn finds_no_violations_in_ten_seconds() {
     for count in ["overlaps", "fenced violations", "lost updates", "orphans"] {
         assert!(text.contains(&format!(", 0 {count},")), "{text}");
     }
+    assert!(text.contains("bursts failed") && !text.contains(" of 0 bursts"), "{text}");
     assert!(!text.contains(" 0 faults,") && !text.contains(" 0 grants,"), "{text}");
 }

@@ -13,9 +13,10 @@ use crate::faults::{Fault, PlannedFault};
 use crate::history::{Event, Log};
 use crate::inject::freeze;
 use crate::observer::Observer;
+use crate::replica::DistantReplica;
 use crate::resource::Resource;
 use crate::topology::{Servers, Topology};
-use crate::{CLIENTS, GRACE, KEYS, millis};
+use crate::{CLIENTS, GRACE, KEYS, burst, millis};
 
 /// Pause between two observations.
 const POLL: Duration = millis(50);
@@ -30,6 +31,7 @@ const MAX_RECOVERY: Duration = Duration::from_secs(12);
 pub(crate) struct Testbed {
     topology: Topology,
     servers: Mutex<Servers>,
+    replica: Option<DistantReplica>,
     observer: Mutex<Observer>,
     /// One proxy per client of a single server; in other topologies, clients connect directly.
     proxies: Vec<Mutex<Proxy>>,
@@ -42,7 +44,7 @@ pub(crate) struct Testbed {
 /// A client process and the options that started it.
 #[derive(Debug)]
 pub(crate) struct Process {
-    options: Options,
+    pub(crate) options: Options,
     pub(crate) child: Child,
 }
 
@@ -64,6 +66,12 @@ impl Testbed {
     /// Starts all parts, which write the history to files in `dir`.
     pub(crate) async fn start(dir: &Path, seed: u64, topology: Topology, amnesia: bool) -> Self {
         let servers = Servers::start(topology, amnesia).await;
+        let replica = match (&servers, topology) {
+            (Servers::Single(master), Topology::DistantReplica) => {
+                Some(DistantReplica::start(master).await)
+            }
+            _ => None,
+        };
         let resource = Resource::start(dir, KEYS);
         let log = Log::create(dir, "faults");
         let proxies: Vec<Proxy> = match &servers {
@@ -85,6 +93,7 @@ impl Testbed {
             observer: Mutex::new(servers.observer().await),
             servers: Mutex::new(servers),
             proxies: proxies.into_iter().map(Mutex::new).collect(),
+            replica,
             resource,
             log,
             dir: dir.to_owned(),
@@ -116,6 +125,9 @@ impl Testbed {
                 self.record_fault(number, planned);
                 if let Servers::Single(server) = &mut *servers {
                     fault.inject(server).await;
+                    if self.replica.is_some() {
+                        server.wait_for_replicas(1).await;
+                    }
                 }
             }
             Fault::Group(selector, fault) => {
@@ -146,6 +158,11 @@ impl Testbed {
         while began.elapsed() < MIN_RECOVERY || !recovered() && began.elapsed() < MAX_RECOVERY {
             sleep(POLL).await;
         }
+    }
+
+    /// Runs a burst that is not recorded as a fault, so that none of its calls may fail.
+    pub(crate) async fn burst(&self, client: usize) {
+        burst::request(&self.clients[client].lock().await.options).await;
     }
 
     /// Records the holders of all locks periodically.

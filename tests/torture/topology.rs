@@ -24,6 +24,8 @@ const REDLOCK_SERVERS: usize = 5;
 const LIMIT: Duration = Duration::from_secs(30);
 /// Makes sentinels demote a returning master sooner; by default, they wait for ten seconds.
 const FAST_SENTINELS: &str = "SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500";
+/// The delay applies only with `fsync`.
+const SLOW_COMMITS: &[&str] = &["fsync=on", "commit_delay=5000", "commit_siblings=0"];
 
 /// The servers that keep the locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -36,10 +38,14 @@ pub(crate) enum Topology {
     Cluster,
     /// As `sentinel`, where both replicas have to acknowledge each grant
     Replicas,
+    /// One server, and a replica 40 ms away that has to acknowledge each grant
+    DistantReplica,
     /// Five independent servers, of which a majority grants
     Redlock,
     /// One PostgreSQL server
     Postgres,
+    /// As `postgres`, where each commit takes 5 ms
+    SlowCommits,
     /// Three members of etcd
     Etcd,
     /// Three servers of ZooKeeper
@@ -48,6 +54,10 @@ pub(crate) enum Topology {
 }
 
 impl Topology {
+    pub(crate) fn is_postgres(self) -> bool {
+        matches!(self, Self::Postgres | Self::SlowCommits)
+    }
+
     /// Whether a failover may lose the last locks.
     pub(crate) fn loses_locks(self) -> bool {
         matches!(self, Self::Sentinel | Self::Cluster)
@@ -61,12 +71,16 @@ impl Topology {
 
     /// Returns a text in each request for a lock.
     pub(crate) fn request(self) -> &'static str {
-        if self == Self::Postgres { "lock_runtime.acquire" } else { "EVAL" }
+        if self.is_postgres() { "torture:" } else { "EVAL" }
     }
 
     /// Returns the number of replicas that have to acknowledge each grant.
     pub(crate) fn replicas(self) -> u32 {
-        if self == Self::Replicas { 2 } else { 0 }
+        match self {
+            Self::Replicas => 2,
+            Self::DistantReplica => 1,
+            _ => 0,
+        }
     }
 
     /// Whether locks may not be grantable until the fault is healed; otherwise, a failover restores
@@ -76,11 +90,9 @@ impl Topology {
             Fault::Process(_) | Fault::Network(_) | Fault::Freeze(_) => false,
             Fault::Server(_) => true,
             Fault::Group(_, fault) => match self {
-                Self::Server | Self::Replicas | Self::Postgres | Self::Etcd | Self::ZooKeeper => {
-                    true
-                }
                 Self::Sentinel | Self::Cluster => matches!(fault, GroupFault::Pause(_)),
                 Self::Redlock => matches!(fault, GroupFault::Kill(_)),
+                _ => true,
             },
         }
     }
@@ -106,7 +118,9 @@ pub(crate) enum Servers {
 impl Servers {
     pub(crate) async fn start(topology: Topology, amnesia: bool) -> Self {
         let servers = match topology {
-            Topology::Server => Self::Single(start_single(amnesia).await.into()),
+            Topology::Server | Topology::DistantReplica => {
+                Self::Single(start_single(amnesia).await.into())
+            }
             Topology::Sentinel | Topology::Replicas => {
                 let sentinels = Sentinels::start("torture").await;
                 for sentinel in sentinels.sentinels() {
@@ -120,6 +134,9 @@ impl Servers {
                 Self::Redlock(join_all((0..REDLOCK_SERVERS).map(|_| Server::start())).await)
             }
             Topology::Postgres => Self::Postgres(Postgres::start().await.into()),
+            Topology::SlowCommits => {
+                Self::Postgres(Postgres::start_with(SLOW_COMMITS).await.into())
+            }
             Topology::Etcd => Self::Ensemble(Ensemble::Etcd(Etcd::start().await)),
             Topology::ZooKeeper => {
                 Self::Ensemble(Ensemble::ZooKeeper(ZooKeeper::start(MEMBERS).await))

@@ -528,6 +528,6 @@ fn prints_verdict_as_one_line() {
     assert_eq!(
         verdict(&history, false).to_string(),
         "1 faults, 2 grants, 1 overlaps, 0 fenced violations, 1 late writes refused, \
-         1 lost updates, 0 orphans, longest outage 1.2 s"
+         1 lost updates, 0 orphans, longest outage 1.2 s, 0 of 0 bursts failed"
     );
 }
