@@ -4,6 +4,7 @@ mod args;
 #[cfg(target_os = "linux")]
 mod run;
 mod show;
+mod text;
 
 use std::io::{self, ErrorKind, Write as _};
 use std::process::ExitCode;
@@ -102,6 +103,7 @@ async fn with_store(url: Option<String>, action: StoreAction) -> Result<u8, Erro
 /// Prints a message, in one piece, because the command prints to the same stream. If nothing reads it any longer,
 /// that is no reason to stop.
 fn report(message: &dyn fmt::Display) {
+    let message = text::printable(&message.to_string());
     let _ = io::stderr().write_all(format!("lockctl: {message}\n").as_bytes());
 }
 

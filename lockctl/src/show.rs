@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use wildmatch::WildMatch;
 
 use crate::report;
+use crate::text::{cut, json_line, printable};
 
 /// The style of titles.
 const TITLE: Style = Style::new().bold();
@@ -34,7 +35,7 @@ pub(crate) async fn list(locks: &LockManager, pattern: &str, json: bool) -> Resu
     }
     for (key, holder) in &held {
         print(&if is_table {
-            format!("{:width$}  {:45}  {}", printable(key), holder.token, ends_in(holder))
+            format!("{:width$}  {:45}  {}", printable(key.as_str()), name(holder), end(holder))
         } else {
             line(key, holder, json)
         })?;
@@ -93,15 +94,17 @@ pub(crate) async fn inspect(locks: &LockManager, key: String, json: bool) -> Res
         let mut lock = object(&key, &holder);
         lock["address"] = json!(address);
         lock["waiters"] = json!(waiters);
-        print(&lock.to_string())?;
+        print(&json_line(&lock))?;
         return Ok(0);
     }
     let fence = holder.fence.map(|fence| ("fence", fence.to_string()));
     let address = address.map(|address| ("address", address.into()));
+    let keeper = holder.kept_by.as_deref().map(|keeper| ("kept by", keeper.to_owned()));
     let known = [("holder", holder.token.to_string()), ("ends in", ends_in(&holder))];
     let waiters = waiters.iter().map(|token| ("waiter", token.to_string()));
-    for (title, value) in known.into_iter().chain(address).chain(fence).chain(waiters) {
-        print(&format!("{TITLE}{title:8}{TITLE:#}{value}"))?;
+    for (title, value) in known.into_iter().chain(keeper).chain(address).chain(fence).chain(waiters)
+    {
+        print(&format!("{TITLE}{title:8}{TITLE:#}{}", printable(&cut(&value))))?;
     }
     Ok(0)
 }
@@ -138,7 +141,7 @@ fn is_confirmed(key: &Key, holder: &Holder) -> io::Result<bool> {
     }
     eprint!(
         "Take the lock {key:?} away from {}? Its work goes on for a while. [y/N] ",
-        holder.token
+        name(holder)
     );
     let mut reply = String::new();
     io::stdin().read_line(&mut reply)?;
@@ -148,35 +151,51 @@ fn is_confirmed(key: &Key, holder: &Holder) -> io::Result<bool> {
 /// Describes a lock for programs: with tabs, or as JSON.
 fn line(key: &Key, holder: &Holder, json: bool) -> String {
     if json {
-        object(key, holder).to_string()
+        json_line(&object(key, holder))
     } else {
-        format!("{}\t{}\t{}", printable(key), holder.token, ends_in(holder))
+        format!("{}\t{}\t{}", printable(key.as_str()), name(holder), end(holder))
     }
 }
 
 fn object(key: &Key, holder: &Holder) -> Value {
     let (ends_in_ms, fence) =
         (holder.expires_in.map(|left| left.as_millis()), holder.fence.map(u64::from));
-    json!({"key": key.as_str(), "holder": holder.token, "ends_in_ms": ends_in_ms, "fence": fence})
+    json!({
+        "key": key.as_str(),
+        "holder": cut(&holder.token),
+        "ends_in_ms": ends_in_ms,
+        "fence": fence,
+        "kept_by": holder.kept_by,
+    })
 }
 
 fn change(event: &str, key: &Key, holder: &Holder, json: bool) -> String {
     if json {
-        json!({"event": event, "key": key.as_str(), "holder": holder.token}).to_string()
+        json_line(&json!({"event": event, "key": key.as_str(), "holder": cut(&holder.token)}))
     } else {
-        format!("{event}\t{}\t{}", printable(key), holder.token)
+        format!("{event}\t{}\t{}", printable(key.as_str()), name(holder))
     }
 }
 
-/// Keys may come from the requests of strangers, and control characters could change what a terminal shows.
-fn printable(key: &Key) -> String {
-    key.as_str().replace(char::is_control, "\u{fffd}")
+/// The token of a holder, or the beginning of what another program wrote.
+fn name(holder: &Holder) -> String {
+    printable(&cut(&holder.token))
+}
+
+/// The last column of a list: when the lock ends, or what keeps it.
+fn end(holder: &Holder) -> String {
+    let kept = |keeper: &str| format!("kept by {}", printable(keeper));
+    holder.kept_by.as_deref().map_or_else(|| ends_in(holder), kept)
 }
 
 /// When the lease of a holder ends unless it is renewed.
 fn ends_in(holder: &Holder) -> String {
     let seconds = |left: Duration| format!("{:.1}s", left.as_secs_f64());
-    holder.expires_in.map_or_else(|| "never".to_owned(), seconds)
+    match (&holder.kept_by, holder.expires_in) {
+        (Some(_), _) => "unknown".to_owned(),
+        (None, Some(left)) => seconds(left),
+        (None, None) => "never".to_owned(),
+    }
 }
 
 /// Prints a line, without styles if it does not go to a terminal. A closed pipe is an error, not a panic.

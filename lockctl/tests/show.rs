@@ -67,3 +67,21 @@ async fn writes_a_manual_page_for_each_command() {
     let page = std::fs::read_to_string(folder.path().join("lockctl-run.1")).unwrap();
     assert!(page.contains("max\\-hold") && !folder.path().join("lockctl-exec.1").exists());
 }
+
+#[tokio::test]
+async fn escapes_and_cuts_the_content_of_a_key() {
+    let redis = Server::start().await;
+    let value = "x\nwaiter  forged \u{1b}[2J\u{9b}".repeat(10_000);
+    let mut connection = redis.connection().await;
+    redis::cmd("SET").arg("k").arg(value).exec_async(&mut connection).await.unwrap();
+    for (args, count) in [
+        (&["inspect", "k"][..], 2),
+        (&["inspect", "k", "--json"], 1),
+        (&["release", "k", "--force"], 1),
+    ] {
+        let (_, lines) = output(&redis, args).await;
+        assert_eq!(lines.len(), count, "{args:?}");
+        assert!(lines[0].contains("forged") && lines[0].len() < 1_000, "{args:?}");
+        assert!(!lines[0].contains(char::is_control), "{lines:?}");
+    }
+}

@@ -1,18 +1,16 @@
 //! [`Processes`]: the command, and all that it has started.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use procfs::process::all_processes;
+use procfs::process::{Process, all_processes};
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpgid, getpgrp, getpid, kill_process,
-    kill_process_group, set_child_subreaper, wait,
+    Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, kill_process, kill_process_group,
+    set_child_subreaper, wait,
 };
-use rustix::termios::tcgetpgrp;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::timeout;
 
@@ -137,8 +135,8 @@ impl Processes {
 
 /// Whether this process belongs to the group that may use the terminal.
 fn is_in_foreground() -> bool {
-    let group = File::open("/dev/tty").ok().and_then(|terminal| tcgetpgrp(terminal).ok());
-    group == Some(getpgrp())
+    // Not by `getpgrp`, whose result is no valid id if the group began outside a PID namespace.
+    Process::myself().and_then(|process| process.stat()).is_ok_and(|stat| stat.tpgid == stat.pgrp)
 }
 
 /// Returns the children of this process but for `others`, and what they have started.
