@@ -63,6 +63,13 @@ impl LockManager {
 
     /// Returns the same manager as [`current`](Self::current).
     ///
+    /// ```
+    /// # #![allow(deprecated)]
+    /// # use lock_runtime::LockManager;
+    /// LockManager::in_memory().install();
+    /// assert!(LockManager::global().is_ok());
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`LockError::NotConfigured`] when there is none.

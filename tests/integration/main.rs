@@ -6,6 +6,7 @@ mod clocks;
 mod cluster;
 mod etcd;
 mod network;
+mod overload;
 mod postgres;
 mod redlock;
 mod replicas;

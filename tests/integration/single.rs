@@ -50,3 +50,4 @@ mod units;
 mod urls;
 mod values;
 mod waiting;
+mod warnings;
