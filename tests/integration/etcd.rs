@@ -1,5 +1,8 @@
 //! Locks in etcd: what operators and broken members do.
 
+mod batches;
+mod setups;
+
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Instant;
@@ -240,7 +243,7 @@ async fn reports_a_key_without_a_lease_as_the_holder() {
     etcd.ctl(&["put", "lock-runtime/k/stray", "x"]);
     let error = locks.lock("k").wait(ms(300)).await.unwrap_err();
     let LockError::Busy { holder, retry_after, .. } = &error else { panic!("{error}") };
-    assert_eq!((holder.as_deref(), *retry_after), (Some("x"), None));
+    assert_eq!((holder.as_deref(), *retry_after), (Some("stray"), None));
     etcd.ctl(&["del", "lock-runtime/k/stray"]);
     locks.lock("k").await.unwrap().release().await.unwrap();
 }
@@ -306,18 +309,7 @@ async fn uses_the_keys_of_earlier_requests_again() {
 #[tokio::test]
 async fn logs_in_again_after_a_change_of_users() {
     let etcd = Etcd::start().await;
-    for command in [
-        "user add root:secret",
-        "user grant-role root root",
-        "role add app",
-        "role grant-permission app --prefix=true readwrite lock-runtime/",
-        "user add app:pw",
-        "user grant-role app app",
-        "auth enable",
-    ] {
-        let _ = etcd.ctl(&command.split(' ').collect::<Vec<_>>());
-    }
-    let url = etcd.url().replace("://", "://app:pw@");
+    let url = etcd.enable_logins();
     let locks = LockManager::connect(&url).await.unwrap();
     let guard = locks.lock("k").ttl(SOON).await.unwrap();
     let _ = etcd.ctl(&["--user", "root:secret", "user", "add", "other:pw"]); // all tokens are void

@@ -1,4 +1,10 @@
-//! What many locks and waiters cost in etcd and ZooKeeper. Run with `-- sessions:: --ignored --nocapture`.
+//! What etcd and ZooKeeper have in common. `-- sessions:: --ignored --nocapture` shows what many locks and
+//! waiters cost.
+
+mod bursts;
+mod keys;
+mod server;
+mod stale;
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,9 @@
 //! Locks in ZooKeeper: other libraries, operators and broken servers.
 
+mod nodes;
+mod permissions;
+mod sessions;
+
 use std::time::Instant;
 
 use harness::{ZooKeeper, eventually};

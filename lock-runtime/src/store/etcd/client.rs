@@ -1,123 +1,167 @@
-//! [`Client`]: a connection to one member, and what its errors mean.
+//! [`Client`]: the requests to one member.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
-use futures_util::stream::{self, StreamExt as _};
-use http::uri::PathAndQuery;
 use prost::Message;
-use tokio::time::timeout;
-use tonic::client::Grpc;
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
+use tonic::Status;
 
-use super::messages::Request as Operand;
+use super::error::{explain, needs_new_connection};
+use super::grpc::{Grpc, RANGE, TXN};
 use super::messages::{
-    DeleteRequest, DeleteResponse, GrantRequest, KeyValue, LeaseRequest, LeaseResponse,
-    RangeRequest, RangeResponse, TimeToLiveRequest, TimeToLiveResponse, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    DeleteRequest, DeleteResponse, GrantRequest, KeyValue, LeaseRequest, LeaseResponse, PutRequest,
+    RangeRequest, RangeResponse, TimeToLiveRequest, TimeToLiveResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
-use crate::store::remote::error::{Kind, RemoteError};
+use super::txn::{Request, TxnRequest, TxnResponse};
+use super::writes::{Write, Writes};
+use crate::store::remote::error::RemoteError;
+use crate::store::remote::sender::{Calls, Lane, SendError, Sender, Sent};
+use crate::token::Token;
 
-/// How many replies in a row may be missing before another member is used.
-const MAX_MISSING: u32 = 2;
+const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 
 /// A connection to one member of the cluster.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(super) struct Client {
-    channel: Channel,
-    /// Shows that the client has logged in.
-    token: Option<MetadataValue<Ascii>>,
-    timeout: Duration,
-    /// How many replies have been missing since the last one.
-    missing: Arc<AtomicU32>,
+    grpc: Grpc,
+    /// A second connection, so that waiters cannot use up the streams of the first.
+    watches: Grpc,
+    writes: Sender<Writes>,
+    calls: Sender<Calls<32>>,
+    /// How often a connection of the manager has failed. A failure replaces those of all runtimes, because
+    /// logins expire together, and a balancer forgets idle connections together.
+    failures: Arc<AtomicU64>,
+    failures_before: u64,
 }
 
 impl Client {
     pub(super) fn new(
-        channel: Channel,
-        token: Option<MetadataValue<Ascii>>,
+        grpc: Grpc,
+        watches: Grpc,
+        failures: Arc<AtomicU64>,
         timeout: Duration,
     ) -> Self {
-        Self { channel, token, timeout, missing: Arc::default() }
+        let writes = Sender::new(Writes(grpc.clone()), timeout);
+        let failures_before = failures.load(Ordering::Relaxed);
+        Self {
+            grpc,
+            watches,
+            writes,
+            calls: Sender::new(Calls, timeout),
+            failures,
+            failures_before,
+        }
     }
 
     pub(super) fn is_healthy(&self) -> bool {
-        self.missing.load(Ordering::Relaxed) < MAX_MISSING
+        !self.is_stalled() && self.failures.load(Ordering::Relaxed) == self.failures_before
     }
 
-    pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, RemoteError> {
-        self.call("/etcdserverpb.KV/Txn", request).await
+    fn is_stalled(&self) -> bool {
+        self.writes.is_stalled() || self.calls.is_stalled()
+    }
+
+    /// Executes a write together with others. Returns an instant before it was sent, and its reply.
+    pub(super) async fn write(
+        &self,
+        lane: Lane<'_>,
+        write: Write,
+    ) -> Result<(Instant, TxnResponse), RemoteError> {
+        self.check(self.writes.send(lane, write).await)
+    }
+
+    /// Changes a key if it contains this token, and returns whether it did.
+    pub(super) async fn release(
+        &self,
+        key: &str,
+        token: Token,
+        change: Request,
+    ) -> Result<bool, RemoteError> {
+        let write = Write::new(TxnRequest::if_owned(key, token, change), None);
+        Ok(self.write(Lane::Release, write).await?.1.succeeded)
+    }
+
+    /// Deletes a key if it contains this token, and returns whether it did.
+    pub(super) async fn delete_owned(&self, key: &str, token: Token) -> Result<bool, RemoteError> {
+        self.release(key, token, Request::Delete(DeleteRequest { key: key.into() })).await
+    }
+
+    /// Deletes a key, and returns whether there was one. Unlike a transaction, this works in a full database.
+    pub(super) async fn delete(&self, key: &str) -> Result<bool, RemoteError> {
+        let request = DeleteRequest { key: key.into() };
+        let DeleteResponse { deleted } =
+            self.unary(Lane::Release, "/etcdserverpb.KV/DeleteRange", request).await?;
+        Ok(deleted > 0)
+    }
+
+    pub(super) async fn put(&self, lane: Lane<'_>, request: PutRequest) -> Result<(), RemoteError> {
+        self.unary(lane, "/etcdserverpb.KV/Put", request).await
+    }
+
+    /// Executes a transaction that changes nothing. In a batch, it would cost a commit.
+    pub(super) async fn read(&self, request: TxnRequest) -> Result<TxnResponse, RemoteError> {
+        self.unary(Lane::Other, TXN, request).await
     }
 
     /// Returns the keys of a range, as the majority knows them.
-    pub(super) async fn range(&self, request: RangeRequest) -> Result<Vec<KeyValue>, RemoteError> {
-        let response: RangeResponse = self.call("/etcdserverpb.KV/Range", request).await?;
-        Ok(response.kvs)
+    pub(super) async fn range(
+        &self,
+        lane: Lane<'_>,
+        request: RangeRequest,
+    ) -> Result<RangeResponse, RemoteError> {
+        self.unary(lane, RANGE, request).await
     }
 
     /// Returns the first key of a range.
     pub(super) async fn first(
         &self,
+        lane: Lane<'_>,
         request: RangeRequest,
     ) -> Result<Option<KeyValue>, RemoteError> {
-        Ok(self.range(request).await?.into_iter().next())
-    }
-
-    /// Deletes a key that was created in this revision, and returns whether there was one.
-    pub(super) async fn delete_created(
-        &self,
-        key: Vec<u8>,
-        revision: i64,
-    ) -> Result<bool, RemoteError> {
-        let delete = Operand::Delete(DeleteRequest { key: key.clone() });
-        Ok(self.txn(TxnRequest::if_created(&key, revision, delete)).await?.succeeded)
-    }
-
-    /// Deletes a key, and returns whether there was one.
-    pub(super) async fn delete(&self, key: Vec<u8>) -> Result<bool, RemoteError> {
-        let request = DeleteRequest { key };
-        let response: DeleteResponse = self.call("/etcdserverpb.KV/DeleteRange", request).await?;
-        Ok(response.deleted > 0)
+        Ok(self.range(lane, request).await?.kvs.into_iter().next())
     }
 
     /// Creates a lease, and returns its time to live, which may be longer than requested.
-    pub(super) async fn grant(&self, id: i64, ttl: i64) -> Result<i64, RemoteError> {
+    pub(super) async fn grant(
+        &self,
+        lane: Lane<'_>,
+        id: i64,
+        ttl: i64,
+    ) -> Result<i64, RemoteError> {
         let request = GrantRequest { ttl, id };
-        let response: LeaseResponse = self.call("/etcdserverpb.Lease/LeaseGrant", request).await?;
-        Ok(response.ttl)
+        let LeaseResponse { ttl } =
+            self.unary(lane, "/etcdserverpb.Lease/LeaseGrant", request).await?;
+        Ok(ttl)
     }
 
     /// Prolongs a lease, and returns whether it exists.
     pub(super) async fn keep_alive(&self, id: i64) -> Result<bool, RemoteError> {
-        let mut replies =
-            self.stream("/etcdserverpb.Lease/LeaseKeepAlive", vec![LeaseRequest { id }]).await?;
-        match self.in_time(replies.message()).await? {
-            Some(LeaseResponse { ttl, .. }) => Ok(ttl > 0),
-            None => Err(RemoteError::new(Kind::Disconnected, "the stream has ended")),
-        }
+        let (grpc, requests) = (self.grpc.clone(), vec![LeaseRequest { id }]);
+        let call = async move {
+            grpc.stream("/etcdserverpb.Lease/LeaseKeepAlive", requests).await?.next().await
+        };
+        let LeaseResponse { ttl } = self.call(Lane::Renewal, call).await?;
+        Ok(ttl > 0)
     }
 
     /// Returns the keys of a lease; `None` if it does not exist.
     pub(super) async fn keys_of(&self, id: i64) -> Result<Option<Vec<Vec<u8>>>, RemoteError> {
         let request = TimeToLiveRequest { id, keys: true };
-        let response: TimeToLiveResponse =
-            self.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await?;
-        Ok((response.ttl > 0).then_some(response.keys))
+        let TimeToLiveResponse { ttl, keys } =
+            self.unary(Lane::Renewal, TIME_TO_LIVE, request).await?;
+        Ok((ttl >= 0).then_some(keys)) // 0 in its last second
     }
 
-    /// Returns how long a lease lasts without renewal; `None` if it does not exist.
-    pub(super) async fn time_left(&self, id: i64) -> Result<Option<Duration>, RemoteError> {
+    /// Returns how long a lease lasts without renewal.
+    pub(super) async fn time_left(&self, id: i64) -> Result<Duration, RemoteError> {
         let request = TimeToLiveRequest { id, keys: false };
-        let response: TimeToLiveResponse =
-            self.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await?;
-        Ok(response.ttl.try_into().ok().map(Duration::from_secs))
+        let TimeToLiveResponse { ttl, .. } = self.unary(Lane::Other, TIME_TO_LIVE, request).await?;
+        Ok(Duration::from_secs(ttl.try_into().unwrap_or(0)))
     }
 
-    /// Waits until one of these keys is deleted after `revision`, or the server no longer watches them.
+    /// Waits until one of these keys is deleted after `revision`.
     pub(super) async fn deleted(&self, keys: &[&[u8]], revision: i64) -> Result<(), RemoteError> {
         let watch = |key: &&[u8]| {
             let (key, start_revision) = (key.to_vec(), revision + 1);
@@ -126,106 +170,58 @@ impl Client {
             }
         };
         let requests = keys.iter().map(watch).collect();
-        let mut replies = self.stream("/etcdserverpb.Watch/Watch", requests).await?;
-        loop {
-            match replies.message().await {
-                Ok(Some(WatchResponse { created: true })) => {}
-                Ok(_) => return Ok(()),
-                Err(status) => return Err(self.explain(&status)),
+        let deletion = async {
+            let mut replies = self.watches.stream("/etcdserverpb.Watch/Watch", requests).await?;
+            loop {
+                match replies.next().await? {
+                    WatchResponse { canceled: true, .. } => {
+                        return Err(Status::aborted("the server has cancelled a watch"));
+                    }
+                    WatchResponse { created: true, .. } => {}
+                    WatchResponse { .. } => return Ok(()),
+                }
             }
-        }
-    }
-
-    pub(super) async fn call<Q, R>(&self, path: &'static str, request: Q) -> Result<R, RemoteError>
-    where
-        Q: Message + 'static,
-        R: Message + Default + 'static,
-    {
-        let call = async {
-            let mut grpc = Grpc::new(self.channel.clone());
-            grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            let path = PathAndQuery::from_static(path);
-            grpc.unary(self.request(request), path, ProstCodec::<Q, R>::default()).await
         };
-        Ok(self.in_time(call).await?.into_inner())
+        deletion.await.map_err(|status| explain(&status))
     }
 
-    /// Sends requests on a stream, which stays open until the replies are dropped.
-    async fn stream<Q, R>(
+    async fn unary<Q, R>(
         &self,
+        lane: Lane<'_>,
         path: &'static str,
-        requests: Vec<Q>,
-    ) -> Result<tonic::Streaming<R>, RemoteError>
+        request: Q,
+    ) -> Result<R, RemoteError>
     where
         Q: Message + 'static,
         R: Message + Default + 'static,
     {
-        let open = async {
-            let mut grpc = Grpc::new(self.channel.clone());
-            grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, R>::default());
-            let requests = stream::iter(requests).chain(stream::pending());
-            grpc.streaming(self.request(requests), path, codec).await
-        };
-        Ok(self.in_time(open).await?.into_inner())
+        let grpc = self.grpc.clone();
+        self.call(lane, async move { grpc.unary(path, request).await }).await
     }
 
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        // A member without a leader refuses the request, instead of waiting for one.
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
-        }
-        request
-    }
-
-    /// Awaits a reply, and records whether it has arrived in time.
-    async fn in_time<T>(
+    fn call<R: Send + 'static>(
         &self,
-        reply: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, RemoteError> {
-        let Ok(reply) = timeout(self.timeout, reply).await else {
-            self.missing.fetch_add(1, Ordering::Relaxed);
-            return Err(RemoteError::no_reply());
+        lane: Lane<'_>,
+        call: impl Future<Output = Result<R, Status>> + Send + 'static,
+    ) -> impl Future<Output = Result<R, RemoteError>> {
+        // Boxed, because tonic's futures are large, and this one would be part of that of each claim.
+        let call = Box::pin(async { call.await.map_err(|status| explain(&status)) });
+        async move { Ok(self.check(self.calls.call(lane, call).await)?.1) }
+    }
+
+    /// Unpacks a reply, and records a failure of the connection.
+    fn check<R>(
+        &self,
+        sent: Result<Sent<Result<R, RemoteError>>, SendError>,
+    ) -> Result<(Instant, R), RemoteError> {
+        let has_failed = match &sent {
+            Ok(sent) => sent.reply.as_ref().is_err_and(needs_new_connection),
+            Err(_) => self.is_stalled(),
         };
-        self.missing.store(0, Ordering::Relaxed);
-        reply.map_err(|status| self.explain(&status))
-    }
-
-    /// Classifies an error. After most of them, another member may do better.
-    fn explain(&self, status: &Status) -> RemoteError {
-        let error = explain(status);
-        if error.kind != Kind::Refused || status.code() == Code::Unauthenticated {
-            self.missing.store(MAX_MISSING, Ordering::Relaxed);
+        if has_failed {
+            self.failures.fetch_max(self.failures_before + 1, Ordering::Relaxed);
         }
-        error
+        let Sent { at, reply } = sent?;
+        Ok((at, reply?))
     }
-}
-
-/// The error of a request under a lease that has ended.
-pub(super) const NO_LEASE: &str = "requested lease not found";
-
-fn explain(status: &Status) -> RemoteError {
-    let text = status.message().trim_start_matches("etcdserver: ");
-    let kind = match status.code() {
-        // The token of a login expires; the next connection has a new one.
-        Code::Unauthenticated | Code::NotFound | Code::ResourceExhausted => Kind::NotExecuted,
-        _ if ["no leader", "invalid auth token", "auth store is old"]
-            .iter()
-            .any(|t| text.contains(t)) =>
-        {
-            Kind::NotExecuted
-        }
-        Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented => Kind::Refused,
-        Code::Unavailable => Kind::Disconnected,
-        _ => Kind::Unknown,
-    };
-    let advice = match status.code() {
-        Code::PermissionDenied => "; give the user a role with this prefix",
-        Code::ResourceExhausted => "; see `etcdctl alarm list`",
-        _ if text.contains("user name is empty") => "; the URL needs a user and a password",
-        _ => "",
-    };
-    RemoteError::new(kind, format!("{text}{advice}"))
 }

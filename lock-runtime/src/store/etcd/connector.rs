@@ -1,18 +1,23 @@
 //! [`Connector`]: how to find a member of the cluster that works.
 
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use tonic::transport::{Channel, Endpoint};
+use tonic::Status;
+use tonic::transport::Endpoint;
 
 use super::client::Client;
-use super::messages::{AuthenticateRequest, AuthenticateResponse, RangeRequest};
+use super::error::{deepest, explain};
+use super::grpc::{Grpc, RANGE};
+use super::messages::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse};
 use crate::store::options::Options;
 use crate::store::remote::address::Group;
 use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::pool::Connect;
-use crate::store::remote::{SharedError as _, authority};
+use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority};
 use crate::sync::{Jitter, timed_out};
 
 const SHORTEST_PING_INTERVAL: Duration = Duration::from_secs(6);
@@ -23,6 +28,8 @@ pub(super) struct Connector {
     login: Option<(String, String)>,
     credentials: Option<Credentials>,
     timeout: Duration,
+    /// How often a connection has failed.
+    failures: Arc<AtomicU64>,
 }
 
 /// Omits the login.
@@ -41,6 +48,7 @@ impl Connector {
             let endpoint = endpoint
                 .map_err(|error| error.to_string())?
                 .connect_timeout(options.timeout)
+                .tcp_keepalive(Some(KEEP_ALIVE))
                 // Finds out that a member no longer replies to streams. etcd closes connections with more than
                 // one ping in five seconds.
                 .http2_keep_alive_interval((options.timeout * 2).max(SHORTEST_PING_INTERVAL))
@@ -52,40 +60,35 @@ impl Connector {
             login: group.login.clone(),
             credentials: options.credentials.clone(),
             timeout: options.timeout,
+            failures: Arc::default(),
         })
     }
 
-    async fn connect_to(&self, member: &Endpoint) -> Result<Client, RemoteError> {
+    async fn connect_to(&self, member: &Endpoint) -> Result<Arc<Client>, RemoteError> {
         let connecting = tokio::time::timeout(self.timeout, member.connect()).await;
-        let unreachable = |error: tonic::transport::Error| {
-            let cause =
-                std::error::Error::source(&error).map_or_else(|| error.to_string(), deepest);
-            RemoteError::not_executed(cause)
-        };
+        let unreachable = |error| RemoteError::not_executed(deepest(&error));
         let channel = connecting
             .map_err(|_| RemoteError::not_executed(timed_out("no connection")))?
             .map_err(unreachable)?;
-        let client = self.log_in(channel).await?;
+        let grpc = self.log_in(Grpc::new(channel)).await?;
         // Only a member with a leader can reply to this.
-        client
-            .first(RangeRequest { key: b"lock-runtime".to_vec(), ..Default::default() })
-            .await
-            .or_else(|error| match error.kind {
-                Kind::Refused => Ok(None), // the user may read the prefix only
-                _ => Err(error),
-            })?;
-        Ok(client)
+        let read = grpc.unary::<_, RangeResponse>(RANGE, RangeRequest::one("lock-runtime"));
+        match self.in_time(read).await {
+            Err(error) if error.kind != Kind::Refused => return Err(error),
+            _ => {} // the user may read the prefix only
+        }
+        let watches = grpc.on(member.connect_lazy());
+        Ok(Arc::new(Client::new(grpc, watches, Arc::clone(&self.failures), self.timeout)))
     }
 
-    async fn log_in(&self, channel: Channel) -> Result<Client, RemoteError> {
+    async fn log_in(&self, grpc: Grpc) -> Result<Grpc, RemoteError> {
         let login = match &self.credentials {
             Some(credentials) => Some(credentials.provide::<RemoteError>(self.timeout).await?),
             None => self.login.clone(),
         };
-        let client = Client::new(channel.clone(), None, self.timeout);
-        let Some((name, password)) = login else { return Ok(client) };
+        let Some((name, password)) = login else { return Ok(grpc) };
         let request = AuthenticateRequest { name, password };
-        let response = client.call("/etcdserverpb.Auth/Authenticate", request).await;
+        let response = self.in_time(grpc.unary("/etcdserverpb.Auth/Authenticate", request)).await;
         let AuthenticateResponse { token } = match response {
             Err(error) if error.kind == Kind::Refused => {
                 let advice = "check the user and the password of the URL";
@@ -94,17 +97,17 @@ impl Connector {
             response => response?,
         };
         let token = token.parse().map_err(|_| RemoteError::new(Kind::Unknown, "invalid token"))?;
-        Ok(Client::new(channel, Some(token), self.timeout))
+        Ok(grpc.with_token(token))
     }
-}
 
-/// The innermost cause of an error, which is the part that says something.
-fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut error = error;
-    while let Some(cause) = error.source() {
-        error = cause;
+    /// Awaits a reply of the handshake.
+    async fn in_time<T>(
+        &self,
+        reply: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, RemoteError> {
+        let reply = tokio::time::timeout(self.timeout, reply).await;
+        reply.map_err(|_| RemoteError::no_reply())?.map_err(|status| explain(&status))
     }
-    error.to_string()
 }
 
 #[cfg(feature = "etcd-tls")]
@@ -133,7 +136,7 @@ fn secure(_scheme: &str, endpoint: Endpoint, _options: &Options) -> Result<Endpo
 }
 
 impl Connect for Connector {
-    type Connection = Client;
+    type Connection = Arc<Client>;
     type Error = RemoteError;
 
     fn limit(&self) -> Duration {
@@ -141,7 +144,7 @@ impl Connect for Connector {
     }
 
     /// Tries all members at once, in random order, and takes the first connection that works.
-    async fn connect(&self) -> Result<Client, RemoteError> {
+    async fn connect(&self) -> Result<Arc<Client>, RemoteError> {
         let random = Jitter::random().up_to(Duration::from_secs(1)).as_millis();
         let (first, count) = (usize::try_from(random).unwrap_or(0), self.members.len());
         let attempts = (0..count).map(|place| {
@@ -156,7 +159,7 @@ impl Connect for Connector {
         futures_util::future::select_ok(attempts).await.map(|(client, _)| client)
     }
 
-    fn is_healthy(client: &Client) -> bool {
+    fn is_healthy(client: &Arc<Client>) -> bool {
         client.is_healthy()
     }
 }

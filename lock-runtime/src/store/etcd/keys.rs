@@ -1,9 +1,11 @@
-//! [`Keys`]: which key of etcd a request has. Pure.
+//! [`Keys`]: which key of etcd a request has: `<directory><manager>-<generation>-<number>`. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
-use tokio::sync::Mutex;
+use crate::sync::lock;
 
 /// The keys of a manager's requests.
 ///
@@ -11,102 +13,85 @@ use tokio::sync::Mutex;
 /// do not contain the token of the request, and later requests for the same lock use them again.
 #[derive(Debug)]
 pub(super) struct Keys {
-    /// What the keys of this manager begin with, after that of the lock.
-    manager: String,
-    by_name: BTreeMap<String, Assigned>,
-    /// The numbers in use, by lock.
-    numbers: BTreeMap<String, BTreeSet<u64>>,
+    manager: u64,
     /// Part of all new keys. It grows when it is unknown whether a key was created: the request may still
     /// arrive, so the key must not be used again.
-    generation: u64,
+    generation: AtomicU64,
+    /// By directory.
+    numbers: Mutex<HashMap<String, Numbers>>,
 }
 
-#[derive(Debug)]
-struct Assigned {
+/// The numbers below `next` are in use, except for the free ones.
+#[derive(Debug, Default)]
+struct Numbers {
+    next: usize,
+    free: BTreeSet<usize>,
+}
+
+/// A key, which another request may get after this is dropped.
+pub(super) struct Assigned {
     key: String,
-    /// Locked while the request that creates the key is under way.
-    request: Arc<Mutex<()>>,
-    /// When the key was created. It distinguishes the key from later ones with the same name, so a late request
-    /// cannot affect these.
-    revision: Option<i64>,
-    directory: String,
-    number: u64,
+    /// The length of the directory in the key.
+    directory: usize,
+    number: usize,
+    keys: Arc<Keys>,
 }
 
 impl Keys {
-    pub(super) fn new(manager: String) -> Self {
-        let (by_name, numbers, generation) = Default::default();
-        Self { manager, by_name, numbers, generation }
+    pub(super) fn new(manager: u64) -> Arc<Self> {
+        Arc::new(Self { manager, generation: AtomicU64::new(0), numbers: Mutex::default() })
     }
 
-    /// Gives a key below `directory` to the request with this name. The lock is for the time in which the
-    /// key is created.
-    pub(super) fn assign(&mut self, name: &str, directory: &str) -> (String, Arc<Mutex<()>>) {
-        let used = self.numbers.entry(directory.to_owned()).or_default();
-        let next = used.last().map_or(0, |last| last + 1);
-        let has_gap = used.len() as u64 != next;
-        let gap = || (0..next).find(|number| !used.contains(number));
-        let number = if has_gap { gap().unwrap_or(next) } else { next };
-        used.insert(number);
-        let key = format!("{directory}{}-{}-{number}", self.manager, self.generation);
-        let request = Arc::<Mutex<()>>::default();
-        let new = Assigned {
-            key: key.clone(),
-            request: Arc::clone(&request),
-            revision: None,
-            directory: directory.to_owned(),
-            number,
-        };
-        self.by_name.insert(name.to_owned(), new);
-        (key, request)
-    }
-
-    /// Returns the lock for the time in which the key of a request is created.
-    pub(super) fn request(&self, name: &str) -> Option<Arc<Mutex<()>>> {
-        self.by_name.get(name).map(|assigned| Arc::clone(&assigned.request))
-    }
-
-    /// Records when the key of a request was created.
-    pub(super) fn created(&mut self, name: &str, revision: i64) {
-        if let Some(assigned) = self.by_name.get_mut(name) {
-            assigned.revision = Some(revision);
-        }
-    }
-
-    /// Returns the key of a request, and when it was created, if that is known.
-    pub(super) fn of(&self, name: &str) -> Option<(String, Option<i64>)> {
-        self.by_name.get(name).map(|assigned| (assigned.key.clone(), assigned.revision))
-    }
-
-    /// Frees the key of a request once it no longer exists.
-    pub(super) fn take_back(&mut self, name: &str) {
-        let Some(Assigned { directory, number, .. }) = self.by_name.remove(name) else { return };
-        if let Some(used) = self.numbers.get_mut(&directory) {
-            used.remove(&number);
-            if used.is_empty() {
-                self.numbers.remove(&directory);
-            }
-        }
+    pub(super) fn assign(self: &Arc<Self>, directory: &str) -> Assigned {
+        let mut numbers = lock(&self.numbers);
+        let numbers = numbers.entry(directory.to_owned()).or_default();
+        let number = numbers.free.pop_first().unwrap_or(numbers.next);
+        numbers.next = numbers.next.max(number + 1);
+        let generation = self.generation.load(Ordering::Relaxed);
+        let key = format!("{directory}{:016x}-{generation}-{number}", self.manager);
+        Assigned { key, directory: directory.len(), number, keys: Arc::clone(self) }
     }
 
     /// Makes sure that no present key is used again.
-    pub(super) fn begin_generation(&mut self) {
-        self.generation += 1;
+    pub(super) fn begin_generation(&self) {
+        self.generation.fetch_add(1, Ordering::Relaxed);
     }
+}
 
-    /// Returns the names of the requests that have these keys, and the keys of others as they are. Unused keys
-    /// of the present generation are omitted: they were deleted after the look-up, and may be used again.
-    pub(super) fn names(&self, keys: impl IntoIterator<Item = String>) -> BTreeSet<String> {
-        let names: BTreeMap<_, _> =
-            self.by_name.iter().map(|(name, assigned)| (&assigned.key, name)).collect();
-        let present = format!("/{}-{}-", self.manager, self.generation);
-        keys.into_iter()
-            .filter_map(|key| match names.get(&key) {
-                Some(name) => Some((*name).clone()),
-                None => (!key.contains(&present)).then_some(key),
-            })
-            .collect()
+impl Assigned {
+    pub(super) fn directory(&self) -> &str {
+        &self.key[..self.directory]
     }
+}
+
+impl AsRef<str> for Assigned {
+    fn as_ref(&self) -> &str {
+        &self.key
+    }
+}
+
+impl fmt::Debug for Assigned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.key.fmt(f)
+    }
+}
+
+impl Drop for Assigned {
+    fn drop(&mut self) {
+        let mut all = lock(&self.keys.numbers);
+        let Some(numbers) = all.get_mut(self.directory()) else { return };
+        numbers.free.insert(self.number);
+        if numbers.free.len() == numbers.next {
+            all.remove(self.directory());
+        }
+    }
+}
+
+/// Whether the last part of a key has the form that [`Keys`] gives it.
+pub(super) fn is_assigned(name: &str) -> bool {
+    let parts: Vec<_> = name.split('-').collect();
+    let is_number = |part: &&str| u64::from_str_radix(part, 16).is_ok();
+    matches!(parts[..], [manager, _, _] if manager.len() == 16) && parts.iter().all(is_number)
 }
 
 #[cfg(test)]
@@ -115,25 +100,23 @@ mod tests {
 
     #[test]
     fn uses_the_keys_of_earlier_requests_again() {
-        let mut keys = Keys::new("m".into());
-        assert_eq!(keys.assign("a", "k/").0, "k/m-0-0");
-        assert_eq!(keys.assign("b", "k/").0, "k/m-0-1");
-        assert_eq!(keys.assign("x", "other/").0, "other/m-0-0");
-        keys.take_back("a");
-        assert_eq!(keys.assign("c", "k/").0, "k/m-0-0");
-        assert!(keys.of("a").is_none());
-        let known = ["k/m-0-0", "k/m-0-7", "k/other-0-7"].map(str::to_owned);
-        assert_eq!(keys.names(known.clone()), ["c", "k/other-0-7"].map(str::to_owned).into());
-        keys.begin_generation();
-        assert_eq!(keys.names(known), ["c", "k/m-0-7", "k/other-0-7"].map(str::to_owned).into());
+        let keys = Keys::new(10);
+        let (first, second) = (keys.assign("k/"), keys.assign("k/"));
+        assert_eq!(first.key, "k/000000000000000a-0-0");
+        assert_eq!(second.key, "k/000000000000000a-0-1");
+        assert_eq!(keys.assign("other/").key, "other/000000000000000a-0-0");
+        drop(first);
+        assert_eq!(keys.assign("k/").key, "k/000000000000000a-0-0");
+        drop(second);
+        assert!(lock(&keys.numbers).is_empty());
     }
 
     #[test]
     fn does_not_use_a_key_again_that_a_late_request_may_change() {
-        let mut keys = Keys::new("m".into());
-        keys.assign("a", "k/");
+        let keys = Keys::new(10);
+        let first = keys.assign("k/");
         keys.begin_generation();
-        keys.take_back("a");
-        assert_eq!(keys.assign("b", "k/").0, "k/m-1-0");
+        drop(first);
+        assert_eq!(keys.assign("k/").key, "k/000000000000000a-1-0");
     }
 }

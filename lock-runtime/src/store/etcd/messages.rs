@@ -1,6 +1,9 @@
 //! The messages of etcd's API that a lock needs, by their public field numbers.
 
-use prost::{Message, Oneof};
+use prost::Message;
+
+use super::keys::is_assigned;
+use crate::token::Token;
 
 /// What every reply begins with.
 #[derive(Clone, PartialEq, Message)]
@@ -19,6 +22,19 @@ pub(super) struct KeyValue {
     pub(super) value: Vec<u8>,
     #[prost(int64, tag = "6")]
     pub(super) lease: i64,
+}
+
+impl KeyValue {
+    /// The last part of the key.
+    pub(super) fn name(&self) -> String {
+        let name = self.key.rsplit(|byte| *byte == b'/').next();
+        String::from_utf8_lossy(name.unwrap_or_default()).into_owned()
+    }
+
+    /// The token in a key of this crate; `None` for any other key.
+    pub(super) fn token(&self) -> Option<Token> {
+        Token::parse(str::from_utf8(&self.value).ok()?).filter(|_| is_assigned(&self.name()))
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -42,6 +58,10 @@ pub(super) struct RangeRequest {
 }
 
 impl RangeRequest {
+    pub(super) fn one(key: &str) -> Self {
+        Self { key: key.into(), ..Self::default() }
+    }
+
     /// All keys of a lock, in the order in which they were created.
     pub(super) fn all(directory: &str) -> Self {
         Self {
@@ -57,6 +77,11 @@ impl RangeRequest {
     pub(super) fn oldest(directory: &str) -> Self {
         Self { limit: 1, ..Self::all(directory) }
     }
+
+    /// The newest key of a lock, without its value.
+    pub(super) fn newest(directory: &str) -> Self {
+        Self { sort_order: 2, keys_only: true, ..Self::oldest(directory) }
+    }
 }
 
 /// The end of the range of all keys that begin with a directory.
@@ -66,6 +91,8 @@ pub(super) fn end(directory: &str) -> Vec<u8> {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct RangeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<Header>,
     #[prost(message, repeated, tag = "2")]
     pub(super) kvs: Vec<KeyValue>,
 }
@@ -90,123 +117,6 @@ pub(super) struct DeleteRequest {
 pub(super) struct DeleteResponse {
     #[prost(int64, tag = "2")]
     pub(super) deleted: i64,
-}
-
-/// A condition on the revision in which a key was created; 0 if there is no such key.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Compare {
-    /// 0: equal.
-    #[prost(int32, tag = "1")]
-    pub(super) result: i32,
-    /// 1: the revision of the creation.
-    #[prost(int32, tag = "2")]
-    pub(super) target: i32,
-    #[prost(bytes = "vec", tag = "3")]
-    pub(super) key: Vec<u8>,
-    #[prost(oneof = "Target", tags = "5")]
-    pub(super) revision: Option<Target>,
-    /// If it is set, the condition applies to all keys of the range.
-    #[prost(bytes = "vec", tag = "64")]
-    pub(super) range_end: Vec<u8>,
-}
-
-/// In a `oneof`, zero is sent as well.
-#[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Target {
-    #[prost(int64, tag = "5")]
-    CreateRevision(i64),
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Operation {
-    #[prost(oneof = "Request", tags = "1, 2, 3")]
-    pub(super) request: Option<Request>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Request {
-    #[prost(message, tag = "1")]
-    Range(RangeRequest),
-    #[prost(message, tag = "2")]
-    Put(PutRequest),
-    #[prost(message, tag = "3")]
-    Delete(DeleteRequest),
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct OperationResponse {
-    #[prost(oneof = "Response", tags = "1")]
-    pub(super) response: Option<Response>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-pub(super) enum Response {
-    #[prost(message, tag = "1")]
-    Range(RangeResponse),
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct TxnRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) compare: Vec<Compare>,
-    #[prost(message, repeated, tag = "2")]
-    pub(super) success: Vec<Operation>,
-    #[prost(message, repeated, tag = "3")]
-    pub(super) failure: Vec<Operation>,
-}
-
-impl TxnRequest {
-    /// Executes a request.
-    pub(super) fn new(request: Request) -> Self {
-        Self { success: operation(request), ..Self::default() }
-    }
-
-    /// Executes a request if a key was created in this revision.
-    pub(super) fn if_created(key: &[u8], revision: i64, request: Request) -> Self {
-        Self { compare: vec![created(key, b"", revision)], ..Self::new(request) }
-    }
-
-    /// Executes a request if a lock has no keys, or else another one.
-    pub(super) fn if_free(directory: &str, request: Request, or_else: Request) -> Self {
-        let is_free = created(directory.as_bytes(), &end(directory), 0);
-        Self { compare: vec![is_free], failure: operation(or_else), ..Self::new(request) }
-    }
-}
-
-fn operation(request: Request) -> Vec<Operation> {
-    vec![Operation { request: Some(request) }]
-}
-
-/// The condition that a key, or each key of a range, was created in this revision; 0: that there is none.
-fn created(key: &[u8], range_end: &[u8], revision: i64) -> Compare {
-    let revision = Some(Target::CreateRevision(revision));
-    let (key, range_end) = (key.to_vec(), range_end.to_vec());
-    Compare { result: 0, target: 1, key, revision, range_end }
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct TxnResponse {
-    #[prost(message, optional, tag = "1")]
-    pub(super) header: Option<Header>,
-    #[prost(bool, tag = "2")]
-    pub(super) succeeded: bool,
-    #[prost(message, repeated, tag = "3")]
-    pub(super) responses: Vec<OperationResponse>,
-}
-
-impl TxnResponse {
-    /// The revision in which the transaction was executed.
-    pub(super) fn revision(&self) -> i64 {
-        self.header.as_ref().map_or(0, |header| header.revision)
-    }
-
-    /// The first key that the transaction has found.
-    pub(super) fn into_first(self) -> Option<KeyValue> {
-        let mut responses = self.responses.into_iter();
-        let found =
-            responses.find_map(|response| response.response.map(|Response::Range(found)| found));
-        found?.kvs.into_iter().next()
-    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -269,6 +179,8 @@ pub(super) struct WatchCreateRequest {
 pub(super) struct WatchResponse {
     #[prost(bool, tag = "3")]
     pub(super) created: bool,
+    #[prost(bool, tag = "4")]
+    pub(super) canceled: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

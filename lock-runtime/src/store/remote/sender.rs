@@ -9,7 +9,7 @@
 //! - A request fails when the connection has had no reply at all for one timeout. While replies arrive, it may
 //!   take [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) times as long, among at most [`MAX_QUEUED`] others.
 
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(feature = "etcd")]
 mod calls;
 mod error;
 mod progress;
@@ -27,7 +27,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, unconstrained, yield_now};
 
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+#[cfg(feature = "etcd")]
 pub(crate) use self::calls::Calls;
 pub(crate) use self::error::SendError;
 use self::progress::Progress;

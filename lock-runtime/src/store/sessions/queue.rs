@@ -1,35 +1,25 @@
 //! Waiting in the queue of a lock, where each client watches the request ahead of its own.
 
-use std::future::Future;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout_at;
 
 use crate::store::remote::error::RemoteError;
-use crate::store::{Claim, Store, retry_delay};
+use crate::store::{Claim, retry_delay};
 use crate::sync::{Jitter, now};
 
 /// How long a waiter relies on its watch before it polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
-/// A store that keeps the requests for a lock in order.
-pub(in crate::store) trait Queue: Store {
-    /// A request in the queue.
-    type Place: Sync;
-    /// What names the request ahead of another one.
+/// A request in the queue of a lock.
+pub(in crate::store) trait Queued: Sync {
+    /// What names the request ahead of this one.
     type Ahead: Send + Sync;
 
-    fn rank(
-        &self,
-        place: &Self::Place,
-    ) -> impl Future<Output = Result<Rank<Self::Ahead>, RemoteError>> + Send;
+    fn rank(&self) -> impl Future<Output = Result<Rank<Self::Ahead>, RemoteError>> + Send;
 
-    /// Waits until the request ahead, or that at `place`, is gone.
-    fn watch(
-        &self,
-        place: &Self::Place,
-        ahead: &Self::Ahead,
-    ) -> impl Future<Output = Result<(), RemoteError>> + Send;
+    /// Waits until the rank may have changed.
+    fn watch(&self, ahead: &Self::Ahead) -> impl Future<Output = Result<(), RemoteError>> + Send;
 }
 
 /// The place of a request in the queue.
@@ -43,44 +33,36 @@ pub(in crate::store) enum Rank<A> {
     Gone,
 }
 
-/// How a wait has ended.
-pub(in crate::store) enum WaitEnd {
-    /// The request holds the lock, according to the reply to a poll that was sent at this time.
-    Holds(Instant),
-    /// The time to wait is over.
-    TooLate,
-    /// The place in the queue is gone.
-    Gone,
-}
-
-/// Waits for the turn of a request, whose rank was polled at `sent`.
-pub(in crate::store) async fn wait<Q: Queue>(
-    queue: &Q,
-    place: &Q::Place,
+/// Waits until a request, whose rank was polled at `sent`, is first or gone, or has no time left. Returns its last
+/// rank, and when the poll for that was sent.
+pub(in crate::store) async fn wait<Q: Queued>(
+    place: &Q,
     claim: &Claim,
+    store: &str,
     (mut sent, mut rank): (Instant, Result<Rank<Q::Ahead>, RemoteError>),
-) -> Result<WaitEnd, RemoteError> {
+) -> Result<(Instant, Rank<Q::Ahead>), RemoteError> {
     loop {
         match rank {
-            Ok(Rank::First) => return Ok(WaitEnd::Holds(sent)),
-            Ok(Rank::Gone) => return Ok(WaitEnd::Gone),
-            Ok(Rank::Behind(_)) if claim.wait_until.is_some_and(|until| until <= now()) => {
-                return Ok(WaitEnd::TooLate);
-            }
-            Ok(Rank::Behind(ahead)) => {
+            Ok(Rank::Behind(ahead)) if has_time(claim) => {
                 claim.note_reply();
                 let poll_at = now() + POLL_INTERVAL + Jitter::random().up_to(POLL_INTERVAL / 4);
                 let until = claim.wait_until.map_or(poll_at, |until| until.min(poll_at));
-                if let Ok(Err(_)) = timeout_at(until.into(), queue.watch(place, &ahead)).await {
+                if let Ok(Err(_)) = timeout_at(until.into(), place.watch(&ahead)).await {
                     retry_delay().await;
                 }
             }
+            Ok(rank) => return Ok((sent, rank)),
             Err(error) if claim.outlasts_failure().await => {
-                tracing::debug!(store = queue.name(), %error, "waiting is interrupted");
+                tracing::debug!(store, %error, "waiting is interrupted");
             }
             Err(error) => return Err(error),
         }
         sent = now();
-        rank = queue.rank(place).await;
+        rank = place.rank().await;
     }
+}
+
+/// Whether a claim has time left to wait.
+pub(in crate::store) fn has_time(claim: &Claim) -> bool {
+    claim.wait_until.is_none_or(|until| now() < until)
 }

@@ -1,48 +1,137 @@
-//! [`Connector`]: how to connect to an ensemble.
+//! [`Connector`]: how to begin a session, and how to resume it on another connection.
 
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use futures_util::future::select_ok;
+use tokio::time::{sleep, timeout};
 use zookeeper_client::{Client, Error};
 
+use super::connection::Connection;
+use super::driver;
+use super::error::explain;
+use super::tree::Tree;
+use crate::store::options::Options;
+use crate::store::remote::address::Group;
 use crate::store::remote::credentials::Credentials;
-use crate::store::remote::error::{Kind, RemoteError};
-use crate::sync::timed_out;
+use crate::store::remote::error::RemoteError;
+use crate::store::remote::{SharedError as _, authority};
+use crate::store::retry_delay;
+use crate::sync::{Jitter, timed_out};
 
-/// How to connect to an ensemble.
-#[derive(Clone)]
+/// Connects to the servers of an ensemble.
 pub(super) struct Connector {
-    pub(super) hosts: String,
-    pub(super) login: Option<(String, String)>,
-    pub(super) credentials: Option<Credentials>,
+    hosts: Vec<String>,
+    /// The index of the host that accepted the last connection. It begins at random, so that clients spread.
+    preferred: AtomicUsize,
+    login: Option<(String, String)>,
+    credentials: Option<Credentials>,
     pub(super) timeout: Duration,
+    pub(super) tree: Arc<Tree>,
+}
+
+/// Omits the login.
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connector").field("hosts", &self.hosts).finish_non_exhaustive()
+    }
 }
 
 impl Connector {
-    /// Begins a session that lasts for `ttl` after the last sign of life, or as long as the servers allow.
-    pub(super) async fn connect(&self, ttl: Duration) -> Result<Client, RemoteError> {
-        // A server that does not reply must leave time for the others.
-        let mut connector =
-            Client::connector().with_session_timeout(ttl).with_connection_timeout(self.timeout / 3);
-        if !self.hosts.contains(',') {
-            connector = connector.with_fail_eagerly(); // several servers may be electing a leader
+    pub(super) fn new(group: &Group, root: String, options: &Options) -> Self {
+        let (login, credentials) = (group.login.clone(), options.credentials.clone());
+        let random = Jitter::random().up_to(Duration::from_secs(1)).subsec_millis();
+        Self {
+            hosts: group.hosts.iter().map(|(host, port)| authority(host, *port)).collect(),
+            preferred: AtomicUsize::new(random as usize),
+            tree: Arc::new(Tree::new(root, login.is_some() || credentials.is_some())),
+            login,
+            credentials,
+            timeout: options.timeout,
         }
+    }
+
+    /// Returns the current login, as `user:password`.
+    pub(super) async fn login(&self) -> Result<Option<String>, RemoteError> {
         let login = match &self.credentials {
             Some(credentials) => Some(credentials.provide::<RemoteError>(self.timeout).await?),
             None => self.login.clone(),
         };
-        if let Some((user, password)) = login {
-            connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
-        }
-        let refused =
-            |error: &Error| format!("{error}; check the user and the password of the URL");
-        match timeout(self.timeout, connector.connect(&self.hosts)).await {
-            Ok(Ok(client)) => Ok(client),
-            Ok(Err(error @ Error::AuthFailed)) => {
-                Err(RemoteError::new(Kind::Refused, refused(&error)))
+        Ok(login.map(|(user, password)| format!("{user}:{password}")))
+    }
+
+    /// Begins a session of this length, or of the nearest one that the server allows. Tries the servers side by
+    /// side, each a little later, so that a silent one does not use up the time.
+    pub(super) async fn begin(&self, length: Duration) -> Result<Connection, RemoteError> {
+        let logins = &Vec::from_iter(self.login().await?);
+        let first = self.preferred.load(Ordering::Relaxed);
+        let attempts = (first..first + self.hosts.len()).zip(0..).map(|(host, place)| {
+            Box::pin(async move {
+                sleep(self.timeout / 10 * place).await;
+                loop {
+                    match self.connect(settings(length), host, logins).await {
+                        // Several servers may be electing a leader.
+                        Err(Error::NoHosts | Error::Timeout) if self.hosts.len() > 1 => {
+                            retry_delay().await;
+                        }
+                        connected => return connected,
+                    }
+                }
+            })
+        });
+        let connected =
+            timeout(self.timeout, select_ok(attempts)).await.map_err(|_| no_connection())?;
+        connected.map(|(connection, _)| connection).map_err(|error| explain(&error))
+    }
+
+    /// Resumes the session of a lost connection; `None` if it has ended. Tries one server at a time, because a
+    /// session belongs to its latest connection.
+    pub(super) async fn resume(&self, lost: &Connection) -> Option<Connection> {
+        // The first login has access to all nodes of the session.
+        let current = self.login().await.unwrap_or_else(|_| lost.logins.last().cloned());
+        let mut logins: Vec<_> = lost.logins.first().cloned().into_iter().chain(current).collect();
+        logins.dedup();
+        let session = lost.client.session().clone();
+        let settings = settings(lost.client.session_timeout()).with_session(session);
+        let mut host = lost.host;
+        loop {
+            host += 1;
+            match timeout(self.timeout, self.connect(settings.clone(), host, &logins)).await {
+                Ok(Ok(connection)) => return Some(connection),
+                Ok(Err(Error::SessionExpired | Error::AuthFailed)) => return None,
+                Ok(Err(_)) => retry_delay().await,
+                Err(_) => {}
             }
-            Ok(Err(error)) => Err(RemoteError::new(Kind::NotExecuted, error.to_string())),
-            Err(_) => Err(RemoteError::new(Kind::NotExecuted, timed_out("no connection"))),
         }
     }
+
+    async fn connect(
+        &self,
+        mut settings: zookeeper_client::Connector,
+        host: usize,
+        logins: &[String],
+    ) -> Result<Connection, Error> {
+        for login in logins {
+            settings = settings.with_auth("digest", login.as_bytes());
+        }
+        let host = host % self.hosts.len();
+        let connected = driver::connect(settings, &self.hosts[host]).await?;
+        self.preferred.store(host, Ordering::Relaxed);
+        Ok(Connection::new(connected, host, logins.to_vec(), Arc::clone(&self.tree), self.timeout))
+    }
+}
+
+/// The sender decides when a connection is dead, so the client's own limit is a long one.
+fn settings(length: Duration) -> zookeeper_client::Connector {
+    let silence = length / 2;
+    Client::connector()
+        .with_session_timeout(length)
+        .with_connection_timeout(silence)
+        .with_fail_eagerly()
+}
+
+pub(super) fn no_connection() -> RemoteError {
+    RemoteError::not_executed(timed_out("no connection"))
 }

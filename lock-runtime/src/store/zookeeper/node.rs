@@ -1,123 +1,156 @@
-//! The names of nodes: `_c_<token>-lock-0000000042`. Pure.
+//! The nodes of requests: their names, such as `_c_<token>-lock-0000000042`, their order and their content. Pure.
+
+use std::time::Duration;
 
 use crate::store::sessions::queue::Rank;
 use crate::token::Token;
 
 /// What stands before the sequence number, in Curator's locks as well.
-const MARK: &str = "lock-";
-
-/// The node of a request.
-#[derive(Debug, Clone)]
-pub(super) struct Node {
-    pub(super) path: String,
-}
-
-impl Node {
-    pub(super) fn new(path: String) -> Self {
-        Self { path }
-    }
-
-    /// Returns the rank of this node among all nodes of its lock.
-    pub(super) fn rank(&self, names: &[String]) -> Rank<String> {
-        let own = self.path.rsplit('/').next().unwrap_or_default();
-        let Some(own) = sequence(own).filter(|_| names.iter().any(|name| *name == own)) else {
-            return Rank::Gone;
-        };
-        let mut last: Option<(i32, &String)> = None;
-        for name in names {
-            let before = sequence(name).filter(|number| is_before(*number, own));
-            if let Some(number) =
-                before.filter(|n| last.is_none_or(|(other, _)| is_before(other, *n)))
-            {
-                last = Some((number, name));
-            }
-        }
-        last.map_or(Rank::First, |(_, name)| Rank::Behind(name.clone()))
-    }
-}
+const MARK: &str = "-lock-";
+/// The length of a sequence number.
+pub(super) const DIGITS: usize = 10;
 
 /// The path of a node without its sequence number, which the server adds.
 pub(super) fn prefix(directory: &str, token: &Token) -> String {
-    format!("{directory}/_c_{token}-{MARK}")
+    format!("{directory}/_c_{token}{MARK}")
 }
 
-/// The path without the sequence number.
-pub(super) fn without_sequence(path: &str) -> &str {
-    path.rfind(MARK).map_or(path, |place| &path[..place + MARK.len()])
+pub(super) fn path(prefix: &str, number: i64) -> String {
+    format!("{prefix}{number:0DIGITS$}")
+}
+
+/// Splits a path into its prefix and its sequence number.
+pub(super) fn split_number(path: &str) -> Option<(&str, i64)> {
+    let (prefix, number) = path.split_at(path.rfind(MARK)? + MARK.len());
+    Some((prefix, number.parse().ok()?))
+}
+
+pub(super) fn directory(path: &str) -> &str {
+    path.rsplit_once('/').unwrap_or_default().0
+}
+
+pub(super) fn name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
 }
 
 /// The token in the name of a node, or the whole name if it belongs to another library.
 pub(super) fn token(name: &str) -> &str {
-    let token = name.strip_prefix("_c_").and_then(|name| name.split_once("-lock-"));
+    let token = name.strip_prefix("_c_").and_then(|name| name.split_once(MARK));
     token.map_or(name, |(token, _)| token)
 }
 
-/// The sequence number of a node; `None` for a node that is no request for a lock.
-///
-/// It has 32 bits, and turns negative after two thousand million requests for one lock.
-fn sequence(name: &str) -> Option<i32> {
-    let digits = name.rfind(|c: char| !c.is_ascii_digit()).map_or(name, |last| &name[last + 1..]);
-    let is_negative = name.ends_with(&format!("--{digits}"));
-    let number: i64 = digits.parse().ok().filter(|_| digits.len() >= 10)?;
-    i32::try_from(if is_negative { -number } else { number }).ok()
+/// Whether a node is named as those of this crate, of Curator or of kazoo.
+pub(super) fn is_request(name: &str) -> bool {
+    name.contains(MARK) || name.contains("__lock__")
 }
 
-/// Whether one node was created before another one. Both are from the same stretch of numbers, which may
-/// begin again in between.
-fn is_before(one: i32, other: i32) -> bool {
-    one.wrapping_sub(other) < 0
+/// Whether the counter of a directory has reached its end. It stays there, so that all later nodes get the same
+/// number, or a negative one if they are created together.
+pub(super) fn is_exhausted(number: i64) -> bool {
+    !(0..i32::MAX.into()).contains(&number)
 }
 
-/// Sorts the nodes of a lock by age, and drops other nodes. The first one holds the lock.
-pub(super) fn in_order(names: Vec<String>) -> Vec<String> {
-    let numbered = names.into_iter().filter_map(|name| Some((sequence(&name)?, name)));
-    let mut nodes: Vec<_> = numbered.collect();
-    let numbers = nodes.iter().map(|(number, _)| *number);
-    let first = numbers.reduce(|one, other| if is_before(other, one) { other } else { one });
-    nodes.sort_by_key(|(number, _)| number.wrapping_sub(first.unwrap_or_default()));
-    nodes.into_iter().map(|(_, name)| name).collect()
+/// The place of a node in the order of its lock; `None` if it has no sequence number.
+fn sequence(name: &str) -> Option<u32> {
+    let head = name.trim_end_matches(|c: char| c.is_ascii_digit());
+    let digits = Some(&name[head.len()..]).filter(|digits| digits.len() >= DIGITS)?;
+    let number: i64 = digits.parse().ok()?;
+    let is_negative = head.ends_with("--");
+    i32::try_from(if is_negative { -number } else { number }).ok().map(i32::cast_unsigned)
+}
+
+/// The names of the nodes of a lock, by age. The first one holds it.
+#[derive(Debug, Default)]
+pub(super) struct Queue(Vec<(u32, String)>);
+
+/// The nodes before a waiter that matter to it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Ahead {
+    pub(super) first: String,
+    pub(super) last: String,
+}
+
+impl Queue {
+    pub(super) fn new(names: Vec<String>) -> Self {
+        let numbered = names.into_iter().filter_map(|name| Some((sequence(&name)?, name)));
+        let mut nodes: Vec<_> = numbered.collect();
+        nodes.sort_unstable_by_key(|(number, _)| *number);
+        Self(nodes)
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(_, name)| name.as_str())
+    }
+
+    pub(super) fn rank(&self, name: &str) -> Rank<Ahead> {
+        let at = |index: usize| self.0[index].1.clone();
+        match self.names().position(|other| other == name) {
+            None => Rank::Gone,
+            Some(0) => Rank::First,
+            Some(index) => Rank::Behind(Ahead { first: at(0), last: at(index - 1) }),
+        }
+    }
+}
+
+/// What a node of this crate contains.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Content {
+    /// The ttl of its lease.
+    Ttl(Duration),
+    /// It was released with a `min_hold`. Any client may delete it this long after its last change.
+    Kept(Duration),
+}
+
+impl Content {
+    /// Returns `None` for a node of another library.
+    pub(super) fn parse(name: &str, data: &[u8]) -> Option<Self> {
+        Token::parse(token(name))?;
+        let text = str::from_utf8(data).ok()?;
+        let duration = |text: &str| Some(Duration::from_millis(text.parse::<u32>().ok()?.into()));
+        match text.strip_prefix("kept ") {
+            Some(text) => duration(text).map(Self::Kept),
+            None => duration(text).map(Self::Ttl),
+        }
+    }
+
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        match self {
+            Self::Ttl(ttl) => ttl.as_millis().to_string().into(),
+            Self::Kept(keep) => format!("kept {}", keep.as_millis() + 1).into(),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn names(numbers: &[&str]) -> Vec<String> {
-        numbers.iter().map(|number| format!("_c_{number}-lock-{number}")).collect()
-    }
-
-    fn first(names: &[String]) -> String {
-        in_order(names.to_vec()).swap_remove(0)
-    }
-
-    fn rank(number: &str, names: &[String]) -> Rank<String> {
-        Node::new(format!("/locks/k/_c_{number}-lock-{number}")).rank(names)
+    fn node(number: i64) -> String {
+        path("_c_ab-lock-", number)
     }
 
     #[test]
     fn finds_the_node_ahead() {
-        let names = names(&["0000000012", "0000000007", "0000000009"]);
-        assert_eq!(rank("0000000009", &names), Rank::Behind(names[1].clone()));
-        assert_eq!(rank("0000000007", &names), Rank::First);
-        assert_eq!(rank("0000000008", &names), Rank::Gone);
-        assert_eq!(first(&names), names[1]);
-        assert_eq!(token(&names[1]), "0000000007");
+        let queue = Queue::new([12, 7, 9].map(node).into());
+        assert_eq!(queue.rank(&node(12)), Rank::Behind(Ahead { first: node(7), last: node(9) }));
+        assert_eq!(queue.rank(&node(7)), Rank::First);
+        assert_eq!(queue.rank(&node(8)), Rank::Gone);
+        assert_eq!(token(&node(7)), "ab");
     }
 
     #[test]
-    fn numbers_begin_again_after_the_largest_one() {
-        let names = names(&["-2147483648", "2147483647", "-2147483647"]);
-        let expected = [1, 0, 2].map(|index: usize| names[index].clone());
-        assert_eq!(in_order(names.clone()), expected);
-        assert_eq!(rank("-2147483648", &names), Rank::Behind(names[1].clone()));
-        assert_eq!(rank("-2147483647", &names), Rank::Behind(names[0].clone()));
+    fn puts_the_numbers_of_an_exhausted_counter_last() {
+        let numbers = [-2_147_483_648, 2_147_483_647, 2_147_483_646, 0];
+        assert_eq!(numbers.map(is_exhausted), [true, true, false, false]);
+        let queue = Queue::new(numbers.map(node).into());
+        assert!(queue.names().eq(numbers.into_iter().rev().map(node)));
     }
 
     #[test]
     fn reads_the_names_of_other_libraries() {
-        let names = ["b1d5a4e08c__lock__0000000003".to_owned(), "other".to_owned()];
-        assert_eq!(in_order(names.to_vec()), names[..1]);
-        assert_eq!(token(&names[0]), names[0]);
-        assert_eq!(without_sequence("/l/k/_c_ab-lock-0000000003"), "/l/k/_c_ab-lock-");
+        let names = ["b1d5a4e08c__lock__0000000003", "other", "中文"];
+        assert!(Queue::new(names.map(str::to_owned).into()).names().eq([names[0]]));
+        assert_eq!(token(names[0]), names[0]);
+        assert_eq!(split_number("/l/k/_c_ab-lock-0000000003"), Some(("/l/k/_c_ab-lock-", 3)));
     }
 }

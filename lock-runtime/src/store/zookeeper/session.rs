@@ -1,78 +1,43 @@
 //! [`ZooKeeper`]: the sessions of ZooKeeper, which keep the nodes of locks.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::future::Future;
-use std::sync::Mutex;
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::timeout;
-use zookeeper_client::{Acls, Client, CreateMode, Error, SessionState, Stat};
+use tokio::sync::{OnceCell, watch};
 
-use super::connector::Connector;
-use super::node::{self, Node};
-use crate::fence::Fence;
-use crate::key::Key;
+use super::connection::Connection;
+use super::connector::{Connector, no_connection};
+use super::error::Found;
+use super::link::Link;
+use super::node::{self, Content};
 use crate::store::options::Options;
 use crate::store::remote::address::Group;
-use crate::store::remote::error::{Kind, RemoteError};
-use crate::store::sessions::{SessionStore, path_segment};
-use crate::sync::lock;
+use crate::store::remote::current_runtime;
+use crate::store::remote::error::RemoteError;
+use crate::store::remote::sender::Lane;
+use crate::store::sessions::backend::Backend;
+use crate::store::sessions::entry::Entry;
+use crate::store::sessions::session::{Session, ended};
 use crate::token::Token;
 
-/// The session timeout that is requested to learn the shortest one allowed. Connecting has to be done by then.
-const SHORTEST: Duration = Duration::from_secs(1);
 /// The session timeout that is requested to learn the longest one allowed.
 const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The servers of an ensemble.
+#[derive(Debug)]
 pub(super) struct ZooKeeper {
-    connector: Connector,
-    /// The node above all locks.
-    root: String,
+    pub(super) connector: Arc<Connector>,
     /// The runtime of the manager's own thread. A session on another runtime ends when that runtime is blocked.
     runtime: watch::Sender<Option<Handle>>,
-    /// The shortest and the longest session that the servers allow.
-    range: Mutex<Option<(Duration, Duration)>>,
-    /// The nodes of this manager, by their path without the sequence number, and the clients that create them.
-    nodes: Mutex<BTreeMap<String, (Option<Node>, Client)>>,
-    /// The client of the newest session.
-    newest: Mutex<Option<Client>>,
-}
-
-/// Omits the login.
-impl fmt::Debug for ZooKeeper {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ZooKeeper").field("hosts", &self.connector.hosts).finish_non_exhaustive()
-    }
-}
-
-/// A session, with a node that its refreshes write.
-#[derive(Debug)]
-pub(super) struct ZooKeeperSession {
-    pub(super) client: Client,
-    heartbeat: String,
+    longest_session: OnceCell<Duration>,
 }
 
 impl ZooKeeper {
     pub(super) fn new(group: &Group, root: String, options: &Options) -> Self {
-        let (login, timeout) = (group.login.clone(), options.timeout);
-        let (hosts, credentials) = (group.addresses(), options.credentials.clone());
-        let connector = Connector { hosts, login, credentials, timeout };
-        let (range, nodes, newest) = Default::default();
-        Self { connector, root, runtime: watch::Sender::new(None), range, nodes, newest }
-    }
-
-    /// The permissions of the nodes: for all clients, or only for the user that has logged in.
-    pub(super) fn acls(&self) -> Acls<'static> {
-        let Connector { login, credentials, .. } = &self.connector;
-        if login.is_some() || credentials.is_some() {
-            Acls::creator_all()
-        } else {
-            Acls::anyone_all()
-        }
+        let connector = Arc::new(Connector::new(group, root, options));
+        Self { connector, runtime: watch::Sender::new(None), longest_session: OnceCell::new() }
     }
 
     /// Begins sessions on the current runtime from now on.
@@ -80,201 +45,83 @@ impl ZooKeeper {
         self.runtime.send_replace(Handle::try_current().ok());
     }
 
-    /// The node above all locks.
-    pub(super) fn root(&self) -> &str {
-        &self.root
-    }
-
-    /// The node of one lock.
-    pub(super) fn directory(&self, key: &str) -> String {
-        format!("{}/{}", self.root, path_segment(key))
-    }
-
-    /// Awaits a reply, but no longer than the timeout.
-    pub(super) async fn call<T>(&self, request: impl Future<Output = T>) -> Result<T, RemoteError> {
-        timeout(self.connector.timeout, request).await.map_err(|_| RemoteError::no_reply())
-    }
-
-    /// Remembers the node of a request; `None` before there is a reply.
-    pub(super) fn remember(&self, name: &str, node: Option<&Node>, client: &Client) {
-        lock(&self.nodes).insert(name.to_owned(), (node.cloned(), client.clone()));
-    }
-
-    /// Finds out how long sessions may be, and creates the node above all locks.
+    /// Checks that a session can create nodes below the root.
     pub(super) async fn verify(&self) -> Result<(), RemoteError> {
-        let shortest = self.connector.connect(SHORTEST).await?;
-        let longest = self.connector.connect(LONGEST).await?;
-        *lock(&self.range) = Some((shortest.session_timeout(), longest.session_timeout()));
-        let persistent = CreateMode::Persistent.with_acls(self.acls());
-        let made = self.call(shortest.mkdir(&self.root, &persistent)).await?;
-        made.map_err(|error| explain(&error))
+        current_runtime::<RemoteError>()?;
+        self.connector.begin(self.timeout() * 3).await?.set_up().await
     }
 
-    async fn allowed(&self) -> Result<(Duration, Duration), RemoteError> {
-        let known = *lock(&self.range);
-        if let Some(range) = known {
-            return Ok(range);
-        }
-        self.verify().await?; // the manager was not connected at the start
-        lock(&self.range).ok_or_else(RemoteError::no_reply)
-    }
-
-    /// Returns how long a lock lasts at most without renewal, which is its ttl, the content of its node; and its
-    /// fence.
-    pub(super) async fn lease(
-        &self,
-        client: &Client,
-        path: &str,
-    ) -> Result<(Option<Duration>, Option<Fence>), RemoteError> {
-        let (ttl, stat) = match self.call(client.get_data(path)).await? {
-            Err(Error::NoNode) => return Ok((Some(Duration::ZERO), None)),
-            data => data.map_err(|error| explain(&error))?,
-        };
-        let fence = fence(&stat);
-        if stat.ephemeral_owner == 0 {
-            return Ok((None, fence));
-        }
-        let ttl = std::str::from_utf8(&ttl).ok().and_then(|ttl| ttl.parse().ok());
-        let left = match ttl {
-            Some(ttl) => Duration::from_millis(ttl),
-            None => self.allowed().await?.1,
-        };
-        Ok((Some(left), fence))
-    }
-
-    /// Returns the node of a request without a reply, if there is one. With the client of the request, this does
-    /// not overtake it.
-    async fn find(&self, name: &str, client: &Client) -> Result<Option<Node>, RemoteError> {
-        let (directory, prefix) = name.rsplit_once('/').unwrap_or_default();
-        let names = match self.call(client.list_children(directory)).await? {
-            Err(Error::NoNode | Error::SessionExpired | Error::ClientClosed) => return Ok(None),
-            names => names.map_err(|error| explain(&error))?,
-        };
-        let found = names.iter().find(|name| name.starts_with(prefix));
-        Ok(found.map(|found| Node::new(format!("{directory}/{found}"))))
+    /// How long the node of another library lasts at most after its client has died.
+    pub(super) async fn longest_session(&self) -> Result<Duration, RemoteError> {
+        let ask = || async { Ok(self.connector.begin(LONGEST).await?.client.session_timeout()) };
+        self.longest_session.get_or_try_init(ask).await.copied()
     }
 }
 
-/// The fence of a lock: the transaction that created its node.
-pub(super) fn fence(stat: &Stat) -> Option<Fence> {
-    stat.czxid.try_into().ok().map(Fence::new)
+/// Returns the connection of a session, for a request that can be repeated with another session.
+pub(super) async fn connection(session: &Session<Link>) -> Result<Arc<Connection>, RemoteError> {
+    session.handle.connection().await?.ok_or_else(|| {
+        session.end();
+        ended()
+    })
 }
 
-impl SessionStore for ZooKeeper {
-    type Session = ZooKeeperSession;
+/// Records in a node how long it is kept, and returns whether it exists. If this process ends, the next claim
+/// deletes the node then, long before the session ends.
+pub(super) async fn keep(entry: &Entry<ZooKeeper>, keep: Duration) -> Result<bool, RemoteError> {
+    let connection = entry.session().handle.connection().await?;
+    let Some((connection, number)) = connection.zip(entry.creation.number()) else {
+        return Ok(false);
+    };
+    let (path, content) = (node::path(&entry.name, number), Content::Kept(keep).to_bytes());
+    Ok(connection.write(Lane::Release, path, content).await?.is_some())
+}
 
-    fn limit(&self) -> Duration {
-        self.connector.timeout * 5
+impl Backend for ZooKeeper {
+    type Handle = Link;
+    /// The path of a node without its sequence number.
+    type Name = String;
+
+    fn timeout(&self) -> Duration {
+        self.connector.timeout
     }
 
-    fn name(&self, key: &Key, token: &Token) -> String {
-        node::prefix(&self.directory(key.as_str()), token)
-    }
-
-    async fn begin(&self, ttl: Duration) -> Result<(ZooKeeperSession, Duration), RemoteError> {
-        let (shortest, longest) = self.allowed().await?;
-        // The servers count in ticks, of which the shortest session has two.
-        let tick = shortest / 2;
-        if ttl + tick > longest {
-            let what = format!(
-                "a ttl of {ttl:?} is too long for the sessions of this server, which last {longest:?} at \
-                 most; raise its `maxSessionTimeout`"
-            );
-            return Err(RemoteError::new(Kind::Refused, what));
-        }
+    async fn begin(&self, ttl: Duration) -> Result<(Link, Duration), RemoteError> {
         let mut runtime = self.runtime.subscribe();
         let started = runtime.wait_for(Option::is_some).await.map(|runtime| runtime.clone());
-        let Ok(Some(runtime)) = started else { return Err(RemoteError::no_reply()) };
-        let connector = self.connector.clone();
-        let longer = (ttl * 4 / 3 + tick).min(longest);
-        let connecting = runtime.spawn(async move { connector.connect(longer).await });
-        let client = connecting.await.map_err(|_| RemoteError::no_reply())??;
-        *lock(&self.newest) = Some(client.clone());
-        let heartbeat = format!("{}/.session-{}", self.root, client.session_id());
-        let ephemeral = CreateMode::Ephemeral.with_acls(self.acls());
-        let made = self.call(client.create(&heartbeat, &[], &ephemeral)).await?;
-        made.map_err(|error| explain(&error))?;
-        let ttl = client.session_timeout().saturating_sub(tick);
-        Ok((ZooKeeperSession { client, heartbeat }, ttl))
+        let runtime = started.ok().flatten().ok_or_else(no_connection)?;
+        let opening = runtime.spawn(Link::open(Arc::clone(&self.connector), ttl));
+        Ok((opening.await.map_err(|_| no_connection())??, ttl))
     }
 
-    /// Only a write is confirmed by the leader, which ends sessions.
-    async fn refresh(
+    async fn refresh(&self, session: &Session<Link>) -> Found<HashSet<String>> {
+        let Some(connection) = session.handle.connection().await? else { return Ok(None) };
+        tokio::join!(connection.refresh(), connection.read_acl()).0
+    }
+
+    async fn ended(&self, session: &Session<Link>) {
+        session.handle.ended().await;
+    }
+
+    async fn find(&self, session: &Session<Link>, name: &str) -> Found<(Token, i64)> {
+        let number = connection(session).await?.number(name.to_owned()).await?;
+        Ok(Token::parse(node::token(node::name(name))).zip(number))
+    }
+
+    async fn delete(
         &self,
-        session: &ZooKeeperSession,
-    ) -> Result<Option<BTreeSet<String>>, RemoteError> {
-        let ZooKeeperSession { client, heartbeat } = session;
-        let written = self.call(client.set_data(heartbeat, &[], None)).await?;
-        match written {
-            Err(
-                Error::NoNode | Error::SessionExpired | Error::ClientClosed | Error::AuthFailed,
-            ) => {
-                return Ok(None);
-            }
-            written => written.map_err(|error| explain(&error))?,
+        session: &Session<Link>,
+        name: &str,
+        _: Token,
+        number: Option<i64>,
+    ) -> Result<bool, RemoteError> {
+        // The servers delete the nodes of a session that has ended.
+        let Some(connection) = session.handle.connection().await? else { return Ok(false) };
+        let number = match number {
+            None => connection.number(name.to_owned()).await?,
+            known => known,
         };
-        let nodes = self.call(client.list_ephemerals(&self.root)).await?;
-        let nodes = nodes.map_err(|error| explain(&error))?;
-        let names = nodes.iter().filter(|path| *path != heartbeat);
-        Ok(Some(names.map(|path| node::without_sequence(path).to_owned()).collect()))
+        let Some(number) = number else { return Ok(false) };
+        connection.delete(node::path(name, number)).await
     }
-
-    async fn ended(&self, session: &ZooKeeperSession) {
-        let mut states = session.client.state_watcher();
-        loop {
-            if matches!(
-                states.state(),
-                SessionState::Expired | SessionState::Closed | SessionState::AuthFailed
-            ) {
-                return;
-            }
-            states.changed().await;
-        }
-    }
-
-    async fn delete(&self, name: &str) -> Result<bool, RemoteError> {
-        let known = lock(&self.nodes).get(name).cloned();
-        let (node, client) = match known {
-            Some((node, client)) => (node, Some(client)),
-            None => (None, lock(&self.newest).clone()),
-        };
-        let Some(client) = client else { return Ok(false) };
-        let node = match node {
-            Some(node) => Some(node),
-            None => self.find(name, &client).await?,
-        };
-        let deleted = match node {
-            Some(node) => self.call(client.delete(&node.path, None)).await?,
-            None => Err(Error::NoNode),
-        };
-        let is_deleted = match deleted {
-            Ok(()) => true,
-            // The servers delete the node with the session.
-            Err(Error::NoNode | Error::SessionExpired | Error::ClientClosed) => false,
-            Err(error) => return Err(explain(&error)),
-        };
-        self.forget(name);
-        Ok(is_deleted)
-    }
-
-    fn forget(&self, name: &str) {
-        lock(&self.nodes).remove(name);
-    }
-}
-
-/// Classifies an error.
-pub(super) fn explain(error: &Error) -> RemoteError {
-    let kind = match error {
-        Error::NoAuth | Error::InvalidAcl | Error::BadArguments(_) | Error::QuotaExceeded => {
-            Kind::Refused
-        }
-        Error::NoHosts | Error::Throttled | Error::NotReadOnly => Kind::NotExecuted,
-        Error::ConnectionLoss | Error::SessionExpired | Error::ClientClosed => Kind::Disconnected,
-        _ => Kind::Unknown,
-    };
-    let advice = match error {
-        Error::NoAuth => "; the user may not use this path",
-        _ => "",
-    };
-    RemoteError::new(kind, format!("{error}{advice}"))
 }

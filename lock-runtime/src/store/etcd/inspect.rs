@@ -1,0 +1,78 @@
+//! What operators do with the locks of any process. Values that this crate has not written are never shown.
+
+use std::collections::BTreeSet;
+
+use super::keys::is_assigned;
+use super::lease::Etcd;
+use super::messages::{KeyValue, RangeRequest};
+use crate::key::Key;
+use crate::store::Holder;
+use crate::store::remote::error::RemoteError;
+use crate::store::remote::sender::Lane;
+use crate::store::sessions::fence;
+use crate::store::sessions::path::key_of;
+use crate::token::Token;
+
+/// How many keys are listed by one request.
+const PAGE: i64 = 1_000;
+
+pub(super) async fn holder(etcd: &Etcd, key: &Key) -> Result<Option<Holder>, RemoteError> {
+    let oldest = RangeRequest::oldest(&etcd.directory(key.as_str()));
+    describe(etcd, etcd.client().await?.first(Lane::Other, oldest).await?).await
+}
+
+/// Returns the holder that a key belongs to, and when the lease of the key ends.
+pub(super) async fn describe(
+    etcd: &Etcd,
+    holder: Option<KeyValue>,
+) -> Result<Option<Holder>, RemoteError> {
+    let Some(holder) = holder else { return Ok(None) };
+    let expires_in = match holder.lease {
+        0 => None,
+        lease => Some(etcd.client().await?.time_left(lease).await?),
+    };
+    Ok(Some(Holder::new(label(&holder), expires_in).with_fence(fence(holder.create_revision))))
+}
+
+pub(super) async fn waiters(etcd: &Etcd, key: &Key) -> Result<Vec<Box<str>>, RemoteError> {
+    Ok(queue(etcd, key).await?.iter().skip(1).map(label).collect()) // the first one holds the lock
+}
+
+/// Deletes the key of a token, and returns whether there was one.
+pub(super) async fn revoke(etcd: &Etcd, key: &Key, token: Token) -> Result<bool, RemoteError> {
+    let found = queue(etcd, key).await?.into_iter().find(|place| place.token() == Some(token));
+    let Some(found) = found else { return Ok(false) };
+    etcd.client().await?.delete_owned(&String::from_utf8_lossy(&found.key), token).await
+}
+
+/// Returns the locks that begin with `prefix`.
+pub(super) async fn keys(etcd: &Etcd, prefix: &str) -> Result<Vec<Key>, RemoteError> {
+    let (client, root, key) = (etcd.client().await?, etcd.path(""), etcd.path(prefix).into_bytes());
+    let range_end = [&key[..], b"\xff"].concat(); // no byte of UTF-8
+    let mut page =
+        RangeRequest { key, range_end, limit: PAGE, keys_only: true, ..Default::default() };
+    let mut locks = BTreeSet::new();
+    loop {
+        let found = client.range(Lane::Other, page.clone()).await?.kvs;
+        locks.extend(found.iter().filter_map(|place| lock_of(&root, place)));
+        let Some(last) = found.last() else { return Ok(locks.into_iter().collect()) };
+        page.key = [&last.key[..], b"\0"].concat();
+    }
+}
+
+/// The lock that a key requests. The locks of etcd's own libraries are named after their leases.
+fn lock_of(root: &str, place: &KeyValue) -> Option<Key> {
+    let (segment, name) = str::from_utf8(&place.key).ok()?.strip_prefix(root)?.split_once('/')?;
+    let names_its_lease = place.lease != 0 && i64::from_str_radix(name, 16) == Ok(place.lease);
+    key_of(segment).filter(|_| is_assigned(name) || names_its_lease)
+}
+
+async fn queue(etcd: &Etcd, key: &Key) -> Result<Vec<KeyValue>, RemoteError> {
+    let all = RangeRequest::all(&etcd.directory(key.as_str()));
+    Ok(etcd.client().await?.range(Lane::Other, all).await?.kvs)
+}
+
+/// The token of a request, or the name of a foreign key.
+fn label(place: &KeyValue) -> Box<str> {
+    place.token().map_or_else(|| place.name(), |token| token.to_string()).into()
+}

@@ -1,0 +1,137 @@
+//! The transactions of etcd's API, by their public field numbers.
+
+use prost::{Message, Oneof};
+
+use super::messages::{
+    DeleteRequest, Header, KeyValue, PutRequest, RangeRequest, RangeResponse, end,
+};
+use crate::token::Token;
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct TxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<Operation>,
+    #[prost(message, repeated, tag = "3")]
+    failure: Vec<Operation>,
+}
+
+impl TxnRequest {
+    /// Executes a request if a key contains this token.
+    pub(super) fn if_owned(key: &str, token: Token, request: Request) -> Self {
+        let expected = Some(Expected::Value(token.as_bytes().to_vec()));
+        let compare = vec![Compare { target: 3, key: key.into(), expected, range_end: Vec::new() }];
+        Self { compare, success: operations([request]), failure: Vec::new() }
+    }
+
+    /// Executes a request if a lock has no keys, or else the others.
+    pub(super) fn if_free(directory: &str, request: Request, or_else: Vec<Request>) -> Self {
+        let (key, expected) = (directory.into(), Some(Expected::CreateRevision(0)));
+        let compare = vec![Compare { target: 1, key, expected, range_end: end(directory) }];
+        Self { compare, success: operations([request]), failure: operations(or_else) }
+    }
+
+    /// Executes transactions in one revision. All conditions are evaluated before the first change.
+    pub(super) fn all(nested: &[Self]) -> Self {
+        // etcd's quota overlooks nested transactions, so the branch that never runs repeats their changes.
+        let failure = nested.iter().flat_map(|txn| txn.success.clone()).collect();
+        let success = operations(nested.iter().cloned().map(Request::Txn));
+        Self { compare: Vec::new(), success, failure }
+    }
+
+    /// The key or the directory that the condition is about.
+    pub(super) fn subject(&self) -> Option<&[u8]> {
+        self.compare.first().map(|compare| &*compare.key)
+    }
+}
+
+fn operations(requests: impl IntoIterator<Item = Request>) -> Vec<Operation> {
+    requests.into_iter().map(|request| Operation { request: Some(request) }).collect()
+}
+
+/// The condition that a property of a key equals the expected one.
+#[derive(Clone, PartialEq, Message)]
+struct Compare {
+    /// 1: the revision of the creation, 3: the value.
+    #[prost(int32, tag = "2")]
+    target: i32,
+    #[prost(bytes = "vec", tag = "3")]
+    key: Vec<u8>,
+    #[prost(oneof = "Expected", tags = "5, 7")]
+    expected: Option<Expected>,
+    /// If it is set, the condition applies to all keys of the range.
+    #[prost(bytes = "vec", tag = "64")]
+    range_end: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+enum Expected {
+    /// 0 if there is no such key.
+    #[prost(int64, tag = "5")]
+    CreateRevision(i64),
+    #[prost(bytes = "vec", tag = "7")]
+    Value(Vec<u8>),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Operation {
+    #[prost(oneof = "Request", tags = "1, 2, 3, 4")]
+    request: Option<Request>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(super) enum Request {
+    #[prost(message, tag = "1")]
+    Range(RangeRequest),
+    #[prost(message, tag = "2")]
+    Put(PutRequest),
+    #[prost(message, tag = "3")]
+    Delete(DeleteRequest),
+    #[prost(message, tag = "4")]
+    Txn(TxnRequest),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct TxnResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<Header>,
+    #[prost(bool, tag = "2")]
+    pub(super) succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    responses: Vec<Response>,
+}
+
+impl TxnResponse {
+    /// The revision in which the transaction was executed.
+    pub(super) fn revision(&self) -> i64 {
+        self.header.as_ref().map_or(0, |header| header.revision)
+    }
+
+    /// Whether the transaction has written a key.
+    pub(super) fn has_put(&self) -> bool {
+        self.responses.iter().any(|response| response.put.is_some())
+    }
+
+    /// The first key that the transaction has found.
+    pub(super) fn into_first(self) -> Option<KeyValue> {
+        self.responses.into_iter().find_map(|response| response.range)?.kvs.into_iter().next()
+    }
+
+    /// The replies to nested transactions.
+    pub(super) fn into_nested(self) -> impl Iterator<Item = Self> {
+        let nested = self.responses.into_iter().map_while(|response| response.txn);
+        nested.map(move |txn| Self { header: self.header.clone(), ..txn })
+    }
+}
+
+/// The reply to one operation, with at most one field.
+#[derive(Clone, PartialEq, Message)]
+struct Response {
+    #[prost(message, optional, tag = "1")]
+    range: Option<RangeResponse>,
+    #[prost(message, optional, tag = "2")]
+    put: Option<()>,
+    #[prost(message, optional, tag = "4")]
+    txn: Option<TxnResponse>,
+}

@@ -1,0 +1,162 @@
+//! Taking a lock: a claim creates its node, and lists the queue. A waiter then watches the last node before its own.
+//!
+//! A lease counts from a write of its session, because only writes are confirmed by the leader, which ends sessions.
+
+use std::time::Instant;
+
+use tokio::time::sleep;
+use zookeeper_client::Client;
+
+use super::connection::Connection;
+use super::error::disconnected;
+use super::inspect::{Inspector, time_left};
+use super::link::Link;
+use super::node::{self, Ahead, Content};
+use super::pipeline::{Created, Request};
+use super::session::{ZooKeeper, connection};
+use crate::clock::{Clock, Moment};
+use crate::store::remote::error::{Kind, RemoteError};
+use crate::store::remote::sender::Lane;
+use crate::store::sessions::Sessions;
+use crate::store::sessions::entry::Entry;
+use crate::store::sessions::queue::{self, Queued, Rank};
+use crate::store::sessions::session::{Session, ended};
+use crate::store::{Acquired, Claim};
+use crate::sync::now;
+
+/// A lease that is handed over may be shorter by this part of its ttl. Beyond that, the hand-over costs a write.
+const MAX_SHORTFALL: u32 = 50;
+
+pub(super) async fn take(
+    sessions: &Sessions<ZooKeeper>,
+    claim: &Claim,
+    store: &str,
+) -> Result<Acquired, RemoteError> {
+    let zookeeper = &*sessions.backend;
+    let directory = zookeeper.connector.tree.directory(claim.key.as_str());
+    let prefix = node::prefix(&directory, &claim.token);
+    let reserved = sessions.seat(claim.ttl, prefix.len() + node::DIGITS).await?;
+    let pending = sessions.register(claim.token, prefix, reserved);
+    let (entry, session) = (&*pending.entry, &**pending.entry.session());
+    let (sent, node, queue) = match create(zookeeper, entry, claim).await? {
+        (sent, Created::Node(node, queue)) => (sent, node, queue),
+        (_, Created::NoDirectory) => return Ok(Acquired::Again),
+        (_, Created::NoRoot) => {
+            session.end();
+            return Err(ended());
+        }
+    };
+    if node::is_exhausted(node.number) {
+        sessions.delete(entry).await?;
+        connection(session).await?.prune(directory).await;
+        let what = "the lock has used up its sequence numbers; they begin again when its node is \
+                    deleted, which is possible once it is free";
+        return Err(RemoteError::new(Kind::NotExecuted, what));
+    }
+    let place = Place { session, claim, path: node::path(&entry.name, node.number) };
+    let mut polled = (sent, queue.map(|queue| queue.rank(node::name(&place.path))));
+    let outcome = loop {
+        let ahead = match queue::wait(&place, claim, store, polled).await? {
+            (sent, Rank::First) => return pending.grant(claim, sent, node.zxid),
+            (_, Rank::Gone) => break Acquired::Again,
+            (_, Rank::Behind(ahead)) => ahead,
+        };
+        let inspector = Inspector { zookeeper, connection: connection(session).await? };
+        match inspector.describe(&claim.key, &ahead.first).await? {
+            // The holder is done, and this claim is next.
+            None if ahead.first == ahead.last => {
+                inspector.connection.delete(place.beside(&ahead.first)).await?
+            }
+            None => break Acquired::busy(inspector.describe(&claim.key, &ahead.last).await?),
+            holder => break Acquired::busy(holder),
+        };
+        polled = (now(), place.rank().await);
+    };
+    sessions.delete(entry).await?;
+    Ok(outcome)
+}
+
+async fn create(
+    zookeeper: &ZooKeeper,
+    entry: &Entry<ZooKeeper>,
+    claim: &Claim,
+) -> Result<(Instant, Created), RemoteError> {
+    let (connection, begun) = (connection(entry.session()).await?, Moment::now(Clock::Machine));
+    let (prefix, creation) = (entry.name.clone(), entry.creation.clone());
+    let request = |caller| Request::Create(prefix, Content::Ttl(claim.ttl), creation, caller);
+    let reply = connection.send(Lane::Acquire(&claim.footprint), request).await;
+    match &reply {
+        Ok((sent, Created::Node(..))) => entry.session().confirm(begun.convert(*sent)),
+        Err(error)
+            if error.kind == Kind::Refused && has_old_login(zookeeper, &connection).await =>
+        {
+            connection.driver.stop.cancel();
+            return Err(disconnected());
+        }
+        _ => {}
+    }
+    reply
+}
+
+/// Whether the application provides another login by now, which the next connection would use.
+async fn has_old_login(zookeeper: &ZooKeeper, connection: &Connection) -> bool {
+    matches!(zookeeper.connector.login().await, Ok(Some(login)) if !connection.logins.contains(&login))
+}
+
+/// A node in the queue of a lock.
+struct Place<'a> {
+    session: &'a Session<Link>,
+    claim: &'a Claim,
+    path: String,
+}
+
+impl Place<'_> {
+    /// The path of another node of the lock.
+    fn beside(&self, name: &str) -> String {
+        format!("{}/{name}", node::directory(&self.path))
+    }
+
+    /// Confirms the session, unless a recent write has done so.
+    async fn confirm(&self, connection: &Connection) -> Result<(), RemoteError> {
+        let (ttl, sent) = (self.claim.ttl, Clock::Machine.now());
+        let is_due = self.session.shortfall(ttl) > ttl / MAX_SHORTFALL;
+        if is_due && connection.beat(Lane::Other).await?.is_some() {
+            self.session.confirm(sent);
+        }
+        Ok(())
+    }
+}
+
+impl Queued for Place<'_> {
+    type Ahead = Ahead;
+
+    async fn rank(&self) -> Result<Rank<Ahead>, RemoteError> {
+        let Some(connection) = self.session.handle.connection().await? else {
+            self.session.end();
+            return Ok(Rank::Gone);
+        };
+        let queue = connection.queue(node::directory(&self.path).to_owned());
+        let (queue, ()) = tokio::try_join!(queue, self.confirm(&connection))?;
+        Ok(queue.rank(node::name(&self.path)))
+    }
+
+    async fn watch(&self, ahead: &Ahead) -> Result<(), RemoteError> {
+        let (connection, path) = (connection(self.session).await?, self.beside(&ahead.last));
+        let watch = async move |client: Client| client.get_and_watch_data(&path).await;
+        let Some((data, stat, watcher)) = connection.call(Lane::Other, watch).await? else {
+            return Ok(());
+        };
+        let kept = match Content::parse(&ahead.last, &data) {
+            Some(Content::Kept(keep)) => Some(time_left(&connection, keep, &stat).await?),
+            _ => None,
+        };
+        tokio::select! {
+            _ = watcher.changed() => {}
+            () = connection.driver.stop.cancelled() => {}
+            () = sleep(kept.unwrap_or_default()), if kept.is_some() => {
+                connection.delete(self.beside(&ahead.last)).await?;
+            }
+        }
+        Ok(())
+    }
+}

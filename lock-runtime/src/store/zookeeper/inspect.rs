@@ -1,0 +1,127 @@
+//! [`Inspector`]: what operators do with the locks of any process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt as _};
+use zookeeper_client::{Client, Error, Stat};
+
+use super::connection::Connection;
+use super::error::Found;
+use super::node::{self, Content, Queue};
+use super::session::{ZooKeeper, connection};
+use crate::key::Key;
+use crate::store::Holder;
+use crate::store::remote::error::RemoteError;
+use crate::store::remote::sender::Lane;
+use crate::store::sessions::path::key_of;
+use crate::store::sessions::session::ended;
+use crate::store::sessions::{Sessions, fence};
+use crate::token::Token;
+
+/// The ttl of the session for requests that need none of their own.
+const TTL: Duration = Duration::from_secs(2);
+/// How many directories are listed at a time.
+const AT_ONCE: usize = 128;
+
+/// Looks at locks over one connection.
+pub(super) struct Inspector<'a> {
+    pub(super) zookeeper: &'a ZooKeeper,
+    pub(super) connection: Arc<Connection>,
+}
+
+impl<'a> Inspector<'a> {
+    /// Connects to a server that has caught up with the leader.
+    pub(super) async fn new(sessions: &'a Sessions<ZooKeeper>) -> Result<Self, RemoteError> {
+        let connection = connection(&sessions.seat(TTL, 1).await?.session).await?;
+        connection.call(Lane::Other, async |client| client.sync("/").await).await?;
+        Ok(Self { zookeeper: &sessions.backend, connection })
+    }
+
+    pub(super) async fn holder(&self, key: &Key) -> Found<Holder> {
+        for name in self.queue(key).await?.names() {
+            if let Some(holder) = self.describe(key, name).await? {
+                return Ok(Some(holder));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the holder that a node belongs to; `None` if the node is gone, or its `min_hold` is over.
+    pub(super) async fn describe(&self, key: &Key, name: &str) -> Found<Holder> {
+        let found = self.connection.read(Lane::Other, self.path(key, name)).await?;
+        let Some((data, stat)) = found else { return Ok(None) };
+        // When a session ends is known to the leader only, so these are estimates.
+        let expires_in = match Content::parse(name, &data) {
+            _ if stat.ephemeral_owner == 0 => None,
+            None => Some(self.zookeeper.longest_session().await?),
+            Some(Content::Ttl(ttl)) => Some(ttl),
+            Some(Content::Kept(keep)) => match time_left(&self.connection, keep, &stat).await? {
+                Duration::ZERO => return Ok(None),
+                left => Some(left),
+            },
+        };
+        Ok(Some(Holder::new(node::token(name), expires_in).with_fence(fence(stat.czxid))))
+    }
+
+    pub(super) async fn waiters(&self, key: &Key) -> Result<Vec<Box<str>>, RemoteError> {
+        let queue = self.queue(key).await?;
+        Ok(queue.names().skip(1).map(|name| node::token(name).into()).collect()) // the first one holds the lock
+    }
+
+    /// Deletes the node of a token, and returns whether there was one.
+    pub(super) async fn revoke(&self, key: &Key, token: Token) -> Result<bool, RemoteError> {
+        let queue = self.queue(key).await?;
+        let found = queue.names().find(|name| node::token(name).as_bytes() == token.as_bytes());
+        let Some(name) = found else { return Ok(false) };
+        self.connection.delete(self.path(key, name)).await
+    }
+
+    /// Returns the locks that begin with `prefix`, and no other nodes below the root.
+    pub(super) async fn keys(&self, prefix: &str) -> Result<Vec<Key>, RemoteError> {
+        let root = self.zookeeper.connector.tree.root.clone();
+        let list = async move |client: Client| client.list_children(&root).await;
+        let names = self.connection.call(Lane::Other, list).await?.unwrap_or_default();
+        let mut keys: Vec<_> = names.iter().filter_map(|name| key_of(name)).collect();
+        keys.retain(|key| key.as_str().starts_with(prefix));
+        let mut checked = stream::iter(keys).map(|key| self.if_lock(key)).buffer_unordered(AT_ONCE);
+        let mut locks = Vec::new();
+        while let Some(key) = checked.next().await {
+            locks.extend(key?);
+        }
+        Ok(locks)
+    }
+
+    async fn if_lock(&self, key: Key) -> Found<Key> {
+        let directory = self.directory(&key);
+        let list = async move |client: Client| match client.list_children(&directory).await {
+            Err(Error::NoAuth) => Ok(Vec::new()), // another application's
+            names => names,
+        };
+        let names = self.connection.call(Lane::Other, list).await?.unwrap_or_default();
+        Ok(names.iter().any(|name| node::is_request(name)).then_some(key))
+    }
+
+    async fn queue(&self, key: &Key) -> Result<Arc<Queue>, RemoteError> {
+        self.connection.queue(self.directory(key)).await
+    }
+
+    fn directory(&self, key: &Key) -> String {
+        self.zookeeper.connector.tree.directory(key.as_str())
+    }
+
+    fn path(&self, key: &Key, name: &str) -> String {
+        format!("{}/{name}", self.directory(key))
+    }
+}
+
+/// Returns what is left of the time for which a node is kept, by the clock of the leader.
+pub(super) async fn time_left(
+    connection: &Connection,
+    keep: Duration,
+    node: &Stat,
+) -> Result<Duration, RemoteError> {
+    let now = connection.beat(Lane::Other).await?.ok_or_else(ended)?.mtime;
+    let age = now.saturating_sub(node.mtime).try_into().unwrap_or(0);
+    Ok(keep.saturating_sub(Duration::from_millis(age)))
+}

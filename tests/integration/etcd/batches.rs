@@ -1,0 +1,73 @@
+//! What many requests share: leases and transactions.
+
+use futures_util::future::join_all;
+use harness::{Etcd, eventually};
+use lock_runtime::{LockError, LockGuard, LockManager};
+
+use crate::support::SOON;
+
+async fn connect(etcd: &Etcd) -> LockManager {
+    LockManager::builder().timeout(SOON).connect(etcd.url()).await.unwrap()
+}
+
+/// Requests `count` locks at once.
+async fn take(locks: &LockManager, key: &str, count: usize) -> Vec<Result<LockGuard, LockError>> {
+    join_all((0..count).map(|number| locks.lock(format!("{key}{number}")).into_future())).await
+}
+
+/// Returns a text for each lease that lists its keys.
+fn leases(etcd: &Etcd) -> Vec<String> {
+    let keys = |lease| etcd.ctl(&["lease", "timetolive", lease, "--keys"]);
+    let leases = etcd.ctl(&["lease", "list"]);
+    leases.lines().skip(1).map(keys).collect()
+}
+
+#[tokio::test]
+async fn limits_the_locks_of_a_lease_in_a_burst() {
+    let etcd = Etcd::start_alone(&[]).await;
+    let _guards = take(&connect(&etcd).await, "k", 1_100).await;
+    let mut counts: Vec<_> = leases(&etcd).iter().map(|keys| keys.matches("/k").count()).collect();
+    counts.sort_unstable();
+    assert_eq!(counts, [100, 1_000]);
+}
+
+#[tokio::test]
+async fn limits_the_bytes_of_a_lease() {
+    let etcd = Etcd::start_alone(&[]).await;
+    let guards = take(&connect(&etcd).await, &"dir/".repeat(750), 150).await;
+    assert!(guards.iter().all(Result::is_ok));
+    let largest = leases(&etcd).iter().map(String::len).max().unwrap();
+    assert!(largest < 410_000, "{largest} bytes");
+}
+
+#[tokio::test]
+async fn works_with_a_low_limit_for_transactions() {
+    let etcd = Etcd::start_alone(&["--max-txn-ops=4"]).await;
+    assert!(take(&connect(&etcd).await, "k", 50).await.iter().all(Result::is_ok));
+}
+
+/// etcd executes the request that exceeds the quota, and replies with an error.
+#[tokio::test]
+async fn leaves_no_lock_when_the_space_runs_out() {
+    let etcd =
+        Etcd::start_alone(&["--quota-backend-bytes=500000", "--backend-batch-limit=1"]).await;
+    let locks = connect(&etcd).await;
+    let held = locks.lock("held").await.unwrap();
+    let fill = async |task| {
+        let key = format!("{task:01000}");
+        while let Ok(guard) = locks.lock(&key).await {
+            let _ = guard.release().await;
+        }
+    };
+    join_all((0..64).map(fill)).await;
+
+    let fields = etcd.ctl(&["get", "k", "-w", "fields"]);
+    let revision = fields.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).unwrap();
+    etcd.ctl(&["compact", "--physical", revision]);
+    etcd.ctl(&["defrag"]);
+    let granted = take(&locks, "k", 20).await.iter().flatten().count();
+    assert_eq!(granted, 0, "the alarm applies to batches");
+    etcd.ctl(&["alarm", "disarm"]);
+    eventually("one lock is left", SOON, async || locks.list("").await.unwrap().len() == 1).await;
+    held.release().await.unwrap();
+}

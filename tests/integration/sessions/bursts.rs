@@ -1,0 +1,116 @@
+//! Many calls at once, with default settings.
+
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::join_all;
+use harness::eventually;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::server::{Server, on_both};
+use crate::support::{SOON, ms};
+
+on_both!(
+    sends_calls_together,
+    grants_only_the_free_keys_of_a_batch,
+    serves_waiters_with_growing_fences,
+    leaves_nothing_of_dropped_calls,
+    #[ignore = "nightly: keeps two cores busy"]
+    nightly_grants_ten_thousand_calls,
+    #[ignore = "nightly: keeps two cores busy"]
+    nightly_serves_many_waiters,
+    #[ignore = "nightly: keeps two cores busy"]
+    nightly_survives_many_dropped_calls,
+);
+
+async fn sends_calls_together(server: &Server) {
+    let locks = server.connect().await;
+    let before = server.requests().await;
+    let guards = join_all((0..500).map(|n| locks.lock(format!("k{n}")).into_future())).await;
+    let requests = server.requests().await - before;
+    assert!(guards.iter().all(Result::is_ok));
+    assert!(requests < 400, "{requests} requests");
+}
+
+async fn grants_only_the_free_keys_of_a_batch(server: &Server) {
+    let (locks, others) = (server.connect().await, server.connect().await);
+    let _held = others.lock("k7").await.unwrap();
+    let take = |n: usize| locks.lock(format!("k{n}")).fenced().into_future();
+    let mut guards = join_all((0..60).map(take)).await;
+    assert!(guards.remove(7).unwrap_err().is_busy());
+    let guards: Vec<_> = guards.into_iter().map(Result::unwrap).collect();
+    for guard in &guards {
+        let holder = others.holder(guard.key().clone()).await.unwrap().unwrap();
+        assert_eq!(holder.fence, guard.fence());
+    }
+    let token = guards[3].lease().token().unwrap().to_string();
+    assert!(others.force_release("k3", &token).await.unwrap());
+    let mut released = join_all(guards.into_iter().map(async |guard| guard.release().await)).await;
+    assert!(released.remove(3).unwrap_err().is_lost());
+    assert!(released.iter().all(Result::is_ok));
+    assert_eq!(others.list("").await.unwrap().len(), 1);
+}
+
+async fn nightly_grants_ten_thousand_calls(server: &Server) {
+    let locks = server.connect().await;
+    let held = locks.lock("held").ttl(ms(3_000)).await.unwrap();
+    let mut calls = JoinSet::new();
+    for number in 0..10_000 {
+        let request = locks.lock(format!("k{number}"));
+        calls.spawn(async { request.await?.release().await });
+    }
+    let failed: Vec<_> = calls.join_all().await.into_iter().filter_map(Result::err).collect();
+    assert!(failed.is_empty(), "{} failed: {}", failed.len(), failed[0]);
+    held.release().await.unwrap();
+    assert_eq!(locks.list("").await.unwrap(), []);
+}
+
+async fn serves_waiters_with_growing_fences(server: &Server) {
+    serve_waiters(server, 40).await;
+}
+
+async fn nightly_serves_many_waiters(server: &Server) {
+    serve_waiters(server, 1_500).await;
+}
+
+async fn serve_waiters(server: &Server, count: usize) {
+    let locks = server.connect().await;
+    let (mut waiters, fences) = (JoinSet::new(), Arc::new(Mutex::new(Vec::new())));
+    for _ in 0..count {
+        let (request, fences) = (locks.lock("k").fenced().wait(SOON * 60), Arc::clone(&fences));
+        waiters.spawn(async move {
+            let guard = request.await.unwrap();
+            fences.lock().unwrap().push(guard.fence().unwrap());
+            guard.release().await.unwrap();
+        });
+    }
+    waiters.join_all().await;
+    assert!(fences.lock().unwrap().is_sorted_by(|earlier, later| earlier < later));
+}
+
+async fn leaves_nothing_of_dropped_calls(server: &Server) {
+    drop_calls(server, 25).await;
+}
+
+async fn nightly_survives_many_dropped_calls(server: &Server) {
+    drop_calls(server, 850).await;
+}
+
+/// 80 tasks drop their calls for one key, `rounds` times each.
+async fn drop_calls(server: &Server, rounds: usize) {
+    let locks = server.connect().await;
+    let held = locks.lock("held").ttl(SOON).await.unwrap();
+    let mut tasks = JoinSet::new();
+    for _ in 0..80 {
+        let locks = locks.clone();
+        tasks.spawn(async move {
+            for _ in 0..rounds {
+                drop(timeout(ms(7), locks.lock("k").ttl(SOON).wait(SOON)).await);
+            }
+        });
+    }
+    tasks.join_all().await;
+    let is_free = async || matches!(locks.holder("k").await, Ok(None));
+    eventually("the lock is free", SOON, is_free).await;
+    held.release().await.unwrap();
+}

@@ -1,0 +1,95 @@
+//! The length and the size of sessions, and their connections.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use harness::{Proxy, ZooKeeper, eventually};
+use lock_runtime::LockManager;
+use tokio::time::{sleep, timeout};
+
+use super::{client, setup};
+use crate::support::{SOON, ms};
+
+#[tokio::test]
+async fn accepts_no_session_that_is_shorter_than_the_ttl() {
+    let (mut zookeeper, locks, _) = setup().await;
+    let guard = locks.lock("held").ttl(SOON * 12).await.unwrap();
+    zookeeper.kill(0);
+    zookeeper.configure(0, "maxSessionTimeout=15000");
+    zookeeper.restart(0).await;
+    let error = locks.lock("k").ttl(SOON * 6).await.unwrap_err();
+    assert!(error.to_string().contains("last 15s at most"), "{error}");
+    timeout(SOON, guard.lost()).await.expect("the holder of a shortened session stops");
+}
+
+#[tokio::test]
+async fn grants_the_whole_ttl_on_the_longest_session() {
+    let settings = "minSessionTimeout=20000\nmaxSessionTimeout=40000";
+    let zookeeper = ZooKeeper::start_with(1, settings).await;
+    let locks = LockManager::connect(zookeeper.url()).await.unwrap();
+    let request = |key| locks.lock(key).ttl(ms(38_000)).renew(false).wait(SOON * 4).into_future();
+    let first = request("k").await.unwrap();
+    let (whole, waiter) = (first.remaining(), tokio::spawn(request("k")));
+    sleep(ms(2_500)).await; // the session ages
+    first.release().await.unwrap();
+    assert!(waiter.await.unwrap().unwrap().remaining() + ms(2_000) > whole);
+    sleep(ms(2_500)).await;
+    assert!(request("free").await.unwrap().remaining() + ms(2_000) > whole);
+}
+
+/// The end of a session is one transaction with all its paths, and servers cannot read more than 1 MB.
+#[tokio::test]
+async fn limits_the_bytes_of_a_session_in_a_burst() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let locks = LockManager::builder().timeout(SOON).connect(zookeeper.url()).await.unwrap();
+    let keys = (0..120).map(|number| format!("{number:04000}"));
+    let _guards = join_all(keys.clone().map(|key| locks.lock(key).into_future())).await;
+    let (client, mut bytes) = (client(&zookeeper).await, BTreeMap::<_, usize>::new());
+    for directory in keys.map(|key| format!("/lock-runtime/{key}")) {
+        let path = format!("{directory}/{}", client.list_children(&directory).await.unwrap()[0]);
+        let session = client.check_stat(&path).await.unwrap().unwrap().ephemeral_owner;
+        *bytes.entry(session).or_default() += path.len();
+    }
+    assert!(bytes.values().all(|bytes| *bytes <= 400_000), "{bytes:?}");
+}
+
+#[tokio::test]
+async fn recovers_when_the_server_has_lost_its_data() {
+    let (mut zookeeper, locks, _) = setup().await;
+    let guard = locks.lock("held").await.unwrap();
+    zookeeper.kill(0);
+    zookeeper.erase(0);
+    zookeeper.restart(0).await;
+    locks.lock("k").await.unwrap().release().await.unwrap();
+    timeout(SOON, guard.lost()).await.expect("the holder stops");
+}
+
+#[tokio::test]
+async fn reconnects_without_a_growing_backoff() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let proxy = Proxy::start(zookeeper.addr(0));
+    let locks = LockManager::connect(format!("zookeeper://{}", proxy.addr())).await.unwrap();
+    let guard = locks.lock("held").await.unwrap();
+    proxy.refuse();
+    proxy.cut();
+    sleep(ms(3_700)).await; // a backoff that doubles has reached three seconds
+    proxy.accept();
+    locks.lock("k").await.unwrap().release().await.unwrap();
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn closes_the_session_with_which_it_has_checked_the_server() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let _locks = LockManager::connect(zookeeper.url()).await.unwrap();
+    eventually("no client is left", SOON, async || zookeeper.load().await.1 == 0).await;
+}
+
+#[tokio::test]
+async fn releases_by_force_as_the_first_call_of_a_manager() {
+    let (zookeeper, locks, _) = setup().await;
+    let guard = locks.lock("k").await.unwrap();
+    let token = guard.lease().token().unwrap().to_string();
+    let operator = LockManager::builder().connect_lazy(zookeeper.url()).unwrap();
+    assert!(operator.force_release("k", &token).await.unwrap());
+}
