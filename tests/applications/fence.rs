@@ -16,7 +16,8 @@ const CHECK: &str = include_str!("../../lock-runtime/src/fence/check.lua");
 const LAST: i64 = (1 << 53) - 1;
 
 /// The fences of writes in order of arrival, and whether each write is accepted.
-const ARRIVALS: [(i64, bool); 9] = [
+const ARRIVALS: [(i64, bool); 10] = [
+    (0, false), // a grant without a fence
     (9, true),  // the first write
     (9, true),  // the same holder
     (10, true), // the next holder, whose fence is smaller as a string

@@ -1,1 +1,1 @@
-UPDATE orders SET fence = $1 WHERE id = $2 AND fence <= $1 RETURNING state;
+UPDATE orders SET fence = $1 WHERE id = $2 AND fence <= $1 AND $1 > 0 RETURNING state;

@@ -10,7 +10,7 @@ async fn rejects_late_writes_to_a_hash() {
     let server = Server::start().await;
     let mut redis = server.connection().await;
     let check = Script::new(CHECK);
-    let mut expected = String::new();
+    let mut expected = None;
     for (nth, (fence, accepted)) in ARRIVALS.into_iter().enumerate() {
         let write = format!("write {nth}");
         let mut call = check.key("order:42");
@@ -18,11 +18,11 @@ async fn rejects_late_writes_to_a_hash() {
         let written: bool = call.invoke_async(&mut redis).await.unwrap();
         assert_eq!(written, accepted, "{write} with {fence}");
         if accepted {
-            expected = write;
+            expected = Some(write);
             assert_eq!(redis.hget("order:42", "fence").await.unwrap(), Some(fence.to_string()));
             assert_eq!(redis.hget("order:42", "by").await.unwrap(), Some(nth.to_string()));
         }
-        assert_eq!(redis.hget("order:42", "state").await.unwrap().as_ref(), Some(&expected));
+        assert_eq!(redis.hget("order:42", "state").await.unwrap(), expected);
     }
 }
 
