@@ -18,7 +18,7 @@
 //! # async fn update_order(_: &str, _fence: i64, _: i64) -> u64 { 1 }
 //! ```
 //!
-//! Five rules make this safe:
+//! Six rules make this safe:
 //!
 //! - **A write is accepted if its fence is at least as large as the largest one accepted so far.**
 //!   An equal fence comes from the same holder, because no other grant has that number.
@@ -28,6 +28,7 @@
 //!   Otherwise, a late write is accepted between the read and the write.
 //! - **Fences are compared as numbers.** Fences from Redis stay below 2⁵³, so they fit in a
 //!   `bigint` and in the numbers of Lua and JavaScript.
+//! - **A fence of 0 is refused.** It comes from a grant for which no fence was requested.
 //! - **A refused writer stops.** It has lost the lock, and a retry cannot help.
 //!
 //! # One row
@@ -81,20 +82,23 @@
 //!
 //! # How the numbers grow
 //!
-//! In Redis, a fence is the previous fence plus one. The last number is kept in a key of the lock's
-//! slot, `lock-runtime:fence:{…}`, together with other locks, so gaps mean nothing. Numbers of
-//! different locks are not comparable.
+//! In Redis, the last fence is kept in a key of the lock's slot, `lock-runtime:fence:{…}`, together with
+//! other locks. That counter may lose numbers together with other data, so each fence is also at least
+//! the server's time in microseconds: a clock is ahead of any count of grants. With sentinels and in a
+//! cluster, each failover adds a minute to that time. Gaps mean nothing, and numbers of different locks
+//! are not comparable.
 //!
-//! The counter may have lost numbers together with other data. Therefore, on a new connection, and
-//! when the counter is behind a number that was seen on an existing connection, the fence is at
-//! least the server's time in microseconds. The numbers keep growing, because a clock is ahead of
-//! any count of grants. With sentinels and in a cluster, each failover adds a minute to that time;
-//! in a cluster, the check for failovers is repeated every tenth of a second.
+//! Fences can repeat or go back only if the counter loses numbers while it is ahead of that time. Old
+//! holders are then accepted and new ones refused, until the clock has caught up. The counter is ahead:
 //!
-//! So the time is behind the last number only if the clock was set back, or if the clock of the
-//! promoted replica is behind by more than a minute. Until the clock has caught up, old holders are
-//! then accepted and new ones refused, and two grants could even have the same number. Configure
-//! the servers to slew their clocks, not to step them.
+//! - after the clock was set back. Configure the servers to slew their clocks, not to step them.
+//! - after a failover to a server whose clock is behind by more than a minute. With a `redis://` URL whose
+//!   name or proxy moves to the new master, failovers are not counted, and the clocks have to differ by less
+//!   than the failover takes.
+//! - with Redlock, if the clock of one server is ahead of the others. A server that restarts without its data
+//!   does not vote for a ttl, so the clocks have to differ by less than the ttl minus a second.
+//! - while `Builder::fence_floor` is ahead of the clock. A counted failover is safe, but after any other loss
+//!   of data, the fences begin at the floor again. Raise it before locks are taken.
 //!
 //! Servers that are set up anew, without the old data, begin to count their failovers at zero. After
 //! five failovers of the old ones, new fences are too small for up to five minutes, and the data

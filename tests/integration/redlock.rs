@@ -1,6 +1,7 @@
 //! Locks in a majority of independent servers.
 
 mod contenders;
+mod counters;
 mod faults;
 mod identity;
 mod input;

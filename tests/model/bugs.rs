@@ -1,8 +1,8 @@
 //! Mistakes that the model has to find.
 
-use crate::client::{Command, Outcome, Release};
+use crate::client::{Command, Outcome};
 use crate::reference::{
-    Content, Epoch, GRACE, Message, Renewed, Reply, Request, Sent, Server, Token, Word,
+    Content, Epoch, GRACE, Message, Release, Renewed, Reply, Request, Sent, Server, Token, Word,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,8 +77,8 @@ fn run(server: &mut Server, command: &Command) -> Outcome {
         Command::TakeFree { token, ttl } => Outcome::TakenFree(server.take_free(token, ttl)),
         Command::Acquire(request) => Outcome::Acquired(server.acquire(request)),
         Command::Unlock(token) => Outcome::Unlocked(server.unlock(token)),
-        Command::Release(Release { token, keep, leaves, fence_args }) => {
-            server.release(token, keep, leaves, fence_args);
+        Command::Release(release) => {
+            server.release(release);
             Outcome::Released
         }
         Command::Renew { token, ttl, sent } => {
@@ -96,7 +96,13 @@ pub(crate) fn execute(server: &mut Server, command: &Command, bug: Option<Bug>) 
     }
     let mut command = command.clone();
     prepare(server, &mut command, bug);
-    let outcome = run(server, &command);
+    let mut outcome = run(server, &command);
+    if bug == Bug::LossUnseen
+        && before.fence.is_none()
+        && let Outcome::Acquired(Reply::Granted { fence, .. }) = &mut outcome
+    {
+        (*fence, server.fence) = (1, Some(1));
+    }
     distort(server, &before, &command, outcome, bug);
     outcome
 }
@@ -153,17 +159,11 @@ fn prepare(server: &mut Server, command: &mut Command, bug: Bug) {
         (Bug::NewcomerFirst, Command::Acquire(_)) if server.content.is_none() => {
             server.queue.clear();
         }
-        (Bug::LossUnseen, _) => server.fence = server.fence.or(Some(1)),
-        _ => {}
-    }
-    let (Command::Acquire(Request { fence_args, .. })
-    | Command::Release(Release { fence_args, .. })) = command
-    else {
-        return;
-    };
-    match bug {
-        Bug::LossUnseen => fence_args.seen = 1,
-        Bug::EpochIgnored => fence_args.epoch = Epoch::Fixed(0),
+        (
+            Bug::EpochIgnored,
+            Command::Acquire(Request { fence_args, .. })
+            | Command::Release(Release { fence_args, .. }),
+        ) => fence_args.epoch = Epoch::Fixed(0),
         _ => {}
     }
 }

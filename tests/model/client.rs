@@ -14,8 +14,8 @@ use lock_runtime::internals::lease::{Action, Event, LeaseState};
 use lock_runtime::internals::waiter::{self, WaitTerms, Waiter};
 
 use crate::bugs::Bug;
-use crate::reference::{Epoch, FenceArgs, Inbox, Message, Request, Token};
-pub(crate) use command::{Command, Incoming, Outcome, Outgoing, Release, What};
+use crate::reference::{Epoch, FenceArgs, Inbox, Message, Release, Request, Token};
+pub(crate) use command::{Command, Incoming, Outcome, Outgoing, What};
 
 /// The clocks of the clients advance in steps of this length.
 pub(crate) const TICK: Duration = Duration::from_millis(TICK_MS);
@@ -69,8 +69,6 @@ pub(crate) struct Client {
     connection: u8,
     /// The epoch of the master at the other end.
     pub(crate) epoch: u64,
-    /// The first fence on this connection; 0: none.
-    seen: u64,
     /// How often the current token has joined the queue, which stands for the number of its place.
     pub(crate) place: u8,
 }
@@ -108,8 +106,8 @@ fn millis(duration: Duration) -> u64 {
 impl Client {
     pub(crate) fn new(name: u8, attempts: u8) -> Self {
         let (outgoing, incoming) = Default::default();
-        let (phase, stopped, connection, epoch, seen, place) = (Phase::Idle, false, 0, 0, 0, 0);
-        Self { name, attempts, phase, outgoing, incoming, stopped, connection, epoch, seen, place }
+        let (phase, stopped, connection, epoch, place) = (Phase::Idle, false, 0, 0, 0);
+        Self { name, attempts, phase, outgoing, incoming, stopped, connection, epoch, place }
     }
 
     /// The token of the current attempt.
@@ -191,7 +189,7 @@ impl Client {
     }
 
     fn fence_args(&self) -> FenceArgs {
-        FenceArgs { seen: self.seen, epoch: Epoch::Fixed(self.epoch), floor: 0 }
+        FenceArgs { epoch: Epoch::Fixed(self.epoch), floor: 0 }
     }
 
     /// Does what is due.
@@ -244,8 +242,15 @@ impl Client {
     }
 
     pub(crate) fn release_by_script(&mut self, token: Token, keep: Option<u64>, leaves: bool) {
-        let fence_args = self.fence_args();
-        self.send(Command::Release(Release { token, keep, leaves, fence_args }));
+        let (inbox, fence_args) = (self.inbox(), self.fence_args());
+        self.send(Command::Release(Release {
+            token,
+            keep,
+            leaves,
+            revoked: false,
+            inbox,
+            fence_args,
+        }));
     }
 
     /// Ends an attempt with an unknown outcome.
@@ -262,7 +267,6 @@ impl Client {
     /// Replaces the connection. Replies and messages on the previous one are lost.
     fn reconnect(&mut self) {
         self.connection += 1;
-        self.seen = 0;
     }
 
     /// Reconnects to the new master, because the demoted one has refused a command, and addresses the
@@ -275,7 +279,9 @@ impl Client {
                 request.inbox = request.inbox.map(|_| self.inbox());
                 request.fence_args = self.fence_args();
             }
-            Command::Release(release) => release.fence_args = self.fence_args(),
+            Command::Release(release) => {
+                (release.inbox, release.fence_args) = (self.inbox(), self.fence_args());
+            }
             Command::TakeFree { .. } | Command::Unlock(_) | Command::Renew { .. } => {}
         }
     }

@@ -11,7 +11,7 @@ mod queue;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use fence::{Epoch, FenceArgs, LAST_FENCE, Report};
-pub(crate) use queue::{Entry, MAX_DEAD, PROMPT, Turns};
+pub(crate) use queue::{Entry, PROMPT, Turns};
 
 /// How much longer than its lease a marked word lives; 1,000 in the scripts.
 pub(crate) const GRACE: u64 = 100;
@@ -93,6 +93,21 @@ pub(crate) struct Request {
     pub(crate) fence_args: FenceArgs,
 }
 
+/// A request to release the lock, or to leave its queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Release {
+    pub(crate) token: Token,
+    /// For how long the key is kept for `min_hold`.
+    pub(crate) keep: Option<u64>,
+    /// Whether the token may be in the queue.
+    pub(crate) leaves: bool,
+    /// Whether the lock is released by force.
+    pub(crate) revoked: bool,
+    /// The inbox of the caller's connection.
+    pub(crate) inbox: Inbox,
+    pub(crate) fence_args: FenceArgs,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Reply {
     Granted {
@@ -145,13 +160,14 @@ impl Server {
             let Some((fence, report)) = self.fence_of_grant(fenced, fence_args) else {
                 return Reply::NoFence;
             };
-            self.remove(token);
+            self.leave(token);
             self.write(word, ttl);
             return Reply::Granted { fence, contended: word.marked, report };
         }
+        let is_free = self.content.is_none() || self.is_over();
+        let first = if is_free { self.first_waiter(Some(token), inbox) } else { None };
         let turn = self.turn_left();
-        if turn == 0 && (self.content.is_none() || self.is_over()) {
-            let first = self.hand_over(Some(token), poll_in.is_some(), fence_args);
+        if is_free && turn == 0 {
             if first.is_none_or(|first| first == token) {
                 self.leave(token);
                 let Some((fence, report)) = self.fence_of_grant(fenced, fence_args) else {
@@ -161,17 +177,24 @@ impl Server {
                 self.write(Word { token, kept: false, marked: contended }, ttl);
                 return Reply::Granted { fence, contended, report };
             }
+            self.hand_over(poll_in.is_some(), fence_args);
         }
         let free_in = match self.content {
             Some(_) => self.lease_left(),
             None => Some(turn.min(queue::TURN_POLL)),
         };
         let Some(poll_in) = poll_in else {
-            if self.leave(token) && self.content.is_none() {
+            if self.leave(token)
+                && self.content.is_none()
+                && self.first_waiter(None, inbox).is_some()
+            {
                 self.announce(turn.min(queue::TURN_POLL));
             }
             return Reply::Busy { holder: self.content, free_in };
         };
+        if !self.may_join(token) {
+            return Reply::Queued { poll_in: POLL_WITHOUT_MESSAGES, free_in, place: 0 };
+        }
         let is_foreign = matches!(self.content, Some(Content::Foreign(_)));
         let is_notified = inbox.is_some() && !is_foreign;
         let poll_in = if is_notified { poll_in } else { POLL_WITHOUT_MESSAGES };
@@ -193,52 +216,40 @@ impl Server {
         is_held
     }
 
-    /// Releases the lock, or frees it in `keep` milliseconds. `leaves`: the token may be in the queue.
-    /// Returns whether the token held the lock.
-    pub(crate) fn release(
-        &mut self,
-        token: Token,
-        keep: Option<u64>,
-        leaves: bool,
-        fence_args: FenceArgs,
-    ) -> bool {
+    /// Releases the lock, and returns whether the token held it.
+    pub(crate) fn release(&mut self, release: Release) -> bool {
         self.begin();
+        let Release { token, keep, leaves, revoked, inbox, fence_args } = release;
         let has_left = leaves && self.leave(token);
         let Some(word) = self.word_of(token) else {
-            let turn = self.turn_left();
-            if has_left && turn > 0 {
-                self.announce(turn.min(queue::TURN_POLL));
-            } else if has_left
-                && (self.content.is_none() || self.is_over())
-                && self.hand_over(None, false, fence_args).is_none()
-            {
-                self.free();
+            if has_left && (self.content.is_none() || self.is_over()) {
+                match (self.first_waiter(None, Some(inbox)), self.turn_left()) {
+                    (None, _) => self.free(),
+                    (Some(_), 0) => self.hand_over(false, fence_args),
+                    (Some(_), turn) => self.announce(turn.min(queue::TURN_POLL)),
+                }
             }
             return false;
         };
-        if word.kept {
+        if word.kept && !revoked {
             return true;
         }
         // Without a mark, no waiter has had a reply, and a release need not look for any.
-        let looks_at_queue = word.marked || leaves;
+        let has_waiter = (word.marked || leaves) && self.first_waiter(None, Some(inbox)).is_some();
         if let Some(keep) = keep {
             self.write(Word { kept: true, ..word }, keep);
-            if looks_at_queue {
+            if has_waiter {
                 self.announce(keep);
             }
-        } else if !looks_at_queue {
+        } else if !has_waiter {
             self.free();
-            self.turns = Turns::default();
-            self.tidy();
-        } else if self.is_turn_due() {
+            self.forget_turns(token);
+        } else if self.is_turn_due() && !revoked {
             self.free();
             self.begin_turn();
-        } else if self.hand_over(None, false, fence_args).is_some() {
-            self.note_hand_over();
         } else {
-            self.free();
-            self.turns = Turns::default();
-            self.tidy();
+            self.hand_over(false, fence_args);
+            self.note_hand_over();
         }
         true
     }

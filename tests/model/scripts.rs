@@ -11,7 +11,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{Pipeline, Script};
 
 use crate::random::Random;
-use crate::reference::{Content, GRACE, MAX_DEAD, Message, PROMPT, Renewed, Reply, Sent, Server};
+use crate::reference::{Content, GRACE, Message, PROMPT, Renewed, Reply, Sent, Server};
 use crate::steps::Step;
 use text::{FOREIGN, KEYS};
 
@@ -22,13 +22,13 @@ const BATCH: u64 = 100;
 /// The first instant of the year 2100, in microseconds.
 const START: u64 = 4_102_444_800_000_000;
 /// The number of kinds of replies, none of which may be rare.
-const KINDS: usize = 32;
+const KINDS: usize = 33;
 
 static HISTORY: LazyLock<Script> = LazyLock::new(|| {
     // With lower limits, a few waiters and a short time are enough to reach them.
     let limited = |script: &str| {
         let limited = script
-            .replace("MAX_DEAD = 200", &format!("MAX_DEAD = {MAX_DEAD}"))
+            .replace("PAGE = 200", "PAGE = 2")
             .replace("PROMPT = 8", &format!("PROMPT = {PROMPT}"))
             .replace("GRACE = 1000", &format!("GRACE = {GRACE}"));
         assert_ne!(limited, script, "the script has other limits");
@@ -154,15 +154,12 @@ fn call(step: Step, server: &mut Server, counts: &mut Counts) -> Option<Call> {
             let reply = i32::from(is_deleted).to_string();
             return Some(("unlock", vec![text::word(token)], reply));
         }
-        Step::Release { token, keep, leaves, fence_args } => {
+        Step::Release(release) => {
             let before = server.clone();
-            let held = server.release(token, keep, leaves, fence_args);
+            let held = server.release(release);
             count(kind_of_release(held, server, &before));
             check_rules(&before, server);
-            let leaves = if leaves { "abandoned" } else { "" }.to_owned();
-            let mut args = vec![text::word(token), text::or_empty(keep), leaves];
-            args.extend(text::fence_args(fence_args));
-            return Some(("release", args, i32::from(held).to_string()));
+            return Some(("release", text::release_args(release), i32::from(held).to_string()));
         }
         Step::Renew(token, ttl) => {
             let (kind, reply) = match server.renew(token, ttl) {
@@ -239,6 +236,7 @@ fn kind_of_reply(reply: Reply, server: &Server, holder: Option<u8>) -> &'static 
         Reply::Granted { contended: true, .. } if token == holder => "granted again, clients wait",
         Reply::Granted { contended: false, .. } => "granted",
         Reply::Granted { contended: true, .. } => "granted, clients wait",
+        Reply::Queued { place: 0, .. } => "polls without a place",
         Reply::Queued { .. } if server.content.is_none() => "queued in a turn",
         Reply::Queued { .. } if is_held => "queued after a hand-over",
         Reply::Queued { .. } if token.is_none() => "queued behind a foreign client",

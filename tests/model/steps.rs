@@ -2,7 +2,7 @@
 
 use crate::random::Random;
 use crate::reference::{
-    Content, Epoch, FenceArgs, Inbox, LAST_FENCE, Request, Server, Token, Word,
+    Content, Epoch, FenceArgs, Inbox, LAST_FENCE, Release, Request, Server, Token, Word,
 };
 
 #[derive(Debug, Clone, Copy)]
@@ -20,12 +20,7 @@ pub(crate) enum Step {
     Acquire(Request),
     /// Compare-and-delete.
     Unlock(Token),
-    Release {
-        token: Token,
-        keep: Option<u64>,
-        leaves: bool,
-        fence_args: FenceArgs,
-    },
+    Release(Release),
     Renew(Token, u64),
     /// Another client writes the key of the lock, with this ttl, or deletes it.
     Write(Option<Content>, Option<u64>),
@@ -50,7 +45,18 @@ impl Step {
         if server.content.is_none() && !server.queue.is_empty() && random.one_in(3) {
             // A waiter gives up while the lock is free, which is rare.
             let (token, fence_args) = (server.queue[0].0, fence_args(random, server));
-            return Self::Release { token, keep: None, leaves: true, fence_args };
+            return Self::Release(Release {
+                token,
+                keep: None,
+                leaves: true,
+                revoked: false,
+                inbox,
+                fence_args,
+            });
+        }
+        if server.queue.len() > 1 && server.turns.since.is_none() && random.one_in(4) {
+            // So is a turn of other clients while several wait.
+            return Self::HandedOverFor(5_000);
         }
         match random.below(76) {
             0..5 => Self::TakeFree(token, ttl),
@@ -63,12 +69,17 @@ impl Step {
                 fence_args: fence_args(random, server),
             }),
             30..33 => Self::Unlock(holder),
-            33..48 => Self::Release {
-                token: holder,
-                keep: random.one_in(4).then(|| random.one_of(&[1, 50, 2_000])),
-                leaves: random.one_in(3),
-                fence_args: fence_args(random, server),
-            },
+            33..48 => {
+                let leaves = random.one_in(3);
+                Self::Release(Release {
+                    token: holder,
+                    keep: random.one_in(4).then(|| random.one_of(&[1, 50, 2_000])),
+                    leaves,
+                    revoked: !leaves && random.one_in(6),
+                    inbox,
+                    fence_args: fence_args(random, server),
+                })
+            }
             48..51 => Self::Renew(holder, ttl),
             51 => Self::Rewind(random.one_of(&[1_000, 90_000, 500_000])),
             52..60 => Self::Advance(random.one_of(&[
@@ -106,10 +117,8 @@ impl Step {
 }
 
 fn fence_args(random: &mut Random, server: &Server) -> FenceArgs {
-    let last = server.fence.unwrap_or(0);
     let now = server.now_us;
     FenceArgs {
-        seen: random.one_of(&[0, last, last, last, last.saturating_sub(3), last + 1, LAST_FENCE]),
         epoch: match random.below(12) {
             0 => Epoch::Reported(None),
             1 => Epoch::Reported(Some((

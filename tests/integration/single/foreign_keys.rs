@@ -9,19 +9,13 @@ use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    FENCE_KEY, FENCES, SOON, count_keys, grants_in_order, ms, pttl, setup, wait_for_waiters,
-    wait_until_absent,
+    FENCE_KEY, FENCES, SOON, grants_in_order, ms, pttl, setup, wait_for_waiters, wait_until_absent,
 };
 
 const WAITERS: &str = "{k}:queue";
 const PEERS: &str = "{k}:waiting";
-/// A helper key, a command that overwrites it, and its name in errors.
-const FOREIGN: [(&str, &str, &str); 2] = [
-    (WAITERS, "SET {k}:queue mine", "`{key}:queue`"),
-    (PEERS, "RPUSH {k}:waiting mine", "`{key}:waiting`"),
-];
-/// A well-formed token without an owner.
-const NO_OWNER: &str = "0123456789ab-0123456789abcdef0123456789abcdef";
+/// A well-formed word without an owner.
+const NO_OWNER: &str = "w10123456789ab-0123456789abcdef0123456789abcdef";
 
 /// Returns the value of a key and its ttl.
 async fn content(redis: &mut MultiplexedConnection, key: &str) -> (Vec<u8>, i64) {
@@ -42,52 +36,6 @@ async fn refused(locks: &LockManager) -> LockError {
     let error = locks.lock("k").fenced().wait(SOON).await.unwrap_err();
     assert!(began.elapsed() < ms(1_000), "{:?}: {error}", began.elapsed());
     error
-}
-
-#[tokio::test]
-async fn f60_reports_a_foreign_queue_to_waiters_only() {
-    let (server, locks, mut redis) = setup().await;
-    for (key, command, name) in FOREIGN {
-        run(&mut redis, command).await;
-        let before = content(&mut redis, key).await;
-        for _ in 0..2 {
-            let guard = locks.lock("k").fenced().await.unwrap();
-            assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
-            let error = refused(&locks).await;
-            assert!(explains(&error, &server, name), "{error}");
-            guard.release().await.unwrap();
-            assert!(!redis.exists("k").await.unwrap());
-        }
-        drop(locks.lock("k").fenced().await.unwrap());
-        wait_until_absent(&mut redis, "k", SOON).await;
-        assert_eq!(content(&mut redis, key).await, before);
-        redis.del(key).await.unwrap();
-        assert_eq!(count_keys(&mut redis).await, 0);
-    }
-}
-
-#[tokio::test]
-async fn f60_frees_the_lock_when_its_queue_is_overwritten() {
-    let (server, locks, mut redis) = setup().await;
-    for (key, command, name) in FOREIGN {
-        let guard = locks.lock("k").fenced().await.unwrap();
-        let waiting = tokio::spawn(locks.lock("k").fenced().ttl(ms(600)).wait(SOON).into_future());
-        wait_for_waiters(&mut redis, "k", 1).await;
-        redis.del(key).await.unwrap();
-        run(&mut redis, command).await;
-        let before = content(&mut redis, key).await;
-        guard.release().await.unwrap();
-        assert!(!redis.exists("k").await.unwrap());
-        // The waiter gets the lock with its next poll, or an error that explains why it cannot
-        // wait.
-        match waiting.await.unwrap() {
-            Ok(guard) => guard.release().await.unwrap(),
-            Err(error) => assert!(explains(&error, &server, name), "{error}"),
-        }
-        wait_until_absent(&mut redis, "k", SOON).await;
-        assert_eq!(content(&mut redis, key).await, before);
-        run(&mut redis, "DEL {k}:queue {k}:waiting").await;
-    }
 }
 
 #[tokio::test]
@@ -128,7 +76,8 @@ async fn skips_dead_waiters_seen_in_the_future() {
     for (inbox, limit) in [("lock-runtime:absent:0", ms(800)), ("", ms(2_500))] {
         let guard = locks.lock("k").fenced().await.unwrap();
         redis.zadd(WAITERS, NO_OWNER, 0).await.unwrap();
-        redis.hset(PEERS, NO_OWNER, format!("9999999999999 600 {inbox}")).await.unwrap();
+        redis.hset(PEERS, NO_OWNER, format!("9999999999999 600 0 {inbox}")).await.unwrap();
+        redis::pipe().expire(WAITERS, 60).expire(PEERS, 60).exec_async(&mut redis).await.unwrap();
         let waiting =
             tokio::spawn(locks.lock("k").fenced().ttl(ms(3_000)).wait(SOON).into_future());
         wait_for_waiters(&mut redis, "k", 2).await;
@@ -171,7 +120,7 @@ async fn requeues_waiters_that_seem_dead() {
     });
     wait_for_waiters(&mut redis, "k", 5).await;
     for (token, _) in redis.hgetall(PEERS).await.unwrap() {
-        redis.hset(PEERS, token, "1 600 lock-runtime:absent:0").await.unwrap();
+        redis.hset(PEERS, token, "1 600 0 lock-runtime:absent:0").await.unwrap();
     }
     let released = Instant::now();
     guard.release().await.unwrap();

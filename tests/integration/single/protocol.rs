@@ -99,10 +99,9 @@ async fn declares_the_keys_of_scripts() {
     let (server, _, redis) = setup().await;
     let log = server.log();
     for (key, helpers) in KEYS {
-        let locks = LockManager::connect(server.url()).await.unwrap(); // knows no fence
+        let locks = LockManager::connect(server.url()).await.unwrap();
         let guard = locks.lock(key).fenced().ttl(ms(1_000)).await.unwrap();
         let word = redis.clone().get(key).await.unwrap().unwrap();
-        let seen = guard.fence().unwrap().to_string();
         assert!(locks.lock(key).fenced().await.unwrap_err().is_busy());
         log.wait_for(|entry| is_renewal(entry) && entry.has(key), SOON).await;
         let waiting = tokio::spawn(locks.lock(key).wait(SOON).into_future());
@@ -122,14 +121,18 @@ async fn declares_the_keys_of_scripts() {
             scripts.iter().filter(|s| s.args[2..] == words).count()
         };
         let all = [&[key], &helpers[..]].concat();
-        let acquires = with(&all, &[&word, "1000", "", "", "1", "0", "0", "0"]);
+        let acquires = with(&all, &[&word, "1000", "", "", "1", "0", "0"]);
         assert_eq!(acquires, 1, "no acquire among {scripts:#?}");
         assert!(with(&[key], &[&word, "1000"]) >= 1, "no renewal among {scripts:#?}");
-        let releases = with(&all, &[&word, "", "", &seen, "0", "0"]);
+        let inbox = &scripts.last().unwrap().args[10];
+        let releases = with(&all, &[&word, "", "", inbox, "0", "0"]);
         assert_eq!(releases, 1, "no release among {scripts:#?}");
     }
-    let declared: Vec<_> =
-        KEYS.iter().flat_map(|(key, helpers)| [key].into_iter().chain(helpers)).collect();
+    let declared: Vec<_> = KEYS
+        .iter()
+        .flat_map(|(key, helpers)| [key].into_iter().chain(helpers))
+        .chain([&"lock-runtime:fence"])
+        .collect();
     let inside = |entry: &Entry| {
         let has_no_key = ["TIME", "PUBSUB", "PUBLISH"].iter().any(|name| entry.is(name));
         let is_check = entry.has("lock-runtime:fence:{start}"); // of `connect`

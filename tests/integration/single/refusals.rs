@@ -322,7 +322,8 @@ async fn f50_names_a_missing_permission_of_a_script_at_once() {
 /// A failed script is not rolled back, so the lock is set after everything that may fail.
 #[tokio::test]
 async fn f58_leaves_no_lock_when_a_script_fails_midway() {
-    const COMMANDS: [&str; 8] = ["set", "incr", "time", "exists", "pttl", "zadd", "zrank", "hset"];
+    const COMMANDS: [&str; 9] =
+        ["set", "get", "time", "exists", "pttl", "zrange", "zadd", "zrank", "hset"];
     let (server, holder, mut redis) = setup().await;
     let mut failed = Vec::new();
     for command in COMMANDS {
@@ -342,7 +343,7 @@ async fn f58_leaves_no_lock_when_a_script_fails_midway() {
         locks.shutdown().await;
         eventually("nothing is left", SOON, async || count_keys(&mut redis).await == 0).await;
     }
-    for command in ["set", "incr", "time", "exists"] {
+    for command in ["set", "get", "time", "exists"] {
         assert!(failed.contains(&(command, "free")), "{failed:?}");
     }
 }

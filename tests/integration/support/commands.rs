@@ -37,7 +37,7 @@ fn queue_script<'a>(entry: &'a Entry, key: &str) -> Option<&'a [String]> {
 ///
 /// The server may not know the script yet, and then grants nothing.
 pub(crate) fn is_acquire(entry: &Entry, key: &str) -> bool {
-    queue_script(entry, key).is_some_and(|args| args.len() == 8)
+    queue_script(entry, key).is_some_and(|args| args.len() == 7)
 }
 
 /// Returns whether this is the command by which some servers compare and delete.

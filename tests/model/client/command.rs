@@ -1,6 +1,6 @@
 //! What a client and the server send to each other.
 
-use crate::reference::{FenceArgs, Inbox, Message, Renewed, Reply, Request, Token};
+use crate::reference::{Inbox, Message, Release, Renewed, Reply, Request, Token};
 
 /// A command on its way to the server.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -26,16 +26,6 @@ pub(crate) enum Command {
         ttl: u64,
         sent: u64,
     },
-}
-
-/// A release by the script.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Release {
-    pub(crate) token: Token,
-    pub(crate) keep: Option<u64>,
-    /// Whether the token may be in the queue.
-    pub(crate) leaves: bool,
-    pub(crate) fence_args: FenceArgs,
 }
 
 impl Command {

@@ -68,9 +68,6 @@ impl Client {
         let (sent, message) = (*sent, message.take());
         match reply {
             Reply::Granted { fence, contended, .. } => {
-                if self.seen == 0 {
-                    self.seen = fence;
-                }
                 self.granted(at(sent), Grant { fence, contended, flushes }, tick, setup);
             }
             Reply::Queued { poll_in, free_in, place } => {

@@ -15,8 +15,6 @@ pub(crate) type Report = (u64, u64);
 /// What a client knows about the numbers of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct FenceArgs {
-    /// The first number on this connection; 0: none.
-    pub(crate) seen: u64,
     pub(crate) epoch: Epoch,
     pub(crate) floor: u64,
 }
@@ -41,7 +39,7 @@ impl Server {
     }
 
     pub(super) fn next_fence(&mut self, args: FenceArgs) -> Option<(u64, Option<Report>)> {
-        let FenceArgs { seen, epoch, floor } = args;
+        let FenceArgs { epoch, floor } = args;
         let next = self.fence.unwrap_or(0) + 1;
         if next > LAST_FENCE {
             return None;
@@ -55,9 +53,7 @@ impl Server {
                 None => (self.epoch, Some((self.epoch, self.now_us))),
             },
         };
-        let may_have_lost = report.is_some() || seen == 0 || next <= seen || next <= floor;
-        let time = self.now_us + epoch * EPOCH_STEP;
-        let fence = if may_have_lost { next.max(time).max(floor + 1) } else { next };
+        let fence = next.max(self.now_us.max(floor + 1) + epoch * EPOCH_STEP);
         self.fence = Some(fence);
         Some((fence, report))
     }

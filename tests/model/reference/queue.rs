@@ -2,12 +2,12 @@
 
 use super::{FenceArgs, Inbox, Message, Sent, Server, Token, Word};
 
-/// How many dead waiters one call removes at most; 200 in the scripts.
-pub(crate) const MAX_DEAD: usize = 2;
 /// How many waiters poll at the end of a lease; 8 in the scripts.
 pub(crate) const PROMPT: u64 = 2;
 /// How long a queue lives without polls.
 const KEEP_QUEUE: u64 = 60_000;
+/// After how long a request renews that time.
+const KEEP_AGAIN: u64 = 10_000;
 /// By how much each place extends the poll interval, and up to which length.
 const SLOWER: u64 = 60;
 const SLOWEST: u64 = 5_000;
@@ -42,6 +42,33 @@ pub(crate) struct Turns {
 }
 
 impl Server {
+    /// Whether the hash is absent, or known to belong to the lock.
+    pub(super) fn may_join(&self, token: Token) -> bool {
+        let is_absent = self.entries.is_empty() && self.turns == Turns::default();
+        let last = self.queue.last().map(|&(last, _)| last);
+        is_absent
+            || self.is_fresh()
+            || self.is_own_hash(token)
+            || last.is_some_and(|last| self.is_own_hash(last))
+    }
+
+    /// Whether the hash has the entry of the token, or the notes that outlast the entries.
+    fn is_own_hash(&self, token: Token) -> bool {
+        let has_notes = self.turns.since.or(self.turns.others).is_some();
+        self.hash_expiry.is_some() && self.entries.contains_key(&token)
+            || has_notes && self.hash_expires_like_a_queue()
+    }
+
+    /// Whether a waiter has set the expiry of both keys lately.
+    fn is_fresh(&self) -> bool {
+        let is_recent = self.hash_expiry >= Some(self.now() + KEEP_QUEUE - KEEP_AGAIN);
+        !self.queue.is_empty() && is_recent && self.hash_expires_like_a_queue()
+    }
+
+    fn hash_expires_like_a_queue(&self) -> bool {
+        self.hash_expiry.is_some_and(|expiry| expiry <= self.now() + KEEP_QUEUE)
+    }
+
     /// Takes or keeps a place in the queue. Returns its rank, its number, and the poll interval.
     pub(super) fn join(
         &mut self,
@@ -50,6 +77,7 @@ impl Server {
         poll_in: u64,
         is_foreign: bool,
     ) -> (u64, u64, u64) {
+        let is_due = !self.is_fresh();
         let joins = self.queue.iter().all(|&(other, _)| other != token);
         if joins {
             let last = self.queue.last().map_or(0, |&(_, place)| place);
@@ -61,53 +89,46 @@ impl Server {
             .expect("the token is in the queue");
         let poll_in = (poll_in + SLOWER * rank).min(SLOWEST);
         let entry = Entry { alive_until: self.now() + 3 * poll_in, ..entry };
-        let is_new = self.entries.insert(token, entry).is_none();
+        self.entries.insert(token, entry);
         if is_foreign {
             self.turns.others = Some(self.now() + REMEMBERED);
         }
-        if joins || is_new || rank == 0 {
+        if is_due {
             self.keep_queue();
         }
         (rank, place, poll_in)
     }
 
-    /// Hands the lock over to the first live waiter, and returns it. If that is `caller`, the caller does
-    /// the rest. `contended`: the caller will wait.
-    pub(super) fn hand_over(
+    /// Removes the dead waiters at the head of the queue, and returns the first live one. `caller` is alive,
+    /// and so is the connection of `own_inbox`.
+    pub(super) fn first_waiter(
         &mut self,
         caller: Option<Token>,
-        contended: bool,
-        fence_args: FenceArgs,
+        own_inbox: Option<Inbox>,
     ) -> Option<Token> {
-        let (token, place, entry) = self.pop_live_waiter(caller)?;
-        if let Some(entry) = entry {
-            let number = self.fence_of_grant(entry.fenced, fence_args);
-            let fence = number.map_or(0, |(fence, _)| fence);
-            let marked = contended || !self.queue.is_empty();
-            self.write(Word { token, kept: false, marked }, entry.ttl);
-            self.notify(token, &entry, Message::Held { place, fence });
+        loop {
+            let &(token, _) = self.queue.first()?;
+            let is_local =
+                |entry: &Entry| entry.inbox == own_inbox && entry.alive_until > self.now();
+            if caller == Some(token)
+                || self.has_live_waiter(token)
+                || self.entries.get(&token).is_some_and(is_local)
+            {
+                return Some(token);
+            }
+            self.leave(token);
         }
-        Some(token)
     }
 
-    /// Removes the first live waiter, and dead ones before it. `caller` is alive, whatever its entry
-    /// says.
-    fn pop_live_waiter(&mut self, caller: Option<Token>) -> Option<(Token, u64, Option<Entry>)> {
-        let mut first = None;
-        for _ in 0..MAX_DEAD {
-            if first.is_some() || self.queue.is_empty() {
-                break;
-            }
-            let (token, place) = self.queue.remove(0);
-            let entry = self.entries.remove(&token);
-            if caller == Some(token) {
-                first = Some((token, place, None));
-            } else if let Some(entry) = entry.filter(|entry| self.is_alive(entry)) {
-                first = Some((token, place, Some(entry)));
-            }
-        }
-        self.tidy();
-        first
+    /// Hands the lock over to the first waiter. `contended`: the caller will wait.
+    pub(super) fn hand_over(&mut self, contended: bool, fence_args: FenceArgs) {
+        let (token, place) = self.queue[0];
+        let entry = self.entries[&token];
+        self.leave(token);
+        let fence = self.fence_of_grant(entry.fenced, fence_args).map_or(0, |(fence, _)| fence);
+        let marked = contended || !self.queue.is_empty();
+        self.write(Word { token, kept: false, marked }, entry.ttl);
+        self.notify(token, &entry, Message::Held { place, fence });
     }
 
     /// Whether a waiter has polled recently and, if it has an inbox, listens on it.
@@ -126,32 +147,23 @@ impl Server {
         self.sent.extend(sent);
     }
 
-    /// Notifies the first live waiter that the lock is free in `ms`.
+    /// Notifies the first waiter that the lock is free in `ms`.
     pub(super) fn announce(&mut self, ms: u64) {
-        if let Some((token, place, Some(entry))) = self.pop_live_waiter(None) {
-            self.notify(token, &entry, Message::Free(ms));
-            self.queue.insert(0, (token, place));
-            self.entries.insert(token, entry);
-            self.keep_queue();
-        }
+        let (token, _) = self.queue[0];
+        let entry = self.entries[&token];
+        self.notify(token, &entry, Message::Free(ms));
     }
 
     /// Removes a token from the queue, and returns whether it was there.
     pub(super) fn leave(&mut self, token: Token) -> bool {
         let has_place = self.queue.iter().any(|&(other, _)| other == token);
-        if has_place {
-            self.remove(token);
-        }
-        has_place
-    }
-
-    pub(super) fn remove(&mut self, token: Token) {
         self.queue.retain(|&(other, _)| other != token);
         self.entries.remove(&token);
         self.tidy();
+        has_place
     }
 
-    fn keep_queue(&mut self) {
+    pub(crate) fn keep_queue(&mut self) {
         let expiry = Some(self.now() + KEEP_QUEUE);
         (self.queue_expiry, self.hash_expiry) = (expiry, expiry);
         self.tidy();
@@ -191,6 +203,14 @@ impl Server {
         let end = Some(self.now() + TURN);
         self.turns = Turns { since: end, turn: end, ..self.turns };
         self.announce(TURN_POLL);
+    }
+
+    /// Removes the notes when the token releases a lock that no client waits for.
+    pub(super) fn forget_turns(&mut self, token: Token) {
+        if self.is_own_hash(token) {
+            self.turns = Turns::default();
+            self.tidy();
+        }
     }
 
     /// Records a hand-over by a release.

@@ -1,7 +1,8 @@
 //! What the reference knows, as the scripts and `histories.lua` write it.
 
 use crate::reference::{
-    Content, Epoch, FenceArgs, Inbox, Message, Reply, Request, Sent, Server, Token, Turns, Word,
+    Content, Epoch, FenceArgs, Inbox, Message, Release, Reply, Request, Sent, Server, Token, Turns,
+    Word,
 };
 
 /// The keys of the lock.
@@ -44,23 +45,34 @@ pub(super) fn inbox(inbox: Option<Inbox>) -> String {
     inbox.map_or_else(String::new, |inbox| format!("<{inbox}>"))
 }
 
-pub(super) fn or_empty(ms: Option<u64>) -> String {
+fn or_empty(ms: Option<u64>) -> String {
     ms.map_or_else(String::new, |ms| ms.to_string())
 }
 
-pub(super) fn fence_args(FenceArgs { seen, epoch, floor }: FenceArgs) -> [String; 3] {
+fn fence_args(FenceArgs { epoch, floor }: FenceArgs) -> [String; 2] {
     let epoch = match epoch {
         Epoch::Fixed(epoch) => epoch.to_string(),
         Epoch::Reported(None) => String::new(),
         Epoch::Reported(Some((epoch, at))) => format!("{epoch} {at}"),
     };
-    [seen.to_string(), epoch, floor.to_string()]
+    [epoch, floor.to_string()]
 }
 
 pub(super) fn acquire_args(request: Request) -> Vec<String> {
     let Request { token, ttl, poll_in, inbox, fenced, fence_args } = request;
     let fenced = u8::from(fenced).to_string();
     let args = [word(token), ttl.to_string(), or_empty(poll_in), self::inbox(inbox), fenced];
+    args.into_iter().chain(self::fence_args(fence_args)).collect()
+}
+
+pub(super) fn release_args(release: Release) -> Vec<String> {
+    let Release { token, keep, leaves, revoked, inbox, fence_args } = release;
+    let standing = match (leaves, revoked) {
+        (true, _) => "abandoned",
+        (_, true) => "revoked",
+        _ => "",
+    };
+    let args = [word(token), or_empty(keep), standing.to_owned(), self::inbox(Some(inbox))];
     args.into_iter().chain(self::fence_args(fence_args)).collect()
 }
 

@@ -58,6 +58,7 @@ impl State {
         state.set_clock();
         if world.turn_is_due {
             state.server.turns.since = Some(state.server.now_us / 1_000 - 6_000);
+            state.server.keep_queue();
         }
         state
     }
@@ -104,6 +105,7 @@ impl State {
         // Faults take time, and the clocks of two masters differ.
         let time = START_US + self.tick * SERVER_TICK_US;
         self.server.now_us = time + 100 * u64::from(self.faults) - 300 * self.server.epoch;
+        self.server.keep_queue();
     }
 
     pub(super) fn pass(&mut self) {
@@ -179,12 +181,12 @@ impl State {
 
     /// Removes differences between states that have no effect before the horizon.
     fn forget_details(&mut self, world: &World) {
-        let Server { queue, queue_expiry, hash_expiry, turns, .. } = &mut self.server;
+        let Server { queue, turns, .. } = &mut self.server;
         (1..).zip(queue).for_each(|(number, (_, place))| *place = number);
-        (*queue_expiry, *hash_expiry) = (None, None);
         if !world.turn_is_due {
             *turns = Turns::default();
         }
+        self.server.keep_queue();
     }
 
     /// Checks the fence of a client that has just become the holder.

@@ -5,7 +5,14 @@ use crate::key::Key;
 
 /// The fence counters: one for each slot, because a counter for each lock would stay for ever, and the
 /// keys of a script have to share a slot. The key of a counter ends with a tag of its slot.
-const FENCE: &str = "lock-runtime:fence";
+const COUNTERS: &str = "lock-runtime:fence:";
+
+/// The one fence counter for all locks that earlier releases have outside a cluster. It is only read.
+pub(crate) const LEGACY_COUNTER: &str = "lock-runtime:fence";
+
+/// The key with the time, in microseconds, since which a server of Redlock has persisted every write. After a
+/// restart, it proves that the server has not lost its votes.
+pub(crate) const DURABLE_SINCE: &str = "lock-runtime:fence:durable-since";
 
 /// The keys of a lock, its queue, the state of its waiters, and the fence counter, in the order in
 /// which the scripts expect them.
@@ -19,7 +26,7 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub(crate) fn of(key: &Key) -> Self {
-        let fence = format!("{FENCE}:{{{}}}", Slot::of(key.as_str()).tag());
+        let fence = counter(key.as_str());
         let helper = |name: &str| helper(key.as_str(), name);
         Self { key: key.clone(), queue: helper("queue"), waiting: helper("waiting"), fence }
     }
@@ -36,6 +43,18 @@ impl Keys {
     pub(crate) fn without_queue(&self) -> [&str; 2] {
         [self.key.as_str(), &self.fence]
     }
+}
+
+/// Returns why a lock cannot have this name: it is that of a fence counter, or one of the `reserved` keys.
+pub(crate) fn key_error(key: &Key, reserved: &[&str]) -> Option<String> {
+    let key = key.as_str();
+    let collides = reserved.contains(&key) || key.starts_with(COUNTERS) && key == counter(key);
+    collides.then(|| "the store keeps its own data under this name".to_owned())
+}
+
+/// Returns the fence counter in the slot of a key.
+fn counter(key: &str) -> String {
+    format!("{COUNTERS}{{{}}}", Slot::of(key).tag())
 }
 
 /// Returns a helper key of a lock, in the slot of its key. The helper keys of different locks

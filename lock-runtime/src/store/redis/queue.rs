@@ -20,9 +20,9 @@ use super::client::connection::PerConnection;
 use super::client::error::ClientError;
 use super::client::pubsub::PushHandler;
 use super::client::script::Script;
-use super::fences::Fences;
+use super::fences::{Floor, ReportedEpoch};
 use super::inspect;
-use super::keys::Keys;
+use super::keys::{Keys, key_error};
 use super::leases;
 use super::topology::monitor::Monitor;
 use super::topology::router::Router;
@@ -52,8 +52,8 @@ pub(super) struct QueueStore {
     contention: Contention,
     /// Whether a message proves a grant.
     trusts_messages: bool,
-    fences: PerConnection<std::sync::Mutex<Fences>>,
-    fence_floor: u64,
+    epochs: PerConnection<std::sync::Mutex<ReportedEpoch>>,
+    floor: Floor,
 }
 
 impl QueueStore {
@@ -71,18 +71,9 @@ impl QueueStore {
         let is_asynchronous = config.replication.is_asynchronous();
         let router = router(Config { on_push: deliver_to(&pending), ..config });
         let trusts_messages = is_asynchronous && !router.is_cluster();
-        let fences = PerConnection::default();
-        let contention = Contention::new();
-        Self {
-            name,
-            router,
-            monitor: Monitor::default(),
-            pending,
-            contention,
-            trusts_messages,
-            fences,
-            fence_floor,
-        }
+        let (epochs, floor) = (PerConnection::default(), Floor::new(fence_floor));
+        let (monitor, contention) = (Monitor::default(), Contention::new());
+        Self { name, router, monitor, pending, contention, trusts_messages, epochs, floor }
     }
 
     /// Renews the leases of one server with one request, and each lease that a cluster redirects
@@ -146,6 +137,10 @@ impl Store for QueueStore {
 
     fn shard(&self, key: &Key) -> u64 {
         self.router.shard(key.as_str())
+    }
+
+    fn key_error(&self, key: &Key) -> Option<String> {
+        key_error(key, &[])
     }
 
     fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {

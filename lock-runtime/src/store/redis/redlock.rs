@@ -36,6 +36,7 @@ use super::client::error::ClientError;
 use super::client::fan_out::FanOut;
 use super::client::pubsub::PushHandler;
 use super::client::url;
+use super::keys::{DURABLE_SINCE, key_error};
 use super::leases::RenewReply;
 use crate::key::Key;
 use crate::store::remote::current_runtime;
@@ -226,6 +227,10 @@ impl Store for Redlock {
 
     fn has_queue(&self) -> bool {
         false
+    }
+
+    fn key_error(&self, key: &Key) -> Option<String> {
+        key_error(key, &[DURABLE_SINCE])
     }
 
     fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {

@@ -52,9 +52,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether `channel` is the channel of this connection.
-    pub(crate) fn is_inbox(&self, channel: &[u8]) -> bool {
-        self.state().inbox.as_bytes() == channel
+    /// Returns the name of this connection's channel, without subscribing to it.
+    pub(crate) fn inbox_name(&self) -> &str {
+        &self.state().inbox
     }
 
     /// Subscribes to a channel, unless push messages cannot arrive.

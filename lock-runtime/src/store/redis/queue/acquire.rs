@@ -17,7 +17,10 @@ use crate::store::redis::reply::Acquisition;
 use crate::store::remote::sender::{Lane, Sent};
 use crate::store::waiter::{Message, WaitTerms, Waiter};
 use crate::store::{Acquired, Claim};
-use crate::sync::{Jitter, lock};
+use crate::sync::Jitter;
+
+/// The place of a waiter that could not join the queue.
+const NO_PLACE: u64 = 0;
 
 /// The reply to a poll.
 struct Polled {
@@ -89,7 +92,11 @@ impl QueueStore {
     /// Sends requests until the lock is granted or the wait is over.
     pub(super) async fn take_or_queue(&self, claim: &Claim) -> Result<Acquired, ClientError> {
         let Claim { ttl, wait_until, fenced, .. } = *claim;
-        let (trusts_messages, floor) = (self.trusts_messages, Fence::new(self.fence_floor));
+        if fenced && !self.floor.is_known() && !self.router.is_cluster() {
+            let connection = self.router.connection(claim.key.as_str()).await?;
+            Box::pin(self.floor.read(&connection)).await?;
+        }
+        let (trusts_messages, floor) = (self.trusts_messages, Fence::new(self.floor.get()));
         let fence_above = fenced.then_some(floor);
         let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages };
         let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(claim.token.seed()));
@@ -112,6 +119,13 @@ impl QueueStore {
                 Acquisition::NotALock { kind } => return Ok(Acquired::NotALock { kind }),
                 Acquisition::Queued(queued) => queued,
             };
+            if queued.place == NO_PLACE && !claim.has_waited() {
+                tracing::warn!(
+                    key = %claim.key.logged(),
+                    "the waiter polls, and may be overtaken, because a key of the lock's queue \
+                     (`{{key}}:queue` or `{{key}}:waiting`) is used for something else"
+                );
+            }
             claim.note_reply();
             waiter.queued(sent, queued, Instant::now());
             expects_grant = match self.wait_for_hand_over(claim, &mut waiter, &connection).await {
@@ -197,11 +211,11 @@ impl QueueStore {
             None => (String::new(), ""),
         };
         let (keys, ttl) = (Keys::of(&claim.key), millis(claim.ttl));
-        let [seen, epoch, floor] = self.fence_args(&connection);
+        let [epoch, floor] = self.fence_args(&connection);
         let (word, fenced) = (Word::of(claim.token), if claim.fenced { "1" } else { "0" });
-        let [ttl, interval, inbox, fenced, seen, epoch, floor] =
-            [&ttl, &interval, inbox, fenced, &seen, &epoch, &floor].map(str::as_bytes);
-        let args = &[word.as_ref(), ttl, interval, inbox, fenced, seen, epoch, floor];
+        let [ttl, interval, inbox, fenced, epoch, floor] =
+            [&ttl, &interval, inbox, fenced, &epoch, &floor].map(str::as_bytes);
+        let args = &[word.as_ref(), ttl, interval, inbox, fenced, epoch, floor];
         let call = Call { keys: &keys.all(), args };
         self.pending.sent(claim.token, &connection);
         let reply = call_acquire(&connection, claim, call, expects_grant).await;
@@ -212,10 +226,8 @@ impl QueueStore {
             _ => drop(self.pending.end(claim.token)),
         }
         let (sent, reply) = reply?;
-        if let Acquisition::Granted { fence, epoch, .. } = reply
-            && claim.fenced
-        {
-            lock(&self.fences(&connection)).record(fence, epoch);
+        if let Acquisition::Granted { epoch: Some(report), .. } = reply {
+            self.record_epoch(&connection, report);
         }
         Ok(Polled { sent, reply, connection })
     }

@@ -1,12 +1,12 @@
 //! The arguments of the scripts.
 
-use std::sync::Arc;
+use std::sync::Mutex;
 
 use super::QueueStore;
 use super::word::Word;
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::script::millis;
-use crate::store::redis::fences::Fences;
+use crate::store::redis::reply::NodeEpoch;
 use crate::store::{Release, Standing};
 use crate::sync::lock;
 
@@ -20,17 +20,22 @@ impl QueueStore {
             Standing::Abandoned => "abandoned",
             Standing::Revoked => "revoked",
         };
-        let [seen, epoch, floor] = self.fence_args(connection);
-        [word, keep.into(), standing.into(), seen.into(), epoch.into(), floor.into()]
+        let (inbox, [epoch, floor]) = (connection.inbox_name(), self.fence_args(connection));
+        [word, keep.into(), standing.into(), inbox.into(), epoch.into(), floor.into()]
     }
 
-    pub(super) fn fences(&self, connection: &Connection) -> Arc<std::sync::Mutex<Fences>> {
-        let epoch = (!self.router.is_cluster()).then(|| connection.epoch());
-        let new = || std::sync::Mutex::new(Fences::new(epoch, self.fence_floor));
-        self.fences.of(connection, new)
+    /// Returns the arguments `epoch` and `floor` of the scripts.
+    pub(super) fn fence_args(&self, connection: &Connection) -> [String; 2] {
+        let epoch = if self.router.is_cluster() {
+            lock(&self.epochs.of(connection, Mutex::default)).argument(self.router.version())
+        } else {
+            connection.epoch().to_string()
+        };
+        [epoch, self.floor.get().to_string()]
     }
 
-    pub(super) fn fence_args(&self, connection: &Connection) -> [String; 3] {
-        lock(&self.fences(connection)).script_args(self.router.version())
+    /// Records the epoch that a cluster node has reported.
+    pub(super) fn record_epoch(&self, connection: &Connection, report: NodeEpoch) {
+        lock(&self.epochs.of(connection, Mutex::default)).record(report);
     }
 }

@@ -115,7 +115,7 @@ impl Pending {
     pub(super) fn deliver(&self, channel: &[u8], payload: &[u8]) {
         if let Some((token, message)) = parse(payload)
             && let Some(acquire) = lock(&self.0).get_mut(&token)
-            && acquire.connection.is_inbox(channel)
+            && acquire.connection.inbox_name().as_bytes() == channel
         {
             acquire.message = Some(message);
             if let Some(waiter) = acquire.waiter.take() {

@@ -10,14 +10,11 @@ use redis::Value;
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::error::ClientError;
 use crate::store::redis::client::handshake;
+use crate::store::redis::keys::DURABLE_SINCE;
 use crate::sync::lock;
 
 /// The error of an uptime, which servers report in whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
-
-/// The key with the time, in microseconds, since which a server has persisted every write. After a restart, it proves
-/// that the server has not lost its votes.
-const DURABLE_SINCE: &str = "lock-runtime:fence:durable-since";
 
 /// The servers that take part in one vote.
 #[derive(Debug, Default)]

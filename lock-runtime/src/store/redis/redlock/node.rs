@@ -20,7 +20,7 @@ use crate::store::redis::client::handshake::{self, Role};
 use crate::store::redis::client::script::{Call, Script, millis};
 use crate::store::redis::client::url;
 use crate::store::redis::client::{Pool, SingleFlight};
-use crate::store::redis::fences::Fences;
+use crate::store::redis::fences::Floor;
 use crate::store::redis::inspect::{self, Content};
 use crate::store::redis::leases::{self, RenewReply, release_after};
 use crate::store::redis::reply::{Acquisition, owned};
@@ -31,11 +31,14 @@ use crate::token::Token;
 
 static ACQUIRE: Script = Script::new(concat!(
     include_str!("lua/holder.lua"),
-    include_str!("../lua/fence.lua"),
+    include_str!("../lua/counter.lua"),
     include_str!("lua/acquire.lua"),
 ));
-static CONFIRM: Script =
-    Script::new(concat!(include_str!("lua/holder.lua"), include_str!("lua/confirm.lua")));
+static CONFIRM: Script = Script::new(concat!(
+    include_str!("lua/holder.lua"),
+    include_str!("../lua/counter.lua"),
+    include_str!("lua/confirm.lua")
+));
 static RELEASE: Script =
     Script::new(concat!(include_str!("lua/holder.lua"), include_str!("lua/release.lua")));
 
@@ -109,8 +112,7 @@ pub(super) struct Node {
     pool: Pool,
     /// The server process at the other end of each connection, once it has identified itself.
     identities: PerConnection<SingleFlight<Identity>>,
-    fences: PerConnection<Mutex<Fences>>,
-    fence_floor: u64,
+    floor: Floor,
     timeout: Duration,
     /// The server process that replied last.
     last: Mutex<Option<LastServer>>,
@@ -120,9 +122,9 @@ impl Node {
     fn new(info: ConnectionInfo, fence_floor: u64, config: &Arc<Config>) -> Self {
         let name = url::name(&info).into();
         let pool = Pool::new(Connector::new(Target::Fixed(info.into()), Arc::clone(config)));
-        let (identities, fences, last) = Default::default();
+        let (identities, last) = Default::default();
         let timeout = config.timeout;
-        Self { name, pool, identities, fences, fence_floor, timeout, last }
+        Self { name, pool, identities, floor: Floor::new(fence_floor), timeout, last }
     }
 
     /// Subscribes to a channel, if push messages can arrive.
@@ -159,7 +161,8 @@ impl Node {
         } else {
             let (this, connection) = (Arc::clone(self), connection.clone());
             let query = || async move {
-                let mut identity = Identity::query(&connection).await?;
+                let (mut identity, ()) =
+                    tokio::try_join!(Identity::query(&connection), this.floor.read(&connection))?;
                 identity.compare(&mut lock(&this.last));
                 Ok(identity)
             };
@@ -185,9 +188,8 @@ impl Node {
         if !attempt.send(index, &connection) {
             return Err(ClientError::not_executed("the lock is no longer wanted"));
         }
-        let fences = self.fences(&connection);
-        let (ttl, [seen, _, floor]) = (millis(attempt.ttl), lock(&fences).script_args(0));
-        let args = [attempt.token.as_bytes(), ttl.as_bytes(), seen.as_bytes(), floor.as_bytes()];
+        let (ttl, floor) = (millis(attempt.ttl), self.floor.get().to_string());
+        let args = [attempt.token.as_bytes(), ttl.as_bytes(), floor.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
         let reply = ACQUIRE.call(&connection, Lane::Other, call).await;
         let reply = reply
@@ -195,9 +197,6 @@ impl Node {
             .and_then(|sent| Acquisition::read(&sent.reply));
         if !reply.as_ref().is_err_and(ClientError::may_have_run) {
             attempt.replied(index);
-        }
-        if let Ok(Acquisition::Granted { fence, .. }) = &reply {
-            lock(&fences).record(*fence, None);
         }
         Ok((reply?, connection))
     }
@@ -214,10 +213,6 @@ impl Node {
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
         // Before further requests for votes, because the lease has begun.
         owned(&CONFIRM.call(&connection, Lane::Release, call).await?.reply)
-    }
-
-    fn fences(&self, connection: &Connection) -> Arc<Mutex<Fences>> {
-        self.fences.of(connection, || Mutex::new(Fences::new(Some(0), self.fence_floor)))
     }
 
     /// Renews leases, and returns the result of each. Renewals by a server that is not eligible do

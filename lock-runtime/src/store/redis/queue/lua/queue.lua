@@ -1,111 +1,107 @@
--- The queue of the lock KEYS[1].
--- KEYS[2]  the tokens of the waiters, in order of arrival; the score is the number of the place
--- KEYS[3]  for each of them "<alive until> <ttl> <fenced> <inbox>"; also the turns of clients that do not queue
--- Times and durations are in milliseconds.
+-- Functions for the queue of a lock, which has two keys. Times and durations are in milliseconds.
+-- queue    a sorted set: the tokens of the waiters; the score is the number of the place
+-- waiting  a hash: for each token the entry "<alive until> <ttl> <fenced> <inbox>", and three notes about
+--          clients that do not queue: `since` when the lock has been handed over continuously, until when
+--          such `others` are around, and when their `turn` ends
+--
+-- The application may use the same names. Removing a token cannot harm its data. Every other write needs
+-- proof that the key is absent or belongs to the lock: the set has a token at the end that is used, and the
+-- hash has an entry or notes, or the expiry that the waiters in such a set have just given it.
 
 local KEEP_QUEUE = 60000 -- many times the longest poll interval
-local MAX_DEAD = 200 -- how many dead waiters one call removes at most, so that it ends soon
-local PROMPT = 8 -- how many waiters poll at the end of a lease: not only the first, because it may be dead
-local SLOWER, SLOWEST = 60, 5000 -- by how much each place extends the poll interval, and up to which length
 local TURN = 100 -- how long the lock is left free for clients that do not queue
 local TURN_POLL = 10 -- the poll interval of the first waiter in that time
 
-local time = redis.call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
-
--- Whether a client of this server listens on the inbox. `PUBSUB NUMSUB` counts local subscribers only.
--- The result of `PUBLISH` says nothing: the message is replicated, and a demoted master delivers it to
--- clients that this server does not know. Without permission for `PUBSUB`, the waiter counts as reachable.
-local function is_reachable(inbox)
-  if inbox == '' then
-    return true
-  end
-  local counts = redis.pcall('PUBSUB', 'NUMSUB', inbox)
-  return counts.err ~= nil or counts[2] > 0
+-- Whether a member of the set is a token.
+local function is_token(member)
+  return #member == 47 and string.find(member, '^w1............%-')
 end
 
--- Removes dead waiters from the head of the queue, then the first live waiter, and returns it. `caller` is
--- alive. Any other waiter is alive if it has polled recently and its inbox is reachable.
-local function pop_live_waiter(caller)
-  for _ = 1, MAX_DEAD do
-    -- With `pcall`, because a helper key that holds something else must not keep a lock taken.
-    local first = redis.pcall('ZPOPMIN', KEYS[2])
-    local token, place = first[1], first[2]
-    if not token then
-      return
+-- Whether a hash that expires in `kept_for` has the entry of `token`, or the notes that outlast the entries.
+local function is_own_hash(waiting, kept_for, token)
+  if kept_for < 0 then
+    return false
+  end
+  local entry, since, others = unpack(redis.pcall('HMGET', waiting, token, 'since', 'others'))
+  local time = since or others or ''
+  return entry or kept_for <= KEEP_QUEUE and #time == 13 and tonumber(time)
+end
+
+-- Removes a token from the queue, and returns whether it was there.
+local function leave(queue, waiting, token)
+  redis.pcall('HDEL', waiting, token)
+  return redis.pcall('ZREM', queue, token) == 1
+end
+
+-- Removes the dead waiters at the head of the queue. Returns the first live waiter, if there is one, and
+-- `since` and `others`. `caller` is alive. Any other waiter is alive if it has polled recently, and a client of
+-- this server listens on its inbox, as the caller does on `own_inbox`.
+--
+-- `PUBSUB NUMSUB` counts local subscribers only. The result of `PUBLISH` says nothing: the message is
+-- replicated, and a demoted master delivers it to clients that this server does not know.
+local function first_waiter(queue, waiting, now, caller, own_inbox)
+  local PAGE = 200
+
+  local unreachable -- the last inbox without a listener
+  local function is_alive(alive_until, inbox)
+    if not alive_until or alive_until - now <= 0 or inbox == unreachable then
+      return false
     end
-    local entry = redis.pcall('HGET', KEYS[3], token)
-    redis.pcall('HDEL', KEYS[3], token)
-    if token == caller then
-      return {token = token}
+    -- Without permission for `PUBSUB`, the waiter counts as reachable.
+    if inbox ~= own_inbox and inbox ~= '' and redis.pcall('PUBSUB', 'NUMSUB', inbox)[2] == 0 then
+      unreachable = inbox
     end
-    entry = type(entry) == 'string' and entry or ''
-    local alive_until, ttl, fenced, inbox = string.match(entry, '^(%d+) (%d+) ([01]) (.*)$')
-    if alive_until and tonumber(alive_until) > now and is_reachable(inbox) then
-      return {token = token, place = place, ttl = tonumber(ttl), fenced = fenced == '1', inbox = inbox, entry = entry}
+    return inbox ~= unreachable
+  end
+
+  while true do
+    local head = redis.pcall('ZRANGE', queue, '0', '1')
+    local token = head[1]
+    if not token or not is_token(token) then
+      return nil
     end
+    local fields = redis.pcall('HMGET', waiting, token, 'since', 'others')
+    local alive_until, ttl, fenced, inbox = string.match(fields[1] or '', '^(%d+) (%d+) ([01]) (.*)$')
+    if token == caller or is_alive(alive_until, inbox) then
+      local first = {token = token, is_last = not head[2], ttl = ttl, is_fenced = fenced == '1', inbox = inbox}
+      return first, tonumber(fields[2]), fields[3] and tonumber(fields[3])
+    end
+
+    -- The waiters of a process die together, so they are removed a page at a time.
+    local page = redis.call('ZRANGE', queue, 0, PAGE - 1)
+    local entries = redis.pcall('HMGET', waiting, unpack(page))
+    local dead = 1
+    while page[dead + 1] and page[dead + 1] ~= caller and is_token(page[dead + 1])
+      and not is_alive(string.match(entries[dead + 1] or '', '^(%d+) %d+ [01] (.*)$')) do
+      dead = dead + 1
+    end
+    redis.call('ZREM', queue, unpack(page, 1, dead))
+    redis.pcall('HDEL', waiting, unpack(page, 1, dead))
   end
 end
 
--- Sends a message to a waiter. A message about a grant follows the `SET` of its token, because only the
--- key proves a grant.
+-- Sends a message to a waiter.
 local function notify(waiter, message)
   if waiter.inbox ~= '' then
     redis.pcall('PUBLISH', waiter.inbox, waiter.token .. message)
   end
 end
 
-local function keep_queue()
-  redis.call('PEXPIRE', KEYS[2], KEEP_QUEUE)
-  redis.call('PEXPIRE', KEYS[3], KEEP_QUEUE)
+-- Hands the lock over to the first waiter. `keys` are the lock, its queue, its hash and its fence counter.
+local function hand_over(keys, waiter, is_marked, now_us, epoch, floor)
+  local place = redis.call('ZPOPMIN', keys[2])[2] -- first, because a server without memory refuses `SET`
+  redis.call('HDEL', keys[3], waiter.token)
+  -- Without a fence, the waiter asks for the lock that it holds, and receives the error.
+  local fence = waiter.is_fenced and next_fence(keys[4], now_us, epoch, floor)
+  write_word(keys[1], waiter.token, waiter.ttl, is_marked)
+  -- The message follows the word, because only the key proves a grant.
+  notify(waiter, ' held ' .. place .. ' ' .. (fence and string.format('%.0f', fence) or '0'))
 end
 
--- Writes the lock for a token with a lease of `ttl`. The mark keeps the others in the queue from starving.
-local function put(token, ttl, contended)
-  contended = contended or redis.pcall('ZCARD', KEYS[2]) ~= 0
-  local suffix, grace = contended and '!' or '', contended and GRACE or 0
-  redis.call('SET', KEYS[1], token .. suffix, 'PX', ttl + grace)
-  return contended
-end
-
--- Hands the lock over to the first live waiter, and returns it; nil if there is none. If that is `caller`,
--- the caller does the rest. `contended`: the caller will wait.
-local function hand_over(caller, contended, seen, epoch, floor)
-  local first = pop_live_waiter(caller)
-  if not first or first.token == caller then
-    return first
+-- Returns when waiters poll during a turn; nil if there is none, it is over, or the clock went back.
+local function poll_in_turn(waiting, now)
+  local turn = tonumber(redis.pcall('HGET', waiting, 'turn'))
+  if turn and turn > now and turn - now <= TURN then
+    return math.min(turn - now, TURN_POLL)
   end
-  -- Without a number, the waiter asks for the lock that it holds, and receives the error.
-  local fence = first.fenced and next_fence(seen, epoch, floor) or 0
-  first.contended = put(first.token, first.ttl, contended)
-  notify(first, string.format(' held %.0f %.0f', first.place, fence))
-  return first
-end
-
--- For how long the lock, if there is no word, is left free for clients that do not queue.
-local function turn_left()
-  local turn = redis.pcall('HGET', KEYS[3], 'turn')
-  local left = type(turn) == 'string' and turn - now or 0
-  -- Not if the turn is over, the clock went back, or no client waits any longer.
-  return left > 0 and left <= TURN and redis.pcall('ZCARD', KEYS[2]) ~= 0 and left or 0
-end
-
--- Notifies the first waiter that the lock is free in `ms`.
-local function announce(ms)
-  local first = pop_live_waiter()
-  if first then
-    notify(first, string.format(' free %d', ms))
-    redis.call('ZADD', KEYS[2], first.place, first.token)
-    redis.call('HSET', KEYS[3], first.token, first.entry)
-    keep_queue()
-  end
-end
-
--- Removes a token from the queue, and returns whether it was there.
-local function leave(token)
-  if redis.pcall('ZREM', KEYS[2], token) ~= 1 then
-    return false
-  end
-  redis.pcall('HDEL', KEYS[3], token)
-  return true
 end

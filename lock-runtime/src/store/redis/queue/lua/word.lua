@@ -1,24 +1,33 @@
--- The word, which is the content of the lock KEYS[1]: the token of the holder, then `~` if it has released
--- the lock and keeps the key for `min_hold`, then the mark `!` if clients wait. Any other content belongs to
--- clients that do not queue, and is never changed.
+-- Functions for the word, which is the content of a lock's key: the token of the holder, then `~` if it has
+-- released the lock and keeps the key for `min_hold`, then the mark `!` if clients wait. Any other content
+-- belongs to clients that do not queue, and is never changed.
 --
 -- A word with the mark lives GRACE milliseconds longer than its lease. In this time only the scripts can
 -- take the lock, and they hand it over: `SET NX` of newcomers would win against the polls of the waiters
 -- whenever a holder dies or keeps the key.
 local GRACE = 1000
 
-local word = redis.pcall('GET', KEYS[1])
-local owner, kept, mark
-if type(word) == 'string' then
-  owner, kept, mark = string.match(word, '^(w1%x+%-%x+)(~?)(!?)$')
-  if owner and (#owner ~= 47 or string.sub(owner, 15, 15) ~= '-') then
-    owner, kept, mark = nil
+-- Returns the token of a word, whether it is kept, and whether it is marked; nothing for any other text.
+local function parse_word(text)
+  local token, hyphen, kept, mark = string.match(text, '^(w1[0-9a-f]+()%-[0-9a-f]+)(~?)(!?)$')
+  if hyphen == 15 and #token == 47 then
+    return token, kept == '~', mark == '!'
   end
-elseif word and not string.find(word.err, 'WRONGTYPE') then
-  return word -- missing permission, which says nothing about the lock
 end
 
--- Whether the lease of the word is over, `left` milliseconds before the word expires (-1: never).
-local function is_over(left)
-  return mark == '!' and left >= 0 and left < GRACE
+-- Writes the word for a lease of `ttl` milliseconds.
+local function write_word(lock, token, ttl, is_marked)
+  if is_marked then
+    token, ttl = token .. '!', string.format('%d', ttl + GRACE)
+  end
+  redis.call('SET', lock, token, 'PX', ttl)
+end
+
+-- Returns for how many milliseconds the lease lasts (-1: for ever), or nil if it is over.
+local function lease_left(lock, is_marked)
+  local left = redis.call('PTTL', lock)
+  if left < 0 or not is_marked then
+    return left
+  end
+  return left >= GRACE and left - GRACE or nil
 end

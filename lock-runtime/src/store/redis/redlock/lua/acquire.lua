@@ -1,21 +1,30 @@
--- Votes for the token ARGV[1]: takes the lock KEYS[1] of this server with a ttl of ARGV[2].
--- KEYS[2]  the fence counter
--- ARGV[3], ARGV[4]  the arguments `seen` and `floor` of next_fence()
+-- Votes for a token: takes the lock on this server.
 -- Returns, as acquire.lua of the queue
 -- {0, number, 0}        granted; the number is greater than those of all earlier grants and confirmations
 -- {2, holder, free in}  busy (free in -1: the key never expires)
--- {3, type}             KEYS[1] is not a lock
+-- {3, type}             the key is not a lock
+local lock, counter = KEYS[1], KEYS[2]
 local token, ttl = ARGV[1], ARGV[2]
+local floor = ARGV[3] -- every number is greater than this
 
-if type(holder) == 'table' then
-  return {3, redis.call('TYPE', KEYS[1]).ok}
+local holder, refusal = holder_of(lock)
+if refusal then
+  return refusal
+elseif type(holder) == 'table' then
+  return {3, redis.call('TYPE', lock).ok}
+elseif holder and holder ~= token then
+  return {2, string.sub(holder, 1, 64), redis.call('PTTL', lock)}
 end
-if holder and holder ~= token then
-  return {2, string.sub(holder, 1, 64), redis.call('PTTL', KEYS[1])}
-end
-local number, failure = next_fence(ARGV[3], 0, ARGV[4])
-if not number then
+
+local last, failure = last_fence(counter)
+if not last then
   return failure
 end
-redis.call('SET', KEYS[1], token, 'PX', ttl)
+-- The counter may have lost numbers, so the number is at least the time in microseconds. A counter that
+-- exists follows the clock in whole seconds, because a late vote counts only if its number is below the
+-- fence. That suffices: a server that has lost writes does not vote in the second of its start.
+local time = redis.call('TIME')
+local number = math.max(last + 1, floor + 1, time[1] * 1000000 + (last == 0 and time[2] or 0))
+redis.call('SET', counter, string.format('%.0f', number))
+redis.call('SET', lock, token, 'PX', ttl)
 return {0, number, 0}

@@ -7,11 +7,14 @@
 -- does: a holder that was confirmed here before the token took the lock has left its fence in the counter,
 -- and the token's number is above it; a client that takes the lock after this finds ARGV[2] there. Any two
 -- majorities share a server, so any two holders are ordered.
+local holder, refusal = holder_of(KEYS[1])
 if holder ~= ARGV[1] then
-  return 0
+  return refusal or 0
 end
-local last = redis.call('GET', KEYS[2])
-if not last or tonumber(last) < tonumber(ARGV[2]) then
+local last, failure = last_fence(KEYS[2])
+if not last then
+  return failure
+elseif last < tonumber(ARGV[2]) then
   redis.call('SET', KEYS[2], ARGV[2])
 end
 return 1

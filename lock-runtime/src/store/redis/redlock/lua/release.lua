@@ -2,8 +2,9 @@
 -- empty, in that many milliseconds.
 -- ARGV[3]  the channel that notifies the waiters; empty: none
 -- Returns 1 if the token held the lock, else 0.
+local holder, refusal = holder_of(KEYS[1])
 if holder ~= ARGV[1] then
-  return 0
+  return refusal or 0
 end
 if ARGV[2] ~= '' then
   return redis.call('PEXPIRE', KEYS[1], ARGV[2])
