@@ -29,6 +29,12 @@
 //! }
 //! ```
 //!
+//! # A transaction that never ends keeps the lock
+//!
+//! Not even [`force_release`](crate::LockManager::force_release) frees it; errors and
+//! [`Holder::kept_by`](crate::store::Holder::kept_by) name its backend. Set `idle_in_transaction_session_timeout` for
+//! the application's role, so that the server ends the transaction of a process that hangs.
+//!
 //! # Other drivers
 //!
 //! [`HOLD`] is the same as a statement. Its parameters are `lease.key().as_str()` and the text of
@@ -36,8 +42,8 @@
 //!
 //! # In the database
 //!
-//! [`connect`](crate::LockManager::connect) creates the schema `lock_runtime`. If the user of the application
-//! may not do that, an owner of the database runs [`SCHEMA`] once, and
+//! A manager creates or upgrades the schema `lock_runtime` when it connects. If the user of the application
+//! may not do that, an owner of the database runs [`SCHEMA`], and
 //! `GRANT USAGE ON SCHEMA lock_runtime TO app`.
 
 use tokio_postgres::Transaction;
@@ -47,7 +53,8 @@ use crate::error::{LockError, LossCause, Step};
 use crate::lease::Lease;
 use crate::store::StoreError;
 
-/// The SQL that creates the schema `lock_runtime`, with the tables and functions that keep the locks.
+/// The SQL that creates or upgrades the schema `lock_runtime`, with the tables and functions that keep the locks. It
+/// can run at any time, also while locks are held, and leaves a later version alone.
 pub const SCHEMA: &str = crate::store::postgres::SCHEMA;
 
 /// The statement of [`hold`], with the key and the token of the lease as parameters.

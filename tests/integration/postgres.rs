@@ -1,14 +1,29 @@
 //! Locks in PostgreSQL.
 
+mod bursts;
+mod durability;
 mod failover;
 mod faults;
+mod idle;
 mod load;
+mod row_locks;
+mod settings;
 mod setup;
 mod transactions;
+mod upgrades;
 
-use harness::Postgres;
-use lock_runtime::LockManager;
+use futures_util::future::join_all;
+use harness::{Postgres, Proxy, eventually};
+use lock_runtime::{LockGuard, LockManager, LockRequest};
 use tokio_postgres::{Client, NoTls};
+
+use crate::support::SOON;
+
+/// `postgres::SCHEMA` of the release with version 3.
+const VERSION_3: &str = include_str!("postgres/version_3.sql");
+const APP: &str = "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA lock_runtime TO app";
+const LEASES: &str = "SELECT count(*) FROM lock_runtime.lease";
+const WAITERS: &str = "SELECT count(*) FROM lock_runtime.waiter";
 
 /// Starts a server and returns it with a manager that has used it.
 async fn setup() -> (Postgres, LockManager) {
@@ -28,4 +43,46 @@ async fn client(url: &str) -> Client {
 /// Returns the number in the only row of a query.
 async fn count(client: &Client, query: &str) -> i64 {
     client.query_one(query, &[]).await.unwrap().get(0)
+}
+
+/// Waits until a query returns this number.
+async fn until(client: &Client, query: &str, expected: i64) {
+    eventually(query, SOON * 4, async || count(client, query).await == expected).await;
+}
+
+/// Starts a server, runs statements as its superuser, and returns that connection.
+async fn prepare(statements: &[&str]) -> (Postgres, Client) {
+    let server = Postgres::start().await;
+    let owner = client(&server.url()).await;
+    for statement in statements {
+        owner.batch_execute(statement).await.unwrap();
+    }
+    (server, owner)
+}
+
+fn url_as(server: &Postgres, user: &str) -> String {
+    format!("postgres://{user}@{}/postgres", server.addr())
+}
+
+fn url_through(proxy: &Proxy) -> String {
+    format!("postgres://postgres@{}/postgres", proxy.addr())
+}
+
+/// Takes locks at the same time, each in a task of its own.
+async fn take_all(requests: impl Iterator<Item = LockRequest>) -> Vec<LockGuard> {
+    let guards = join_all(requests.map(|request| tokio::spawn(request.into_future()))).await;
+    guards.into_iter().map(|guard| guard.unwrap().unwrap()).collect()
+}
+
+async fn release_all(guards: Vec<LockGuard>) {
+    for released in join_all(guards.into_iter().map(|guard| tokio::spawn(guard.release()))).await {
+        released.unwrap().unwrap();
+    }
+}
+
+/// Ends the backends of all managers, which makes them report their statistics.
+async fn end_backends(owner: &Client) {
+    let end = "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity \
+               WHERE application_name LIKE 'lock-runtime:%'";
+    owner.batch_execute(end).await.unwrap();
 }

@@ -75,7 +75,7 @@ async fn keeps_the_place_of_a_waiter_over_a_short_outage() {
     }
     proxy.until_sent("lock_runtime.acquire").await; // it receives notifications by now
     let poll = proxy.until_sent("lock_runtime.acquire");
-    proxy.to_client(Mode::Hold);
+    proxy.lose_reply_to("lock_runtime.acquire");
     poll.await;
     proxy.refuse();
     proxy.cut();

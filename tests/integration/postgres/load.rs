@@ -21,11 +21,11 @@ async fn renews_thousands_of_leases_together() {
         guards.push(locks.lock(format!("k{number}")).ttl(ms(10_000)).await.unwrap());
     }
     let renewals = "SELECT coalesce(sum(calls), 0)::bigint FROM pg_stat_user_functions \
-                    WHERE funcname = 'renew'";
+                    WHERE funcname = 'renew_all'";
     let before = count(&owner, renewals).await;
     sleep(Duration::from_secs(SECONDS.unsigned_abs())).await;
     let renewals = count(&owner, renewals).await - before;
-    assert!(renewals <= 2 * SECONDS, "{renewals} statements in {SECONDS} s");
+    assert!((1..=2 * SECONDS).contains(&renewals), "{renewals} statements in {SECONDS} s");
     assert!(guards.iter().all(|guard| !guard.is_lost()));
     drop(guards);
     let left = "SELECT count(*) FROM lock_runtime.lease";

@@ -25,13 +25,13 @@ async fn exercise(locks: &LockManager) -> Duration {
 }
 
 #[tokio::test]
-async fn prints_the_schema_for_a_user_who_may_not_create_it() {
+async fn names_the_schema_for_a_user_who_may_not_create_it() {
     let server = Postgres::start().await;
     let owner = client(&server.url()).await;
     owner.batch_execute("CREATE ROLE app LOGIN").await.unwrap();
     let url = server.url().replace("//postgres@", "//app@");
     let error = LockManager::connect(&*url).await.unwrap_err().to_string();
-    assert!(error.contains("permission denied") && error.contains(postgres::SCHEMA), "{error}");
+    assert!(error.contains("permission denied") && error.contains("postgres::SCHEMA"), "{error}");
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     let error = LockManager::connect(&*url).await.unwrap_err().to_string();

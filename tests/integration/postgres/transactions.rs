@@ -94,3 +94,28 @@ async fn transactions_of_two_holders_never_overlap() {
     tasks.join_all().await;
     assert_eq!(count(&database, "SELECT left_over FROM stock").await, 80);
 }
+
+#[tokio::test]
+async fn names_the_transaction_that_keeps_a_lock() {
+    let (server, locks) = setup().await;
+    let (mut database, owner) = (client(&server.url()).await, client(&server.url()).await);
+    let backend = count(&database, "SELECT pg_backend_pid()::bigint").await;
+    let keeper = format!("an open transaction (backend {backend})");
+    let guard = locks.lock("k").await.unwrap();
+    let transaction = database.transaction().await.unwrap();
+    postgres::hold(&transaction, &guard.lease()).await.unwrap();
+    owner.batch_execute("UPDATE lock_runtime.lease SET expires_at = now()").await.unwrap();
+
+    let holder = locks.inspect("k").await.unwrap().expect("the lock is not free").holder;
+    assert_eq!((holder.kept_by.as_deref(), holder.expires_in), (Some(&*keeper), None));
+    assert_eq!(locks.list("").await.unwrap(), [("k".into(), holder.clone())]);
+    for error in [
+        locks.lock("k").await.unwrap_err(),
+        locks.lock("k").wait(ms(200)).await.unwrap_err(),
+        locks.force_release("k", &holder.token).await.unwrap_err(),
+    ] {
+        assert!(error.is_busy() && error.to_string().contains(&keeper), "{error}");
+    }
+    transaction.commit().await.unwrap();
+    assert_eq!(locks.holder("k").await.unwrap(), None);
+}

@@ -1,32 +1,31 @@
 //! [`Connector`]: how to connect to the database of a URL.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::config::{Host, SslMode};
-use tokio_postgres::{Client, Config, Socket};
+use tokio_postgres::{Client, Config};
 
-use super::connection::{self, Connection};
+use super::connection::Connection;
+use super::error::{explain, text};
+use super::schema::{HANDSHAKE, Migrator};
+use super::session::{Driver, Session, Tls};
 use crate::store::options::Options;
 use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::pool::Connect;
-use crate::store::remote::{SharedError as _, authority};
+use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority};
 use crate::sync::timed_out;
 use crate::token::connection_name;
 
-#[cfg(feature = "postgres-tls")]
-pub(super) type Tls = tokio_postgres_rustls::MakeRustlsConnect;
-#[cfg(not(feature = "postgres-tls"))]
-pub(super) type Tls = tokio_postgres::NoTls;
-
-type Stream = <Tls as tokio_postgres::tls::MakeTlsConnect<Socket>>::Stream;
 /// A client, and the connection that its caller has to drive.
-type Opened = (Client, tokio_postgres::Connection<Socket, Stream>);
+type Opened = (Client, Driver);
 
 /// Connects to a database.
+#[derive(Clone)]
 pub(super) struct Connector {
     /// The address without user, password and options.
     name: String,
@@ -35,6 +34,7 @@ pub(super) struct Connector {
     tls: Tls,
     credentials: Option<Credentials>,
     timeout: Duration,
+    migrator: Arc<Migrator>,
 }
 
 /// Omits the settings, which include the password.
@@ -63,6 +63,9 @@ impl Connector {
         for host in &mut hosts {
             // A host may have several addresses, which are tried in order.
             host.connect_timeout(options.timeout / 2);
+            if host.get_keepalives_idle() == Config::new().get_keepalives_idle() {
+                host.keepalives_idle(KEEP_ALIVE);
+            }
             if host.get_application_name().is_none() {
                 host.application_name(connection_name());
             }
@@ -76,7 +79,9 @@ impl Connector {
             return Err(what.to_owned());
         }
         let (credentials, timeout) = (options.credentials.clone(), options.timeout);
-        Ok(Self { name: name(&config), hosts, tls, credentials, timeout })
+        let name = name(&config);
+        let migrator = Arc::new(Migrator::new(name.clone(), timeout));
+        Ok(Self { name, hosts, tls, credentials, timeout, migrator })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -98,10 +103,7 @@ impl Connector {
         }
         match timeout(self.timeout, self.open_first(&hosts)).await {
             Ok(Ok(opened)) => Ok(opened),
-            Ok(Err(error)) => {
-                let error = connection::explain(&error);
-                Err(if error.may_have_run() { error.not_sent() } else { error })
-            }
+            Ok(Err(error)) => Err(not_sent(explain(&error))),
             Err(_) => Err(RemoteError::not_executed(timed_out("no connection"))),
         }
     }
@@ -139,17 +141,25 @@ impl Connect for Connector {
 
     /// The application may provide the login.
     fn limit(&self) -> Duration {
-        self.timeout * 2
+        self.timeout * (2 + HANDSHAKE)
     }
 
     async fn connect(&self) -> Result<Connection, RemoteError> {
-        let (client, connection) = self.open().await?;
-        Ok(Connection::new(client, connection, Tls::clone(&self.tls), self.timeout))
+        let (client, driver) = self.open().await?;
+        let mut session = Session::new(client, driver, Tls::clone(&self.tls));
+        let database = self.migrator.handshake(&session.client).await.map_err(not_sent)?;
+        session.reads_committed = database.reads_committed;
+        Ok(Connection::new(session, database.dialect, self.timeout))
     }
 
     fn is_healthy(connection: &Connection) -> bool {
         connection.is_healthy()
     }
+}
+
+/// No request has run on a connection that was not made.
+fn not_sent(error: RemoteError) -> RemoteError {
+    if error.may_have_run() { error.not_sent() } else { error }
 }
 
 /// Returns the address of a database without user, password and options.
@@ -184,12 +194,14 @@ fn parse(url: &str) -> Result<Config, String> {
     {
         return Err("`/`, `?` or `#` comes before the `@`".to_owned());
     }
+    // The login ends at the last `@`. The parser would take the rest of a password for the host, which errors show.
+    let url = url.replacen('@', "%40", url.matches('@').count().saturating_sub(1));
     // TLS always verifies the server, as these two modes of libpq do.
     let url = url.replace("sslmode=verify-full", "sslmode=require");
     let config: Config = url
         .replace("sslmode=verify-ca", "sslmode=require")
         .parse()
-        .map_err(|error: tokio_postgres::Error| connection::text(&error))?;
+        .map_err(|error: tokio_postgres::Error| text(&error))?;
     if config.get_hosts().is_empty() {
         return Err("it names no host".to_owned());
     }
@@ -209,10 +221,18 @@ mod tests {
         for (url, name) in [
             ("postgres://app:s3cret@db/shop", "postgres://db:5432/shop"),
             ("postgresql://app@a:1,[::1]:2/shop?connect_timeout=3", "postgres://a:1,[::1]:2/shop"),
+            ("postgres://app@srv:p@s3cret@db/shop", "postgres://db:5432/shop"),
             ("postgres://app@db", "postgres://db:5432/app"),
         ] {
             assert_eq!(open(url).unwrap().name(), name);
         }
+    }
+
+    #[test]
+    fn keeps_connections_alive_unless_the_url_decides() {
+        let idle = |url| open(url).unwrap().hosts[0].get_keepalives_idle();
+        assert_eq!(idle("postgres://db"), KEEP_ALIVE);
+        assert_eq!(idle("postgres://db?keepalives_idle=7"), Duration::from_secs(7));
     }
 
     #[test]

@@ -8,13 +8,16 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout, timeout_at};
-use tokio_postgres::AsyncMessage;
-use tokio_postgres::types::Type;
+use tokio_postgres::{AsyncMessage, Client, Row};
 
+use super::connection::Connection;
 use super::connector::Connector;
+use super::error::explain;
+use super::statement::{Statement, only_row, read};
 use crate::fence::Fence;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::pool::Pool;
+use crate::store::remote::sender::Lane;
 use crate::store::waiter::Message;
 use crate::sync::lock;
 use crate::token::{Token, connection_name};
@@ -25,13 +28,15 @@ const PROBE: &str = "probe";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The delay while notifications do not arrive, which a retry seldom changes.
 const LONG_DELAY: Duration = Duration::from_secs(60);
+/// How often backends are compared. A busy pooler may look like a direct connection by chance.
+const COMPARISONS: u32 = 4;
 
 /// Receives notifications while there are waiters.
 #[derive(Debug)]
 pub(super) struct Listener {
     connector: Connector,
     /// The channel of this manager.
-    channel: String,
+    channel: Arc<str>,
     waiters: Mutex<BTreeMap<String, Arc<Notify>>>,
     state: watch::Sender<State>,
     /// Notified when there is a waiter.
@@ -83,15 +88,15 @@ impl Listener {
         let number = Token::random().map_or(0, |token| token.seed());
         Self {
             connector,
-            channel: format!("{}:{number:x}", connection_name()),
+            channel: format!("{}:{number:x}", connection_name()).into(),
             waiters: Mutex::default(),
             state: watch::Sender::new(State::Idle),
             wanted: Notify::new(),
         }
     }
 
-    pub(super) fn channel(&self) -> &str {
-        &self.channel
+    pub(super) fn channel(&self) -> Arc<str> {
+        Arc::clone(&self.channel)
     }
 
     pub(super) fn is_listening(&self) -> bool {
@@ -163,26 +168,47 @@ impl Listener {
     }
 
     /// Subscribes to the channel, and returns whether a notification from another connection arrives.
-    async fn probe(
-        &self,
-        client: &tokio_postgres::Client,
-        pool: &Pool<Connector>,
-    ) -> Result<bool, RemoteError> {
+    async fn probe(&self, client: &Client, pool: &Pool<Connector>) -> Result<bool, RemoteError> {
+        let other = pool.connection().await?;
+        if self.is_pooled(client, &other).await? {
+            return Ok(false);
+        }
         let arrived = Arc::new(Notify::new());
         lock(&self.waiters).insert(PROBE.to_owned(), Arc::clone(&arrived));
         let probed = async {
-            let listen = format!("LISTEN \"{}\"", self.channel);
-            let listening = timeout(self.connector.timeout(), client.batch_execute(&listen)).await;
-            let listening = listening.map_err(|_| RemoteError::no_reply())?;
-            listening.map_err(|error| super::connection::explain(&error))?;
-            let (channel, other) = (self.channel.as_str(), pool.connection().await?);
-            let parameters = [(&channel as _, Type::TEXT), (&PROBE as _, Type::TEXT)];
-            other.query("SELECT pg_notify($1, $2)", &parameters).await?;
-            Ok(timeout(self.connector.timeout(), arrived.notified()).await.is_ok())
+            self.query(client, &format!("LISTEN \"{}\"", self.channel)).await?;
+            let notify = Statement::new("SELECT pg_notify($1, $2)");
+            other.query(Lane::Other, notify.bind_text(&self.channel).bind_text(PROBE)).await?;
+            let is_delivered = timeout(self.connector.timeout(), arrived.notified()).await.is_ok();
+            if !is_delivered {
+                self.query(client, &format!("UNLISTEN \"{}\"", self.channel)).await?;
+            }
+            Ok(is_delivered)
         };
         let probed = probed.await;
         lock(&self.waiters).remove(PROBE);
         probed
+    }
+
+    /// Whether the client's backend changes, or also serves another connection. A subscription would then stay with
+    /// a backend that other applications use.
+    async fn is_pooled(&self, client: &Client, other: &Connection) -> Result<bool, RemoteError> {
+        const BACKEND: &str = "SELECT pg_backend_pid()";
+        let backend = |rows: Vec<Row>| read::<i32>(only_row(&rows)?, "pg_backend_pid");
+        let own = backend(self.query(client, BACKEND).await?)?;
+        for _ in 0..COMPARISONS {
+            if backend(other.query(Lane::Other, Statement::new(BACKEND)).await?)? == own
+                || backend(self.query(client, BACKEND).await?)? != own
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn query(&self, client: &Client, sql: &str) -> Result<Vec<Row>, RemoteError> {
+        let rows = timeout(self.connector.timeout(), client.query_typed(sql, &[])).await;
+        rows.map_err(|_| RemoteError::no_reply())?.map_err(|error| explain(&error))
     }
 
     fn deliver(&self, payload: &str) {

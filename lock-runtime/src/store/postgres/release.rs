@@ -1,0 +1,49 @@
+//! Releasing a lock.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::batch::Request;
+use super::connection::Connection;
+use super::error::Failure;
+use super::statement::{read, read_keeper, unexpected};
+use crate::store::remote::error::{Kind, RemoteError};
+use crate::store::remote::sender::Lane;
+use crate::store::{Owned, Release, Standing};
+
+/// The longest delay of a release that waits for a rollback.
+const LONGEST_ROLLBACK: Duration = Duration::from_millis(64);
+
+/// Releases a lock. A body that returns early drops its transaction, and the rollback may arrive after the
+/// release, so the release is repeated for a moment.
+pub(super) async fn release_on(
+    connection: &Connection,
+    release: &Release,
+) -> Result<Owned, RemoteError> {
+    // The replies of a batch go by token, and the holder may release the same one.
+    let may_share = release.standing != Standing::Revoked;
+    let request = |manner| Request::Release(release.clone(), manner);
+    let mut delay = Duration::from_millis(1);
+    loop {
+        let row = match connection.change(Lane::Release, may_share, request).await {
+            Err(Failure::InvalidKey(_)) => return Ok(Owned::No),
+            sent => sent?.reply,
+        };
+        match read(&row, "outcome")? {
+            "held" => return Ok(Owned::Yes),
+            "lost" => return Ok(Owned::No),
+            "kept" if delay < LONGEST_ROLLBACK => sleep(delay).await,
+            "kept" => {
+                let keeper = read_keeper(&row)?;
+                let what = format!(
+                    "{keeper} keeps the lock; end a transaction that relies on the lease first"
+                );
+                return Err(RemoteError::new(Kind::NotExecuted, what));
+            }
+            "locked" => return Err(Failure::Conflict.into()),
+            outcome => return Err(unexpected(outcome)),
+        }
+        delay *= 2;
+    }
+}

@@ -1,0 +1,102 @@
+//! [`Renewer`]: renews leases, so that neither a locked row nor a silent connection costs healthy ones.
+
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::types::Type;
+
+use super::batch::{Reply, distribute};
+use super::connection::Connection;
+use super::connector::Connector;
+use super::error::Failure;
+use super::statement::{Statement, millis, only_row, read, unexpected};
+use crate::store::remote::error::RemoteError;
+use crate::store::remote::pool::{Connect as _, Pool};
+use crate::store::remote::sender::Lane;
+use crate::store::{Owned, Renewal, Report};
+
+/// After which part of its ttl a renewal without a reply is also sent on a new connection. A short lease would be
+/// over before a timeout shows that the usual one is dead.
+const SPARE_AFTER: u32 = 12;
+/// Which part of the ttl that connection has for its reply; after that, the lease is over.
+const SPARE_LIMIT: u32 = 4;
+
+#[derive(Debug)]
+pub(super) struct Renewer {
+    /// Opens one spare connection at a time.
+    spare: Mutex<Connector>,
+    /// Lets one statement at a time wait for locked rows, because it delays all behind it.
+    waiting: Mutex<()>,
+}
+
+impl Renewer {
+    pub(super) fn new(connector: Connector) -> Self {
+        Self { spare: Mutex::new(connector), waiting: Mutex::default() }
+    }
+
+    /// Renews the leases whose rows are not locked, and then waits a moment for the others.
+    pub(super) async fn renew(
+        &self,
+        pool: &Pool<Connector>,
+        leases: &[Renewal],
+        report: &Report<'_>,
+    ) {
+        let report = |index, owned: Result<Owned, Failure>| {
+            report(index, owned.map_err(|failure| RemoteError::from(failure).into()));
+        };
+        let patience = leases.iter().map(|lease| lease.patience).min().unwrap_or_default();
+        let usual = async { send(&pool.connection_within(patience).await?, leases, false).await };
+        let reply = tokio::select! {
+            biased;
+            reply = usual => reply,
+            Some(reply @ Ok(_)) = self.send_on_spare(leases) => reply,
+        };
+        let (mut indexes, mut locked) = (Vec::new(), Vec::new());
+        for (index, (lease, owned)) in leases.iter().zip(outcomes(reply, leases)).enumerate() {
+            if matches!(owned, Err(Failure::Conflict)) {
+                indexes.push(index);
+                locked.push(lease.clone());
+            } else {
+                report(index, owned);
+            }
+        }
+        if !locked.is_empty() {
+            let turn = self.waiting.try_lock();
+            let reply =
+                async { send(&pool.connection().await?, &locked, turn.is_ok()).await }.await;
+            for (index, owned) in indexes.into_iter().zip(outcomes(reply, &locked)) {
+                report(index, owned);
+            }
+        }
+    }
+
+    async fn send_on_spare(&self, leases: &[Renewal]) -> Option<Reply> {
+        let ttl: Duration = leases.iter().map(|lease| lease.ttl).min()?;
+        sleep(ttl / SPARE_AFTER).await;
+        let renew = async {
+            let connector = self.spare.lock().await;
+            send(&connector.connect().await?, leases, false).await
+        };
+        timeout(ttl / SPARE_LIMIT, Box::pin(renew)).await.ok()
+    }
+}
+
+async fn send(connection: &Connection, leases: &[Renewal], may_wait: bool) -> Reply {
+    let keys = leases.iter().map(|lease| lease.key.as_str());
+    let statement = Statement::for_keys(connection.dialect.renew, keys)
+        .bind_all(Type::TEXT_ARRAY, leases.iter().map(|lease| lease.token.to_string()))
+        .bind_all(Type::INT8_ARRAY, leases.iter().map(|lease| millis(lease.ttl)))
+        .bind(Type::BOOL, may_wait);
+    connection.query(Lane::Renewal, statement).await
+}
+
+fn outcomes(reply: Reply, leases: &[Renewal]) -> Vec<Result<Owned, Failure>> {
+    let outcome = |reply: Reply| match read(only_row(&reply?)?, "outcome")? {
+        "held" => Ok(Owned::Yes),
+        "lost" => Ok(Owned::No),
+        "locked" => Err(Failure::Conflict),
+        outcome => Err(unexpected(outcome).into()),
+    };
+    distribute(reply, leases.iter().map(|lease| &lease.token)).into_iter().map(outcome).collect()
+}

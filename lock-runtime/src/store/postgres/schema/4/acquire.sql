@@ -1,0 +1,162 @@
+
+-- Returns a number greater than all before it, and at least the time: a standby that was promoted may have
+-- missed the last grants, but a clock is ahead of any count of grants.
+CREATE OR REPLACE FUNCTION lock_runtime.next_fence(wanted text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+  number bigint := extract(epoch FROM clock_timestamp()) * 1000000;
+BEGIN
+  INSERT INTO lock_runtime.fence AS fence (slot, last) VALUES (hashtext(wanted) & 1023, number)
+  ON CONFLICT (slot) DO UPDATE SET last = greatest(fence.last + 1, excluded.last)
+  RETURNING last INTO number;
+  RETURN number;
+END
+$$;
+
+-- Serves a request for a lock that has a row. A repeated request keeps its place in the queue.
+-- interval_ms  the poll interval of the first waiter; null: leave the queue
+-- outcome      `granted`, `queued`, `busy` or `locked`
+-- free_in_ms   when the lock is free unless it is renewed; for `busy` and `locked`, null if a transaction keeps it
+CREATE OR REPLACE FUNCTION lock_runtime.contend(
+  wanted text, claimant text, ttl_ms bigint, interval_ms bigint, inbox text, may_wait boolean,
+  OUT outcome text, OUT holder text, OUT free_in_ms bigint, OUT seat bigint, OUT poll_in_ms bigint
+)
+LANGUAGE plpgsql AS $$
+DECLARE
+  held lock_runtime.lease;
+  is_kept boolean := false;
+  rank bigint;
+BEGIN
+  -- A request that neither joins nor leaves the queue only has to read.
+  IF interval_ms IS NULL THEN
+    SELECT 'busy', token, extract(epoch FROM expires_at - clock_timestamp()) * 1000 INTO outcome, holder, free_in_ms
+    FROM lock_runtime.lease
+    WHERE key = wanted AND token <> claimant AND expires_at > clock_timestamp()
+      AND NOT EXISTS (SELECT FROM lock_runtime.waiter WHERE token = claimant);
+    IF FOUND THEN
+      RETURN;
+    END IF;
+  END IF;
+
+  held := lock_runtime.lock_lease(wanted, may_wait);
+  IF held.key IS NULL THEN
+    outcome := 'locked';
+    SELECT token, nullif(greatest(extract(epoch FROM expires_at - clock_timestamp()) * 1000, 0), 0)
+    INTO holder, free_in_ms FROM lock_runtime.lease WHERE key = wanted;
+    RETURN;
+  END IF;
+
+  IF held.expires_at <= clock_timestamp() THEN
+    PERFORM FROM lock_runtime.lease WHERE token = held.token FOR UPDATE SKIP LOCKED;
+    is_kept := NOT FOUND;
+    IF NOT is_kept THEN
+      IF lock_runtime.hand_over(wanted, claimant) <> claimant THEN
+        SELECT * INTO held FROM lock_runtime.lease WHERE key = wanted;
+      ELSE
+        outcome := 'granted';
+      END IF;
+    END IF;
+  ELSIF held.token = claimant AND NOT held.is_released THEN
+    outcome := 'granted';
+  END IF;
+  IF outcome = 'granted' THEN
+    UPDATE lock_runtime.lease
+    SET token = claimant, fence = NULL, is_released = false, expires_at = clock_timestamp() + ttl_ms * interval '1 ms'
+    WHERE token = held.token;
+    RETURN;
+  END IF;
+
+  holder := held.token;
+  free_in_ms := CASE WHEN NOT is_kept THEN extract(epoch FROM held.expires_at - clock_timestamp()) * 1000 END;
+  IF interval_ms IS NULL THEN
+    outcome := 'busy';
+    DELETE FROM lock_runtime.waiter WHERE token = claimant;
+    RETURN;
+  END IF;
+
+  outcome := 'queued';
+  SELECT place INTO seat FROM lock_runtime.waiter WHERE token = claimant;
+  SELECT count(*) INTO rank
+  FROM (SELECT place FROM lock_runtime.waiter WHERE key = wanted ORDER BY place LIMIT 100) AS head
+  WHERE seat IS NULL OR place < seat;
+  -- The deeper the place, the slower, and only the first waiters poll when the lease or the transaction may end.
+  poll_in_ms := least(interval_ms + 60 * rank, 5000);
+  free_in_ms := CASE WHEN rank < 8 THEN coalesce(free_in_ms, 100) END;
+  INSERT INTO lock_runtime.waiter (key, token, channel, poll_ms, alive_until)
+  VALUES (wanted, claimant, inbox, poll_in_ms, clock_timestamp() + 3 * poll_in_ms * interval '1 ms')
+  ON CONFLICT (token) DO UPDATE SET poll_ms = excluded.poll_ms, alive_until = excluded.alive_until
+  RETURNING place INTO seat;
+END
+$$;
+
+-- Takes locks, or joins their queues. Arguments and outcomes are those of `contend`; `number` is the fence.
+-- patience  how long to wait for an uncommitted lease or a fence slot, which cannot be skipped
+CREATE OR REPLACE FUNCTION lock_runtime.acquire_all(
+  keys text[], tokens text[], may_wait boolean[], ttls_ms bigint[], are_fenced boolean[], intervals_ms bigint[],
+  inbox text, patience text
+) RETURNS TABLE (
+  claimant text, outcome text, number bigint, holder text, free_in_ms bigint, seat bigint, poll_in_ms bigint,
+  keeper integer
+)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+  granted text[];
+  request record;
+  reply record;
+BEGIN
+  PERFORM lock_runtime.authorize(), set_config('lock_timeout', patience, true);
+  WITH taken AS (
+    INSERT INTO lock_runtime.lease (key, token, expires_at)
+    SELECT key, token, clock_timestamp() + ttl_ms * interval '1 ms'
+    FROM unnest(keys, tokens, ttls_ms) WITH ORDINALITY AS batch (key, token, ttl_ms, arrival)
+    -- `ON CONFLICT` alone would wait for a transaction that has changed the row.
+    WHERE (SELECT true FROM lock_runtime.lease WHERE lease.key = batch.key) IS NULL
+    ORDER BY key COLLATE "C", arrival
+    ON CONFLICT (key) DO NOTHING
+    RETURNING token
+  )
+  SELECT ARRAY(SELECT token FROM taken) INTO granted;
+
+  IF cardinality(granted) < cardinality(tokens) THEN
+    FOR request IN
+      SELECT * FROM unnest(keys, tokens) WITH ORDINALITY AS batch (key, token, arrival)
+      WHERE token <> ALL (granted) ORDER BY key COLLATE "C", arrival
+    LOOP
+      reply := lock_runtime.contend(
+        request.key, request.token, ttls_ms[request.arrival], intervals_ms[request.arrival], inbox,
+        may_wait[request.arrival]
+      );
+      IF reply.outcome = 'granted' THEN
+        granted := granted || request.token;
+      ELSE
+        RETURN QUERY
+        SELECT request.token, reply.outcome, number, reply.holder, reply.free_in_ms, reply.seat, reply.poll_in_ms,
+          CASE WHEN reply.outcome = 'busy' AND reply.free_in_ms IS NULL THEN lock_runtime.keeper(reply.holder) END;
+      END IF;
+    END LOOP;
+  END IF;
+  IF granted = '{}' THEN
+    SET LOCAL synchronous_commit = off; -- if the server forgets a place in a crash, the waiter polls again
+    RETURN;
+  END IF;
+
+  PERFORM lock_runtime.commit_durably();
+  outcome := 'granted';
+  IF true <> ALL (are_fenced) THEN
+    FOREACH claimant IN ARRAY granted LOOP
+      RETURN NEXT;
+    END LOOP;
+    RETURN;
+  END IF;
+  FOR request IN
+    SELECT * FROM unnest(keys, tokens, are_fenced) AS batch (key, token, is_fenced)
+    WHERE token = ANY (granted) ORDER BY hashtext(key) & 1023, array_position(granted, token)
+  LOOP
+    claimant := request.token;
+    number := CASE WHEN request.is_fenced THEN lock_runtime.next_fence(request.key) END;
+    UPDATE lock_runtime.lease SET fence = number WHERE token = claimant AND request.is_fenced;
+    RETURN NEXT;
+  END LOOP;
+END
+$$;

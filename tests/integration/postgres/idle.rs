@@ -1,0 +1,87 @@
+//! What happens between locks: expired rows, silence, and connections that were forgotten.
+
+use harness::{Mode, Postgres, Proxy};
+use lock_runtime::{LockManager, postgres};
+use tokio::time::sleep;
+
+use super::{
+    LEASES, WAITERS, client, count, prepare, release_all, setup, take_all, until, url_through,
+};
+use crate::support::ms;
+
+/// Returns a manager whose connections through a proxy are both open.
+async fn behind_proxy() -> (Postgres, Proxy, LockManager) {
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    drop(locks.lock("warm").await.unwrap());
+    until(&client(&server.url()).await, LEASES, 0).await;
+    (server, proxy, locks)
+}
+
+#[tokio::test]
+async fn deletes_rows_after_their_minimum_hold() {
+    let (server, locks) = setup().await;
+    let requests = (0..1_200).map(|n| locks.lock(format!("k{n}")).min_hold(ms(2_000)));
+    release_all(take_all(requests).await).await;
+    until(&client(&server.url()).await, LEASES, 0).await;
+}
+
+#[tokio::test]
+async fn deletes_only_the_rows_of_dead_clients() {
+    let (server, owner) = prepare(&[
+        postgres::SCHEMA,
+        "INSERT INTO lock_runtime.lease SELECT n, n, NULL, now() FROM generate_series(1, 3500) n",
+        "UPDATE lock_runtime.lease SET expires_at = now() + '1h' WHERE key = '1'",
+        "INSERT INTO lock_runtime.waiter (key, token, channel, poll_ms, alive_until) \
+         VALUES (2, 'live', '', 1, now() + '1h'), (4, 'dead', '', 1, now())",
+        "BEGIN; SELECT FROM lock_runtime.lease WHERE key = '3' FOR KEY SHARE",
+    ])
+    .await;
+    let _locks = LockManager::connect(server.url()).await.unwrap();
+    until(&owner, LEASES, 3).await;
+    assert_eq!(count(&owner, "SELECT max(key::bigint) FROM lock_runtime.lease").await, 3);
+    assert_eq!(count(&owner, WAITERS).await, 1);
+}
+
+#[tokio::test]
+async fn sends_nothing_without_locks() {
+    let (_server, proxy, _locks) = behind_proxy().await;
+    sleep(ms(1_000)).await;
+    let sent = proxy.sent_by_clients();
+    sleep(ms(5_500)).await;
+    assert_eq!(proxy.sent_by_clients(), sent);
+}
+
+#[tokio::test]
+async fn runs_a_job_after_its_connections_were_forgotten() {
+    let (_server, proxy, locks) = behind_proxy().await;
+    sleep(ms(1_200)).await;
+    proxy.forget_connections();
+    locks.lock("k").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn renews_a_lease_that_is_shorter_than_the_timeout() {
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let builder = LockManager::builder().timeout(ms(10_000));
+    let locks = builder.connect(url_through(&proxy)).await.unwrap();
+    let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
+    proxy.until_sent("SELECT 1").await; // on the connection for renewals
+    proxy.forget_connections();
+    guard.run(sleep(ms(3_500))).await.unwrap();
+}
+
+#[tokio::test]
+async fn keeps_the_first_lease_after_a_black_hole() {
+    let (_server, proxy, locks) = behind_proxy().await;
+    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
+    proxy.both_ways(Mode::Lose);
+    guard.run(sleep(ms(2_000))).await.unwrap_err();
+    drop(guard);
+    sleep(ms(1_000)).await;
+    proxy.both_ways(Mode::Pass);
+    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
+    guard.run(sleep(ms(1_200))).await.unwrap();
+}

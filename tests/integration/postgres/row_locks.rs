@@ -1,0 +1,91 @@
+//! Rows that other transactions have locked.
+
+use futures_util::future::join_all;
+use harness::Postgres;
+use lock_runtime::{LockManager, LossCause};
+use tokio::time::sleep;
+
+use super::{WAITERS, client, count, end_backends, release_all, setup, take_all, until};
+use crate::support::{SOON, ms};
+
+#[tokio::test]
+async fn uncommitted_release_affects_only_its_key() {
+    let (server, locks) = setup().await;
+    let operator = client(&server.url()).await;
+    let mut guards = take_all((0..50).map(|n| locks.lock(format!("k{n}")).ttl(ms(3_000)))).await;
+    let release = "BEGIN; SELECT lock_runtime.release(key, token, NULL, true) \
+                   FROM lock_runtime.lease WHERE key = 'k0'";
+    operator.batch_execute(release).await.unwrap();
+    let waiting = tokio::spawn(locks.lock("k0").wait(SOON * 6).into_future());
+
+    assert_eq!(guards.remove(0).lost().await, LossCause::Expired);
+    guards[0].run(sleep(ms(500))).await.unwrap();
+    guards.extend(take_all((0..50).map(|n| locks.lock(format!("free{n}")).fenced())).await);
+    release_all(guards).await;
+    let error = locks.lock("k0").await.unwrap_err();
+    assert!(error.is_busy() && error.to_string().contains("an open transaction"), "{error}");
+    operator.batch_execute("COMMIT").await.unwrap();
+    waiting.await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn uncommitted_grant_affects_only_its_key() {
+    let (server, locks) = setup().await;
+    let operator = client(&server.url()).await;
+    let take = "BEGIN; SELECT lock_runtime.acquire('k7', 'operator', 60000, false, NULL, '')";
+    operator.batch_execute(take).await.unwrap();
+    let results = join_all((0..30).map(|n| locks.lock(format!("k{n}")).into_future())).await;
+    for (n, result) in results.iter().enumerate() {
+        assert_eq!(result.is_err(), n == 7, "{result:?}");
+    }
+}
+
+#[tokio::test]
+async fn hands_over_to_a_waiter_that_joins_during_the_release() {
+    let server = Postgres::start().await;
+    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let waiter = client(&server.url()).await;
+    let mut guards = take_all((0..20).map(|n| locks.lock(format!("k{n}")))).await;
+    let join = "BEGIN; SELECT lock_runtime.acquire('k0', 'waiter', 60000, false, 5000, 'inbox')";
+    waiter.batch_execute(join).await.unwrap();
+    let releasing = tokio::spawn(guards.remove(0).release());
+    release_all(guards).await;
+    waiter.batch_execute("COMMIT").await.unwrap();
+    releasing.await.unwrap().unwrap();
+    assert_eq!(&*locks.holder("k0").await.unwrap().unwrap().token, "waiter");
+    until(&waiter, WAITERS, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fenced_requests_do_not_deadlock() {
+    let server = Postgres::start_with(&["deadlock_timeout=100ms"]).await;
+    let connect = |_| LockManager::builder().timeout(SOON).connect(server.url());
+    let managers = join_all((0..6).map(connect)).await;
+    let turns = managers.iter().map(|locks| locks.as_ref().unwrap()).enumerate();
+    for _ in 0..4 {
+        join_all(turns.clone().map(async |(own, locks)| {
+            locks.lock("k").fenced().wait(SOON * 4).await.unwrap().release().await.unwrap();
+            let batch = (0..200).map(|n| locks.lock(format!("{own}:{n}")).fenced());
+            release_all(take_all(batch).await).await;
+        }))
+        .await;
+    }
+    let owner = client(&server.url()).await;
+    end_backends(&owner).await;
+    assert_eq!(count(&owner, "SELECT sum(deadlocks)::bigint FROM pg_stat_database").await, 0);
+}
+
+/// With the other order, this transaction and the request would wait for each other.
+#[tokio::test]
+async fn locks_the_lease_before_the_fence_slot() {
+    let server = Postgres::start().await;
+    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let other = client(&server.url()).await;
+    let take = "BEGIN; SELECT lock_runtime.acquire('k', 'other', 60000, false, NULL, '')";
+    other.batch_execute(take).await.unwrap();
+    let request = tokio::spawn(locks.lock("k").fenced().into_future());
+    until(&other, "SELECT count(*) FROM pg_locks WHERE NOT granted", 1).await;
+    let fence = "SET lock_timeout = 1; SELECT lock_runtime.next_fence('k'); COMMIT";
+    other.batch_execute(fence).await.unwrap();
+    assert!(request.await.unwrap().unwrap_err().is_busy());
+}

@@ -1,0 +1,111 @@
+//! Roles, defaults and limits of the server.
+
+use futures_util::future::join_all;
+use harness::{PgBouncer, Postgres};
+use lock_runtime::{LockError, LockManager, postgres};
+use tokio_postgres::error::SqlState;
+
+use super::{client, count, prepare, release_all, setup, take_all, url_as};
+use crate::support::ms;
+
+#[tokio::test]
+async fn read_only_role_sees_locks_and_changes_none() {
+    let (server, locks) = setup().await;
+    let owner = client(&server.url()).await;
+    owner.batch_execute("CREATE ROLE reader LOGIN IN ROLE pg_read_all_data").await.unwrap();
+    let _guard = locks.lock("k").await.unwrap();
+    let reader = client(&url_as(&server, "reader")).await;
+    for call in [
+        "release(key, token, NULL, true)",
+        "leave(key, token, NULL, true, false)",
+        "renew(ARRAY[key], ARRAY[token], '{0}')",
+        "acquire(key, token, 0, false, NULL, '')",
+        "hold(key, token)",
+        "hand_over(key, NULL)",
+        "next_fence(key)",
+        "sweep('')",
+    ] {
+        let statement = format!("SELECT lock_runtime.{call} FROM lock_runtime.lease");
+        let error = reader.batch_execute(&statement).await.expect_err(call);
+        assert_eq!(error.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE), "{call}");
+    }
+    let reader = LockManager::connect(url_as(&server, "reader")).await.unwrap();
+    assert_eq!(reader.list("").await.unwrap().len(), 1);
+
+    let grant = "CREATE ROLE apps ROLE reader; GRANT USAGE ON SCHEMA lock_runtime TO apps";
+    owner.batch_execute(grant).await.unwrap();
+    reader.lock("other").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn runs_as_read_committed_whatever_the_default_is() {
+    let (server, _) = prepare(&[
+        postgres::SCHEMA,
+        "ALTER ROLE postgres SET default_transaction_isolation = serializable",
+        "ALTER TABLE lock_runtime.lease \
+         ADD CHECK (current_setting('transaction_isolation') = 'read committed')",
+    ])
+    .await;
+    let pooler = PgBouncer::start(&server).await;
+    for url in [server.url(), pooler.url()] {
+        let locks = LockManager::connect(&*url).await.unwrap();
+        release_all(take_all((0..300).map(|n| locks.lock(format!("k{n}")).fenced())).await).await;
+        let default =
+            "SELECT count(*) WHERE current_setting('transaction_isolation') = 'serializable'";
+        assert_eq!(count(&client(&url).await, default).await, 1);
+    }
+}
+
+#[tokio::test]
+async fn leaves_no_subscription_on_pooled_connections() {
+    let server = Postgres::start().await;
+    let pooler = PgBouncer::start(&server).await;
+    let locks = LockManager::connect(pooler.url()).await.unwrap();
+    let _guard = locks.lock("k").await.unwrap();
+    assert!(locks.lock("k").wait(ms(1_500)).await.unwrap_err().is_busy());
+    let mut transactions = Vec::new();
+    for _ in 0..6 {
+        let pooled = client(&pooler.url()).await;
+        pooled.batch_execute("BEGIN").await.unwrap();
+        assert_eq!(count(&pooled, "SELECT count(*) FROM pg_listening_channels()").await, 0);
+        transactions.push(pooled);
+    }
+}
+
+#[tokio::test]
+async fn refuses_only_the_keys_that_the_database_cannot_keep() {
+    let (server, _) = prepare(&["CREATE DATABASE latin ENCODING LATIN1 TEMPLATE template0"]).await;
+    let url = format!("postgres://postgres@{}/latin", server.addr());
+    let (locks, mut database) = (LockManager::connect(&*url).await.unwrap(), client(&url).await);
+    let random = |length| (0..length).map(|_| fastrand::alphanumeric()).collect::<String>();
+    let keys = [
+        ("é'\\\"{,}".to_owned(), None),
+        ("a\0b".to_owned(), Some("NUL")),
+        (random(2_684), None),
+        (random(2_800), Some("2684 bytes")),
+        ("k".repeat(4_000), None),
+        ("🍺".to_owned(), Some("LATIN1")),
+    ];
+    let results = join_all(keys.iter().map(|(key, _)| locks.lock(key.clone()).into_future())).await;
+    for ((key, limit), result) in keys.into_iter().zip(results) {
+        if let Some(limit) = limit {
+            let error = result.unwrap_err();
+            assert!(matches!(error, LockError::InvalidKey { .. }), "{error}");
+            assert!(error.to_string().contains(limit), "{error}");
+            assert_eq!(locks.list(&key).await.unwrap(), []);
+        } else {
+            let (guard, transaction) = (result.unwrap(), database.transaction().await.unwrap());
+            postgres::hold(&transaction, &guard.lease()).await.unwrap();
+            assert!(locks.lock(key).wait(ms(100)).await.unwrap_err().is_busy());
+        }
+    }
+}
+
+#[tokio::test]
+async fn takes_an_at_sign_as_part_of_the_login() {
+    let (server, _) = prepare(&["CREATE ROLE \"app@srv\" LOGIN SUPERUSER"]).await;
+    let url = url_as(&server, "nobody:p@Secret99") + "?hostaddr=127.0.0.1";
+    let error = LockManager::connect(&*url).await.unwrap_err();
+    assert!(!format!("{error} {error:?}").contains("Secret99"), "{error}");
+    LockManager::connect(url.replace("nobody", "app@srv")).await.unwrap();
+}
