@@ -157,10 +157,10 @@ impl Server {
             return Reply::NotALock;
         }
         if let Some(word) = self.word_of(token).filter(|word| !word.kept) {
+            self.leave(token);
             let Some((fence, report)) = self.fence_of_grant(fenced, fence_args) else {
                 return Reply::NoFence;
             };
-            self.leave(token);
             self.write(word, ttl);
             return Reply::Granted { fence, contended: word.marked, report };
         }
