@@ -24,8 +24,8 @@ async fn keeps_a_lock_behind_the_grpc_proxy() {
     let etcd = Etcd::start_alone(&[]).await;
     let (_proxy, url) = etcd.grpc_proxy().await;
     let locks = LockManager::connect(url).await.unwrap();
-    let guard = locks.lock("k").ttl(SOON).await.unwrap();
-    guard.run(sleep(SOON)).await.unwrap();
+    let guard = locks.lock("k").ttl(SOON * 2).await.unwrap();
+    guard.run(sleep(SOON * 2)).await.unwrap();
     guard.release().await.unwrap();
 }
 

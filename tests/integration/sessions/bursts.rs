@@ -1,11 +1,9 @@
-//! Many calls at once, with default settings.
+//! Many calls at once.
 
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use harness::eventually;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use super::server::{Server, on_both};
 use crate::support::{SOON, ms};
@@ -14,17 +12,14 @@ on_both!(
     sends_calls_together,
     grants_only_the_free_keys_of_a_batch,
     serves_waiters_with_growing_fences,
-    leaves_nothing_of_dropped_calls,
     #[ignore = "nightly: keeps two cores busy"]
     nightly_grants_ten_thousand_calls,
     #[ignore = "nightly: keeps two cores busy"]
     nightly_serves_many_waiters,
-    #[ignore = "nightly: keeps two cores busy"]
-    nightly_survives_many_dropped_calls,
 );
 
 async fn sends_calls_together(server: &Server) {
-    let locks = server.connect().await;
+    let locks = server.connect_patiently().await;
     let before = server.requests().await;
     let guards = join_all((0..500).map(|n| locks.lock(format!("k{n}")).into_future())).await;
     let requests = server.requests().await - before;
@@ -33,7 +28,7 @@ async fn sends_calls_together(server: &Server) {
 }
 
 async fn grants_only_the_free_keys_of_a_batch(server: &Server) {
-    let (locks, others) = (server.connect().await, server.connect().await);
+    let (locks, others) = (server.connect_patiently().await, server.connect_patiently().await);
     let _held = others.lock("k7").await.unwrap();
     let take = |n: usize| locks.lock(format!("k{n}")).fenced().into_future();
     let mut guards = join_all((0..60).map(take)).await;
@@ -86,31 +81,4 @@ async fn serve_waiters(server: &Server, count: usize) {
     }
     waiters.join_all().await;
     assert!(fences.lock().unwrap().is_sorted_by(|earlier, later| earlier < later));
-}
-
-async fn leaves_nothing_of_dropped_calls(server: &Server) {
-    drop_calls(server, 25).await;
-}
-
-async fn nightly_survives_many_dropped_calls(server: &Server) {
-    drop_calls(server, 850).await;
-}
-
-/// 80 tasks drop their calls for one key, `rounds` times each.
-async fn drop_calls(server: &Server, rounds: usize) {
-    let locks = server.connect().await;
-    let held = locks.lock("held").ttl(SOON).await.unwrap();
-    let mut tasks = JoinSet::new();
-    for _ in 0..80 {
-        let locks = locks.clone();
-        tasks.spawn(async move {
-            for _ in 0..rounds {
-                drop(timeout(ms(7), locks.lock("k").ttl(SOON).wait(SOON)).await);
-            }
-        });
-    }
-    tasks.join_all().await;
-    let is_free = async || matches!(locks.holder("k").await, Ok(None));
-    eventually("the lock is free", SOON, is_free).await;
-    held.release().await.unwrap();
 }

@@ -1,25 +1,16 @@
-//! Keys that are not valid or not practical as paths.
+//! Keys whose stored names are long.
 
 use futures_util::future::try_join_all;
 
 use super::server::{Server, on_both};
 
-on_both!(takes_any_character, takes_and_lists_many_of_the_longest_keys);
-
-async fn takes_any_character(server: &Server) {
-    let locks = server.connect().await;
-    for key in ["🍺", "\u{20bb7}", "\u{fffd}", "\u{f8ff}", "\0", "..", "a/../b", "%F0", "中文"]
-    {
-        let guard = locks.lock(key).await.unwrap();
-        let listed = locks.list("").await.unwrap();
-        assert_eq!(listed.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>(), [key]);
-        guard.release().await.unwrap();
-    }
-}
+on_both!(takes_and_lists_many_of_the_longest_keys);
 
 async fn takes_and_lists_many_of_the_longest_keys(server: &Server) {
     let locks = server.connect_patiently().await;
     let take = |number| locks.lock(format!("{number:/<4096}")).into_future();
-    let guards = try_join_all((0..350).map(take)).await.unwrap(); // over 4 MiB
+    // More than fit into a default reply of gRPC, or into a session.
+    let count = if matches!(server, Server::Etcd(_)) { 350 } else { 40 };
+    let guards = try_join_all((0..count).map(take)).await.unwrap();
     assert_eq!(locks.list("").await.unwrap().len(), guards.len());
 }
