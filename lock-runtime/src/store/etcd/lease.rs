@@ -120,7 +120,8 @@ impl Backend for Etcd {
         &self,
         session: &Session<i64>,
     ) -> Result<Option<HashSet<String>>, RemoteError> {
-        let (client, lease) = (self.client().await?, session.handle);
+        let (lease, patience) = (session.handle, session.lifetime / 10);
+        let client = self.pool.connection_within(patience).await?;
         if !client.keep_alive(lease).await? {
             return Ok(None);
         }

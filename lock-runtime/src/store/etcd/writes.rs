@@ -37,7 +37,7 @@ impl Transport for Writes {
     type Reply = Reply;
 
     /// etcd accepts 128 operations by default, nested ones included.
-    const BATCH: usize = 64;
+    const BATCH: usize = 32;
     const IN_FLIGHT: usize = 8;
 
     /// A batch has one claim for each lock at most: two would both find it free, and get the same revision.

@@ -18,7 +18,7 @@ pub(super) const MAX_IDLE: Duration = Duration::from_secs(60);
 pub(in crate::store) struct Session<H> {
     pub(in crate::store) handle: H,
     /// How long it lasts after a refresh.
-    pub(super) lifetime: Duration,
+    pub(in crate::store) lifetime: Duration,
     state: Mutex<State>,
     end: CancellationToken,
 }

@@ -1,12 +1,13 @@
 //! [`Connector`]: how to begin a session, and how to resume it on another connection.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use zookeeper_client::{Client, Error};
 
 use super::connection::Connection;
@@ -19,13 +20,18 @@ use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::{SharedError as _, authority};
 use crate::store::retry_delay;
-use crate::sync::{Jitter, timed_out};
+use crate::sync::{Jitter, lock, timed_out};
+
+/// How many round trips it takes to connect.
+const ROUND_TRIPS: u32 = 3;
 
 /// Connects to the servers of an ensemble.
 pub(super) struct Connector {
     hosts: Vec<String>,
     /// The index of the host that accepted the last connection. It begins at random, so that clients spread.
     preferred: AtomicUsize,
+    /// Cancelled when the last connection is lost.
+    latest: Mutex<Option<CancellationToken>>,
     login: Option<(String, String)>,
     credentials: Option<Credentials>,
     pub(super) timeout: Duration,
@@ -46,6 +52,7 @@ impl Connector {
         Self {
             hosts: group.hosts.iter().map(|(host, port)| authority(host, *port)).collect(),
             preferred: AtomicUsize::new(random as usize),
+            latest: Mutex::default(),
             tree: Arc::new(Tree::new(root, login.is_some() || credentials.is_some())),
             login,
             credentials,
@@ -81,9 +88,20 @@ impl Connector {
                 }
             })
         });
-        let connected =
-            timeout(self.timeout, select_ok(attempts)).await.map_err(|_| no_connection())?;
-        connected.map(|(connection, _)| connection).map_err(|error| explain(&error))
+        tokio::select! {
+            biased;
+            connected = select_ok(attempts) => Ok(connected.map_err(|error| explain(&error))?.0),
+            _ = timeout(self.timeout * ROUND_TRIPS, self.silence()) => Err(no_connection()),
+        }
+    }
+
+    /// Waits for one timeout, and then for as long as another session shows that the servers are only busy.
+    async fn silence(&self) {
+        sleep(self.timeout).await;
+        let latest = lock(&self.latest).clone();
+        if let Some(latest) = latest {
+            latest.cancelled().await;
+        }
     }
 
     /// Resumes the session of a lost connection; `None` if it has ended. Tries one server at a time, because a
@@ -95,14 +113,14 @@ impl Connector {
         logins.dedup();
         let session = lost.client.session().clone();
         let settings = settings(lost.client.session_timeout()).with_session(session);
-        let mut host = lost.host;
+        let (mut host, mut limit) = (lost.host, self.timeout);
         loop {
             host += 1;
-            match timeout(self.timeout, self.connect(settings.clone(), host, &logins)).await {
+            match timeout(limit, self.connect(settings.clone(), host, &logins)).await {
                 Ok(Ok(connection)) => return Some(connection),
                 Ok(Err(Error::SessionExpired | Error::AuthFailed)) => return None,
                 Ok(Err(_)) => retry_delay().await,
-                Err(_) => {}
+                Err(_) => limit = (limit + self.timeout).min(self.timeout * ROUND_TRIPS),
             }
         }
     }
@@ -119,6 +137,7 @@ impl Connector {
         let host = host % self.hosts.len();
         let connected = driver::connect(settings, &self.hosts[host]).await?;
         self.preferred.store(host, Ordering::Relaxed);
+        *lock(&self.latest) = Some(connected.1.stop.clone());
         Ok(Connection::new(connected, host, logins.to_vec(), Arc::clone(&self.tree), self.timeout))
     }
 }
