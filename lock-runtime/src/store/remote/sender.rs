@@ -24,13 +24,14 @@ use std::time::{Duration, Instant};
 use std::{fmt, mem};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::runtime::{self, Handle};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, unconstrained, yield_now};
 
 #[cfg(feature = "etcd")]
 pub(crate) use self::calls::Calls;
 pub(crate) use self::error::SendError;
-use self::progress::Progress;
+use self::progress::{Counted, Progress};
 pub(crate) use self::queue::Lane;
 use self::queue::{Place, Queue, Track};
 use crate::store::BoxFuture;
@@ -77,6 +78,7 @@ type Outcome<T> = Result<Sent<<T as Transport>::Reply>, SendError>;
 pub(crate) struct Sender<T: Transport> {
     shared: Arc<Shared<T>>,
     task: AbortHandle,
+    runtime: runtime::Id,
 }
 
 struct Shared<T: Transport> {
@@ -109,7 +111,7 @@ impl<T: Transport> Sender<T> {
         let progress = Progress::new(timeout);
         let shared = Arc::new(Shared { transport, progress, state, wake: Notify::new() });
         let task = tokio::spawn(Task(Arc::clone(&shared)).run()).abort_handle();
-        Self { shared, task }
+        Self { shared, task, runtime: Handle::current().id() }
     }
 
     /// Whether a request has waited for a timeout without any reply on the connection, and none has come since.
@@ -129,15 +131,23 @@ impl<T: Transport> Sender<T> {
                 let reply = poll_fn(|cx| direct.poll(cx)).await?.pop();
                 Ok(Sent { at, reply: reply.ok_or(SendError::NoReply)? })
             }
-            Admitted::Queued(mut ticket, reply) => match shared.in_time(at, reply).await {
-                Ok(reply) => {
-                    ticket.place = None;
-                    reply.unwrap_or(Err(SendError::Closed))
+            Admitted::Queued(mut ticket, reply) => {
+                match shared.in_time(at, self.counted(), reply).await {
+                    Ok(reply) => {
+                        ticket.place = None;
+                        reply.unwrap_or(Err(SendError::Closed))
+                    }
+                    Err(error) if ticket.withdraw() => Err(error.unsent()),
+                    Err(error) => Err(error),
                 }
-                Err(error) if ticket.withdraw() => Err(error.unsent()),
-                Err(error) => Err(error),
-            },
+            }
         }
+    }
+
+    /// A caller on another runtime cannot rely on the next batch to be sent: the sender's may be blocked.
+    fn counted(&self) -> Counted {
+        let is_local = Handle::try_current().is_ok_and(|current| current.id() == self.runtime);
+        if is_local { Counted::FromSend } else { Counted::FromReply }
     }
 }
 
@@ -195,7 +205,8 @@ impl<T: Transport> Shared<T> {
         Box::pin(async move {
             // Tokio's budget could otherwise hold a batch back at its first poll, and let the next one pass.
             let replies = std::pin::pin!(unconstrained(shared.transport.send(batch)));
-            let replies = shared.in_time(at, replies).await?;
+            shared.progress.note_send(at);
+            let replies = shared.in_time(at, Counted::FromReply, replies).await?;
             shared.progress.note_reply();
             Ok(replies)
         })
@@ -204,9 +215,10 @@ impl<T: Transport> Shared<T> {
     fn in_time<F: Future + Unpin>(
         &self,
         since: Instant,
+        counted: Counted,
         reply: F,
     ) -> impl Future<Output = Result<F::Output, SendError>> {
-        self.progress.in_time(since, reply, || self.transport.stalled())
+        self.progress.in_time(since, counted, reply, || self.transport.stalled())
     }
 }
 

@@ -11,6 +11,16 @@ use crate::sync::{lock, now};
 
 /// How long a request may take while others get replies, in timeouts.
 pub(super) const MAX_TIMEOUTS: u32 = 30;
+/// How often one silence is excused: a request and its reply pass this many tasks of a busy runtime.
+const MAX_EXCUSES: u8 = 3;
+
+/// From when a request counts the silence of its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Counted {
+    FromReply,
+    /// From the first batch after the last reply, because a busy runtime may be slow to send it.
+    FromSend,
+}
 
 #[derive(Debug)]
 pub(super) struct Progress {
@@ -23,16 +33,39 @@ pub(super) struct Progress {
 #[derive(Debug)]
 struct Silence {
     since: Instant,
+    first_send: Option<Instant>,
     /// Whether it began with a timeout or more without requests, in which a balancer may have forgotten the
     /// connection.
     began_idle: bool,
-    /// Until when it is excused, because this process was too busy to send or to read. At most once.
-    excused_until: Option<Instant>,
+    /// Until when it is excused, because this process was too busy to send or to read.
+    excused_until: Instant,
+    excuses: u8,
 }
 
 impl Silence {
     fn begin() -> Self {
-        Self { since: now(), began_idle: false, excused_until: None }
+        let since = now();
+        Self { since, first_send: None, began_idle: false, excused_until: since, excuses: 0 }
+    }
+
+    /// Returns when it has lasted too long. `late` is how long after its timer the request was polled.
+    fn deadline(
+        &mut self,
+        counted: Counted,
+        timeout: Duration,
+        now: Instant,
+        late: Duration,
+    ) -> Instant {
+        let begin = match counted {
+            Counted::FromReply => self.since,
+            Counted::FromSend => self.first_send.unwrap_or(now),
+        };
+        let deadline = self.excused_until.max(begin + timeout);
+        if deadline > now || late <= timeout / 10 || self.excuses == MAX_EXCUSES {
+            return deadline;
+        }
+        (self.excused_until, self.excuses) = (now + late.min(timeout), self.excuses + 1);
+        self.excused_until
     }
 }
 
@@ -51,6 +84,10 @@ impl Progress {
         silence.began_idle |= !self.is_stalled() && at - silence.since >= self.timeout;
     }
 
+    pub(super) fn note_send(&self, at: Instant) {
+        lock(&self.silence).first_send.get_or_insert(at);
+    }
+
     pub(super) fn note_reply(&self) {
         let mut silence = lock(&self.silence);
         *silence = Silence::begin();
@@ -62,6 +99,7 @@ impl Progress {
     pub(super) async fn in_time<F: Future + Unpin>(
         &self,
         since: Instant,
+        counted: Counted,
         mut reply: F,
         stalled: impl FnOnce(),
     ) -> Result<F::Output, SendError> {
@@ -71,11 +109,7 @@ impl Progress {
                 return Ok(reply);
             }
             let (mut silence, now) = (lock(&self.silence), now());
-            let (late, next) = (now - deadline, silence.since + self.timeout);
-            if next <= now && late > self.timeout / 10 {
-                silence.excused_until.get_or_insert(now + late.min(self.timeout));
-            }
-            deadline = silence.excused_until.map_or(next, |excused| excused.max(next));
+            deadline = silence.deadline(counted, self.timeout, now, now - deadline);
             if deadline <= now {
                 let error = if silence.began_idle { SendError::Stale } else { SendError::NoReply };
                 let was_stalled = self.is_stalled.swap(true, Ordering::Relaxed);

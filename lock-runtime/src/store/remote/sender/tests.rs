@@ -116,3 +116,15 @@ async fn refuses_acquires_but_no_releases_when_full() {
     assert_eq!(admit(Lane::Other).err(), Some(SendError::QueueFull(MAX_QUEUED)));
     assert!(admit(Lane::Release).is_ok() && admit(Lane::Renewal).is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn counts_no_silence_before_a_batch_is_sent() {
+    let (progress, began) = (Progress::new(TIMEOUT), now());
+    let queued = progress.in_time(began, Counted::FromSend, std::future::pending::<()>(), || {});
+    let send_late = async {
+        sleep(SLOW * 4).await;
+        progress.note_send(now());
+    };
+    assert_eq!(tokio::join!(queued, send_late).0, Err(SendError::NoReply));
+    assert_eq!(now() - began, SLOW * 4 + TIMEOUT);
+}
