@@ -92,7 +92,8 @@ async fn f75_shares_one_wait_among_grants() {
 #[tokio::test]
 async fn keeps_many_leases_with_a_distant_replica() {
     let (master, _distant, _replica) = start_distant(ms(20)).await;
-    let locks = LockManager::builder().replicas(1).connect(master.url()).await.unwrap();
+    let locks =
+        LockManager::builder().replicas(1).timeout(SOON).connect(master.url()).await.unwrap();
     let take = async |n: u64| locks.lock(format!("k{n}")).ttl(ms(3_000 + n)).await.unwrap();
     let guards = join_all((0..1_000).map(take)).await;
     tokio::time::sleep(ms(4_500)).await;

@@ -13,11 +13,11 @@ use tokio::net::{TcpListener, TcpStream};
 /// What the proxy forwards; it replies to `PING` itself.
 const FORWARDED: [&str; 4] = ["SET", "GET", "EVAL", "EVALSHA"];
 
-/// Sends each command to the server of its first key, by a hash of its own.
+/// Sends each command to the server of its first key.
 #[derive(Debug, Default)]
 pub(super) struct RoutingProxy {
     pub(super) refuses_scripts: AtomicBool,
-    /// Whether the keys of a script have to share a server.
+    /// Whether the proxy goes by slots, and the keys of a script have to share a server.
     pub(super) checks_keys: bool,
     /// Whether scripts may name keys only as in `KEYS[1]`.
     pub(super) needs_literal_keys: bool,
@@ -80,12 +80,17 @@ impl RoutingProxy {
         }
         let keys =
             if is_script { &command[3..][..command[2].parse().unwrap()] } else { &command[1..2] };
-        let mut owners = keys.iter().map(|key| hash(key) % shards);
+        let mut owners = keys.iter().map(|key| self.hash(key) % shards);
         let first = owners.next().ok_or("-ERR wrong number of arguments for 'eval' command")?;
         if self.checks_keys && owners.any(|owner| owner != first) {
             return Err("-CROSSSLOT Keys in request don't hash to the same slot".into());
         }
         Ok(first)
+    }
+
+    fn hash(&self, key: &str) -> usize {
+        let tag = key.split(['{', '}']).nth(1).unwrap_or(key).bytes();
+        if self.checks_keys { crc16(tag).into() } else { tag.map(usize::from).sum() }
     }
 }
 
@@ -94,8 +99,10 @@ fn computes_keys(script: &str) -> bool {
     script.split("call('GET', ").skip(1).any(|key| !key.starts_with("KEYS["))
 }
 
-fn hash(key: &str) -> usize {
-    key.split(['{', '}']).nth(1).unwrap_or(key).bytes().map(usize::from).sum()
+/// The hash of Redis Cluster.
+fn crc16(bytes: impl Iterator<Item = u8>) -> u16 {
+    let shift = |crc: u16, _| (crc << 1) ^ ((crc >> 15) * 0x1021);
+    bytes.fold(0, |crc, byte| (0..8).fold(crc ^ (u16::from(byte) << 8), shift))
 }
 
 async fn forward(command: &[String], mut server: MultiplexedConnection) -> Vec<u8> {
