@@ -119,3 +119,9 @@ pub(crate) enum StoreAction {
         force: bool,
     },
 }
+
+impl StoreAction {
+    pub(crate) fn only_reads(&self) -> bool {
+        matches!(self, Self::List { .. } | Self::Watch { .. } | Self::Inspect { .. })
+    }
+}

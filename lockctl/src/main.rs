@@ -84,7 +84,15 @@ async fn with_store(url: Option<String>, action: StoreAction) -> Result<u8, Erro
             Usage("other processes do not see the locks of `memory://`; name a server").into()
         );
     }
-    let locks = LockManager::connect(url).await?;
+    let locks = match LockManager::connect(&url).await {
+        // A user that may not take locks may still look at them. Each request has its own check.
+        Err(error)
+            if error.to_string().contains("no permissions to run") && action.only_reads() =>
+        {
+            LockManager::builder().connect_lazy(url)?
+        }
+        connected => connected?,
+    };
     let code = match action {
         #[cfg(target_os = "linux")]
         StoreAction::Run(options) => run::run(&locks, options).await,

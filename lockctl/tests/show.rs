@@ -85,3 +85,12 @@ async fn escapes_and_cuts_the_content_of_a_key() {
         assert!(!lines[0].contains(char::is_control), "{lines:?}");
     }
 }
+
+#[tokio::test]
+async fn shows_locks_to_a_user_that_may_not_take_them() {
+    let redis = Server::builder().config("user viewer on >pw ~* +@all -@write").start().await;
+    let _held = LockManager::connect(redis.url()).await.unwrap().lock("k").await.unwrap();
+    let url = redis.url_as("viewer", "pw");
+    let (code, lines) = output(&redis, &["--url", &url, "list"]).await;
+    assert!(code == Some(0) && lines[0].starts_with("k\t"), "{lines:?}");
+}
