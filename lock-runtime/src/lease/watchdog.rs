@@ -159,7 +159,7 @@ impl Watchdog {
 
     /// Releases a lock in the background, and retries until the store has replied.
     pub(crate) fn release(&self, job: ReleaseJob) {
-        self.0.backlog.add(job);
+        self.0.backlog.add(self.0.store.shard(&job.release.key), job);
     }
 
     /// Runs a task on the thread, which has timers wherever this is called.
