@@ -5,7 +5,8 @@
 //!   finds in batches, of which a bounded number are in flight.
 //! - Releases go before acquires, so that a burst does not keep finished locks. A release never passes its own
 //!   acquire, which was either sent or withdrawn. Renewals have places in flight of their own.
-//! - A request that is dropped in the queue is never sent. One that was sent runs to its end.
+//! - A request that is dropped in the queue is never sent, except a release, whose acquire may be on its way.
+//!   A request that was sent runs to its end.
 //! - A request fails when the connection has had no reply at all for one timeout. While replies arrive, it may
 //!   take [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) times as long, among at most [`MAX_QUEUED`] others.
 
@@ -123,7 +124,7 @@ impl<T: Transport> Sender<T> {
     ///
     /// # Cancel safety
     ///
-    /// A request that is still in the queue is withdrawn; any other runs to its end.
+    /// A request that is still in the queue is withdrawn, unless it is a release; any other runs to its end.
     pub(crate) async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
         let (shared, at) = (&self.shared, now());
         match shared.admit(lane, request, at)? {
@@ -192,7 +193,8 @@ impl<T: Transport> Shared<T> {
         }
         let (caller, reply) = oneshot::channel();
         let is_first = !state.queue.has(lane.track());
-        let place = Some(state.queue.push(lane, request, caller));
+        let place = state.queue.push(lane, request, caller);
+        let place = (!matches!(lane, Lane::Release)).then_some(place);
         drop(state);
         if is_first {
             self.wake.notify_one();

@@ -128,3 +128,12 @@ async fn counts_no_silence_before_a_batch_is_sent() {
     assert_eq!(tokio::join!(queued, send_late).0, Err(SendError::NoReply));
     assert_eq!(now() - began, SLOW * 4 + TIMEOUT);
 }
+
+#[tokio::test(start_paused = true)]
+async fn sends_a_dropped_release_behind_its_acquire() {
+    let sender = sender(SLOW);
+    assert!(sender.send(Lane::Other, 1).now_or_never().is_none());
+    assert!(sender.send(Lane::Release, 2).now_or_never().is_none());
+    sender.send(Lane::Other, 3).await.unwrap();
+    assert_eq!(batches(&sender).concat(), [1, 2, 3]);
+}
