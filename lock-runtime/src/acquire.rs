@@ -81,12 +81,24 @@ impl Attempts<'_> {
 
     /// Competes when it is the turn of this request among those of the process.
     async fn compete_in_turn(&self) -> Result<LockGuard, LockError> {
-        let Some(turn) = self.manager.turns().wait(self.key, self.wait_until).await else {
-            return self.compete(self.started).await;
+        let max_outage = self.max_outage();
+        let turn = loop {
+            match self.manager.turns().wait(self.key, self.wait_until).await {
+                Some(turn) => break turn,
+                None if !self.has_time_for(Duration::ZERO) => return self.compete(now()).await,
+                None if now() - self.started < max_outage => {}
+                None => {
+                    let what = format!("requests for this lock have failed for {max_outage:?}");
+                    return Err(self.failed(StoreError::NotExecuted(what.into())));
+                }
+            }
         };
-        let result = turn.run(self.compete(now())).await;
-        if result.as_ref().is_err_and(LockError::is_unavailable) {
-            turn.dismiss_others(); // or each of them would wait out the outage in its turn
+        let since = now();
+        let result = turn.run(self.compete(since)).await;
+        // It has ended because of a long outage, which each of the others would wait out in its turn.
+        let is_outage = now() - since >= max_outage && self.has_time_for(RETRY_DELAY);
+        if is_outage && result.as_ref().is_err_and(LockError::is_unavailable) {
+            turn.dismiss_others();
         }
         result
     }
