@@ -13,6 +13,7 @@ mod foreign_keys;
 mod fork;
 mod growth;
 mod holding;
+mod hot_key;
 mod independence;
 mod lease;
 mod look_ups;
