@@ -2,6 +2,7 @@
 
 mod contenders;
 mod counters;
+mod dropped;
 mod faults;
 mod identity;
 mod input;

@@ -201,6 +201,9 @@ impl Redlock {
 
     async fn release_all(&self, release: &Release) -> Result<Owned, StoreError> {
         current_runtime::<ClientError>()?;
+        if self.pending.end_unsent(release.token) {
+            return Ok(Owned::No);
+        }
         let replies = self.release_everywhere(release.clone());
         let result = Mutex::new(Err(ClientError::no_reply().into()));
         let report = |_, owned| *lock(&result) = owned;

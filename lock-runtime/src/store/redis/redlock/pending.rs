@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::eligibility::Voters;
+use crate::store::footprint::Footprint;
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::keys::Keys;
 use crate::store::{Claim, Release};
@@ -32,6 +33,7 @@ impl Pending {
             token: claim.token,
             ttl: claim.ttl,
             voters: Voters::default(),
+            footprint: Footprint::default(),
             requests: Mutex::new(requests),
         });
         lock(&self.0).insert(claim.token, Arc::clone(&attempt));
@@ -57,6 +59,13 @@ impl Pending {
         )
     }
 
+    /// Ends an attempt if all its requests were dropped before they were sent, and returns whether they were.
+    pub(super) fn end_unsent(&self, token: Token) -> bool {
+        let mut all = lock(&self.0);
+        let is_unsent = all.get(&token).is_some_and(|attempt| attempt.footprint.is_empty());
+        is_unsent && all.remove(&token).is_some()
+    }
+
     /// Ends an attempt that has all replies.
     pub(super) fn end(&self, token: Token) {
         lock(&self.0).remove(&token);
@@ -70,6 +79,8 @@ pub(super) struct Attempt {
     pub(super) token: Token,
     pub(super) ttl: Duration,
     pub(super) voters: Voters,
+    /// Stands for the footprint of the claim, which late requests outlive.
+    pub(super) footprint: Footprint,
     requests: Mutex<Requests>,
 }
 
