@@ -145,12 +145,10 @@ impl Router {
         }
     }
 
-    /// Looks for a failover that has closed no connection.
+    /// Looks for a failover in a cluster that has closed no connection.
     pub(crate) async fn check_masters(&self) {
-        match self {
-            Self::Server(_) => {}
-            Self::Sentinel(_, sentinels) => sentinels.check(),
-            Self::Cluster(cluster) => cluster.check_owners().await,
+        if let Self::Cluster(cluster) = self {
+            cluster.check_owners().await;
         }
     }
 

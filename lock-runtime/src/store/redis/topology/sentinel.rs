@@ -11,8 +11,8 @@ use redis::{
     AsyncConnectionConfig, Client, ConnectionInfo, ProtocolVersion, PushInfo, PushKind, RedisError,
     Value, from_redis_value,
 };
-use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::sleep;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
 
 use crate::store::redis::client::connector::{Resolver, Resolving, with_tcp_settings};
 use crate::store::redis::client::error::{self, ClientError};
@@ -27,7 +27,7 @@ use crate::sync::lock;
 const SWITCH: &str = "+switch-master";
 /// The delay before reconnecting to a sentinel.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// How often an idle connection to a sentinel is checked at most.
+/// How often an idle connection to a sentinel is checked.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a majority may know an older master than another sentinel. They exchange what they know every two
@@ -42,8 +42,6 @@ pub(crate) struct Sentinels {
     newest_epoch: watch::Sender<u64>,
     /// The newest epoch when a majority first reported an older master, and when that was.
     outvoted: Mutex<Option<(u64, Instant)>>,
-    /// Notified when the connections are to be checked.
-    checks: Arc<Notify>,
 }
 
 /// The master that one sentinel reports.
@@ -61,7 +59,7 @@ impl Sentinels {
         timeout: Duration,
         newest_epoch: watch::Sender<u64>,
     ) -> Self {
-        Self { settings, timeout, newest_epoch, outvoted: Mutex::default(), checks: Arc::default() }
+        Self { settings, timeout, newest_epoch, outvoted: Mutex::default() }
     }
 
     /// Returns how to connect to the master, and its epoch.
@@ -170,23 +168,17 @@ impl Sentinels {
         })
     }
 
-    /// Checks in the background that announcements can still arrive.
-    pub(super) fn check(&self) {
-        self.checks.notify_waiters();
-    }
-
     /// Subscribes to the announcements of each sentinel, on the current runtime, until the runtime
     /// ends or the manager is dropped.
     pub(super) fn follow(self: &Arc<Self>) {
         for sentinel in &self.settings.sentinels {
             let (sentinel, service) = (sentinel.clone(), self.settings.service.clone());
             let (this, timeout) = (Arc::downgrade(self), self.timeout);
-            let checks = Arc::clone(&self.checks);
             tokio::spawn(async move {
                 while this.strong_count() > 0 {
                     // An error does not matter: there are other sentinels, and this one is tried
                     // again.
-                    let _ = listen(&sentinel, &service, timeout, &checks, &this).await;
+                    let _ = listen(&sentinel, &service, timeout, &this).await;
                     sleep(RECONNECT_DELAY).await;
                 }
             });
@@ -238,7 +230,6 @@ async fn listen(
     sentinel: &ConnectionInfo,
     service: &str,
     limit: Duration,
-    checks: &Notify,
     sentinels: &Weak<Sentinels>,
 ) -> Result<(), RedisError> {
     let (sender, mut announcements) = mpsc::unbounded_channel();
@@ -257,18 +248,14 @@ async fn listen(
     // The announcement may have preceded the subscription.
     record_master(&connection, service, sentinels).await?;
     loop {
-        let check = async {
-            sleep(PING_INTERVAL).await;
-            checks.notified().await;
-        };
-        tokio::select! {
-            announcement = announcements.recv() => {
-                let Some(Some(announcement)) = announcement else { return Ok(()) };
+        match timeout(PING_INTERVAL, announcements.recv()).await {
+            Ok(Some(Some(announcement))) => {
                 if announcement.split(' ').next() == Some(service) {
                     record_master(&connection, service, sentinels).await?;
                 }
             }
-            () = check => drop(connection.send_packed_command(&redis::cmd("PING")).await?),
+            Ok(_) => return Ok(()),
+            Err(_) => drop(connection.send_packed_command(&redis::cmd("PING")).await?),
         }
     }
 }
