@@ -34,7 +34,9 @@ pub(super) async fn query(
             (content, left)
         }
         (Err(error), _) if error.is_wrong_type() => {
-            return Err(ClientError::refused("the key holds something other than a lock"));
+            return Err(ClientError::refused(
+                "the key holds something other than a lock (WRONGTYPE)",
+            ));
         }
         (Err(error), _) | (_, Err(error)) if !error.is_rejection() => return Err(error),
         // `GETRANGE` is not permitted, or the lock was taken between the two commands.
