@@ -146,9 +146,17 @@ impl QueueStore {
         waiter: &Waiter,
         expects_grant: bool,
     ) -> Result<Polled, ClientError> {
+        let mut failures = 0;
         loop {
-            match self.poll_once(claim, waiter, expects_grant).await {
-                Err(error) if error.kind != Kind::Refused && claim.outlasts_failure().await => {}
+            // On the same connection, a request without a reply cannot arrive after this one, and the inbox
+            // stays. So a silent connection gets a second chance.
+            let is_kept =
+                |carrier: &Connection| carrier.is_healthy() || failures < 2 && carrier.is_usable();
+            let carrier = self.pending.carrier(claim.token).filter(is_kept);
+            match self.poll_once(carrier, claim, waiter, expects_grant).await {
+                Err(error) if error.kind != Kind::Refused && claim.outlasts_failure().await => {
+                    failures += 1;
+                }
                 polled => return polled,
             }
         }
@@ -156,14 +164,14 @@ impl QueueStore {
 
     async fn poll_once(
         &self,
+        carrier: Option<Connection>,
         claim: &Claim,
         waiter: &Waiter,
         expects_grant: bool,
     ) -> Result<Polled, ClientError> {
-        // On the same connection, a request without a reply cannot arrive after this one.
-        let connection = match self.pending.carrier(claim.token) {
-            Some(carrier) if carrier.is_healthy() => carrier,
-            _ => self.router.connection(claim.key.as_str()).await?,
+        let connection = match carrier {
+            Some(carrier) => carrier,
+            None => self.router.connection(claim.key.as_str()).await?,
         };
         let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
         let request = |connection| self.request(connection, claim, interval, expects_grant);
