@@ -20,7 +20,8 @@ async fn logs_in_again_when_the_login_has_expired() {
 }
 
 #[tokio::test]
-async fn keeps_a_lock_behind_the_grpc_proxy() {
+#[ignore = "nightly: holds a lock for ten seconds"]
+async fn nightly_keeps_a_lock_behind_the_grpc_proxy() {
     let etcd = Etcd::start_alone(&[]).await;
     let (_proxy, url) = etcd.grpc_proxy().await;
     let locks = LockManager::connect(url).await.unwrap();

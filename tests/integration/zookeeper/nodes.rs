@@ -92,3 +92,17 @@ async fn reports_a_loss_at_a_release_with_min_hold() {
     client.delete(&format!("{DIRECTORY}/{}", nodes(&client).await[0]), None).await.unwrap();
     assert!(guard.release().await.unwrap_err().is_lost());
 }
+
+/// Such nodes would keep the lock busy for each other after its release.
+#[tokio::test]
+async fn creates_no_nodes_for_repeated_tries_of_a_busy_lock() {
+    let (_zookeeper, locks, client) = setup().await;
+    let guard = locks.lock("k").await.unwrap();
+    for _ in 0..20 {
+        assert!(locks.lock("k").await.unwrap_err().is_busy());
+    }
+    let changes = client.check_stat(DIRECTORY).await.unwrap().unwrap().cversion;
+    assert!(changes < 10, "{changes} nodes were created or deleted");
+    guard.release().await.unwrap();
+    locks.lock("k").await.unwrap().release().await.unwrap();
+}

@@ -6,7 +6,7 @@ use std::future::ready;
 use harness::ZooKeeper;
 use lock_runtime::LockManager;
 use tokio::sync::watch;
-use zookeeper_client::{Acls, CreateMode, Error};
+use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, Permission};
 
 use super::{DIRECTORY, client};
 
@@ -50,4 +50,20 @@ async fn keeps_its_session_over_a_change_of_the_password() {
     password.send_replace("new");
     locks.lock("k").await.unwrap().release().await.unwrap();
     held.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn protects_its_nodes_below_a_root_that_is_open_to_all() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let stranger = client(&zookeeper).await;
+    for (root, rights) in [("/open", Permission::ALL), ("/unreadable", Permission::CREATE)] {
+        let acl = [Acl::new(rights, AuthId::anyone())];
+        stranger
+            .create(root, b"", &CreateMode::Persistent.with_acls(Acls::new(&acl)))
+            .await
+            .unwrap();
+        let url = zookeeper.url().replace("://", "://app:pw@") + root;
+        let _guard = LockManager::connect(url).await.unwrap().lock("k").await.unwrap();
+        assert_eq!(stranger.list_children(&format!("{root}/k")).await, Err(Error::NoAuth));
+    }
 }

@@ -11,6 +11,7 @@ use super::connector::Connector;
 use super::keys::{Assigned, Keys};
 use super::messages::{PutRequest, RangeRequest};
 use super::txn::Request;
+use crate::clock::Clock;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::pool::Pool;
 use crate::store::remote::sender::Lane;
@@ -107,11 +108,13 @@ impl Backend for Etcd {
     }
 
     /// The lease lasts a third longer, so that a lock that is taken between two refreshes has its whole ttl.
-    async fn begin(&self, ttl: Duration) -> Result<(i64, Duration), RemoteError> {
+    async fn begin(&self, ttl: Duration) -> Result<Session<i64>, RemoteError> {
+        self.client().await?; // the time to connect does not count against the lease
+        let sent = Clock::Machine.now();
         let (lease, ttl) = self.grant(Lane::Renewal, ttl * 4 / 3).await?;
         let put = PutRequest { key: self.marker(lease).into_bytes(), value: Vec::new(), lease };
         self.client().await?.put(Lane::Renewal, put).await?;
-        Ok((lease, ttl))
+        Ok(Session::new(lease, ttl, sent))
     }
 
     /// Old servers confirm keep-alives of leases that are gone, and a leader that has lost its majority goes

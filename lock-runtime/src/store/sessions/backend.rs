@@ -17,11 +17,11 @@ pub(in crate::store) trait Backend: Debug + Send + Sync + 'static {
     /// How long a reply may take.
     fn timeout(&self) -> Duration;
 
-    /// Begins a session, and returns how long it is certain to last after a refresh: at least `ttl`.
+    /// Begins a session that is certain to last for `ttl` or longer after each refresh.
     fn begin(
         &self,
         ttl: Duration,
-    ) -> impl Future<Output = Result<(Self::Handle, Duration), RemoteError>> + Send;
+    ) -> impl Future<Output = Result<Session<Self::Handle>, RemoteError>> + Send;
 
     /// Prolongs a session, and returns the names of its entries; `None` if it has ended. The servers that may
     /// end the session have to confirm both.

@@ -8,7 +8,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::backend::Backend;
 use super::session::Session;
-use crate::clock::Clock;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::single_flight::SingleFlight;
 use crate::sync::lock;
@@ -62,9 +61,7 @@ impl<B: Backend> Seats<B> {
         let begin = || {
             let (backend, begun) = (Arc::clone(backend), Arc::clone(&self.begun));
             async move {
-                let sent = Clock::Machine.now();
-                let (handle, lifetime) = backend.begin(ttl).await?;
-                let session = Arc::new(Session::new(handle, lifetime, sent));
+                let session = Arc::new(backend.begin(ttl).await?);
                 lock(&begun).push(Arc::clone(&session));
                 Ok(session)
             }

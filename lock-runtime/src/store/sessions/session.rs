@@ -33,7 +33,7 @@ struct State {
 }
 
 impl<H> Session<H> {
-    pub(super) fn new(handle: H, lifetime: Duration, confirmed: Instant) -> Self {
+    pub(in crate::store) fn new(handle: H, lifetime: Duration, confirmed: Instant) -> Self {
         let state = Mutex::new(State { confirmed, users: 0, used: now() });
         Self { handle, lifetime, state, end: CancellationToken::new() }
     }

@@ -112,6 +112,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::clock::Clock;
     use crate::token::Token;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -132,8 +133,8 @@ mod tests {
             SECOND
         }
 
-        async fn begin(&self, ttl: Duration) -> Result<((), Duration), RemoteError> {
-            Ok(((), ttl))
+        async fn begin(&self, ttl: Duration) -> Result<Session<()>, RemoteError> {
+            Ok(Session::new((), ttl, Clock::Machine.now()))
         }
 
         async fn refresh(&self, _: &Session<()>) -> Result<Option<HashSet<String>>, RemoteError> {

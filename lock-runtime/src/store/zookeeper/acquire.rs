@@ -22,10 +22,11 @@ use crate::store::sessions::entry::Entry;
 use crate::store::sessions::queue::{self, Queued, Rank};
 use crate::store::sessions::session::{Session, ended};
 use crate::store::{Acquired, Claim};
-use crate::sync::now;
 
 /// A lease that is handed over may be shorter by this part of its ttl. Beyond that, the hand-over costs a write.
 const MAX_SHORTFALL: u32 = 50;
+/// How often a claim without time to wait is repeated because the holder was done.
+const MAX_REPEATS: u32 = 2;
 
 pub(super) async fn take(
     sessions: &Sessions<ZooKeeper>,
@@ -33,11 +34,20 @@ pub(super) async fn take(
     store: &str,
 ) -> Result<Acquired, RemoteError> {
     let zookeeper = &*sessions.backend;
-    let directory = zookeeper.connector.tree.directory(claim.key.as_str());
+    let tree = &zookeeper.connector.tree;
+    let directory = tree.directory(claim.key.as_str());
     let prefix = node::prefix(&directory, &claim.token);
     let reserved = sessions.seat(claim.ttl, prefix.len() + node::DIGITS).await?;
     let pending = sessions.register(claim.token, prefix, reserved);
     let (entry, session) = (&*pending.entry, &**pending.entry.session());
+    // The nodes of claims that cannot wait could otherwise keep the queue from ever becoming empty.
+    if !queue::has_time(claim) && tree.was_busy(&directory) {
+        let inspector = Inspector::on(zookeeper, connection(session).await?).await?;
+        if let Some(holder) = inspector.holder(&claim.key).await? {
+            tree.note_busy(directory);
+            return Ok(Acquired::busy(Some(holder)));
+        }
+    }
     let (sent, node, queue) = match create(zookeeper, entry, claim).await? {
         (sent, Created::Node(node, queue)) => (sent, node, queue),
         (_, Created::NoDirectory) => return Ok(Acquired::Again),
@@ -54,26 +64,21 @@ pub(super) async fn take(
         return Err(RemoteError::new(Kind::NotExecuted, what));
     }
     let place = Place { session, claim, path: node::path(&entry.name, node.number) };
-    let mut polled = (sent, queue.map(|queue| queue.rank(node::name(&place.path))));
-    let outcome = loop {
-        let ahead = match queue::wait(&place, claim, store, polled).await? {
-            (sent, Rank::First) => return pending.grant(claim, sent, node.zxid),
-            (_, Rank::Gone) => break Acquired::Again,
-            (_, Rank::Behind(ahead)) => ahead,
-        };
-        let inspector = Inspector { zookeeper, connection: connection(session).await? };
-        match inspector.describe(&claim.key, &ahead.first).await? {
-            // The holder is done, and this claim is next.
-            None if ahead.first == ahead.last => {
-                inspector.connection.delete(place.beside(&ahead.first)).await?
-            }
-            None => break Acquired::busy(inspector.describe(&claim.key, &ahead.last).await?),
-            holder => break Acquired::busy(holder),
-        };
-        polled = (now(), place.rank().await);
-    };
+    let polled = (sent, queue.map(|queue| queue.rank(node::name(&place.path))));
+    let (sent, rank) = queue::wait(&place, claim, store, polled).await?;
+    if rank == Rank::First {
+        return pending.grant(claim, sent, node.zxid);
+    }
     sessions.delete(entry).await?;
-    Ok(outcome)
+    let Rank::Behind(Ahead { first, .. }) = rank else { return Ok(Acquired::Again) };
+    let inspector = Inspector { zookeeper, connection: connection(session).await? };
+    let holder = inspector.describe(&claim.key, &first).await?;
+    let is_over = holder.is_none() && claim.attempt < MAX_REPEATS;
+    if is_over {
+        inspector.connection.delete(place.beside(&first)).await?; // left over from a `min_hold`
+    }
+    tree.note_busy(directory);
+    Ok(if is_over { Acquired::Again } else { Acquired::busy(holder) })
 }
 
 async fn create(

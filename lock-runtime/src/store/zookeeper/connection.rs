@@ -13,6 +13,7 @@ use super::error::{Found, disconnected, found};
 use super::node::{self, Queue};
 use super::pipeline::{Caller, Pipeline, Request};
 use super::tree::{SIGNATURE, Tree};
+use crate::clock::Clock;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::{Lane, Sender};
 
@@ -63,8 +64,9 @@ impl Connection {
         }
     }
 
-    /// Creates the node of a new session, and the root if it is missing.
-    pub(super) async fn set_up(&self) -> Result<(), RemoteError> {
+    /// Creates the node of a new session, and the root if it is missing. Returns when the write was sent, on the
+    /// clock of leases.
+    pub(super) async fn set_up(&self) -> Result<Instant, RemoteError> {
         if self.read_acl().await?.is_none() {
             let (root, acl) = (self.tree.root.clone(), self.tree.acl());
             let create = async move |client: Client| {
@@ -77,14 +79,27 @@ impl Connection {
             client.create(&path, &[], &CreateMode::Ephemeral.with_acls(Acls::new(&acl))).await
         };
         let deleted = || RemoteError::new(Kind::Disconnected, "the root was deleted");
-        self.call(Lane::Renewal, create).await?.map(drop).ok_or_else(deleted)
+        let sent = Clock::Machine.now();
+        self.call(Lane::Renewal, create).await?.map(|_| sent).ok_or_else(deleted)
     }
 
     /// Reads the permissions of the root, for new nodes.
     pub(super) async fn read_acl(&self) -> Found<()> {
         let root = self.tree.root.clone();
-        let acl = self.call(Lane::Renewal, async move |client| client.get_acl(&root).await).await?;
-        Ok(acl.map(|(acl, _)| self.tree.inherit(&acl)))
+        let read = async move |client: Client| match client.get_acl(&root).await {
+            Err(Error::NoAuth) => Ok(None), // a lock needs only the right to create
+            acl => Ok(Some(acl?.0)),
+        };
+        Ok(self.call(Lane::Renewal, read).await?.map(|acl| {
+            if let Some(acl) = acl {
+                self.tree.inherit(&acl);
+            }
+        }))
+    }
+
+    /// Reads the node of the session.
+    pub(super) async fn ping(&self) -> Found<()> {
+        Ok(self.read(Lane::Renewal, self.heartbeat.clone()).await?.map(drop))
     }
 
     /// Writes the node of the session. The leader confirms that the session exists, and reports its time.

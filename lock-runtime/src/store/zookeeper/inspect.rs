@@ -31,11 +31,17 @@ pub(super) struct Inspector<'a> {
 }
 
 impl<'a> Inspector<'a> {
-    /// Connects to a server that has caught up with the leader.
     pub(super) async fn new(sessions: &'a Sessions<ZooKeeper>) -> Result<Self, RemoteError> {
-        let connection = connection(&sessions.seat(TTL, 1).await?.session).await?;
+        Self::on(&sessions.backend, connection(&sessions.seat(TTL, 1).await?.session).await?).await
+    }
+
+    /// Waits until the server has caught up with the leader.
+    pub(super) async fn on(
+        zookeeper: &'a ZooKeeper,
+        connection: Arc<Connection>,
+    ) -> Result<Self, RemoteError> {
         connection.call(Lane::Other, async |client| client.sync("/").await).await?;
-        Ok(Self { zookeeper: &sessions.backend, connection })
+        Ok(Self { zookeeper, connection })
     }
 
     pub(super) async fn holder(&self, key: &Key) -> Found<Holder> {

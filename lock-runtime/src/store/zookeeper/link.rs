@@ -13,6 +13,7 @@ use super::error::Found;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::Lane;
 use crate::store::retry_delay;
+use crate::store::sessions::session::Session;
 
 /// By how much a session has to be longer than the ttl of its locks. The leader ends sessions, and a follower reports
 /// their requests to it only twice in a tick. Where the servers allow it, a session is another third longer.
@@ -35,10 +36,10 @@ impl Link {
     pub(super) async fn open(
         connector: Arc<Connector>,
         ttl: Duration,
-    ) -> Result<Self, RemoteError> {
+    ) -> Result<Session<Self>, RemoteError> {
         let connection = connector.begin(ttl * 4 / 3 + MARGIN).await?;
         check_length(&connection, ttl)?;
-        connection.set_up().await?;
+        let confirmed = connection.set_up().await?;
         let (current, connection) = watch::channel(Arc::new(connection));
         let link = Self { connection, timeout: connector.timeout };
         tokio::spawn(async move {
@@ -47,7 +48,7 @@ impl Link {
                 () = keep_connected(&connector, &current, ttl) => {}
             }
         });
-        Ok(link)
+        Ok(Session::new(link, ttl, confirmed))
     }
 
     /// Waits for a connection, but no longer than the timeout; `None` if the session has ended.
@@ -86,7 +87,7 @@ async fn keep_connected(
         let connection = Arc::clone(&current.borrow());
         tokio::select! {
             () = connection.driver.stop.cancelled() => {}
-            () = ping(&connection) => {}
+            () = ping(&connection) => return connection.driver.stop.cancel(),
             () = prune(connector, &connection) => {}
         }
         let Some(next) = reconnect(connector, connection, ttl).await else { return };
@@ -117,11 +118,10 @@ async fn reconnect(
     }
 }
 
-/// Without a reply, the sender stops the connection.
+/// Returns when the node of the session was deleted. Without a reply, the sender stops the connection.
 async fn ping(connection: &Connection) {
-    loop {
+    while !matches!(connection.ping().await, Ok(None)) {
         sleep(PING_INTERVAL).await;
-        let _ = connection.call(Lane::Renewal, async |client| client.check_stat("/").await).await;
     }
 }
 

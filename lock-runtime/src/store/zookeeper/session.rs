@@ -48,7 +48,7 @@ impl ZooKeeper {
     /// Checks that a session can create nodes below the root.
     pub(super) async fn verify(&self) -> Result<(), RemoteError> {
         current_runtime::<RemoteError>()?;
-        self.connector.begin(self.timeout() * 3).await?.set_up().await
+        self.connector.begin(self.timeout() * 3).await?.set_up().await.map(drop)
     }
 
     /// How long the node of another library lasts at most after its client has died.
@@ -86,12 +86,12 @@ impl Backend for ZooKeeper {
         self.connector.timeout
     }
 
-    async fn begin(&self, ttl: Duration) -> Result<(Link, Duration), RemoteError> {
+    async fn begin(&self, ttl: Duration) -> Result<Session<Link>, RemoteError> {
         let mut runtime = self.runtime.subscribe();
         let started = runtime.wait_for(Option::is_some).await.map(|runtime| runtime.clone());
         let runtime = started.ok().flatten().ok_or_else(no_connection)?;
         let opening = runtime.spawn(Link::open(Arc::clone(&self.connector), ttl));
-        Ok((opening.await.map_err(|_| no_connection())??, ttl))
+        opening.await.map_err(|_| no_connection())?
     }
 
     async fn refresh(&self, session: &Session<Link>) -> Found<HashSet<String>> {

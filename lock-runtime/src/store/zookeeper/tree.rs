@@ -21,8 +21,15 @@ pub(super) struct Tree {
     has_login: bool,
     /// The permissions of new nodes.
     acl: Mutex<Arc<[Acl]>>,
-    /// When directories were last used. They probably exist.
-    used: Mutex<HashMap<String, Instant>>,
+    /// The directories in use. They probably exist.
+    used: Mutex<HashMap<String, Use>>,
+}
+
+/// The last use of a directory.
+struct Use {
+    at: Instant,
+    /// When a claim last found its lock busy.
+    busy_at: Option<Instant>,
 }
 
 /// Omits the ACL, which contains the digests of passwords.
@@ -49,16 +56,31 @@ impl Tree {
         Arc::clone(&lock(&self.acl))
     }
 
-    /// Opens new nodes to all users of the root. Without a login, they are open to all clients.
+    /// Opens new nodes to the users that the root names. They are open to all clients only without a login.
     pub(super) fn inherit(&self, root: &[Acl]) {
         if self.has_login {
-            *lock(&self.acl) = [root, &Acls::creator_all()].concat().into();
+            let named = root.iter().filter(|acl| acl.scheme() != "world");
+            *lock(&self.acl) = named.chain(Acls::creator_all().iter()).cloned().collect();
         }
     }
 
     /// Records the use of a directory, and returns whether it was used shortly before.
     pub(super) fn note_use(&self, directory: &str) -> bool {
-        lock(&self.used).insert(directory.to_owned(), now()).is_some()
+        let mut used = lock(&self.used);
+        let busy_at = used.get(directory).and_then(|used| used.busy_at);
+        used.insert(directory.to_owned(), Use { at: now(), busy_at }).is_some()
+    }
+
+    pub(super) fn note_busy(&self, directory: String) {
+        lock(&self.used).insert(directory, Use { at: now(), busy_at: Some(now()) });
+    }
+
+    /// Whether a claim has found the lock busy shortly before.
+    pub(super) fn was_busy(&self, directory: &str) -> bool {
+        lock(&self.used)
+            .get(directory)
+            .and_then(|used| used.busy_at)
+            .is_some_and(|at| now() - at < LINGER)
     }
 
     pub(super) fn note_missing(&self, directory: &str) {
@@ -68,6 +90,6 @@ impl Tree {
     /// Forgets the directories that are no longer used, and returns them.
     pub(super) fn take_unused(&self) -> Vec<String> {
         let (mut used, now) = (lock(&self.used), now());
-        used.extract_if(|_, used| now - *used >= LINGER).map(|(directory, _)| directory).collect()
+        used.extract_if(|_, used| now - used.at >= LINGER).map(|(directory, _)| directory).collect()
     }
 }
