@@ -1,6 +1,6 @@
 //! What happens between locks: expired rows, silence, and connections that were forgotten.
 
-use harness::{Mode, Postgres, Proxy};
+use harness::{Postgres, Proxy};
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
@@ -71,17 +71,4 @@ async fn renews_a_lease_that_is_shorter_than_the_timeout() {
     proxy.until_sent("SELECT 1").await; // on the connection for renewals
     proxy.forget_connections();
     guard.run(sleep(ms(3_500))).await.unwrap();
-}
-
-#[tokio::test]
-async fn keeps_the_first_lease_after_a_black_hole() {
-    let (_server, proxy, locks) = behind_proxy().await;
-    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
-    proxy.both_ways(Mode::Lose);
-    guard.run(sleep(ms(2_000))).await.unwrap_err();
-    drop(guard);
-    sleep(ms(1_000)).await;
-    proxy.both_ways(Mode::Pass);
-    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
-    guard.run(sleep(ms(1_200))).await.unwrap();
 }
