@@ -1,5 +1,6 @@
 //! Many calls at once.
 
+use futures_util::future::try_join_all;
 use harness::{PgBouncer, Postgres};
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
@@ -33,6 +34,17 @@ async fn keeps_a_lease_while_ten_thousand_locks_come_and_go() {
         until(&owner, LEASES, 1).await;
     };
     held.run(async { tokio::join!(burst, sleep(ms(3_000))) }).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serves_fenced_bursts_of_many_managers() {
+    let server = Postgres::start_with(SLOW_COMMITS).await;
+    let connect = |_| LockManager::builder().timeout(SOON).connect(server.url());
+    let managers = try_join_all((0..12).map(connect)).await.unwrap();
+    let requests = managers.iter().cycle().zip(0..1_200);
+    let _guards = take_all(requests.map(|(locks, n)| locks.lock(format!("k{n}")).fenced())).await;
+    let fenced = "SELECT count(fence) FROM lock_runtime.lease";
+    assert_eq!(count(&client(&server.url()).await, fenced).await, 1_200);
 }
 
 /// The trigger stands for a commit that hangs, which cannot be cancelled either.

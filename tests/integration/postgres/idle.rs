@@ -72,3 +72,16 @@ async fn renews_a_lease_that_is_shorter_than_the_timeout() {
     proxy.forget_connections();
     guard.run(sleep(ms(3_500))).await.unwrap();
 }
+
+/// `list` looks up each key that this returns.
+#[tokio::test]
+async fn finds_no_keys_whose_minimum_hold_is_over() {
+    let (_server, owner) = prepare(&[
+        postgres::SCHEMA,
+        "SELECT lock_runtime.acquire('k', 'token', 60000, false, NULL, '')",
+        "SELECT lock_runtime.release('k', 'token', 0, false)",
+    ])
+    .await;
+    assert_eq!(count(&owner, LEASES).await, 1);
+    assert_eq!(count(&owner, "SELECT count(*) FROM lock_runtime.keys('')").await, 0);
+}

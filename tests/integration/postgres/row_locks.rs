@@ -89,3 +89,25 @@ async fn locks_the_lease_before_the_fence_slot() {
     other.batch_execute(fence).await.unwrap();
     assert!(request.await.unwrap().unwrap_err().is_busy());
 }
+
+/// The open transaction stands for a slow commit.
+#[tokio::test]
+async fn batch_with_a_grant_locks_no_row_of_another_holder() {
+    let (server, locks) = setup().await;
+    let guard = locks.lock("hot").await.unwrap();
+    let other = client(&server.url()).await;
+    let batch = "BEGIN; SELECT lock_runtime.acquire_all('{hot, new}', '{a, b}', '{t, t}', \
+                 '{9000, 9000}', '{f, f}', '{1000, 1000}', 'inbox', '0')";
+    other.batch_execute(batch).await.unwrap();
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn queues_waiters_that_arrive_among_grants() {
+    let (server, locks) = setup().await;
+    let _guard = locks.lock("hot").await.unwrap();
+    let key = |n| if n % 2 == 0 { format!("k{n}") } else { "hot".to_owned() };
+    let request = |n| tokio::spawn(locks.lock(key(n)).wait(SOON * 6).into_future());
+    let _requests: Vec<_> = (0..40).map(request).collect();
+    until(&client(&server.url()).await, WAITERS, 20).await;
+}

@@ -20,6 +20,8 @@ use crate::token::Token;
 
 /// How many requests travel together if each needs a statement of its own. All have to fit into one timeout.
 const PIPELINE: usize = 16;
+/// The most fenced requests in a batch. The batches of all clients that share a fence slot commit one after another.
+const MAX_FENCED: usize = 32;
 
 pub(super) enum Request {
     Acquire(Acquire, Manner),
@@ -47,6 +49,8 @@ pub(super) struct Manner {
     pub(super) may_wait: bool,
     /// The size of the largest batch that it joins.
     pub(super) max_batch: usize,
+    /// Repetitions travel apart from first tries, whose grants would send them back again.
+    pub(super) is_repeated: bool,
 }
 
 /// The rows that concern one request.
@@ -66,11 +70,18 @@ impl Transport for Batcher {
     const IN_FLIGHT: usize = 1;
 
     fn joins(&self, batch: &[Request], next: &Request) -> bool {
+        let is_fenced = |request: &&Request| {
+            matches!(request, Request::Acquire(Acquire { is_fenced: true, .. }, _))
+        };
+        if is_fenced(&next) && batch.iter().filter(is_fenced).count() == MAX_FENCED {
+            return false;
+        }
         match (batch.first(), next) {
             (Some(Request::Acquire(_, first)), Request::Acquire(_, next))
             | (Some(Request::Release(_, first)), Request::Release(_, next)) => {
                 let most = if self.dialect.has_batches { next.max_batch } else { PIPELINE };
-                first.max_batch == next.max_batch && batch.len() < most
+                (first.max_batch, first.is_repeated) == (next.max_batch, next.is_repeated)
+                    && batch.len() < most
             }
             (Some(Request::Other(_)), Request::Other(next)) => {
                 !next.is_large && batch.len() < PIPELINE

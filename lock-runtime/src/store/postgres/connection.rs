@@ -61,7 +61,8 @@ impl Connection {
         let (mut tries, mut first_reply) = (1_u32, None);
         loop {
             // A wait in the server is fair, but delays the batch, so it becomes ever rarer.
-            let manner = Manner { may_wait: tries.is_power_of_two(), max_batch };
+            let manner =
+                Manner { may_wait: tries.is_power_of_two(), max_batch, is_repeated: tries > 1 };
             let Sent { at, reply } =
                 self.sender.send(lane, request(manner)).await.map_err(RemoteError::from)?;
             let has_time = first_reply.is_none_or(|first| now() - first < self.timeout);
@@ -74,6 +75,7 @@ impl Connection {
                 }
                 Err(Failure::Conflict | Failure::InvalidKey(_)) if max_batch > 1 => {
                     max_batch = max_batch.div_ceil(SPLIT);
+                    continue;
                 }
                 Err(Failure::Conflict) if has_time => {}
                 Err(failure) => return Err(failure),

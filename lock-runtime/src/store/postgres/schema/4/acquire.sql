@@ -18,7 +18,7 @@ $$;
 -- outcome      `granted`, `queued`, `busy` or `locked`
 -- free_in_ms   when the lock is free unless it is renewed; for `busy` and `locked`, null if a transaction keeps it
 CREATE OR REPLACE FUNCTION lock_runtime.contend(
-  wanted text, claimant text, ttl_ms bigint, interval_ms bigint, inbox text, may_wait boolean,
+  wanted text, claimant text, ttl_ms bigint, interval_ms bigint, inbox text, may_lock boolean, may_wait boolean,
   OUT outcome text, OUT holder text, OUT free_in_ms bigint, OUT seat bigint, OUT poll_in_ms bigint
 )
 LANGUAGE plpgsql AS $$
@@ -38,7 +38,9 @@ BEGIN
     END IF;
   END IF;
 
-  held := lock_runtime.lock_lease(wanted, may_wait);
+  IF may_lock THEN
+    held := lock_runtime.lock_lease(wanted, may_wait);
+  END IF;
   IF held.key IS NULL THEN
     outcome := 'locked';
     SELECT token, nullif(greatest(extract(epoch FROM expires_at - clock_timestamp()) * 1000, 0), 0)
@@ -118,14 +120,20 @@ BEGIN
   )
   SELECT ARRAY(SELECT token FROM taken) INTO granted;
 
+  -- Rows stay locked while a grant waits for the disk, which would keep their holders from renewing. So the requests
+  -- that can be granted go first, and after a grant, those that can only queue are sent back as `locked`.
   IF cardinality(granted) < cardinality(tokens) THEN
     FOR request IN
-      SELECT * FROM unnest(keys, tokens) WITH ORDINALITY AS batch (key, token, arrival)
-      WHERE token <> ALL (granted) ORDER BY key COLLATE "C", arrival
+      SELECT batch.*, rival
+      FROM unnest(keys, tokens) WITH ORDINALITY AS batch (key, token, arrival) LEFT JOIN LATERAL (
+        SELECT token AS rival FROM lock_runtime.lease
+        WHERE key = batch.key AND token <> batch.token AND expires_at > clock_timestamp() LIMIT 1
+      ) AS held ON true
+      WHERE token <> ALL (granted) ORDER BY rival IS NOT NULL, key COLLATE "C", arrival
     LOOP
       reply := lock_runtime.contend(
         request.key, request.token, ttls_ms[request.arrival], intervals_ms[request.arrival], inbox,
-        may_wait[request.arrival]
+        request.rival IS NULL OR granted = '{}' OR request.rival = ANY (granted), may_wait[request.arrival]
       );
       IF reply.outcome = 'granted' THEN
         granted := granted || request.token;

@@ -1,6 +1,6 @@
 -- Version 4: a statement serves many requests, and returns a row with the token and the outcome of each.
 --
--- Rows are locked in one order: new leases by key, existing leases by key, fence slots by number. A lease that
+-- Rows are locked in one order: new leases by key, then existing leases, then fence slots by number. A lease that
 -- another transaction keeps locked has the outcome `locked`, and the client repeats that request.
 --
 -- The tables go from empty to large within seconds, so their statistics mislead. The functions that clients call

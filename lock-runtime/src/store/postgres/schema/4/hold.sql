@@ -49,6 +49,7 @@ BEGIN
       RETURN;
     END IF;
     -- Only an attempt to lock the row shows a transaction without a mark. The exception undoes it.
+    SET LOCAL synchronous_commit = off;
     BEGIN
       PERFORM FROM lock_runtime.lease WHERE token = holder FOR UPDATE;
       RAISE no_data_found;
@@ -62,7 +63,23 @@ $$;
 
 -- Returns the keys of the locks that are held, or that a transaction may keep.
 CREATE OR REPLACE FUNCTION lock_runtime.keys(prefix text) RETURNS SETOF text
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-  SELECT key FROM lock_runtime.lease
-  WHERE starts_with(key, prefix) AND (expires_at > statement_timestamp() OR xmax <> '0')
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  free text[];
+BEGIN
+  -- As in `inspect`, for all expired rows that were ever locked.
+  SET LOCAL synchronous_commit = off;
+  BEGIN
+    free := ARRAY(
+      SELECT key FROM lock_runtime.lease
+      WHERE starts_with(key, prefix) AND expires_at <= statement_timestamp() AND xmax <> '0' FOR UPDATE SKIP LOCKED
+    );
+    RAISE no_data_found;
+  EXCEPTION WHEN no_data_found OR read_only_sql_transaction THEN
+    RETURN QUERY
+    SELECT key FROM lock_runtime.lease
+    WHERE starts_with(key, prefix) AND (expires_at > statement_timestamp() OR xmax <> '0')
+    EXCEPT SELECT unnest(free);
+  END;
+END
 $$;
