@@ -73,7 +73,8 @@ async fn releases_a_grant_that_commits_after_its_release() {
 
 #[tokio::test]
 async fn scans_no_table_whose_statistics_say_it_is_empty() {
-    let (server, locks) = setup().await;
+    let server = Postgres::start().await;
+    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
     let owner = client(&server.url()).await;
     let _held = locks.lock("held").await.unwrap();
     owner.batch_execute("VACUUM ANALYZE lock_runtime.lease, lock_runtime.waiter").await.unwrap();

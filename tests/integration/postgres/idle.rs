@@ -4,10 +4,8 @@ use harness::{Postgres, Proxy};
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
-use super::{
-    LEASES, WAITERS, client, count, prepare, release_all, setup, take_all, until, url_through,
-};
-use crate::support::ms;
+use super::{LEASES, WAITERS, client, count, prepare, release_all, take_all, until, url_through};
+use crate::support::{SOON, ms};
 
 /// Returns a manager whose connections through a proxy are both open.
 async fn behind_proxy() -> (Postgres, Proxy, LockManager) {
@@ -21,7 +19,8 @@ async fn behind_proxy() -> (Postgres, Proxy, LockManager) {
 
 #[tokio::test]
 async fn deletes_rows_after_their_minimum_hold() {
-    let (server, locks) = setup().await;
+    let server = Postgres::start().await;
+    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
     let requests = (0..1_200).map(|n| locks.lock(format!("k{n}")).min_hold(ms(2_000)));
     release_all(take_all(requests).await).await;
     until(&client(&server.url()).await, LEASES, 0).await;
