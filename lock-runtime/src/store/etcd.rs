@@ -1,6 +1,7 @@
 //! Locks in etcd: each request has a key of its own below that of the lock, and the oldest one holds it.
 
 mod acquire;
+mod batches;
 mod client;
 mod connector;
 mod error;
@@ -10,7 +11,6 @@ mod keys;
 mod lease;
 mod messages;
 mod txn;
-mod writes;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -60,6 +60,12 @@ impl<B: Backend> Sessions<B> {
         self.seats.reserve(&self.backend, ttl, size).await
     }
 
+    /// A ttl for which there is a session, if there is one.
+    #[cfg(feature = "zookeeper")]
+    pub(super) fn ttl_in_use(&self) -> Option<Duration> {
+        self.seats.ttl_in_use()
+    }
+
     /// Registers the entry of a claim before it is created.
     pub(super) fn register(&self, token: Token, name: B::Name, seat: Seat<B>) -> Pending<'_, B> {
         let entry = Arc::new(Entry::new(token, name, seat));

@@ -23,7 +23,8 @@ async fn keeps_the_first_lease_after_a_black_hole(server: &Server) {
     sleep(ms(2_000)).await;
     assert_eq!(guard.lost().await, LossCause::Expired);
     proxy.both_ways(Mode::Pass);
-    let guard = locks.lock("second").ttl(ms(1_000)).await.unwrap();
+    drop(guard);
+    let guard = locks.lock("first").ttl(ms(1_000)).wait(SOON).await.unwrap();
     guard.run(sleep(ms(1_200))).await.unwrap();
     guard.release().await.unwrap();
 }

@@ -3,12 +3,12 @@
 
 use std::time::Instant;
 
+use super::batches::Write;
 use super::error::NO_LEASE;
 use super::inspect;
 use super::lease::Etcd;
 use super::messages::{KeyValue, PutRequest, RangeRequest};
 use super::txn::{Request, TxnRequest, TxnResponse};
-use super::writes::Write;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::sender::Lane;
 use crate::store::sessions::entry::Entry;

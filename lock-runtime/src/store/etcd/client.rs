@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use tokio::sync::oneshot;
 use tonic::Status;
 
+use super::batches::{Batches, Job, Write};
 use super::error::{explain, needs_new_connection};
 use super::grpc::{Grpc, RANGE, TXN};
 use super::messages::{
@@ -15,9 +17,8 @@ use super::messages::{
     WatchRequest, WatchResponse,
 };
 use super::txn::{Request, TxnRequest, TxnResponse};
-use super::writes::{Write, Writes};
 use crate::store::remote::error::RemoteError;
-use crate::store::remote::sender::{Calls, Lane, SendError, Sender, Sent};
+use crate::store::remote::sender::{Lane, Sender};
 use crate::token::Token;
 
 const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
@@ -28,8 +29,7 @@ pub(super) struct Client {
     grpc: Grpc,
     /// A second connection, so that waiters cannot use up the streams of the first.
     watches: Grpc,
-    writes: Sender<Writes>,
-    calls: Sender<Calls<32>>,
+    sender: Sender<Batches>,
     /// How often a connection of the manager has failed. A failure replaces those of all runtimes, because
     /// logins expire together, and a balancer forgets idle connections together.
     failures: Arc<AtomicU64>,
@@ -43,24 +43,13 @@ impl Client {
         failures: Arc<AtomicU64>,
         timeout: Duration,
     ) -> Self {
-        let writes = Sender::new(Writes(grpc.clone()), timeout);
+        let sender = Sender::new(Batches(grpc.clone()), timeout);
         let failures_before = failures.load(Ordering::Relaxed);
-        Self {
-            grpc,
-            watches,
-            writes,
-            calls: Sender::new(Calls, timeout),
-            failures,
-            failures_before,
-        }
+        Self { grpc, watches, sender, failures, failures_before }
     }
 
     pub(super) fn is_healthy(&self) -> bool {
-        !self.is_stalled() && self.failures.load(Ordering::Relaxed) == self.failures_before
-    }
-
-    fn is_stalled(&self) -> bool {
-        self.writes.is_stalled() || self.calls.is_stalled()
+        !self.sender.is_stalled() && self.failures.load(Ordering::Relaxed) == self.failures_before
     }
 
     /// Executes a write together with others. Returns an instant before it was sent, and its reply.
@@ -69,7 +58,7 @@ impl Client {
         lane: Lane<'_>,
         write: Write,
     ) -> Result<(Instant, TxnResponse), RemoteError> {
-        self.check(self.writes.send(lane, write).await)
+        self.send(lane, |caller| Job::Write(write, caller)).await
     }
 
     /// Changes a key if it contains this token, and returns whether it did.
@@ -206,22 +195,26 @@ impl Client {
     ) -> impl Future<Output = Result<R, RemoteError>> {
         // Boxed, because tonic's futures are large, and this one would be part of that of each claim.
         let call = Box::pin(async { call.await.map_err(|status| explain(&status)) });
-        async move { Ok(self.check(self.calls.call(lane, call).await)?.1) }
+        let job = |caller: oneshot::Sender<_>| {
+            Job::Call(Box::pin(async { drop(caller.send(call.await)) }))
+        };
+        async move { Ok(self.send(lane, job).await?.1) }
     }
 
-    /// Unpacks a reply, and records a failure of the connection.
-    fn check<R>(
+    /// Sends a request, and records a failure of the connection.
+    async fn send<R>(
         &self,
-        sent: Result<Sent<Result<R, RemoteError>>, SendError>,
+        lane: Lane<'_>,
+        job: impl FnOnce(oneshot::Sender<Result<R, RemoteError>>) -> Job,
     ) -> Result<(Instant, R), RemoteError> {
-        let has_failed = match &sent {
-            Ok(sent) => sent.reply.as_ref().is_err_and(needs_new_connection),
-            Err(_) => self.is_stalled(),
-        };
-        if has_failed {
+        let (caller, mut reply) = oneshot::channel();
+        let sent = self.sender.send(lane, job(caller)).await;
+        let reply = reply.try_recv();
+        if self.sender.is_stalled()
+            || matches!(&reply, Ok(Err(error)) if needs_new_connection(error))
+        {
             self.failures.fetch_max(self.failures_before + 1, Ordering::Relaxed);
         }
-        let Sent { at, reply } = sent?;
-        Ok((at, reply?))
+        Ok((sent?.at, reply.map_err(|_| RemoteError::no_reply())??))
     }
 }

@@ -10,8 +10,6 @@
 //! - A request fails when the connection has had no reply at all for one timeout. While replies arrive, it may
 //!   take [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) times as long, among at most [`MAX_QUEUED`] others.
 
-#[cfg(feature = "etcd")]
-mod calls;
 mod error;
 mod progress;
 mod queue;
@@ -29,8 +27,6 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, unconstrained, yield_now};
 
-#[cfg(feature = "etcd")]
-pub(crate) use self::calls::Calls;
 pub(crate) use self::error::SendError;
 use self::progress::{Counted, Progress};
 pub(crate) use self::queue::Lane;

@@ -89,6 +89,12 @@ impl<B: Backend> Seats<B> {
         }
     }
 
+    #[cfg(feature = "zookeeper")]
+    pub(super) fn ttl_in_use(&self) -> Option<Duration> {
+        let slots = lock(&self.slots);
+        slots.iter().find_map(|slot| slot.session.value()?.is_fresh().then_some(slot.ttl))
+    }
+
     /// Returns the sessions that have begun since the last call.
     pub(super) fn take_begun(&self) -> Vec<Shared<B>> {
         mem::take(&mut lock(&self.begun))

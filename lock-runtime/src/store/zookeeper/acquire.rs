@@ -22,6 +22,7 @@ use crate::store::sessions::entry::Entry;
 use crate::store::sessions::queue::{self, Queued, Rank};
 use crate::store::sessions::session::{Session, ended};
 use crate::store::{Acquired, Claim};
+use crate::token::Token;
 
 /// A lease that is handed over may be shorter by this part of its ttl. Beyond that, the hand-over costs a write.
 const MAX_SHORTFALL: u32 = 50;
@@ -74,7 +75,7 @@ pub(super) async fn take(
     let inspector = Inspector { zookeeper, connection: connection(session).await? };
     let holder = inspector.describe(&claim.key, &first).await?;
     let is_over = holder.is_none() && claim.attempt < MAX_REPEATS;
-    if is_over {
+    if is_over && Token::parse(node::token(&first)).is_some() {
         inspector.connection.delete(place.beside(&first)).await?; // left over from a `min_hold`
     }
     tree.note_busy(directory);

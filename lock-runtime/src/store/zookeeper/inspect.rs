@@ -19,7 +19,7 @@ use crate::store::sessions::session::ended;
 use crate::store::sessions::{Sessions, fence};
 use crate::token::Token;
 
-/// The ttl of the session for requests that need none of their own.
+/// The ttl of the session that is begun if the manager has none.
 const TTL: Duration = Duration::from_secs(2);
 /// How many directories are listed at a time.
 const AT_ONCE: usize = 128;
@@ -32,7 +32,8 @@ pub(super) struct Inspector<'a> {
 
 impl<'a> Inspector<'a> {
     pub(super) async fn new(sessions: &'a Sessions<ZooKeeper>) -> Result<Self, RemoteError> {
-        Self::on(&sessions.backend, connection(&sessions.seat(TTL, 1).await?.session).await?).await
+        let seat = sessions.seat(sessions.ttl_in_use().unwrap_or(TTL), 1).await?;
+        Self::on(&sessions.backend, connection(&seat.session).await?).await
     }
 
     /// Waits until the server has caught up with the leader.

@@ -70,8 +70,9 @@ impl Transport for Pipeline {
     type Request = Request;
     type Reply = ();
 
-    /// With the longest keys, a transaction stays below the 1 MB that servers accept.
-    const BATCH: usize = 32;
+    /// Renewals wait in the server behind the batches of all sessions. Above 32, a transaction with the longest
+    /// keys would near the 1 MB that servers accept.
+    const BATCH: usize = 16;
     const IN_FLIGHT: usize = 4;
 
     async fn send(&self, batch: Vec<Request>) -> Vec<()> {

@@ -1,17 +1,26 @@
-//! [`Writes`]: the transactions of many locks as one, which costs etcd one commit.
+//! [`Batches`]: the writes of many locks as one transaction, which costs etcd one commit.
 
 use futures_util::future::join_all;
 use prost::Message as _;
+use tokio::sync::oneshot;
 
 use super::error::{NO_LEASE, explain};
 use super::grpc::{Grpc, TXN};
 use super::txn::{TxnRequest, TxnResponse};
+use crate::store::BoxFuture;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::Transport;
 use crate::store::sessions::creation::Creation;
 
 /// How many bytes a batch may have. etcd accepts 1.5 MiB by default.
 const MAX_BYTES: usize = 500_000;
+
+/// A request, with the way to its caller.
+pub(super) enum Job {
+    Write(Write, oneshot::Sender<Reply>),
+    /// Any other request, which travels beside the transaction.
+    Call(BoxFuture<'static, ()>),
+}
 
 /// A transaction that changes one key.
 pub(super) struct Write {
@@ -27,49 +36,62 @@ impl Write {
     }
 }
 
-/// Sends writes to one member.
-pub(super) struct Writes(pub(super) Grpc);
+/// Sends requests to one member.
+pub(super) struct Batches(pub(super) Grpc);
 
 type Reply = Result<TxnResponse, RemoteError>;
 
-impl Transport for Writes {
-    type Request = Write;
-    type Reply = Reply;
+impl Transport for Batches {
+    type Request = Job;
+    type Reply = ();
 
-    /// etcd accepts 128 operations by default, nested ones included.
-    const BATCH: usize = 32;
+    /// etcd commits all batches in flight together, and renewals wait for that.
+    const BATCH: usize = 16;
     const IN_FLIGHT: usize = 8;
 
     /// A batch has one claim for each lock at most: two would both find it free, and get the same revision.
     /// Releases travel apart, so that they pass when claims are refused.
-    fn joins(&self, batch: &[Write], next: &Write) -> bool {
+    fn joins(&self, batch: &[Job], next: &Job) -> bool {
+        let Job::Write(next, _) = next else { return true };
+        let mut writes = batch.iter().filter_map(|job| match job {
+            Job::Write(write, _) => Some(write),
+            Job::Call(_) => None,
+        });
         let is_compatible = |write: &Write| {
             write.creation.is_some() == next.creation.is_some()
                 && write.txn.subject() != next.txn.subject()
         };
-        let bytes: usize = batch.iter().map(|write| write.bytes).sum();
-        bytes + next.bytes <= MAX_BYTES && batch.iter().all(is_compatible)
+        let bytes: usize = writes.clone().map(|write| write.bytes).sum();
+        bytes + next.bytes <= MAX_BYTES && writes.all(is_compatible)
     }
 
-    async fn send(&self, batch: Vec<Write>) -> Vec<Reply> {
-        let (mut txns, mut creations) = (Vec::new(), Vec::new());
-        for Write { txn, creation, .. } in batch {
-            let in_flight = creation.as_ref().and_then(Creation::begin);
-            let is_withdrawn = creation.is_some() && in_flight.is_none();
-            txns.push(if is_withdrawn { TxnRequest::default() } else { txn });
-            creations.push(in_flight);
+    async fn send(&self, batch: Vec<Job>) -> Vec<()> {
+        let done = vec![(); batch.len()];
+        let (mut txns, mut callers, mut calls) = (Vec::new(), Vec::new(), Vec::new());
+        for job in batch {
+            match job {
+                Job::Call(call) => calls.push(call),
+                Job::Write(Write { txn, creation, .. }, caller) => {
+                    let in_flight = creation.as_ref().and_then(Creation::begin);
+                    if creation.is_none() || in_flight.is_some() {
+                        txns.push(txn);
+                        callers.push((caller, in_flight));
+                    }
+                }
+            }
         }
-        let replies = self.execute(txns).await;
-        for (reply, creation) in replies.iter().zip(creations) {
+        let (replies, _) = tokio::join!(self.execute(txns), join_all(calls));
+        for (reply, (caller, creation)) in replies.into_iter().zip(callers) {
             if let Some(creation) = creation {
                 creation.settle(reply.as_ref().map(|txn| txn.has_put().then(|| txn.revision())));
             }
+            let _ = caller.send(reply);
         }
-        replies
+        done
     }
 }
 
-impl Writes {
+impl Batches {
     async fn execute(&self, txns: Vec<TxnRequest>) -> Vec<Reply> {
         if txns.len() > 1 {
             match self.txn(TxnRequest::all(&txns)).await {
