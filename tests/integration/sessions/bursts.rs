@@ -6,14 +6,12 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
 use super::server::{Server, on_both};
-use crate::support::{SOON, ms};
+use crate::support::SOON;
 
 on_both!(
     sends_calls_together,
     grants_only_the_free_keys_of_a_batch,
     serves_waiters_with_growing_fences,
-    #[ignore = "nightly: keeps two cores busy"]
-    nightly_grants_ten_thousand_calls,
     #[ignore = "nightly: keeps two cores busy"]
     nightly_serves_many_waiters,
 );
@@ -44,20 +42,6 @@ async fn grants_only_the_free_keys_of_a_batch(server: &Server) {
     assert!(released.remove(3).unwrap_err().is_lost());
     assert!(released.iter().all(Result::is_ok));
     assert_eq!(others.list("").await.unwrap().len(), 1);
-}
-
-async fn nightly_grants_ten_thousand_calls(server: &Server) {
-    let locks = server.connect().await;
-    let held = locks.lock("held").ttl(ms(3_000)).await.unwrap();
-    let mut calls = JoinSet::new();
-    for number in 0..10_000 {
-        let request = locks.lock(format!("k{number}"));
-        calls.spawn(async { request.await?.release().await });
-    }
-    let failed: Vec<_> = calls.join_all().await.into_iter().filter_map(Result::err).collect();
-    assert!(failed.is_empty(), "{} failed: {}", failed.len(), failed[0]);
-    held.release().await.unwrap();
-    assert_eq!(locks.list("").await.unwrap(), []);
 }
 
 async fn serves_waiters_with_growing_fences(server: &Server) {

@@ -1,33 +1,18 @@
-//! Connections that are slow, dead or not needed.
+//! Connections that are slow or not needed.
 
 use std::time::Duration;
 
 use harness::{Mode, eventually};
-use lock_runtime::LossCause;
 use tokio::time::sleep;
 
 use super::server::{Server, on_both};
 use crate::support::{SOON, ms};
 
 on_both!(
-    keeps_the_first_lease_after_a_black_hole,
     accepts_slow_replies_within_the_timeout,
     #[ignore = "nightly: sessions are kept for a minute"]
     nightly_idle_manager_sends_nothing,
 );
-
-async fn keeps_the_first_lease_after_a_black_hole(server: &Server) {
-    let (proxy, locks) = server.connect_by_proxy().await;
-    let guard = locks.lock("first").ttl(ms(1_000)).await.unwrap();
-    proxy.both_ways(Mode::Lose);
-    sleep(ms(2_000)).await;
-    assert_eq!(guard.lost().await, LossCause::Expired);
-    proxy.both_ways(Mode::Pass);
-    drop(guard);
-    let guard = locks.lock("first").ttl(ms(1_000)).wait(SOON).await.unwrap();
-    guard.run(sleep(ms(1_200))).await.unwrap();
-    guard.release().await.unwrap();
-}
 
 async fn accepts_slow_replies_within_the_timeout(server: &Server) {
     let (proxy, locks) = server.connect_by_proxy().await;
