@@ -192,6 +192,7 @@ impl<T: Transport> Shared<T> {
         let place = state.queue.push(lane, request, caller);
         let place = (!matches!(lane, Lane::Release)).then_some(place);
         drop(state);
+        self.progress.note_queued(at);
         if is_first {
             self.wake.notify_one();
         }

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tokio::runtime::Handle;
 use tokio::time::timeout_at;
 
 use super::error::SendError;
@@ -13,6 +14,8 @@ use crate::sync::{lock, now};
 pub(super) const MAX_TIMEOUTS: u32 = 30;
 /// How often one silence is excused: a request and its reply pass this many tasks of a busy runtime.
 const MAX_EXCUSES: u8 = 3;
+/// How many tasks in the global queue of a runtime are a backlog.
+const BACKLOG: usize = 64;
 
 /// From when a request counts the silence of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +37,7 @@ pub(super) struct Progress {
 struct Silence {
     since: Instant,
     first_send: Option<Instant>,
+    last_queued: Instant,
     /// Whether it began with a timeout or more without requests, in which a balancer may have forgotten the
     /// connection.
     began_idle: bool,
@@ -45,7 +49,14 @@ struct Silence {
 impl Silence {
     fn begin() -> Self {
         let since = now();
-        Self { since, first_send: None, began_idle: false, excused_until: since, excuses: 0 }
+        Self {
+            since,
+            first_send: None,
+            last_queued: since,
+            began_idle: false,
+            excused_until: since,
+            excuses: 0,
+        }
     }
 
     /// Returns when it has lasted too long. `late` is how long after its timer the request was polled.
@@ -61,7 +72,14 @@ impl Silence {
             Counted::FromSend => self.first_send.unwrap_or(now),
         };
         let deadline = self.excused_until.max(begin + timeout);
-        if deadline > now || late <= timeout / 10 || self.excuses == MAX_EXCUSES {
+        if deadline > now || self.excuses == MAX_EXCUSES {
+            return deadline;
+        }
+        // While a burst still arrives, the task that reads the replies may wait behind it, although timers do not.
+        let is_in_burst = now - self.last_queued < timeout / 4
+            && Handle::current().metrics().global_queue_depth() > BACKLOG;
+        let late = if is_in_burst { timeout } else { late };
+        if late <= timeout / 10 {
             return deadline;
         }
         (self.excused_until, self.excuses) = (now + late.min(timeout), self.excuses + 1);
@@ -82,6 +100,10 @@ impl Progress {
     pub(super) fn resume(&self, at: Instant) {
         let mut silence = lock(&self.silence);
         silence.began_idle |= !self.is_stalled() && at - silence.since >= self.timeout;
+    }
+
+    pub(super) fn note_queued(&self, at: Instant) {
+        lock(&self.silence).last_queued = at;
     }
 
     pub(super) fn note_send(&self, at: Instant) {
