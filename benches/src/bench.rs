@@ -1,6 +1,7 @@
 //! The measuring process: it starts a server, and worker processes that use it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::env;
 use std::fs::File;
 use std::net::SocketAddr;
@@ -18,18 +19,24 @@ use tempfile::TempDir;
 use crate::contenders::{Contender, Settings};
 use crate::info::Info;
 use crate::machine::{self, CLIENT_CORE, SERVER_CORE};
+use crate::options::Options;
 use crate::scenarios::{Workload, ping};
+use crate::setup::Setup;
+use crate::versions;
 use crate::worker::{DONE, Job, LIMIT, READY, Report};
 
 /// The server and the options of all scenarios.
 #[derive(Debug)]
 pub(crate) struct Bench {
-    pub(crate) rounds: usize,
-    pub(crate) quick: bool,
+    pub(crate) options: Options,
+    /// The names and versions of the servers so far.
+    pub(crate) servers: RefCell<BTreeSet<String>>,
+    setup: Setup,
+    default_rounds: usize,
     server: Server,
     connection: MultiplexedConnection,
     overlaps: Rc<Cell<u64>>,
-    _busy_loops: Vec<Child>,
+    busy_loops: Vec<Child>,
 }
 
 /// Worker processes that have connected and wait for the start gate.
@@ -43,21 +50,52 @@ pub(crate) struct Workers {
 }
 
 impl Bench {
-    pub(crate) async fn start(rounds: usize, quick: bool) -> Result<Self> {
+    pub(crate) async fn start(options: Options) -> Result<Self> {
         let server = Server::start().await;
-        let connection = server.connection().await;
-        pin([&server]).await?;
-        let mut busy_loops = Vec::new();
-        for core in [SERVER_CORE, CLIENT_CORE].into_iter().take(machine::cores()) {
-            busy_loops.push(Child::spawn(this_program()?.arg("spin").arg(core.to_string())));
+        Ok(Self {
+            options,
+            servers: RefCell::new([versions::server(&server.url()).await?].into()),
+            setup: Setup::Unpinned,
+            default_rounds: 1,
+            connection: server.connection().await,
+            server,
+            overlaps: Rc::default(),
+            busy_loops: Vec::new(),
+        })
+    }
+
+    /// Prepares the next scenario.
+    pub(crate) fn prepare(&mut self, setup: Setup, default_rounds: usize) -> Result<()> {
+        (self.setup, self.default_rounds) = (setup, default_rounds);
+        self.busy_loops.clear();
+        if setup.is_pinned() {
+            for core in [SERVER_CORE, CLIENT_CORE].into_iter().take(machine::cores()) {
+                self.busy_loops
+                    .push(Child::spawn(this_program()?.arg("spin").arg(core.to_string())));
+            }
         }
-        let overlaps = Rc::default();
-        Ok(Self { rounds, quick, server, connection, overlaps, _busy_loops: busy_loops })
+        Ok(())
+    }
+
+    pub(crate) fn setup(&self) -> Setup {
+        self.setup
+    }
+
+    pub(crate) fn rounds(&self) -> usize {
+        self.options.rounds.unwrap_or(self.default_rounds)
+    }
+
+    /// Returns those of `contenders` that this run measures.
+    pub(crate) fn chosen(&self, contenders: &[Contender]) -> Vec<Contender> {
+        let chosen = &self.options.contender;
+        let is_chosen =
+            |it: &Contender| chosen.is_empty() || chosen.contains(it) || *it == Contender::Raw;
+        contenders.iter().copied().filter(is_chosen).collect()
     }
 
     /// Returns `full`, or `quick` in a quick run.
     pub(crate) fn pick<T>(&self, full: T, quick: T) -> T {
-        if self.quick { quick } else { full }
+        if self.options.quick { quick } else { full }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -83,7 +121,7 @@ impl Bench {
 
     /// Measures the median latency of a `PING`, in microseconds.
     pub(crate) async fn ping(&self) -> Result<f64> {
-        self.ping_after(Duration::ZERO, self.pick(5_000, 500)).await
+        self.ping_after(Duration::ZERO, self.pick(1_000, 200)).await
     }
 
     /// Measures the median latency of a `PING` after an idle time.
@@ -124,6 +162,11 @@ impl Bench {
         settings: Settings,
         workloads: Vec<Workload>,
     ) -> Result<Workers> {
+        for server in machine::descendants()? {
+            if !self.busy_loops.iter().any(|busy| busy.id() == server) {
+                machine::place_process(server, self.setup.is_pinned().then_some(SERVER_CORE))?;
+            }
+        }
         let dir = TempDir::with_prefix("benches-")?;
         let gate_path = dir.path().join("gate");
         let gate = File::create(&gate_path)?;
@@ -132,7 +175,8 @@ impl Bench {
         for workload in workloads {
             let (url, gate) = (url.to_owned(), gate_path.clone());
             let body_lock = dir.path().join("body");
-            let job = Job { contender, url, settings, gate, body_lock, workload };
+            let job =
+                Job { contender, url, settings, setup: self.setup, gate, body_lock, workload };
             let job = serde_json::to_string(&job)?;
             processes.push(Child::spawn(this_program()?.arg("worker").arg(job)));
         }
@@ -176,23 +220,10 @@ impl Workers {
     }
 }
 
-/// Pins servers to their core.
-pub(crate) async fn pin(servers: impl IntoIterator<Item = &Server>) -> Result<()> {
+/// Lowers the priority of replicas or sentinels, because in production they would have machines of their own.
+pub(crate) async fn lower_priority(servers: impl IntoIterator<Item = &Server>) -> Result<()> {
     for server in servers {
-        machine::pin_process(process_id(server).await?, SERVER_CORE)?;
-    }
-    Ok(())
-}
-
-/// Pins replicas or sentinels to the servers' core at a lower priority, because in production they
-/// would have machines of their own.
-pub(crate) async fn pin_with_low_priority(
-    servers: impl IntoIterator<Item = &Server>,
-) -> Result<()> {
-    for server in servers {
-        let process = process_id(server).await?;
-        machine::pin_process(process, SERVER_CORE)?;
-        machine::lower_priority(process)?;
+        machine::lower_priority(process_id(server).await?)?;
     }
     Ok(())
 }

@@ -4,6 +4,8 @@ mod async_redis_lock;
 mod attribute;
 mod distkit;
 mod distributed_lock_redis;
+mod etcd;
+mod postgres;
 mod raw;
 mod raw_cluster;
 mod raw_redlock;
@@ -11,6 +13,7 @@ mod redis_lock;
 mod rlock;
 mod rslock;
 mod this;
+mod zookeeper;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -48,11 +51,13 @@ pub(crate) struct Settings {
     pub(crate) renewed: bool,
     /// Number of replicas that have to acknowledge a grant; only for this project.
     pub(crate) replicas: u32,
+    /// How long a call waits for a busy lock; only for this project.
+    pub(crate) wait: Duration,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { ttl: Duration::from_secs(30), renewed: false, replicas: 0 }
+        Self { ttl: Duration::from_secs(30), renewed: false, replicas: 0, wait: MAX_WAIT }
     }
 }
 
@@ -70,12 +75,24 @@ pub(crate) enum Contender {
     Distkit,
     DistributedLockRedis,
     RedisLock,
+    Sqlx,
+    ZookeeperClient,
 }
 
 impl Contender {
-    pub(crate) fn all() -> &'static [Self] {
-        Self::value_variants()
-    }
+    pub(crate) const OF_REDIS: &[Self] = &[
+        Self::Raw,
+        Self::RawNodelay,
+        Self::RawNative,
+        Self::This,
+        Self::Attribute,
+        Self::Rslock,
+        Self::AsyncRedisLock,
+        Self::Rlock,
+        Self::Distkit,
+        Self::DistributedLockRedis,
+        Self::RedisLock,
+    ];
 
     /// Returns the name for tables.
     pub(crate) fn name(self) -> &'static str {
@@ -100,6 +117,8 @@ impl Contender {
             Self::Distkit => "distkit",
             Self::DistributedLockRedis => "distributed-lock-redis",
             Self::RedisLock => "redis-lock",
+            Self::Sqlx => "sqlx",
+            Self::ZookeeperClient => "zookeeper-client",
         }
     }
 
@@ -137,6 +156,11 @@ impl Contender {
                 Some(("redlock", hosts)) => {
                     Arc::new(raw_redlock::RawRedlock::connect(hosts, settings).await?)
                 }
+                Some(("postgres", _)) => Arc::new(postgres::Raw::connect(url).await?),
+                Some(("etcd", _)) => Arc::new(etcd::Raw::connect(url).await?),
+                Some(("zookeeper", _)) => {
+                    Arc::new(zookeeper::Raw(zookeeper::connect(url, settings).await?))
+                }
                 _ => Arc::new(raw::Raw::connect(url, settings).await?),
             },
             Self::RawNodelay => Arc::new(raw::Raw::connect_nodelay(url, settings).await?),
@@ -153,6 +177,17 @@ impl Contender {
                 distributed_lock_redis::DistributedLockRedis::connect(url, settings).await?,
             ),
             Self::RedisLock => Arc::new(redis_lock::RedisLock::connect(url, settings).await?),
+            Self::Sqlx => Arc::new(postgres::Advisory::connect(url).await?),
+            Self::ZookeeperClient => {
+                Arc::new(zookeeper::Recipe(zookeeper::connect(url, settings).await?))
+            }
         })
     }
+}
+
+/// Returns a random token for a lock by hand.
+fn token() -> Result<String> {
+    let mut bits = [0; 16];
+    getrandom::fill(&mut bits)?;
+    Ok(format!("{:032x}", u128::from_be_bytes(bits)))
 }

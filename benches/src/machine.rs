@@ -2,12 +2,15 @@
 
 use std::fs;
 use std::io::{Error, Result};
+use std::iter::successors;
+use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use rustix::io::Errno;
 use rustix::process::{Pid, nice, setpriority_process};
-use rustix::thread::{CpuSet, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// The core of the server.
@@ -49,15 +52,40 @@ pub(crate) fn cores() -> usize {
 /// Pins this thread, and the threads that it will start, to one core. On a machine with a single
 /// core, this does nothing.
 pub(crate) fn pin_self(core: usize) -> Result<()> {
-    pin(None, core)
+    Ok(sched_setaffinity(None, &cpu_set(Some(core))?)?)
 }
 
-/// Pins all threads of a process to one core.
-pub(crate) fn pin_process(pid: u32, core: usize) -> Result<()> {
-    for thread in threads(pid)? {
-        pin(Some(thread), core)?;
+/// Pins all threads of a process to one core, or lets them use all cores.
+pub(crate) fn place_process(pid: u32, core: Option<usize>) -> Result<()> {
+    let set = cpu_set(core)?;
+    // The process or one of its threads may have ended.
+    for thread in threads(pid).unwrap_or_default() {
+        match sched_setaffinity(Some(thread), &set) {
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(())
+}
+
+/// Returns the processes that this one has started, directly or not.
+pub(crate) fn descendants() -> Result<Vec<u32>> {
+    let names =
+        fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let parent = |pid: &u32| status(*pid, "PPid:");
+    let is_ours = |pid: &u32| successors(parent(pid), parent).any(|above| above == process::id());
+    Ok(names.filter_map(|name| name.parse().ok()).filter(is_ours).collect())
+}
+
+/// Returns the most memory that this process has had.
+pub(crate) fn peak_megabytes() -> Result<f64> {
+    let kibibytes = status(process::id(), "VmHWM:").ok_or_else(|| Error::other("no `VmHWM`"))?;
+    Ok(f64::from(kibibytes) * 1024.0 / 1e6)
+}
+
+fn status(pid: u32, field: &str) -> Option<u32> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.split_once(field)?.1.split_whitespace().next()?.parse().ok()
 }
 
 /// Lowers the priority of a process.
@@ -76,13 +104,11 @@ fn threads(pid: u32) -> Result<Vec<Pid>> {
     fs::read_dir(format!("/proc/{pid}/task"))?.map(thread).collect()
 }
 
-fn pin(thread: Option<Pid>, core: usize) -> Result<()> {
-    if cores() == 1 {
-        return Ok(());
-    }
+fn cpu_set(core: Option<usize>) -> Result<CpuSet> {
+    let Some(core) = core.filter(|_| cores() > 1) else { return Ok(sched_getaffinity(None)?) };
     let mut set = CpuSet::new();
     set.set(core);
-    Ok(sched_setaffinity(thread, &set)?)
+    Ok(set)
 }
 
 /// Keeps one core busy at the lowest priority; otherwise, the time to wake it would be measured.

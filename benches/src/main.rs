@@ -1,47 +1,40 @@
-//! Compares this project with other distributed locks, on a Redis server of its own.
+//! Compares this project with other distributed locks, on servers of its own.
 //!
-//! `cargo run --release --manifest-path benches/Cargo.toml` runs everything and writes tables and
-//! plots to `benches/results`; `--help` explains how to run less.
+//! `cargo run --release --manifest-path benches/Cargo.toml` runs everything and writes
+//! `docs/performance.md`; `--help` explains how to run less.
 
 mod bench;
 mod contenders;
 mod info;
 mod machine;
+mod options;
 mod overlap;
 mod plot;
 mod report;
 mod rounds;
 mod scenarios;
+mod setup;
 mod stats;
+mod versions;
 mod worker;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use tokio::runtime;
 
 use bench::Bench;
 use contenders::Contender;
+use options::Options;
 use rounds::Section;
 use scenarios::Scenario;
 
 /// Compares this project with other distributed locks
 #[derive(Debug, Parser)]
 struct Args {
-    /// Scenarios to measure; all by default
-    #[arg(long, value_delimiter = ',')]
-    scenario: Vec<Scenario>,
-    /// Number of rounds, in which contenders take turns
-    #[arg(long, default_value_t = 7)]
-    rounds: usize,
-    /// Folder for tables and plots
-    #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/results"))]
-    out: PathBuf,
-    /// Only try everything out; the numbers mean little
-    #[arg(long)]
-    quick: bool,
+    #[command(flatten)]
+    options: Options,
     #[command(subcommand)]
     part: Option<Part>,
 }
@@ -72,7 +65,7 @@ enum Part {
 fn main() -> Result<ExitCode> {
     let args = Args::parse();
     match &args.part {
-        None => measure(&args),
+        None => measure(args.options),
         Some(Part::Count { contender, pairs, url }) => {
             scenarios::count(*contender, *pairs, url).map(|()| ExitCode::SUCCESS)
         }
@@ -82,21 +75,24 @@ fn main() -> Result<ExitCode> {
 }
 
 /// Measures the scenarios; the exit code is a failure if two bodies ran at the same time.
-fn measure(args: &Args) -> Result<ExitCode> {
+fn measure(options: Options) -> Result<ExitCode> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let scenarios = match &args.scenario[..] {
-            [] => Scenario::value_variants(),
-            chosen => chosen,
+        let scenarios = match &options.scenario[..] {
+            [] => Scenario::all(),
+            chosen => chosen.to_vec(),
         };
-        let bench = Bench::start(args.rounds, args.quick).await?;
+        let mut bench = Bench::start(options).await?;
         let mut sections = Vec::new();
         for scenario in scenarios {
-            sections.extend(scenario.run(&bench).await?);
+            sections.extend(scenario.run(&mut bench).await?);
             // After each scenario, so that stopping a long run loses no results.
-            report::write(&args.out, &bench, &sections).await?;
+            report::save(&bench, &sections)?;
         }
-        print!("{}", report::markdown(&bench, &sections).await?);
+        if bench.options.is_complete() && bench.options.out.is_none() {
+            report::publish(&bench, &sections)?;
+        }
+        print!("{}", report::markdown(&bench, &sections)?);
         Ok(ExitCode::from(u8::from(sections.iter().any(Section::has_overlaps))))
     })
 }

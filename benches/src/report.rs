@@ -1,89 +1,112 @@
 //! The results as Markdown, CSV and plots.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::fs;
 use std::path::Path;
+use std::{env, fs};
 
 use anyhow::Result;
+use clap::ValueEnum as _;
 
 use crate::bench::Bench;
 use crate::contenders::Contender;
-use crate::machine;
-use crate::plot;
 use crate::rounds::{Metric, Row, Section};
 use crate::stats::{median, quantile};
+use crate::{machine, plot, versions};
 
-/// The versions of all packages in this build.
-const LOCK_FILE: &str = include_str!("../Cargo.lock");
+const HERE: &str = env!("CARGO_MANIFEST_DIR");
+const COMMAND: &str = "cargo run --release --manifest-path benches/Cargo.toml";
 
-/// Writes `README.md`, `rounds.csv` and one plot for each section.
-pub(crate) async fn write(dir: &Path, bench: &Bench, sections: &[Section]) -> Result<()> {
-    fs::create_dir_all(dir)?;
+/// The plot that the README shows.
+const PUBLISHED_PLOT: &str = "hand-over";
+
+/// Writes `README.md`, `rounds.csv` and one plot for each section to the folder of this run.
+pub(crate) fn save(bench: &Bench, sections: &[Section]) -> Result<()> {
+    let dir = bench.options.out.clone().unwrap_or_else(|| Path::new(HERE).join("target/results"));
+    fs::create_dir_all(&dir)?;
     for section in sections {
-        plot::draw(&plot_path(dir, section), section)?;
+        plot::draw(&dir.join(section.id()).with_extension("svg"), section)?;
     }
     fs::write(dir.join("rounds.csv"), csv(sections)?)?;
-    Ok(fs::write(dir.join("README.md"), markdown(bench, sections).await?)?)
+    Ok(fs::write(dir.join("README.md"), markdown(bench, sections)?)?)
 }
 
-pub(crate) async fn markdown(bench: &Bench, sections: &[Section]) -> Result<String> {
-    let mut text = format!("# Results\n\n{}\n", environment(bench).await?);
+/// Replaces the page of figures in the guide, and everything in `results`.
+pub(crate) fn publish(bench: &Bench, sections: &[Section]) -> Result<()> {
+    let dir = Path::new(HERE).join("results");
+    fs::remove_dir_all(&dir)?;
+    fs::create_dir(&dir)?;
+    if let Some(section) = sections.iter().find(|section| section.id().starts_with(PUBLISHED_PLOT))
+    {
+        plot::draw(&dir.join(PUBLISHED_PLOT).with_extension("svg"), section)?;
+    }
+    fs::write(dir.join("rounds.csv"), csv(sections)?)?;
+    Ok(fs::write(Path::new(HERE).join("../docs/performance.md"), markdown(bench, sections)?)?)
+}
+
+pub(crate) fn markdown(bench: &Bench, sections: &[Section]) -> Result<String> {
+    let mut text = introduction(bench);
     for section in sections {
-        write_section(&mut text, section)?;
+        write_summary(&mut text, section)?;
+    }
+    let mut described = BTreeSet::new();
+    for section in sections {
+        writeln!(text, "\n## {}\n", section.title)?;
+        if described.insert(&section.description) {
+            writeln!(text, "{}\n", section.description)?;
+        }
+        write_results(&mut text, section)?;
     }
     Ok(text)
 }
 
-async fn environment(bench: &Bench) -> Result<String> {
-    let machine = machine::description();
-    let info = bench.info().await?;
-    let server = match info.field("valkey_version") {
-        Ok(version) => format!("Valkey {version}"),
-        Err(_) => format!("Redis {}", info.field("redis_version")?),
-    };
-    let cores = match machine::cores() {
-        1 => "There is only one core, so nothing is pinned.",
-        _ => "Servers are pinned to core 0, all clients to core 1.",
-    };
-    let quick = bench.pick("", " **This was a quick run: the numbers mean little.**");
-    let mut packages: Vec<_> =
-        Contender::all().iter().map(|contender| contender.package()).collect();
+fn introduction(bench: &Bench) -> String {
+    let arguments = env::args().skip(1).collect::<Vec<_>>().join(" ");
+    let packages = Contender::value_variants().iter().map(|contender| contender.package());
+    let mut packages: Vec<_> = packages.map(versions::package).collect();
     packages.dedup();
-    let versions: Vec<_> =
-        packages.into_iter().map(|name| format!("{name} {}", version(name))).collect();
-    Ok(format!(
-        "{machine}, {server}. {cores} A busy loop of the lowest priority keeps each core \
-         awake. Medians of {} rounds, in which contenders take turns; ratios are medians of the \
-         ratios in each round, with their quartiles.{quick}\n\n\
-         {}. `raw` is the lock by hand: `SET NX PX` and a script that compares and deletes, on \
-         one connection of `redis` with its defaults. `this` is `lock-runtime` without the attribute. All \
-         contenders have the same ttl and wait without limit; everything else is at their \
-         defaults.",
-        bench.rounds,
-        versions.join(", ")
-    ))
+    format!(
+        include_str!("introduction.md"),
+        command = format!("{COMMAND} -- {arguments}").trim_end_matches(" -- "),
+        quick = bench.pick("", " **It was a quick run: the numbers mean little.**"),
+        machine = machine::description(),
+        servers = Vec::from_iter(bench.servers.borrow().clone()).join(", "),
+        packages = packages.join(", "),
+    )
 }
 
-fn version(package: &str) -> &str {
-    let stanza = LOCK_FILE.split("[[package]]").filter_map(|stanza| {
-        let mut lines = stanza.trim_start().lines();
-        let name = lines.next()?.strip_prefix("name = ")?.trim_matches('"');
-        let version = lines.next()?.strip_prefix("version = ")?.trim_matches('"');
-        (name == package).then_some(version)
-    });
-    // Of several versions, the newest comes last.
-    stanza.last().unwrap_or("(unknown version)")
+/// Writes the row of the summary, if the section measures the attribute: its first metric, and all that beat it.
+fn write_summary(text: &mut String, section: &Section) -> Result<()> {
+    let Some(ours) = section.rows.iter().find(|row| row.name == Contender::Attribute.name()) else {
+        return Ok(());
+    };
+    let metric = &section.metrics[0];
+    let is_ahead = |row: &&Row| {
+        let ratio = median(&section.ratios(row, ours.name, 0));
+        row.name != Contender::This.name()
+            && if metric.more_is_better { ratio > 1.0 } else { ratio < 1.0 }
+    };
+    let ahead: Vec<_> = section.rows.iter().filter(is_ahead).map(|row| row.name).collect();
+    Ok(writeln!(
+        text,
+        "| [{}](#{}) | {} | {} | {} | {} |",
+        section.title,
+        section.id(),
+        label(metric),
+        number((metric.average)(&ours.column(0))),
+        ratio(&section.ratios(ours, Contender::Raw.name(), 0)),
+        if ahead.is_empty() { "none".to_owned() } else { ahead.join("; ") },
+    )?)
 }
 
-fn write_section(text: &mut String, section: &Section) -> Result<()> {
-    writeln!(text, "\n## {}\n\n{}", section.title, section.description)?;
-    if !section.rows.is_empty() {
-        writeln!(text, "\n![{}]({}.svg)\n", section.title, section.id)?;
-        write_table(text, section)?;
+fn write_results(text: &mut String, section: &Section) -> Result<()> {
+    write_table(text, section)?;
+    let rounds = section.rows.iter().map(|row| row.samples.len()).max().unwrap_or(0);
+    write!(text, "\n`{}`; rounds: {rounds}", section.arguments)?;
+    if section.metrics.iter().any(|metric| metric.unit.contains("ping")) {
+        write!(text, "; a `PING` took {} µs", number(median(&section.pings)))?;
     }
-    if section.baselines.contains(&"raw") {
-        writeln!(text, "\nA `PING` took {} µs.", number(median(&section.pings)))?;
-    }
+    writeln!(text, ".")?;
     for (name, reason) in &section.excluded {
         writeln!(text, "\n- {name} is left out: {reason}")?;
     }
@@ -164,15 +187,11 @@ fn csv(sections: &[Section]) -> Result<String> {
         for row in &section.rows {
             for (index, Metric { name, unit, .. }) in section.metrics.iter().enumerate() {
                 for (round, sample) in &row.samples {
-                    let (id, subject, value) = (section.id, row.name, sample[index]);
+                    let (id, subject, value) = (section.id(), row.name, sample[index]);
                     writeln!(text, "{id},{subject:?},{name},{unit},{round},{value}")?;
                 }
             }
         }
     }
     Ok(text)
-}
-
-fn plot_path(dir: &Path, section: &Section) -> std::path::PathBuf {
-    dir.join(section.id).with_extension("svg")
 }

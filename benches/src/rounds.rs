@@ -17,21 +17,26 @@ pub(crate) struct Metric {
     pub(crate) unit: &'static str,
     /// Whether the metric is also shown as a multiple of the baselines.
     pub(crate) ratio: bool,
+    pub(crate) more_is_better: bool,
     /// The value of a row: the median or the mean of its rounds.
     pub(crate) average: fn(&[f64]) -> f64,
 }
 
 impl Metric {
     pub(crate) const fn plain(name: &'static str, unit: &'static str) -> Self {
-        Self { name, unit, ratio: false, average: median }
+        Self { name, unit, ratio: false, more_is_better: false, average: median }
     }
 
     pub(crate) const fn ratio(name: &'static str, unit: &'static str) -> Self {
-        Self { name, unit, ratio: true, average: median }
+        Self { name, unit, ratio: true, more_is_better: false, average: median }
+    }
+
+    pub(crate) const fn rate(name: &'static str, unit: &'static str) -> Self {
+        Self { more_is_better: true, ..Self::ratio(name, unit) }
     }
 
     pub(crate) const fn mean(name: &'static str, unit: &'static str) -> Self {
-        Self { name, unit, ratio: false, average: mean }
+        Self { name, unit, ratio: false, more_is_better: false, average: mean }
     }
 }
 
@@ -49,8 +54,8 @@ pub(crate) struct Row {
 /// The results of one scenario.
 #[derive(Debug)]
 pub(crate) struct Section {
-    /// The name of the section's files.
-    pub(crate) id: &'static str,
+    /// The arguments that repeat the measurement.
+    pub(crate) arguments: String,
     pub(crate) title: String,
     /// What is measured, and how.
     pub(crate) description: String,
@@ -76,7 +81,6 @@ impl Row {
 
 impl Section {
     pub(crate) fn new(
-        id: &'static str,
         title: impl Into<String>,
         description: impl Into<String>,
         metrics: &'static [Metric],
@@ -85,7 +89,7 @@ impl Section {
         let (title, description) = (title.into(), description.into());
         let (rows, excluded, failures, overlaps, pings) = Default::default();
         Self {
-            id,
+            arguments: String::new(),
             title,
             description,
             metrics,
@@ -105,7 +109,7 @@ impl Section {
         subjects: &[(&'static str, S)],
         mut measure: impl AsyncFnMut(S, f64) -> Result<Sample>,
     ) -> Result<Self> {
-        for round in 1..=bench.rounds {
+        for round in 1..=bench.rounds() {
             let ping = bench.ping().await?;
             self.pings.push(ping);
             for &(name, subject) in subjects {
@@ -113,7 +117,6 @@ impl Section {
                 if failures.count() >= MAX_FAILURES {
                     continue;
                 }
-                eprintln!("{}: round {round} of {}: {name}", self.id, bench.rounds);
                 let result = measure(subject, ping).await.map_err(|error| format!("{error:#}"));
                 self.record(name, round, result);
                 self.add_overlaps(name, bench.take_overlaps());
@@ -131,6 +134,11 @@ impl Section {
             Some(sample[metric] / baseline.samples.get(round)?[metric])
         };
         row.samples.iter().filter_map(ratio).collect()
+    }
+
+    /// Returns the anchor of the title, which is also the name of the plot.
+    pub(crate) fn id(&self) -> String {
+        self.title.to_lowercase().replace([':', ','], "").replace(' ', "-")
     }
 
     pub(crate) fn has_overlaps(&self) -> bool {

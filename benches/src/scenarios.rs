@@ -1,6 +1,7 @@
 //! The scenarios. Each has two parts: `run` in the measuring process, and `Workload` in the
 //! measured processes.
 
+mod burst;
 mod compile_time;
 mod contention;
 mod delayed_servers;
@@ -18,6 +19,7 @@ mod topologies;
 mod uncontended;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::Result;
 use clap::ValueEnum;
@@ -27,88 +29,163 @@ use serde_json::{Value, to_value};
 use crate::bench::Bench;
 use crate::contenders::Contender;
 use crate::rounds::Section;
+use crate::setup::Setup::{self, CurrentThread, Pinned, Unpinned};
 use crate::worker::Worker;
+use stores::Store;
 
 pub(crate) use instructions::count;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
-    /// Latency without contention
-    #[value(name = "a")]
-    Uncontended,
-    /// Throughput of 64 tasks on 64 keys
-    #[value(name = "b")]
-    Throughput,
+    /// One task on free keys
+    #[value(alias = "a")]
+    LoneCall,
+    /// 64 tasks on free keys
+    #[value(alias = "b")]
+    FreeKeys,
+    /// 4, 16 and 64 tasks on free keys, over a link with a round trip of 1 ms
+    #[value(alias = "o")]
+    Link,
     /// 16 tasks of one process on one key
-    #[value(name = "c")]
-    OneProcess,
+    #[value(alias = "c")]
+    HotKey,
     /// 4 processes with 4 tasks each on one key
-    #[value(name = "d")]
-    FourProcesses,
+    #[value(alias = "d")]
+    HotKeyProcesses,
     /// Time from a release to the next body in another process
-    #[value(name = "e")]
+    #[value(alias = "e")]
     HandOver,
-    /// 1,000 and 10,000 held leases
-    #[value(name = "f")]
-    Leases,
     /// 1,000 waiters for one key
-    #[value(name = "g")]
+    #[value(alias = "g")]
     ManyWaiters,
-    /// Compile time of 200 functions
-    #[value(name = "h")]
-    CompileTime,
-    /// Instructions of a client, counted by valgrind
-    #[value(name = "i")]
-    Instructions,
-    /// Latency with Sentinel
-    #[value(name = "j")]
+    /// 1,000 and 10,000 held leases
+    #[value(alias = "f")]
+    Leases,
+    /// 1 and 64 tasks on free keys in PostgreSQL
+    Postgres,
+    /// 1, 64 and 256 tasks on free keys in PostgreSQL, with commits of 2 ms
+    SlowCommits,
+    /// 1 and 64 tasks on free keys in etcd
+    Etcd,
+    /// 1 and 64 tasks on free keys in ZooKeeper
+    Zookeeper,
+    /// Short for `postgres,slow-commits,etcd,zookeeper`
+    #[value(alias = "p")]
+    Stores,
+    /// 1,000 and 10,000 calls at once, on every store
+    Burst,
+    /// A lone call with Sentinel
+    #[value(alias = "j")]
     Sentinel,
-    /// Latency in a cluster
-    #[value(name = "k")]
+    /// A lone call in a cluster
+    #[value(alias = "k")]
     Cluster,
-    /// Latency with five independent servers
-    #[value(name = "l")]
+    /// A lone call with five independent servers
+    #[value(alias = "l")]
     Redlock,
     /// Time without a grant after the death of a master
-    #[value(name = "m")]
+    #[value(alias = "m")]
     Failover,
     /// Cost of replicas per grant, and round trips of a grant
-    #[value(name = "n")]
-    Grants,
-    /// As b, over a link with a round trip of 1 ms
-    #[value(name = "o")]
-    Link,
-    /// As a and b, with PostgreSQL, etcd and ZooKeeper
-    #[value(name = "p")]
-    Stores,
+    #[value(alias = "n")]
+    RoundTrips,
+    /// Instructions of a client, counted by valgrind
+    #[value(alias = "i")]
+    Instructions,
+    /// Compile time of 200 functions
+    #[value(alias = "h")]
+    CompileTime,
 }
 
 impl Scenario {
-    pub(crate) async fn run(self, bench: &Bench) -> Result<Vec<Section>> {
+    /// Returns the scenarios of a complete run.
+    pub(crate) fn all() -> Vec<Self> {
+        Self::value_variants()
+            .iter()
+            .copied()
+            .filter(|&scenario| scenario != Self::Stores)
+            .collect()
+    }
+
+    /// Measures the scenario in each of its setups.
+    pub(crate) async fn run(self, bench: &mut Bench) -> Result<Vec<Section>> {
+        let (setups, rounds) = self.defaults();
+        let setups = if bench.options.setup.is_empty() { setups } else { &bench.options.setup };
+        let (setups, mut sections) = (setups.to_vec(), Vec::new());
+        let value = self.to_possible_value().expect("no variant is hidden");
+        for setup in setups {
+            let began = Instant::now();
+            let arguments = format!("--scenario {} --setup {}", value.get_name(), setup.name());
+            bench.prepare(setup, rounds)?;
+            for mut section in self.measure(bench).await? {
+                if !matches!(self, Self::Instructions | Self::CompileTime) {
+                    section.title = format!("{}, {}", section.title, setup.name());
+                }
+                section.arguments.clone_from(&arguments);
+                sections.push(section);
+            }
+            eprintln!("{arguments} took {:.0?}", began.elapsed());
+        }
+        Ok(sections)
+    }
+
+    /// Returns the setups and the number of rounds, which keep a complete run within twelve minutes.
+    fn defaults(self) -> (&'static [Setup], usize) {
+        match self {
+            Self::LoneCall => (&[Unpinned, Pinned], 5),
+            Self::FreeKeys => (&[Unpinned, Pinned, CurrentThread], 3),
+            Self::HotKey => (&[Unpinned, Pinned], 3),
+            Self::Postgres => (&[Unpinned, Pinned], 2),
+            Self::SlowCommits | Self::Etcd | Self::Zookeeper | Self::Stores => {
+                (&[Unpinned, Pinned], 1)
+            }
+            Self::Link | Self::HotKeyProcesses | Self::HandOver => (&[Unpinned], 2),
+            Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 3),
+            Self::ManyWaiters
+            | Self::Leases
+            | Self::Burst
+            | Self::Failover
+            | Self::RoundTrips
+            | Self::Instructions
+            | Self::CompileTime => (&[Unpinned], 1),
+        }
+    }
+
+    async fn measure(self, bench: &Bench) -> Result<Vec<Section>> {
         Ok(match self {
-            Self::Uncontended => vec![free_locks::one_task(bench).await?],
-            Self::Throughput => vec![free_locks::many_tasks(bench).await?],
-            Self::OneProcess => vec![contention::run(bench, contention::ONE_PROCESS).await?],
-            Self::FourProcesses => vec![contention::run(bench, contention::FOUR_PROCESSES).await?],
+            Self::LoneCall => free_locks::run(bench, Store::Redis, &[1]).await?,
+            Self::FreeKeys => free_locks::run(bench, Store::Redis, &[64]).await?,
+            Self::Link => free_locks::over_a_link(bench).await?,
+            Self::HotKey => vec![contention::run(bench, contention::ONE_PROCESS).await?],
+            Self::HotKeyProcesses => {
+                vec![contention::run(bench, contention::FOUR_PROCESSES).await?]
+            }
             Self::HandOver => vec![handover::run(bench).await?],
-            Self::Leases => vec![
-                leases::run(bench, leases::THOUSAND).await?,
-                leases::run(bench, leases::TEN_THOUSAND).await?,
-            ],
             Self::ManyWaiters => vec![many_waiters::run(bench).await?],
-            Self::CompileTime => vec![compile_time::run(bench).await?],
-            Self::Instructions => vec![instructions::run(bench).await?],
+            Self::Leases => {
+                vec![leases::run(bench, 1_000).await?, leases::run(bench, 10_000).await?]
+            }
+            Self::Postgres => free_locks::run(bench, Store::Postgres, &[1, 64]).await?,
+            Self::SlowCommits => free_locks::run(bench, Store::SlowPostgres, &[1, 64, 256]).await?,
+            Self::Etcd => free_locks::run(bench, Store::Etcd, &[1, 64]).await?,
+            Self::Zookeeper => free_locks::run(bench, Store::ZooKeeper, &[1, 64]).await?,
+            Self::Stores => {
+                let mut sections = Vec::new();
+                for store in [Self::Postgres, Self::SlowCommits, Self::Etcd, Self::Zookeeper] {
+                    sections.extend(Box::pin(store.measure(bench)).await?);
+                }
+                sections
+            }
+            Self::Burst => burst::run(bench).await?,
             Self::Sentinel => vec![topologies::sentinel(bench).await?],
             Self::Cluster => vec![topologies::cluster(bench).await?],
             Self::Redlock => vec![topologies::redlock(bench).await?],
             Self::Failover => vec![failover::run(bench).await?],
-            Self::Grants => vec![grants::replicas(bench).await?, grants::round_trips(bench).await?],
-            Self::Link => free_locks::over_a_link(bench).await?,
-            Self::Stores => vec![
-                stores::postgres(bench).await?,
-                stores::etcd(bench).await?,
-                stores::zookeeper(bench).await?,
-            ],
+            Self::RoundTrips => {
+                vec![grants::replicas(bench).await?, grants::round_trips(bench).await?]
+            }
+            Self::Instructions => vec![instructions::run(bench).await?],
+            Self::CompileTime => vec![compile_time::run(bench).await?],
         })
     }
 }
@@ -116,6 +193,7 @@ impl Scenario {
 /// The workload of one worker.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Workload {
+    Burst(burst::Workload),
     Ping(ping::Workload),
     FreeLocks(free_locks::Workload),
     Uncontended(uncontended::Workload),
@@ -131,6 +209,7 @@ pub(crate) enum Workload {
 impl Workload {
     pub(crate) async fn run(self, worker: Arc<Worker>, url: &str) -> Result<Value> {
         Ok(match self {
+            Self::Burst(workload) => to_value(workload.run(&worker).await?)?,
             Self::Ping(workload) => to_value(workload.run(&worker, url).await?)?,
             Self::FreeLocks(workload) => to_value(workload.run(&worker, url).await?)?,
             Self::Uncontended(workload) => to_value(workload.run(&worker).await?)?,
@@ -153,9 +232,12 @@ type Excluded = Vec<(&'static str, String)>;
 
 /// Partitions the contenders by whether they support a scenario. Variants of the lock by hand differ
 /// for free locks only, and are left out.
-fn participants(check: impl Fn(Contender) -> Result<(), &'static str>) -> (Participants, Excluded) {
+fn participants(
+    bench: &Bench,
+    check: impl Fn(Contender) -> Result<(), &'static str>,
+) -> (Participants, Excluded) {
     let (mut participants, mut excluded) = (Vec::new(), Vec::new());
-    for &contender in Contender::all() {
+    for contender in bench.chosen(Contender::OF_REDIS) {
         if matches!(contender, Contender::RawNodelay | Contender::RawNative) {
             continue;
         }

@@ -1,4 +1,4 @@
-//! A measured process, pinned to the clients' core.
+//! A measured process.
 //!
 //! It prints a line when it is ready, waits for the start gate, runs its workload, and prints a
 //! report.
@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tokio::runtime;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::contenders::{Contender, Lock, Settings};
-use crate::machine::{self, CLIENT_CORE};
+use crate::machine;
 use crate::overlap::OverlapDetector;
 use crate::scenarios::Workload;
+use crate::setup::Setup;
 
 /// Prefix of the line of a worker that waits for the start gate.
 pub(crate) const READY: &str = "worker-ready";
@@ -28,7 +28,7 @@ pub(crate) const READY: &str = "worker-ready";
 pub(crate) const DONE: &str = "worker-done";
 
 /// Timeout of a worker.
-pub(crate) const LIMIT: Duration = Duration::from_mins(4);
+pub(crate) const LIMIT: Duration = Duration::from_mins(1);
 
 /// The final report of a worker.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,6 +45,7 @@ pub(crate) struct Job {
     pub(crate) contender: Contender,
     pub(crate) url: String,
     pub(crate) settings: Settings,
+    pub(crate) setup: Setup,
     pub(crate) gate: PathBuf,
     pub(crate) body_lock: PathBuf,
     pub(crate) workload: Workload,
@@ -89,23 +90,18 @@ impl Clock {
     }
 }
 
-/// Runs a job on one thread; any further threads are those of the contender.
+/// Runs a job and prints its report.
 pub(crate) fn run(job: &str) -> Result<()> {
-    machine::pin_self(CLIENT_CORE)?;
     let job: Job = serde_json::from_str(job)?;
     let overlaps = Arc::new(OverlapDetector::open(&job.body_lock)?);
     let hook_overlaps = Arc::clone(&overlaps);
     panic::set_hook(Box::new(move |panic| report(Err(panic.to_string()), &hook_overlaps)));
-    let mut runtime = match job.workload {
-        // As most services: with Tokio's other runtime, tasks write together even with `TCP_NODELAY`.
-        Workload::FreeLocks(_) => runtime::Builder::new_multi_thread(),
-        _ => runtime::Builder::new_current_thread(),
-    };
-    let runtime = runtime.worker_threads(1).enable_all().build()?;
-    let result =
-        runtime.block_on(async { timeout(LIMIT, run_workload(job, Arc::clone(&overlaps))).await });
+    let runtime = job.setup.enter()?;
+    // As a task, like a handler of a service: `block_on` would add a thread hop to each request.
+    let task = runtime.spawn(run_workload(job, Arc::clone(&overlaps)));
+    let result = runtime.block_on(async { timeout(LIMIT, task).await });
     let result = match result {
-        Ok(result) => result.map_err(|error| format!("{error:#}")),
+        Ok(result) => result?.map_err(|error| format!("{error:#}")),
         Err(_) => Err(format!("not finished within {LIMIT:?}")),
     };
     report(result, &overlaps);

@@ -7,7 +7,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{Client, Cmd, IntoConnectionInfo, Value};
 use tokio::time::sleep;
 
-use super::{Body, Call, Lock, Settings};
+use super::{Body, Call, Lock, Settings, token};
 
 const RELEASE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
@@ -80,7 +80,7 @@ impl Lock for Raw {
     fn run<'a>(&'a self, key: &'a str, body: Body) -> Call<'a> {
         Box::pin(async move {
             let mut connection = self.connection.clone();
-            let token = format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?);
+            let token = token()?;
             let mut set = redis::cmd("SET");
             set.arg(key).arg(&token).arg("NX").arg("PX").arg(self.ttl_ms.to_string());
             while set.query_async::<Option<String>>(&mut connection).await?.is_none() {

@@ -1,4 +1,4 @@
-//! h: the compile time of the attribute.
+//! The compile time of the attribute.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -49,8 +49,8 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
         check(dir.path(), test_crate.package)?;
     }
     let subjects = TEST_CRATES.map(|test_crate| (test_crate.package, test_crate));
-    let title = "h. Compile time";
-    Section::new("h-compile-time", title, description, METRICS, &["plain", "instrument"])
+    let title = "Compile time";
+    Section::new(title, description, METRICS, &["plain", "instrument"])
         .measure(bench, &subjects, async |TestCrate { package, .. }, _| {
             let source = fs::File::options()
                 .append(true)
@@ -69,7 +69,7 @@ fn check(dir: &Path, package: &str) -> Result<f64> {
     let output = Command::new("cargo")
         .args(["check", "--quiet", "--offline", "--package", package])
         .current_dir(dir)
-        .env("CARGO_TARGET_DIR", dir.join("target"))
+        .env("CARGO_TARGET_DIR", concat!(env!("CARGO_MANIFEST_DIR"), "/target/compile-time"))
         .env("CARGO_INCREMENTAL", "0")
         .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

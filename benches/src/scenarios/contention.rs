@@ -1,4 +1,4 @@
-//! c and d: many tasks take the same key repeatedly.
+//! Many tasks take the same key repeatedly.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,35 +18,31 @@ use crate::worker::Worker;
 const KEY: &str = "account";
 
 const METRICS: &[Metric] = &[
-    Metric::ratio("acquisitions", "1/s"),
+    Metric::rate("acquisitions", "1/s"),
     Metric::plain("acquisitions", "per ping"),
     Metric::plain("most / fewest per task", ""),
     Metric::plain("wait p50", "ms"),
-    Metric::plain("wait p99", "ms"),
+    Metric::plain("longest wait", "ms"),
     Metric::plain("commands per acquisition", ""),
+    Metric::plain("with those of scripts", ""),
 ];
 
 /// The contending processes, and the tasks of each.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Variant {
-    id: &'static str,
     title: &'static str,
     processes: usize,
     tasks: usize,
 }
 
 pub(super) const ONE_PROCESS: Variant =
-    Variant { id: "c-one-process", title: "c. 16 tasks on one key", processes: 1, tasks: 16 };
+    Variant { title: "16 tasks on one key", processes: 1, tasks: 16 };
 
-pub(super) const FOUR_PROCESSES: Variant = Variant {
-    id: "d-four-processes",
-    title: "d. 4 processes with 4 tasks each on one key",
-    processes: 4,
-    tasks: 4,
-};
+pub(super) const FOUR_PROCESSES: Variant =
+    Variant { title: "4 processes with 4 tasks each on one key", processes: 4, tasks: 4 };
 
 pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
-    let time = bench.pick(Duration::from_secs(3), Duration::from_secs(1));
+    let time = bench.pick(Duration::from_millis(600), Duration::from_millis(200));
     let description = format!(
         "{} process(es) with {} tasks each take the same key repeatedly for {time:?}. The body \
          yields once to other tasks. \"per ping\" is the number of acquisitions in the time of one \
@@ -55,13 +51,13 @@ pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
          also count the commands of scripts.",
         variant.processes, variant.tasks
     );
-    let (subjects, excluded) = participants(Contender::check_waits);
-    let mut section = Section::new(variant.id, variant.title, description, METRICS, &["raw"]);
+    let (subjects, excluded) = participants(bench, Contender::check_waits);
+    let mut section = Section::new(variant.title, description, METRICS, &["raw"]);
     section.excluded = excluded;
     section
         .measure(bench, &subjects, async |contender, ping| {
             let total = contend(bench, contender, variant, time).await?;
-            let (commands, acquisitions) = commands(bench, contender, variant, time / 3).await?;
+            let (sent, executed) = commands(bench, contender, variant, time / 4).await?;
             let rate = float(total.per_task.iter().sum::<u64>()) / time.as_secs_f64();
             let [most, fewest] = [total.per_task.iter().max(), total.per_task.iter().min()];
             let values = vec![
@@ -69,8 +65,9 @@ pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
                 rate * ping / 1e6,
                 float(most.copied().unwrap_or(0)) / float(fewest.copied().unwrap_or(0)),
                 quantile(&total.waits, 500),
-                quantile(&total.waits, 990),
-                commands / acquisitions,
+                quantile(&total.waits, 1000),
+                sent,
+                executed,
             ];
             Ok(values)
         })
@@ -90,7 +87,7 @@ async fn contend(
     Ok(workers.all_results().await?.into_iter().fold(Outcome::default(), Outcome::merge))
 }
 
-/// Runs the counting pass and returns the numbers of client commands and acquisitions.
+/// Runs the counting pass and returns the commands per acquisition: those of clients, and all.
 async fn commands(
     bench: &Bench,
     contender: Contender,
@@ -104,7 +101,8 @@ async fn commands(
     let results: Vec<Outcome> = workers.all_results().await?;
     log.settle().await;
     let commands = log.count(|entry| !entry.from_script());
-    Ok((float(commands), float(results.iter().map(|result| result.acquisitions).sum::<u64>())))
+    let acquisitions = float(results.iter().map(|result| result.acquisitions).sum::<u64>());
+    Ok((float(commands) / acquisitions, float(log.count(|_| true)) / acquisitions))
 }
 
 impl Variant {
@@ -173,8 +171,8 @@ async fn acquire_repeatedly(worker: Arc<Worker>, end: Instant) -> Result<Outcome
         worker.lock.run(KEY, Box::pin(body)).await?;
         outcome.acquisitions += 1;
         let wait = waited.load();
+        outcome.waits.push(wait.as_secs_f64() * 1e3);
         if called + wait < end {
-            outcome.waits.push(wait.as_secs_f64() * 1e3);
             outcome.per_task[0] += 1;
         }
     }

@@ -1,4 +1,4 @@
-//! m: the time without a grant after the death of a master.
+//! The time without a grant after the death of a master.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use redis::aio::MultiplexedConnection;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::bench::{Bench, pin};
+use crate::bench::Bench;
 use crate::contenders::{Contender, Settings, connect_raw};
 use crate::rounds::{Metric, Sample, Section};
 use crate::worker::Worker;
@@ -50,7 +50,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
          is due to the lock itself."
     );
     let subjects = [("Sentinel", Topology::Sentinel), ("Cluster", Topology::Cluster)];
-    Section::new("m-failover", "m. Death of a master", description, METRICS, &[])
+    Section::new("Death of a master", description, METRICS, &[])
         .measure(bench, &subjects, async |topology, _| topology.lose_master(bench).await)
         .await
 }
@@ -62,13 +62,11 @@ impl Topology {
             Self::Sentinel => {
                 let service = "locks";
                 let sentinels = Sentinels::start(service).await;
-                pin(sentinels.servers().iter().chain(sentinels.sentinels())).await?;
                 let workload = Workload::new(sentinels.sentinels(), Some(service));
                 workload.measure(bench, &sentinels.url(), sentinels.master().await).await
             }
             Self::Cluster => {
                 let cluster = Cluster::start().await;
-                pin(cluster.nodes()).await?;
                 let owner = cluster.owner(&key("write")).await;
                 let workload = Workload::new(cluster.nodes(), None);
                 workload.measure(bench, &cluster.url(), &cluster.nodes()[owner]).await

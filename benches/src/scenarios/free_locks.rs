@@ -1,7 +1,6 @@
-//! a, b, o: free locks. All contenders take turns in one process, in blocks of milliseconds, because
-//! the speed of a machine drifts within seconds.
+//! Free locks on every store. All contenders take turns in one process, in blocks of milliseconds, because the speed
+//! of a machine drifts within seconds.
 
-use std::fmt::Write as _;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::link;
+use super::stores::Store;
 use crate::bench::Bench;
 use crate::contenders::{Contender, Lock, Settings, connect_raw};
 use crate::info::Info;
@@ -19,79 +19,66 @@ use crate::rounds::{Metric, Sample, Section};
 use crate::stats::{float, median};
 use crate::worker::{Clock, Worker};
 
-const LATENCY: &[Metric] = &[Metric::ratio("p50", "µs"), CLIENT_CPU, SERVER_CPU];
-const THROUGHPUT: &[Metric] = &[Metric::ratio("pairs", "1/s"), CLIENT_CPU, SERVER_CPU];
+const LATENCY: &[Metric] = &[Metric::ratio("p50", "µs"), CLIENT_CPU, SERVER_CPU, READS];
+const THROUGHPUT: &[Metric] = &[Metric::rate("pairs", "1/s"), CLIENT_CPU, SERVER_CPU, READS];
 const CLIENT_CPU: Metric = Metric::mean("client CPU per pair", "µs");
 const SERVER_CPU: Metric = Metric::mean("server CPU per pair", "µs");
+const READS: Metric = Metric::mean("socket reads of the server per pair", "");
 
-const ON_LOOPBACK: &str = "`TCP_NODELAY` is on in `raw, NODELAY` only: `this` turns it off for \
-                           loopback addresses.";
+const DESCRIPTION: &str = "Each task takes and releases free locks of its own, with an empty body. \
+                           A pair is one acquire and one release.";
 
-pub(super) async fn one_task(bench: &Bench) -> Result<Section> {
-    let description = format!(
-        "One task takes and releases free locks in sequence, each with an empty body and a key \
-         that was not used recently. The times are those of one pair of acquire and release. \
-         {ON_LOOPBACK}"
-    );
-    let section =
-        Section::new("a-uncontended", "a. Without contention", description, LATENCY, &["raw"]);
-    measure(bench, &bench.url(), section, Block { tasks: 1, keys: 150, pairs: 150 }).await
-}
+/// Number of keys that a lone task takes in turn.
+const LONE_KEYS: usize = 150;
 
-pub(super) async fn many_tasks(bench: &Bench) -> Result<Section> {
-    let description = format!(
-        "64 tasks of one process take and release 64 keys, each its own, as fast as possible. A \
-         pair is one acquire and one release. {ON_LOOPBACK}"
-    );
-    let section =
-        Section::new("b-throughput", "b. 64 tasks on 64 keys", description, THROUGHPUT, &["raw"]);
-    measure(bench, &bench.url(), section, Block { tasks: 64, keys: 64, pairs: 40 }).await
+/// Measures a store with each number of tasks.
+pub(super) async fn run(bench: &Bench, store: Store, tasks: &[usize]) -> Result<Vec<Section>> {
+    let (url, _servers) = store.start(bench).await?;
+    let mut sections = Vec::new();
+    for &tasks in tasks {
+        sections.push(measure(bench, store, store.name(), &url, tasks).await?);
+    }
+    Ok(sections)
 }
 
 pub(super) async fn over_a_link(bench: &Bench) -> Result<Vec<Section>> {
-    let description = format!(
-        "As in b, over a link with a round trip of {:?}. `TCP_NODELAY` is on in `this` and in \
-         `raw, NODELAY`: `this` turns it on for all addresses but loopback ones.",
-        link::ROUND_TRIP
-    );
-    let link = link::start(bench.addr());
+    let url = format!("redis://{}", link::start(bench.addr(), bench.setup())?);
+    let name = format!("Redis over a link of {} ms", link::ROUND_TRIP.as_millis());
     let mut sections = Vec::new();
-    for (id, tasks) in [("o-link-4", 4), ("o-link-16", 16), ("o-link-64", 64)] {
-        let title = format!("o. {tasks} tasks over a link");
-        let mut section = Section::new(id, title, &*description, THROUGHPUT, &["raw"]);
-        sections.push(match &link {
-            Ok(address) => {
-                let block = Block { tasks, keys: tasks, pairs: 20 };
-                measure(bench, &format!("redis://{address}"), section, block).await?
-            }
-            Err(error) => {
-                section.excluded.push(("this scenario", format!("{error:#}")));
-                section
-            }
-        });
+    for tasks in [4, 16, 64] {
+        sections.push(measure(bench, Store::Redis, &name, &url, tasks).await?);
     }
     Ok(sections)
 }
 
 /// Measures all contenders together, in one process after another with some rounds in each, so that
 /// no result depends on a single process.
-async fn measure(bench: &Bench, url: &str, mut section: Section, block: Block) -> Result<Section> {
-    let mut contenders = Contender::all().to_vec();
-    if let Err(error) = Contender::RawNative.connect(url, Settings::default()).await {
+async fn measure(
+    bench: &Bench,
+    store: Store,
+    name: &str,
+    url: &str,
+    tasks: usize,
+) -> Result<Section> {
+    let (title, metrics, millis) = match tasks {
+        1 => (format!("{name}: a lone call"), LATENCY, 20),
+        _ => (format!("{name}: {tasks} tasks on free keys"), THROUGHPUT, 60),
+    };
+    // The other servers are slower, and report nothing about themselves.
+    let is_redis = store == Store::Redis;
+    let (metrics, millis) = if is_redis { (metrics, millis) } else { (&metrics[..2], 3 * millis) };
+    let block = Block { tasks, time: Duration::from_millis(millis) };
+    let mut section = Section::new(title, DESCRIPTION, metrics, &["raw"]);
+    let mut contenders = bench.chosen(store.contenders());
+    if contenders.contains(&Contender::RawNative)
+        && let Err(error) = Contender::RawNative.connect(url, Settings::default()).await
+    {
         contenders.retain(|&contender| contender != Contender::RawNative);
         section.excluded.push((Contender::RawNative.name(), error.to_string()));
     }
     let rounds = bench.pick(4, 1);
-    write!(
-        section.description,
-        " Contenders take turns in blocks of {} pairs, in {} rounds.",
-        block.tasks * block.pairs,
-        bench.rounds * rounds
-    )?;
-    for process in 0..bench.rounds {
-        eprintln!("{}: process {} of {}", section.id, process + 1, bench.rounds);
-        section.pings.push(bench.ping_at(url, Duration::ZERO, bench.pick(1_000, 100)).await?);
-        let workload = Workload { contenders: contenders.clone(), rounds, block };
+    for process in 0..bench.rounds() {
+        let workload = Workload { contenders: contenders.clone(), rounds, block, is_redis };
         let workload = vec![super::Workload::FreeLocks(workload)];
         let workers =
             bench.start_workers_at(url, Contender::Raw, Settings::default(), workload).await?;
@@ -111,16 +98,15 @@ pub(crate) struct Workload {
     contenders: Vec<Contender>,
     rounds: usize,
     block: Block,
+    is_redis: bool,
 }
 
 /// What a contender does in each of its turns.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Block {
     tasks: usize,
-    /// Number of keys, which the tasks share out among themselves.
-    keys: usize,
-    /// Number of pairs of acquire and release per task.
-    pairs: usize,
+    /// How long the tasks begin further calls.
+    time: Duration,
 }
 
 /// The result of one block.
@@ -133,22 +119,24 @@ pub(crate) struct Measured {
 
 impl Workload {
     pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<Vec<Measured>> {
-        let mut server = connect_raw(url).await?;
-        let () = redis::cmd("FLUSHALL").query_async(&mut server).await?;
+        let mut redis = if self.is_redis { Some(connect_raw(url).await?) } else { None };
         let mut locks = Vec::new();
         for contender in self.contenders {
-            locks.push((contender, contender.connect(url, Settings::default()).await?));
+            let lock = match contender {
+                Contender::Raw => Arc::clone(&worker.lock),
+                _ => contender.connect(url, Settings::default()).await?,
+            };
+            locks.push((contender, lock));
         }
-        let keys: Arc<[String]> = (0..self.block.keys).map(|id| format!("order-{id}")).collect();
+        let mut keys = self.block.new_keys()?;
         worker.begin().await?;
         let mut results = Vec::new();
         // The first blocks of a process are slow, so round 0 does not count.
         for round in 0..=self.rounds {
             for &(contender, ref lock) in &locks {
-                let result = self.block.measure(lock, &keys, &mut server).await;
+                let result = self.block.measure(lock, &keys, redis.as_mut()).await;
                 if result.is_err() {
-                    // The tasks may have left locks behind, on keys that all contenders use.
-                    let () = redis::cmd("FLUSHALL").query_async(&mut server).await?;
+                    keys = self.block.new_keys()?; // the tasks may have left locks behind
                 }
                 if round > 0 {
                     let result = result.map_err(|error| format!("{error:#}"));
@@ -161,35 +149,45 @@ impl Workload {
 }
 
 impl Block {
+    fn new_keys(self) -> Result<Arc<[String]>> {
+        let count = if self.tasks == 1 { LONE_KEYS } else { self.tasks };
+        Ok((u64::from(getrandom::u32()?)..).take(count).map(|id| format!("order-{id}")).collect())
+    }
+
     async fn measure(
         self,
         lock: &Arc<dyn Lock>,
         keys: &Arc<[String]>,
-        server: &mut MultiplexedConnection,
+        mut redis: Option<&mut MultiplexedConnection>,
     ) -> Result<Sample> {
         // The caches are cold after the blocks of the other contenders.
-        Self { pairs: self.pairs / 10, ..self }.run(lock, keys).await?;
-        let server_cpu = Info::read(server).await?.cpu()?;
+        Self { time: self.time / 10, ..self }.run(lock, keys).await?;
+        let before = server_counters(redis.as_deref_mut()).await?;
         let clock = Clock::start();
         let micros = self.run(lock, keys).await?;
         let (seconds, cpu) = (clock.seconds(), clock.cpu());
-        let server_cpu = Info::read(server).await?.cpu()? - server_cpu;
+        let after = server_counters(redis).await?;
         let pairs = float(micros.len());
         let speed = if self.tasks == 1 { median(&micros) } else { pairs / seconds };
-        Ok(vec![speed, cpu / pairs * 1e6, server_cpu / pairs * 1e6])
+        let of_server = after.iter().zip(before).map(|(after, before)| (after - before) / pairs);
+        Ok([speed, cpu / pairs * 1e6].into_iter().chain(of_server).collect())
     }
 
     /// Returns the latency of each pair, in microseconds.
     async fn run(self, lock: &Arc<dyn Lock>, keys: &Arc<[String]>) -> Result<Vec<f64>> {
-        let mut tasks = JoinSet::new();
+        let (mut tasks, end) = (JoinSet::new(), Instant::now() + self.time);
         for task in 0..self.tasks {
             let (lock, keys) = (Arc::clone(lock), Arc::clone(keys));
             tasks.spawn(async move {
-                let mut micros = Vec::with_capacity(self.pairs);
-                for key in keys.iter().skip(task).step_by(self.tasks).cycle().take(self.pairs) {
-                    let called = Instant::now();
+                let (mut micros, mut called) = (Vec::new(), Instant::now());
+                for key in keys.iter().skip(task).step_by(self.tasks).cycle() {
                     lock.run(key, Box::pin(ready(()))).await?;
-                    micros.push(called.elapsed().as_secs_f64() * 1e6);
+                    let returned = Instant::now();
+                    micros.push((returned - called).as_secs_f64() * 1e6);
+                    if returned >= end {
+                        break;
+                    }
+                    called = returned;
                 }
                 anyhow::Ok(micros)
             });
@@ -200,4 +198,11 @@ impl Block {
         }
         Ok(micros)
     }
+}
+
+/// Returns the totals behind [`SERVER_CPU`] and [`READS`], if the server is Redis.
+async fn server_counters(redis: Option<&mut MultiplexedConnection>) -> Result<Vec<f64>> {
+    let Some(redis) = redis else { return Ok(Vec::new()) };
+    let info = Info::read(redis).await?;
+    Ok(vec![info.cpu()? * 1e6, info.number("total_reads_processed")?])
 }

@@ -1,4 +1,4 @@
-//! n: the cost of a grant with replicas, and its round trips in each topology.
+//! The cost of a grant with replicas, and its round trips in each topology.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use harness::Server;
 use serde::{Deserialize, Serialize};
 
 use super::delayed_servers::{self, DelayedServers};
-use crate::bench::{Bench, pin};
+use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::machine::{self, AtomicDuration};
 use crate::rounds::{Metric, Sample, Section};
@@ -21,15 +21,14 @@ const METRICS: &[Metric] =
 pub(super) async fn replicas(bench: &Bench) -> Result<Section> {
     let master = Server::start().await;
     let replicas = delayed_servers::replicas_of(&master, master.addr()).await;
-    pin(replicas.iter().chain([&master])).await?;
     let url = master.url();
     let count = bench.pick(5_000, 500);
-    let description = "One task takes and releases free locks on a master with two replicas, all \
-                       on the servers' core. With `replicas(n)`, a grant counts once n replicas \
+    let description = "One task takes and releases free locks on a master with two replicas. \
+                       With `replicas(n)`, a grant counts once n replicas \
                        have acknowledged it.";
-    let title = "n. Acknowledged by replicas";
+    let title = "Acknowledged by replicas";
     let subjects = [("this", 0), ("this, replicas(1)", 1), ("this, replicas(2)", 2)];
-    Section::new("n-replicas", title, description, METRICS, &["this"])
+    Section::new(title, description, METRICS, &["this"])
         .measure(bench, &subjects, async |replicas, _| {
             sample(bench, &url, Settings { replicas, ..Settings::default() }, count).await
         })
@@ -38,13 +37,13 @@ pub(super) async fn replicas(bench: &Bench) -> Result<Section> {
 
 pub(super) async fn round_trips(bench: &Bench) -> Result<Section> {
     let servers = DelayedServers::start().await?;
-    let count = bench.pick(50, 10);
+    let count = bench.pick(20, 5);
     let description = format!(
         "The same with a latency of {:?} one way between clients and servers, and between masters \
          and replicas, so that multiples of a `PING` are round trips.",
         delayed_servers::ONE_WAY_DELAY
     );
-    Section::new("n-round-trips", "n. Round trips", description, METRICS, &["PING"])
+    Section::new("Round trips", description, METRICS, &["PING"])
         .measure(bench, &servers.subjects(), async |subject, _| match subject {
             None => {
                 let ping = bench.ping_at(servers.server(), Duration::ZERO, count).await?;

@@ -1,4 +1,4 @@
-//! e: the time from a release in one process to the body in another.
+//! The time from a release in one process to the body in another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +26,10 @@ const METRICS: &[Metric] = &[
 const HOLD: Duration = Duration::from_millis(50);
 
 /// Interval of the trials: long enough for the slowest contender to retry.
-const TRIAL: Duration = Duration::from_millis(500);
+const TRIAL: Duration = Duration::from_millis(350);
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
-    let trials = bench.pick(10, 3);
+    let trials = bench.pick(7, 2);
     let description = format!(
         "A process holds a lock for {HOLD:?}; another one requests it 5 to 45 ms after it was \
          taken. The time is that from the end of the first body to the beginning of the second, in \
@@ -37,15 +37,11 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
          idle for most of {HOLD:?}, which makes a `PING` slower as well: \"after a rest\" is in \
          multiples of a `PING` after {HOLD:?} of idle time."
     );
-    let (subjects, excluded) = participants(Contender::check_waits);
-    let mut section = Section::new(
-        "e-hand-over",
-        "e. Hand-over from process to process",
-        description,
-        METRICS,
-        &["raw"],
-    );
+    let (subjects, excluded) = participants(bench, Contender::check_waits);
+    let mut section =
+        Section::new("Hand-over from process to process", description, METRICS, &["raw"]);
     section.excluded = excluded;
+    let idle_ping = bench.ping_after(HOLD, 20).await?;
     section
         .measure(bench, &subjects, async |contender, ping| {
             let workload = |first| super::Workload::HandOver(Workload { first, trials });
@@ -54,7 +50,6 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
             let [first, second]: [Outcome; 2] = workers.run().await?;
             let times = first.hand_overs(&second);
             ensure!(!times.is_empty(), "no trial had a hand-over");
-            let idle_ping = bench.ping_after(HOLD, 20).await?;
             let (middle, longest) = (median(&times), quantile(&times, 1000));
             Ok(vec![middle, middle * 1e3 / ping, middle * 1e3 / idle_ping, longest])
         })

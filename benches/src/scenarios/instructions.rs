@@ -1,4 +1,4 @@
-//! i: the instructions of a client for one acquire and release, counted by valgrind.
+//! The instructions of a client for one acquire and release, counted by valgrind.
 
 use std::future::ready;
 use std::process::Command;
@@ -25,9 +25,9 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
          difference is divided by {}.",
         MANY - FEW
     );
-    let (subjects, _) = participants(|_| Ok(()));
-    let title = "i. Instructions of a client";
-    let mut section = Section::new("i-instructions", title, description, METRICS, &["raw"]);
+    let (subjects, _) = participants(bench, |_| Ok(()));
+    let title = "Instructions of a client";
+    let mut section = Section::new(title, description, METRICS, &["raw"]);
     if Command::new("valgrind").arg("--version").output().is_err() {
         let missing = |&(name, _)| (name, "valgrind is not installed".to_owned());
         section.excluded = subjects.iter().map(missing).collect();

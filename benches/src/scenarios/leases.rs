@@ -1,4 +1,4 @@
-//! f: a large number of leases, held and renewed.
+//! A large number of leases, held and renewed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,6 +19,7 @@ use crate::stats::float;
 use crate::worker::Worker;
 
 const METRICS: &[Metric] = &[
+    Metric::plain("CPU of both", "% of a core"),
     Metric::plain("client CPU", "% of a core"),
     Metric::plain("server CPU", "% of a core"),
     Metric::plain("renewals per lease", ""),
@@ -40,34 +41,22 @@ const MAX_ACQUIRES: usize = 100;
 /// How long the leases are held after the window.
 const MARGIN: Duration = Duration::from_millis(500);
 
-/// The number of leases, and the name of the section.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Variant {
-    id: &'static str,
-    leases: usize,
-}
-
-pub(super) const THOUSAND: Variant = Variant { id: "f-leases-1000", leases: 1_000 };
-
-pub(super) const TEN_THOUSAND: Variant = Variant { id: "f-leases-10000", leases: 10_000 };
-
-pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
-    let ttl = bench.pick(Duration::from_secs(10), Duration::from_secs(3));
-    let window = ttl * 3;
+pub(super) async fn run(bench: &Bench, leases: usize) -> Result<Section> {
+    let ttl = Duration::from_secs(3);
+    let window = bench.pick(Duration::from_secs(7), ttl);
     let description = format!(
-        "One process holds {} locks with a ttl of {ttl:?} for {window:?}. The least time left is \
+        "One process holds the locks with a ttl of {ttl:?} for {window:?}. The least time left is \
          the minimum over {SAMPLE} leases that are sampled each second. A lost lease has expired \
-         on the server or was reported lost to its holder.",
-        variant.leases
+         on the server or was reported lost to its holder."
     );
-    let title = format!("f. {} held leases", variant.leases);
-    let (subjects, excluded) = participants(Contender::check_renews);
-    let mut section = Section::new(variant.id, title, description, METRICS, &[]);
+    let title = format!("{leases} held leases");
+    let (subjects, excluded) = participants(bench, Contender::check_renews);
+    let mut section = Section::new(title, description, METRICS, &[]);
     section.excluded = excluded;
     section
         .measure(bench, &subjects, async |contender, _| {
             let settings = Settings { ttl, renewed: true, ..Settings::default() };
-            let workload = super::Workload::Leases(Workload { leases: variant.leases, window });
+            let workload = super::Workload::Leases(Workload { leases, window });
             let workers = bench.start_workers(contender, settings, vec![workload]).await?;
             let mut sampler = Sampler::begin(bench, ttl).await?;
             workers.start()?;
@@ -78,11 +67,14 @@ pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
             let (before, seconds) = (&sampler.before, window.as_secs_f64());
             let renewals: f64 =
                 RENEWING.iter().map(|name| end.calls(name) - before.calls(name)).sum();
-            let renewals = renewals / float(variant.leases);
+            let renewals = renewals / float(leases);
             let expired = end.number("expired_keys")? - before.number("expired_keys")?;
+            let [client, server] =
+                [cpu, end.cpu()? - before.cpu()?].map(|cpu| cpu / seconds * 100.0);
             let values = vec![
-                cpu / seconds * 100.0,
-                (end.cpu()? - before.cpu()?) / seconds * 100.0,
+                client + server,
+                client,
+                server,
                 renewals,
                 renewals / (seconds / (0.7 * ttl.as_secs_f64())),
                 sampler.least_left * 100.0,

@@ -1,4 +1,4 @@
-//! g: a thousand waiters for one key.
+//! A thousand waiters for one key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +38,8 @@ struct Schedule {
 }
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
-    let [settle, count, drain] = bench.pick([2, 5, 20], [1, 1, 5]).map(Duration::from_secs);
-    let release = settle + count + Duration::from_secs(1);
+    let [settle, count, drain] = bench.pick([1, 5, 3], [1, 1, 1]).map(Duration::from_secs);
+    let release = settle + count + Duration::from_millis(500);
     let schedule = Schedule { release, end: release + drain };
     let description = format!(
         "A process holds a lock for which {WAITERS} tasks of another process wait. Commands are \
@@ -47,9 +47,8 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
          waiter takes it for a body that yields once. Waiters without the lock {drain:?} after the \
          release are abandoned, and the time to drain is then shown as {drain:?}."
     );
-    let (subjects, excluded) = participants(Contender::check_waits);
-    let mut section =
-        Section::new("g-crowd", "g. 1,000 waiters for one key", description, METRICS, &["raw"]);
+    let (subjects, excluded) = participants(bench, Contender::check_waits);
+    let mut section = Section::new("1,000 waiters for one key", description, METRICS, &["raw"]);
     section.excluded = excluded;
     section
         .measure(bench, &subjects, async |contender, _| {

@@ -1,4 +1,4 @@
-//! The workload of j, k and l: one task that takes free locks in sequence.
+//! The workload of the topologies: one task that takes free locks in sequence.
 
 use std::future::ready;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ pub(super) const METRICS: &[Metric] = &[
 ];
 
 pub(super) fn workload(bench: &Bench) -> Vec<super::Workload> {
-    let time = bench.pick(Duration::from_secs(2), Duration::from_millis(300));
+    let time = bench.pick(Duration::from_millis(500), Duration::from_millis(100));
     vec![super::Workload::Uncontended(Workload { time })]
 }
 

@@ -8,16 +8,7 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use super::{Call, Lock, TTL, token};
-
-#[path = "../../../../lock-runtime/src/store/etcd/messages.rs"]
-#[allow(dead_code, reason = "these are the messages of the whole store")]
-mod messages;
-
-use messages::{
-    Compare, DeleteRequest, DeleteResponse, GrantRequest, LeaseResponse, Operation, PutRequest,
-    Target, TxnRequest, TxnResponse,
-};
+use super::{Body, Call, Lock, token};
 
 pub(super) struct Raw {
     channel: Channel,
@@ -29,10 +20,10 @@ impl Raw {
         let host = url.trim_start_matches("etcd://").split(',').next().context("no host")?;
         let channel =
             Endpoint::from_shared(format!("http://{host}"))?.tcp_nodelay(true).connect().await?;
-        let raw = Self { channel, lease: 1 };
+        let raw = Self { channel, lease: std::process::id().into() };
         // It lasts for longer than the measurement.
-        let grant = GrantRequest { ttl: 100 * TTL.as_secs().cast_signed(), id: raw.lease };
-        let _: LeaseResponse = raw.call("/etcdserverpb.Lease/LeaseGrant", grant).await?;
+        let grant = GrantRequest { ttl: 3_600, id: raw.lease };
+        let () = raw.call("/etcdserverpb.Lease/LeaseGrant", grant).await?;
         Ok(raw)
     }
 
@@ -49,29 +40,82 @@ impl Raw {
 }
 
 impl Lock for Raw {
-    fn run<'a>(&'a self, key: &'a str) -> Call<'a> {
+    fn run<'a>(&'a self, key: &'a str, body: Body) -> Call<'a> {
         Box::pin(async move {
             let key = format!("by-hand/{key}").into_bytes();
             let put =
                 PutRequest { key: key.clone(), value: token()?.into_bytes(), lease: self.lease };
-            let is_free = Compare {
-                result: 0,
-                target: 1,
-                key: key.clone(),
-                revision: Some(Target::CreateRevision(0)),
-                range_end: Vec::new(),
-            };
-            let request = TxnRequest {
-                compare: vec![is_free],
-                success: vec![Operation { request: Some(messages::Request::Put(put)) }],
-                failure: Vec::new(),
-            };
+            let compare = Compare { target: 1, key: key.clone(), create_revision: Some(0) };
+            let request = TxnRequest { compare, success: Operation { put } };
             let reply: TxnResponse = self.call("/etcdserverpb.KV/Txn", request).await?;
             ensure!(reply.succeeded, "the lock is busy");
+            body.await;
             let deleted: DeleteResponse =
                 self.call("/etcdserverpb.KV/DeleteRange", DeleteRequest { key }).await?;
             ensure!(deleted.deleted == 1, "the lock was lost");
             Ok(())
         })
     }
+}
+
+// The fields of etcd's messages that this lock needs.
+
+#[derive(Message)]
+struct GrantRequest {
+    #[prost(int64, tag = "1")]
+    ttl: i64,
+    #[prost(int64, tag = "2")]
+    id: i64,
+}
+
+#[derive(Message)]
+struct TxnRequest {
+    #[prost(message, required, tag = "1")]
+    compare: Compare,
+    #[prost(message, required, tag = "2")]
+    success: Operation,
+}
+
+#[derive(Message)]
+struct Compare {
+    #[prost(int32, tag = "2")]
+    target: i32,
+    #[prost(bytes = "vec", tag = "3")]
+    key: Vec<u8>,
+    #[prost(int64, optional, tag = "5")]
+    create_revision: Option<i64>,
+}
+
+#[derive(Message)]
+struct Operation {
+    #[prost(message, required, tag = "2")]
+    put: PutRequest,
+}
+
+#[derive(Message)]
+struct PutRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    value: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    lease: i64,
+}
+
+#[derive(Message)]
+struct TxnResponse {
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+}
+
+#[derive(Message)]
+struct DeleteRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+}
+
+#[derive(Message)]
+struct DeleteResponse {
+    #[prost(int64, tag = "2")]
+    deleted: i64,
 }

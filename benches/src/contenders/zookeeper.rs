@@ -3,21 +3,22 @@
 use anyhow::Result;
 use zookeeper_client::{Acls, Client, CreateMode, LockOptions, LockPrefix};
 
-use super::{Call, Lock, TTL};
+use super::{Body, Call, Lock, Settings};
 
-pub(super) async fn connect(url: &str) -> Result<Client> {
+pub(super) async fn connect(url: &str, settings: Settings) -> Result<Client> {
     let hosts = url.trim_start_matches("zookeeper://");
-    Ok(Client::connector().with_session_timeout(TTL).connect(hosts).await?)
+    Ok(Client::connector().with_session_timeout(settings.ttl).connect(hosts).await?)
 }
 
 pub(super) struct Raw(pub(super) Client);
 
 impl Lock for Raw {
-    fn run<'a>(&'a self, key: &'a str) -> Call<'a> {
+    fn run<'a>(&'a self, key: &'a str, body: Body) -> Call<'a> {
         Box::pin(async move {
             let path = format!("/by-hand-{key}");
             let ephemeral = CreateMode::Ephemeral.with_acls(Acls::anyone_all());
             self.0.create(&path, b"", &ephemeral).await?;
+            body.await;
             Ok(self.0.delete(&path, None).await?)
         })
     }
@@ -26,13 +27,15 @@ impl Lock for Raw {
 pub(super) struct Recipe(pub(super) Client);
 
 impl Lock for Recipe {
-    fn run<'a>(&'a self, key: &'a str) -> Call<'a> {
+    fn run<'a>(&'a self, key: &'a str, body: Body) -> Call<'a> {
         Box::pin(async move {
             let directory = format!("/recipe-{key}");
             let prefix = LockPrefix::new_curator(&directory, "lock-")?;
             let directories = CreateMode::Container.with_acls(Acls::anyone_all());
-            let options = LockOptions::new(Acls::anyone_all()).with_ancestor_options(directories)?;
+            let options =
+                LockOptions::new(Acls::anyone_all()).with_ancestor_options(directories)?;
             let lock = self.0.lock(prefix, b"", options).await?;
+            body.await;
             drop(lock); // deletes the node in the background, before the next lock can be taken
             Ok(())
         })
