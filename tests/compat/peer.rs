@@ -18,7 +18,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<()> {
     let url = env::args().nth(1).ok_or("usage: peer URL")?;
-    let locks = LockManager::builder().key_prefix("order:").connect(url).await?;
+    let locks = LockManager::builder().timeout(TTL).key_prefix("order:").connect(url).await?;
     println!("connected");
     let mut held = BTreeMap::new();
     for line in io::stdin().lines() {
@@ -46,7 +46,7 @@ async fn run(
         "try" => keep(request.await?),
         "wait" => keep(request.wait(LONG).await?),
         "wait-fenced" => keep(request.wait(LONG).fenced().await?),
-        "wait-min-hold" => keep(request.wait(LONG).min_hold(LONG).await?),
+        "wait-min-hold" => keep(request.ttl(LONG).wait(LONG).min_hold(LONG).await?),
         "fence" => held[key].fence().ok_or("no fence")?.get().to_string(),
         "token" => held[key].lease().token().ok_or("no token")?.to_string(),
         "outlast-ttl" => held[key].run(sleep(TTL)).await.map(|()| "held".to_owned())?,
