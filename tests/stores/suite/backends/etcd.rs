@@ -3,11 +3,14 @@
 use super::as_app;
 use crate::{Backend, Restrict};
 
+/// Saves processor time.
+const CHEAP_LOGINS: &str = "--bcrypt-cost=4";
+
 const UNFRIENDLY: &[&str] = &[
     "--auth-token-ttl=2",
     "--auto-compaction-retention=2s",
     "--max-concurrent-streams=100",
-    "--bcrypt-cost=4", // saves processor time at each login
+    CHEAP_LOGINS,
 ];
 
 const NEIGHBOURS: [&str; 5] = [
@@ -18,7 +21,7 @@ const NEIGHBOURS: [&str; 5] = [
     "lock-runtime/order:mail0",
 ];
 
-/// Three members of etcd.
+/// Three members of etcd; one in the second profile.
 #[derive(Debug)]
 pub struct Etcd(harness::Etcd);
 
@@ -33,7 +36,7 @@ impl Backend for Etcd {
     const SCHEME: &'static str = "etcd";
 
     async fn start() -> Self {
-        Self(harness::Etcd::start().await)
+        Self(harness::Etcd::start_with(&[CHEAP_LOGINS]).await)
     }
 
     fn url(&self) -> String {
@@ -55,7 +58,7 @@ impl Backend for Etcd {
 
 impl Restrict for Etcd {
     async fn start_unfriendly() -> Self {
-        let store = Self(harness::Etcd::start_with(UNFRIENDLY).await);
+        let store = Self(harness::Etcd::start_alone(UNFRIENDLY).await);
         for key in NEIGHBOURS {
             store.ctl(&format!("put {key} private"));
         }

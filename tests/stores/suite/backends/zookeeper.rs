@@ -7,6 +7,9 @@ use crate::{Backend, Restrict};
 
 const ROOT: &str = "/lock-runtime";
 
+/// No short sessions, and few requests at a time.
+const UNFRIENDLY: &str = "minSessionTimeout=4000\nglobalOutstandingLimit=20\n";
+
 const NEIGHBOURS: [&str; 4] = [
     "/lock-runtime-app-data",
     "/lock-runtime/order:app-empty",
@@ -52,7 +55,7 @@ impl Backend for ZooKeeper {
 
 impl Restrict for ZooKeeper {
     async fn start_unfriendly() -> Self {
-        let store = Self::start().await;
+        let store = Self(harness::ZooKeeper::start_with(1, UNFRIENDLY).await);
         let (client, own) =
             (store.client().await, CreateMode::Persistent.with_acls(Acls::creator_all()));
         client.mkdir(ROOT, &own).await.unwrap();
