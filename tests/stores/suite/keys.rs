@@ -34,7 +34,7 @@ const PRINTABLE: &[&str] = &[
 const REFUSED: &[&str] =
     &["🍺", "\u{20BB7}", "\u{FFFD}", "\u{F8FF}", "\u{99}", "\0", "\r\n", "\u{1b}"];
 
-/// Each key is a lock of its own on every path, or is invalid on every path.
+/// Each key is a lock of its own on every path, or is invalid and never held.
 pub async fn takes_or_refuses_odd_keys(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let mut random = fastrand::Rng::with_seed(1); // text that cannot be compressed
@@ -47,12 +47,14 @@ pub async fn takes_or_refuses_odd_keys(store: &dyn Store) {
             Ok(guard) => held.push((key, guard)),
             Err(LockError::InvalidKey { reason, .. }) if odd == "\0" || odd.len() > 2_600 => {
                 assert!(odd == "\0" || reason.contains("limit"), "{reason}");
-                for error in [
-                    others.lock(&key).wait(SOON).await.unwrap_err(),
-                    others.inspect(&key).await.unwrap_err(),
-                    others.force_release(&key, &token(&held[0].1)).await.unwrap_err(),
+                // PostgreSQL's limit applies after compression, so only a write finds it.
+                for is_held in [
+                    others.lock(&key).wait(SOON).await.map(|_| true),
+                    others.inspect(&key).await.map(|lock| lock.is_some()),
+                    others.force_release(&key, &token(&held[0].1)).await,
                 ] {
-                    assert!(matches!(error, LockError::InvalidKey { .. }), "{error}");
+                    let is_right = matches!(is_held, Ok(false) | Err(LockError::InvalidKey { .. }));
+                    assert!(is_right, "{is_held:?}");
                 }
             }
             Err(error) => panic!("{error}"),
