@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::Result;
 use futures_util::future::join3;
 use harness::{Cluster, Sentinels, Server};
-use lock_runtime::{LockError, LockGuard, LockManager};
+use lock_runtime::{LockManager, LockRequest};
 use redis::aio::MultiplexedConnection;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::bench::Bench;
@@ -113,13 +114,13 @@ impl Workload {
 
     pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<Outcome> {
         let locks = LockManager::connect(url).await?;
-        let lock = |name| locks.lock(key(name)).ttl(Settings::default().ttl);
-        let mut master = MasterWriter { workload: self, connection: None };
+        let ttl = Settings::default().ttl;
+        let master = Mutex::new(MasterWriter { workload: self, connection: None });
         worker.begin().await?;
         let (writes, tries, waits) = join3(
-            outage(async || master.write().await),
-            outage(async || granted(lock("try").await).await),
-            outage(async || granted(lock("wait").wait(Duration::from_mins(1)).await).await),
+            outage(|| async { master.lock().await.write().await }),
+            outage(|| granted(locks.lock(key("try")).ttl(ttl))),
+            outage(|| granted(locks.lock(key("wait")).ttl(ttl).wait(Duration::from_mins(1)))),
         )
         .await;
         Ok(Outcome { writes, tries, waits })
@@ -128,7 +129,7 @@ impl Workload {
 
 /// Repeats an attempt, which returns the time of its success, until the end of an outage, and
 /// returns the length of the outage.
-async fn outage(mut attempt: impl AsyncFnMut() -> Option<Instant>) -> Duration {
+async fn outage<F: Future<Output = Option<Instant>>>(attempt: impl Fn() -> F) -> Duration {
     let mut last = Instant::now();
     loop {
         if let Some(success) = attempt().await {
@@ -142,8 +143,8 @@ async fn outage(mut attempt: impl AsyncFnMut() -> Option<Instant>) -> Duration {
 }
 
 /// Returns the time of a grant, and releases the lock.
-async fn granted(result: Result<LockGuard, LockError>) -> Option<Instant> {
-    let guard = result.ok()?;
+async fn granted(request: LockRequest) -> Option<Instant> {
+    let guard = request.await.ok()?;
     let granted = Instant::now();
     // A failed release is retried in the background.
     let _ = guard.release().await;

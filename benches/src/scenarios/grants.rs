@@ -20,7 +20,7 @@ const METRICS: &[Metric] =
 
 pub(super) async fn replicas(bench: &Bench) -> Result<Section> {
     let master = Server::start().await;
-    let replicas = delayed_servers::replicas_of(&master, master.addr()).await;
+    let _replicas = delayed_servers::replicas_of(&master, master.addr()).await;
     let url = master.url();
     let count = bench.pick(5_000, 500);
     let description = "One task takes and releases free locks on a master with two replicas. \
