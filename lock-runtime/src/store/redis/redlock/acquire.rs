@@ -301,7 +301,12 @@ fn defeat(nodes: &Nodes, votes: Vec<Vote>) -> Defeat {
     // Once it is clear that the votes are too few, missing replies are not awaited.
     let at_most = if unknown > 0 { "at most " } else { "" };
     let done = format!("{at_most}{} of {} servers granted it", granted + unknown, nodes.len());
-    Defeat::Failed(nodes.too_few(done, &causes))
+    let error = nodes.too_few(done, &causes);
+    if granted >= nodes.quorum() {
+        // A server fell silent between its vote and the confirmation. One more round can do without it.
+        return Defeat::Failed(StoreError::Disconnected(error.into()));
+    }
+    Defeat::Failed(error)
 }
 
 /// The holder with the most votes, and when its key expires at the latest.
