@@ -89,6 +89,7 @@ impl Etcd {
         let mut command = Command::new("etcd");
         command.current_dir(self.dir.path());
         command.args(["--name", &format!("m{number}"), "--data-dir", &format!("m{number}")]);
+        command.args(["--bcrypt-cost", "4"]); // by default, each login takes a tenth of a second of a core
         let mut protocol = "http";
         if let Some(certificates) = &self.certificates {
             protocol = "https";
