@@ -116,9 +116,12 @@ async fn f73_grows_fences_when_the_next_master_lost_some() {
 async fn set_up_anew(sentinels: &Sentinels, master: &Server) {
     let [gone, anew @ ..] = sentinels.sentinels() else { unreachable!() };
     gone.kill();
+    // All of them first, or one would pass its old epoch on to another.
+    for sentinel in anew {
+        run(&mut sentinel.connection().await, "SENTINEL REMOVE orders").await;
+    }
     for sentinel in anew {
         let mut sentinel = sentinel.connection().await;
-        run(&mut sentinel, "SENTINEL REMOVE orders").await;
         let monitor = format!("SENTINEL MONITOR orders 127.0.0.1 {} 2", master.port());
         run(&mut sentinel, &monitor).await;
     }
