@@ -65,10 +65,10 @@ async fn leaves_no_subscription_on_pooled_connections() {
     assert!(locks.lock("k").wait(ms(1_500)).await.unwrap_err().is_busy());
     let mut transactions = Vec::new();
     for _ in 0..6 {
-        let pooled = client(&pooler.url()).await;
-        pooled.batch_execute("BEGIN").await.unwrap();
-        assert_eq!(count(&pooled, "SELECT count(*) FROM pg_listening_channels()").await, 0);
-        transactions.push(pooled);
+        let session = client(&pooler.url()).await;
+        session.batch_execute("BEGIN").await.unwrap();
+        assert_eq!(count(&session, "SELECT count(*) FROM pg_listening_channels()").await, 0);
+        transactions.push(session);
     }
 }
 
