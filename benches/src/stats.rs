@@ -15,12 +15,19 @@ pub(crate) fn median(values: &[f64]) -> f64 {
     quantile(values, 500)
 }
 
-/// Returns the value that `permille` of all values do not exceed, or NaN without values.
+/// Returns the value that `permille` of all values do not exceed, or NaN without values. It is interpolated, or
+/// the median of two rounds would be the greater one.
 pub(crate) fn quantile(values: &[f64], permille: usize) -> f64 {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
-    let last = values.len().saturating_sub(1);
-    values.get((last * permille + 500) / 1000).copied().unwrap_or(f64::NAN)
+    let place = values.len().saturating_sub(1) * permille;
+    match values[place / 1000..] {
+        [] => f64::NAN,
+        [low, high, ..] if !place.is_multiple_of(1000) && low < high => {
+            low + (high - low) * float(place % 1000) / 1000.0
+        }
+        [value, ..] => value,
+    }
 }
 
 #[cfg(test)]
@@ -28,11 +35,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn returns_quantiles_that_occur_among_the_values() {
+    fn returns_quantiles_at_and_between_the_values() {
         let values: Vec<f64> = (0..=100).rev().map(f64::from).collect();
         assert!((median(&values) - 50.0).abs() < f64::EPSILON);
         assert!((quantile(&values, 990) - 99.0).abs() < f64::EPSILON);
         assert!((quantile(&[7.0], 990) - 7.0).abs() < f64::EPSILON);
+        assert!((median(&[1.0, 2.0]) - 1.5).abs() < f64::EPSILON);
         assert!(median(&[]).is_nan());
     }
 }
