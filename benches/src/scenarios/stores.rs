@@ -61,7 +61,8 @@ impl Store {
                 (ensemble.url_of([ensemble.leader().await]), Box::new(ensemble))
             }
         };
-        bench.servers.borrow_mut().insert(crate::versions::server(&url).await?);
+        let version = crate::versions::server(&url).await?;
+        bench.servers.borrow_mut().insert(version);
         Ok((url, servers))
     }
 }
