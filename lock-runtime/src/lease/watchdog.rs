@@ -388,7 +388,7 @@ mod tests {
     use super::*;
     use crate::error::LossCause;
     use crate::lease::shared::Grant;
-    use crate::lease::terms::Terms;
+    use crate::lease::terms::{Terms, validity};
     use crate::meter::Meter;
     use crate::store::memory::MemoryStore;
     use crate::token::Token;
@@ -495,7 +495,7 @@ mod tests {
     fn f08_lease_without_replies_ends_at_its_deadline() {
         let (watchdog, leases, start) = watched(1, MS * 1_000);
         let (shared, lease) = (&watchdog.0, &leases[0]);
-        let deadline = start + lease.remaining();
+        let deadline = start + validity(MS * 1_000);
         let mut renewals = 0;
         let mut now = start;
         while let Some(tick) = lease.next_tick() {
