@@ -1,139 +1,44 @@
-//! [`Clock`]: the clock of leases. On Linux, `Instant` stands still while the machine is suspended, but the
-//! server keeps counting. So does the clock of leases.
+//! The clock of Tokio's timers, which a runtime may lack and a test may pause.
 
-use std::time::Instant;
+use std::cell::Cell;
+use std::panic;
+use std::time::{Duration, Instant};
 
-use crate::sync;
+use tokio::runtime;
 
-/// The clock of a manager's leases.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Clock {
-    /// That of the machine, which also counts while the machine is suspended.
-    Machine,
-    /// That of the timers of a runtime, which a test has paused.
-    Timers,
+/// The current time on the clock of Tokio's timers: the monotonic clock, unless a test has paused it.
+pub(crate) fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
 }
 
-impl Clock {
-    /// Returns the clock for a manager that is created on the current runtime.
-    pub(crate) fn of_runtime() -> Self {
-        if sync::is_paused() { Self::Timers } else { Self::Machine }
-    }
-
-    /// The current time, comparable with instants of this clock only.
-    pub(crate) fn now(self) -> Instant {
-        match self {
-            Self::Machine => machine::now(),
-            Self::Timers => sync::now(),
-        }
-    }
+/// Whether a test has paused the clock of the current runtime, or has set it forward.
+pub(crate) fn is_paused() -> bool {
+    let before = Instant::now();
+    let timer = now();
+    timer < before || timer > Instant::now()
 }
 
-/// One instant on two clocks: the clock of leases, and that of timers.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment {
-    lease: Instant,
-    timer: Instant,
+/// A message about a timeout. While a test has paused the clock, every timeout ends at once.
+pub(crate) fn timed_out(what: &str) -> String {
+    let cause = if is_paused() { ", because Tokio's clock is paused" } else { "" };
+    format!("{what} in time{cause}")
 }
 
-impl Moment {
-    pub(crate) fn now(clock: Clock) -> Self {
-        Self { lease: clock.now(), timer: sync::now() }
+/// Returns the current runtime, or the reason why Tokio's timers would panic here.
+pub(crate) fn runtime_with_timers() -> Result<runtime::Handle, &'static str> {
+    thread_local! {
+        /// The runtime that was checked last, and whether it has timers.
+        static CHECKED: Cell<Option<(runtime::Id, bool)>> = const { Cell::new(None) };
     }
-
-    /// Converts an instant of the timers to the clock of leases. If the machine was suspended since this moment,
-    /// the result is too early, and a lease that counts from it ends too early, which is safe.
-    pub(crate) fn convert(self, timer: Instant) -> Instant {
-        match self.timer.checked_duration_since(timer) {
-            Some(earlier) => self.lease.checked_sub(earlier).unwrap_or(self.lease),
-            None => self.lease + (timer - self.timer),
-        }
-    }
-}
-
-#[cfg(any(target_os = "linux", target_os = "android"))]
-mod machine {
-    use std::sync::LazyLock;
-    use std::time::{Duration, Instant};
-
-    use rustix::time::{ClockId, clock_gettime};
-
-    /// The current time, comparable with instants of this clock only.
-    pub(crate) fn now() -> Instant {
-        static START: LazyLock<(Instant, Duration)> = LazyLock::new(|| (Instant::now(), uptime()));
-        let (start, before) = *START;
-        start + uptime().saturating_sub(before)
-    }
-
-    /// The time since the machine started, including suspensions.
-    fn uptime() -> Duration {
-        clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
-    }
-}
-
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
-mod machine {
-    use std::time::Instant;
-
-    /// The current time.
-    pub(crate) fn now() -> Instant {
-        Instant::now()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::error::LossCause;
-    use crate::lease::state::{Action, Event, LeaseState};
-    use crate::lease::terms::Terms;
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    fn lease(sent: Instant) -> LeaseState {
-        let terms =
-            Terms { ttl: SECOND * 30, renew: true, max_hold: None, min_hold: Duration::ZERO };
-        LeaseState::granted(terms, sent, sent, 7)
-    }
-
-    #[test]
-    fn f22_lease_ends_during_a_suspension() {
-        let begun = Moment::now(Clock::Machine);
-        let sent = begun.convert(begun.timer + SECOND);
-        assert_eq!(sent, begun.lease + SECOND);
-        let mut lease = lease(sent);
-        // An hour later, of which `Instant` has counted two seconds.
-        let now = begun.lease + SECOND * 3_600;
-        assert_eq!(lease.remaining(now), Duration::ZERO);
-        assert_eq!(lease.step(Event::Check, now), Action::Stop(LossCause::Expired));
-    }
-
-    #[test]
-    fn converts_instants_on_both_sides() {
-        let earlier = Instant::now();
-        let begun = Moment { lease: earlier + SECOND * 9, timer: earlier + SECOND };
-        assert_eq!(begun.convert(earlier), earlier + SECOND * 8);
-        assert_eq!(begun.convert(earlier + SECOND * 2), earlier + SECOND * 10);
-    }
-
-    #[test]
-    fn f22_grant_does_not_outlive_a_suspension() {
-        let begun = Moment { lease: Instant::now(), timer: Instant::now() };
-        // The machine was suspended for an hour while the request was in flight.
-        let sent = begun.convert(begun.timer);
-        assert!(lease(sent).remaining(begun.lease + SECOND * 3_600).is_zero());
-    }
-
-    #[test]
-    fn both_clocks_advance_alike_without_suspension() {
-        let (begun, mut apart) = (Moment::now(Clock::Machine), Duration::MAX);
-        // The thread may have been preempted before the second reading.
-        for _ in 0..1_000 {
-            let later = Moment::now(Clock::Machine);
-            apart = apart.min(begun.convert(later.timer).max(later.lease) - later.lease);
-        }
-        assert!(apart < SECOND / 100, "{apart:?}");
-    }
+    let runtime = runtime::Handle::try_current()
+        .map_err(|_| "this needs a Tokio runtime, and none is running here")?;
+    let has_timers = match CHECKED.get() {
+        Some((id, has_timers)) if id == runtime.id() => has_timers,
+        // The panic is the only way in which Tokio reports this.
+        _ => panic::catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).is_ok(),
+    };
+    CHECKED.set(Some((runtime.id(), has_timers)));
+    has_timers
+        .then_some(runtime)
+        .ok_or("this Tokio runtime has no timers; build it with `enable_all()`")
 }

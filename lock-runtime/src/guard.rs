@@ -10,16 +10,16 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::clock::runtime_with_timers;
 use crate::error::{LockError, LossCause, Step};
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::lease::Lease;
+use crate::lease::reentry;
 use crate::lease::release::ReleaseJob;
 use crate::lease::shared::SharedLease;
 use crate::manager::LockManager;
-use crate::reentry;
 use crate::store::{BoxFuture, retry};
-use crate::sync::runtime_with_timers;
 
 /// A held lock.
 ///

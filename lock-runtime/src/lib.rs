@@ -18,45 +18,35 @@
 //! # }
 //! ```
 
-mod acquire;
-mod builder;
+mod attribute;
 mod clock;
 mod error;
 pub mod fence;
 mod guard;
-#[cfg(any(feature = "axum", feature = "actix-web"))]
-mod http;
-mod inspect;
-mod installed;
+mod jitter;
 mod key;
 mod lease;
 mod manager;
 mod meter;
-mod outcome;
 #[cfg(feature = "postgres")]
 pub mod postgres;
-mod reentry;
 mod request;
-mod run;
-mod shutdown;
 pub mod store;
 mod sync;
 #[cfg(feature = "test-util")]
 pub mod testing;
 mod text;
 mod token;
-mod turns;
 
 #[doc(hidden)]
-#[path = "private.rs"]
-pub mod __private;
+pub use attribute::private as __private;
 
 /// What the model and the fuzzers of this repository need. Not part of the public interface.
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::jitter::Jitter;
     pub use crate::store::redis::reply::{Acquisition, NodeEpoch};
-    pub use crate::sync::Jitter;
 
     /// Reads the reply of a script that acquires a lock.
     pub fn read_acquisition(reply: &redis::Value) -> Result<Acquisition, crate::store::StoreError> {
@@ -89,16 +79,16 @@ pub mod internals {
 #[cfg(feature = "macros")]
 pub use lock_macros::redis_lock;
 
-pub use builder::{Builder, Endpoint};
+pub use attribute::outcome::Outcome;
 pub use error::{LockError, LossCause, Step};
 pub use fence::Fence;
 pub use guard::LockGuard;
-pub use inspect::Inspection;
 pub use key::{Key, hide_keys};
 pub use lease::Lease;
 pub use manager::LockManager;
+pub use manager::builder::{Builder, Endpoint};
+pub use manager::inspect::Inspection;
 pub use meter::Stats;
-pub use outcome::Outcome;
 pub use request::LockRequest;
 pub use store::Holder;
 pub use token::Token;

@@ -1,19 +1,24 @@
 //! [`LockManager`]: one store, and what the requests for its locks share.
 
+mod activity;
+pub(crate) mod builder;
+pub(crate) mod inspect;
+mod installed;
+mod shutdown;
+mod turns;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::builder::{Builder, Endpoint};
-use crate::clock::Clock;
+use self::activity::Activity;
+use self::turns::Turns;
 use crate::error::{LockError, Step};
 use crate::key::Key;
+use crate::lease::clock::Clock;
 use crate::lease::watchdog::Watchdog;
-use crate::meter::Meter;
-use crate::shutdown::Activity;
-use crate::store::memory::MemoryStore;
+use crate::meter::{Meter, Stats};
 use crate::store::{Store, StoreError};
-use crate::turns::Turns;
 
 /// Takes locks in one store, and keeps held locks alive.
 ///
@@ -59,51 +64,10 @@ impl LockManager {
         }))
     }
 
-    /// Connects to the store at `endpoint`, with the default options of a [`Builder`].
-    ///
-    /// | URL | store |
-    /// | --- | --- |
-    /// | `redis://[user:password@]host[:port][/database]` | Redis or Valkey |
-    /// | `rediss://…` | the same over TLS, with the feature `tls` |
-    /// | `redis+unix:///path/to/socket[?db=1]` | the same over a Unix socket |
-    /// | `redis-sentinel://[user:password@]host[:port],…/service[/database]` | the master that these sentinels name; `rediss-sentinel://…` over TLS |
-    /// | `redis-cluster://[user:password@]host[:port],…` | the Redis Cluster that these nodes belong to; `rediss-cluster://…` over TLS |
-    /// | `redlock://[user:password@]host[:port],host[:port],host[:port]…[/database]` | an odd number of at least three independent servers; `redlocks://…` over TLS |
-    /// | `postgres://[user:password@]host[:port]/database` | PostgreSQL, with the feature `postgres`; the URL is that of `libpq` |
-    /// | `etcd://[user:password@]host[:port],…[/prefix]` | the etcd cluster that these members belong to, with the feature `etcd`; `etcds://…` over TLS |
-    /// | `zookeeper://[user:password@]host[:port],…[/path]` | the ZooKeeper ensemble that these servers belong to, with the feature `zookeeper` |
-    /// | `memory://[name]` | this process only, for tests and local runs; managers with the same name share their locks, others have their own |
-    ///
-    /// Special characters of user and password are percent-encoded, such as `%23` for `#`. The database
-    /// can also be given as `?db=1`, and `?protocol=resp2` avoids RESP3. The login for sentinels is
-    /// `?sentinel_username=…&sentinel_password=…`, that for a Unix socket `?user=…&pass=…`.
-    ///
-    /// With `redlock://`, all clients of a lock must use the same ttl for it. A server votes only once it
-    /// has been up, or has persisted every write, for the ttl and one more second.
-    ///
-    /// # Errors
-    ///
-    /// [`LockError::NotConfigured`] when the URL cannot be used, [`LockError::Unavailable`] when
-    /// the server cannot: it is unreachable, refuses the password, is not a Redis server, is a
-    /// replica, lacks the required replicas, or does not run scripts.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: nothing is left open.
-    pub async fn connect(endpoint: impl Into<Endpoint>) -> Result<Self, LockError> {
-        Self::builder().connect(endpoint).await
-    }
-
-    /// Returns a builder for a manager with options other than the defaults.
-    pub fn builder() -> Builder {
-        Builder::new()
-    }
-
-    /// Creates a manager whose locks exist in this process only, for tests and local runs. If the clock of
-    /// the runtime is paused (`tokio::time::pause`), the leases of the manager follow that clock.
+    /// Returns what this manager has done since it was created. The Cargo feature `metrics` has more detail.
     #[must_use]
-    pub fn in_memory() -> Self {
-        Self::builder().store(MemoryStore::default())
+    pub fn stats(&self) -> Stats {
+        self.0.meter.stats()
     }
 
     /// Starts the manager's thread unless it is running.
@@ -114,6 +78,11 @@ impl LockManager {
     /// Identifies the manager among all live ones.
     pub(crate) fn id(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
+    }
+
+    /// Fails once the manager was shut down.
+    pub(crate) fn check_open(&self) -> Result<(), LockError> {
+        self.0.activity.check_open()
     }
 
     /// Fails in a forked child of the process that created the manager.

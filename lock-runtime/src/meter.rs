@@ -11,9 +11,8 @@ use std::time::{Duration, Instant};
 
 use self::facade::Facade;
 use crate::error::{LockError, LossCause};
-use crate::manager::LockManager;
 
-/// What a manager has done with its locks, as [`LockManager::stats`] returns it.
+/// What a manager has done with its locks, as [`LockManager::stats`](crate::LockManager::stats) returns it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
@@ -29,23 +28,6 @@ pub struct Stats {
     pub failed: u64,
     /// Locks that were lost.
     pub lost: u64,
-}
-
-impl LockManager {
-    /// Returns what this manager has done since it was created. The Cargo feature `metrics` has more detail.
-    #[must_use]
-    pub fn stats(&self) -> Stats {
-        let Counts { held, waiting, granted, busy, failed, lost } = &self.meter().counts;
-        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        Stats {
-            held: read(held),
-            waiting: read(waiting),
-            granted: read(granted),
-            busy: read(busy),
-            failed: read(failed),
-            lost: read(lost),
-        }
-    }
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +54,19 @@ impl Meter {
     /// The counts of a manager of the store with this name.
     pub(crate) fn new(store: &str) -> Self {
         Self { counts: Counts::default(), facade: Facade::new(store) }
+    }
+
+    pub(crate) fn stats(&self) -> Stats {
+        let Counts { held, waiting, granted, busy, failed, lost } = &self.counts;
+        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        Stats {
+            held: read(held),
+            waiting: read(waiting),
+            granted: read(granted),
+            busy: read(busy),
+            failed: read(failed),
+            lost: read(lost),
+        }
     }
 
     /// Counts a request as waiting until it ends or is dropped.

@@ -1,5 +1,7 @@
 //! [`LockRequest`]: the options of one lock, and their checks.
 
+mod attempts;
+
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -8,15 +10,15 @@ use std::time::Duration;
 use tracing::Instrument as _;
 use tracing::field::display;
 
-use crate::acquire::Attempts;
+use self::attempts::Attempts;
+use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::key::Key;
 use crate::lease::Lease;
+use crate::lease::reentry;
 use crate::lease::terms::Terms;
 use crate::manager::LockManager;
-use crate::reentry;
-use crate::sync::now;
 use crate::text::{SHOWN, printable};
 
 /// The default ttl of a lease.

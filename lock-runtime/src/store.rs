@@ -29,9 +29,11 @@ use std::time::{Duration, Instant};
 
 pub use self::error::StoreError;
 use self::footprint::Footprint;
+use crate::clock::now;
 use crate::fence::Fence;
+use crate::jitter::Jitter;
 use crate::key::Key;
-use crate::sync::{Jitter, lock, now};
+use crate::sync::lock;
 use crate::token::Token;
 
 /// The delay before a waiting request is repeated after a failure; jitter adds up to half of it.

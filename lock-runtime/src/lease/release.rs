@@ -6,9 +6,9 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 
 use super::shared::SharedLease;
+use crate::clock::now;
 use crate::store::retry::once_more;
 use crate::store::{Release, Store};
-use crate::sync::now;
 
 /// The backoff between two tries: the first delay and the longest.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));

@@ -11,13 +11,14 @@ use tracing::span::Entered;
 
 use super::state::{Action, Event, LeaseState};
 use super::terms::Terms;
-use crate::clock::Clock;
+use crate::clock::now;
 use crate::error::{LockError, LossCause};
 use crate::fence::Fence;
 use crate::key::Key;
+use crate::lease::clock::Clock;
 use crate::meter::Meter;
 use crate::store::{Release, Renewal, Standing, StoreError};
-use crate::sync::{lock, now};
+use crate::sync::lock;
 use crate::token::Token;
 
 /// The grant of a request.

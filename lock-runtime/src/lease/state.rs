@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::terms::{Terms, validity};
 use crate::error::LossCause;
-use crate::sync::Jitter;
+use crate::jitter::Jitter;
 
 /// How many round trips there is time for when a renewal is due.
 const ROUND_TRIPS: u32 = 3;

@@ -21,7 +21,7 @@ use super::release::ReleaseJob;
 use super::schedule::{Due, Schedule};
 use super::shared::SharedLease;
 use super::state::{Action, Event};
-use crate::clock::Clock;
+use crate::lease::clock::Clock;
 use crate::store::{Alarm, BoxFuture, Owned, Renewal, Renewed, Store};
 use crate::sync::lock;
 

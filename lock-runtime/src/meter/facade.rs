@@ -8,8 +8,8 @@ use metrics::{
 };
 
 use super::Template;
+use crate::clock::now;
 use crate::error::LossCause;
-use crate::sync::now;
 
 /// Records metrics with two labels: `lock`, the template of the key, and `store`, the scheme of the URL. Keys
 /// would make a series each, and may be personal data.

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
-use crate::sync::timed_out;
+use crate::clock::timed_out;
 use crate::text::printable;
 
 /// How many characters of a message are shown.

@@ -28,9 +28,9 @@ use super::{
     Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Standing,
     Store, StoreError,
 };
+use crate::clock::now;
 use crate::error::LockError;
 use crate::key::Key;
-use crate::sync::now;
 use crate::token::Token;
 
 /// The port of members.

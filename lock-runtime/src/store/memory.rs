@@ -12,9 +12,10 @@ use tokio::time::timeout_at;
 use super::{
     Acquired, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store, StoreError,
 };
+use crate::clock::{now, runtime_with_timers};
 use crate::fence::Fence;
 use crate::key::Key;
-use crate::sync::{lock, now, runtime_with_timers};
+use crate::sync::lock;
 use crate::token::Token;
 
 /// Keeps locks in the memory of this process, each with a fair queue, on the clock of Tokio's timers.

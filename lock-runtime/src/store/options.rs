@@ -1,15 +1,15 @@
 //! [`Options`]: what an application can set for all stores.
 
+#[cfg(feature = "postgres")]
+use std::fmt;
 use std::time::Duration;
 
-#[cfg(feature = "postgres")]
-use super::postgres::PostgresOptions;
-#[cfg(feature = "redis")]
-use super::redis::RedisOptions;
 #[cfg(feature = "tls")]
 use super::remote::certificates::Certificates;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
 use super::remote::credentials::Credentials;
+#[cfg(feature = "redis")]
+use crate::error::LockError;
 
 /// The options of all stores.
 #[derive(Debug, Clone)]
@@ -76,5 +76,43 @@ impl Options {
                 tracing::warn!(option, store, "this store ignores the option");
             }
         }
+    }
+}
+
+/// The options of Redis stores.
+#[cfg(feature = "redis")]
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RedisOptions {
+    /// How many replicas have to acknowledge a grant or a renewal.
+    pub(crate) replicas: u32,
+    /// Every fence number is greater than this.
+    pub(crate) fence_floor: u64,
+}
+
+#[cfg(feature = "redis")]
+impl RedisOptions {
+    /// Fails if replicas are required of a store that has none.
+    pub(crate) fn refuse_replicas(&self, store: &str) -> Result<(), LockError> {
+        if self.replicas > 0 {
+            let what = format!("`replicas` cannot be used with {store}, which has none");
+            return Err(LockError::not_configured(what));
+        }
+        Ok(())
+    }
+}
+
+/// The options of `postgres://`.
+#[cfg(feature = "postgres")]
+#[derive(Clone, Default)]
+pub(crate) struct PostgresOptions {
+    /// The URL of the connection that receives notifications, if it is not that of the store.
+    pub(crate) notifications: Option<String>,
+}
+
+/// Omits the URL, which may contain a password.
+#[cfg(feature = "postgres")]
+impl fmt::Debug for PostgresOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PostgresOptions").finish_non_exhaustive()
     }
 }

@@ -18,7 +18,6 @@ mod sweeper;
 mod tls;
 mod unanswered;
 
-use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use tokio::join;
@@ -53,20 +52,6 @@ struct PostgresStore {
     unanswered: Unanswered,
     /// The connection of the manager's thread at the last probe.
     probed: Mutex<Option<Connection>>,
-}
-
-/// The options of `postgres://`.
-#[derive(Clone, Default)]
-pub(crate) struct PostgresOptions {
-    /// The URL of the connection that receives notifications, if it is not that of the store.
-    pub(crate) notifications: Option<String>,
-}
-
-/// Omits the URL, which may contain a password.
-impl fmt::Debug for PostgresOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PostgresOptions").finish_non_exhaustive()
-    }
 }
 
 /// Opens the store of a URL.

@@ -31,26 +31,6 @@ use super::{Store, StoreError};
 use crate::error::LockError;
 use crate::token;
 
-/// The options of Redis stores.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct RedisOptions {
-    /// How many replicas have to acknowledge a grant or a renewal.
-    pub(crate) replicas: u32,
-    /// Every fence number is greater than this.
-    pub(crate) fence_floor: u64,
-}
-
-impl RedisOptions {
-    /// Fails if replicas are required of a store that has none.
-    pub(crate) fn refuse_replicas(&self, store: &str) -> Result<(), LockError> {
-        if self.replicas > 0 {
-            let what = format!("`replicas` cannot be used with {store}, which has none");
-            return Err(LockError::not_configured(what));
-        }
-        Ok(())
-    }
-}
-
 /// Adds the certificates of the options to the settings of a server.
 #[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "there are none"))]
 fn secure(options: &Options, info: ConnectionInfo) -> Result<ConnectionInfo, LockError> {

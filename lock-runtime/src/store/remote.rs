@@ -15,7 +15,7 @@ pub(crate) mod single_flight;
 
 use tokio::runtime;
 
-use crate::sync::runtime_with_timers;
+use crate::clock::runtime_with_timers;
 
 /// How long a connection is idle before TCP keep-alive begins: less than the minute after which the most eager
 /// balancers forget it.

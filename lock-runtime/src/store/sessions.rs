@@ -27,8 +27,9 @@ use self::seats::Seats;
 pub(super) use self::seats::{CAPACITY, Seat};
 use super::remote::error::RemoteError;
 use super::{Acquired, Batching, Claim, Renewal, Report};
+use crate::clock::now;
 use crate::fence::Fence;
-use crate::sync::{lock, now};
+use crate::sync::lock;
 use crate::token::Token;
 
 /// One refresh of a session renews all of its locks, so large batches cost nothing.

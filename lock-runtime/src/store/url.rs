@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::Store;
 use super::memory::MemoryStore;
 use super::options::Options;
+use crate::clock::is_paused;
 use crate::error::LockError;
-use crate::sync::is_paused;
 
 /// Opens the store of a URL, without connecting.
 type Open = fn(&str, &Options) -> Result<Arc<dyn Store>, LockError>;

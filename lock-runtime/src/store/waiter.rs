@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::fence::Fence;
-use crate::sync::Jitter;
+use crate::jitter::Jitter;
 
 /// A grant whose request is older than this part of the ttl is confirmed by another poll before the
 /// lease begins, because the lease counts from the request.

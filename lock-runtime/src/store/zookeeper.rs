@@ -25,9 +25,9 @@ use super::{
     Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Standing,
     Store, StoreError,
 };
+use crate::clock::now;
 use crate::error::LockError;
 use crate::key::Key;
-use crate::sync::now;
 
 /// The port of servers.
 const PORT: u16 = 2_181;

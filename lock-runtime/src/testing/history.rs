@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::sync::{lock, now};
+use crate::clock::now;
+use crate::sync::lock;
 
 /// Records when work begins and ends, and finds work on the same subject that overlapped.
 ///

@@ -12,13 +12,14 @@ use super::client::Client;
 use super::error::{deepest, explain};
 use super::grpc::{Grpc, RANGE};
 use super::messages::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse};
+use crate::clock::timed_out;
+use crate::jitter::Jitter;
 use crate::store::options::Options;
 use crate::store::remote::address::Group;
 use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::pool::Connect;
 use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority};
-use crate::sync::{Jitter, timed_out};
 
 const SHORTEST_PING_INTERVAL: Duration = Duration::from_secs(6);
 

@@ -12,12 +12,12 @@ use super::listener::Listener;
 use super::statement::{duration, read, read_fence, read_keeper, unexpected};
 use super::unanswered::Unanswered;
 use crate::fence::Fence;
+use crate::jitter::Jitter;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::pool::Pool;
 use crate::store::remote::sender::{Lane, Sent};
 use crate::store::waiter::{Message, Queued, WaitTerms, Waiter};
 use crate::store::{Acquired, Claim};
-use crate::sync::Jitter;
 
 /// The poll interval of the first waiter while notifications do not arrive.
 const WITHOUT_NOTIFICATIONS: Duration = Duration::from_millis(100);

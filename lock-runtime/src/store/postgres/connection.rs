@@ -11,9 +11,9 @@ use super::error::Failure;
 use super::schema::Dialect;
 use super::session::Session;
 use super::statement::{Statement, read, unexpected};
+use crate::clock::now;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::sender::{Lane, Sender, Sent, Transport as _};
-use crate::sync::now;
 
 /// By how much the delay grows from one repetition to the next.
 const BACKOFF: Duration = Duration::from_millis(5);

@@ -13,12 +13,12 @@ use super::connection::Connection;
 use super::error::{explain, text};
 use super::schema::{HANDSHAKE, Migrator};
 use super::session::{Driver, Session, Tls};
+use crate::clock::timed_out;
 use crate::store::options::Options;
 use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::pool::Connect;
 use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority};
-use crate::sync::timed_out;
 use crate::token::connection_name;
 
 /// A client, and the connection that its caller has to drive.

@@ -12,10 +12,11 @@ use tokio::time::timeout_at;
 use super::connection::Connection;
 use super::connector::Connector;
 use super::statement::{Statement, only_row, read};
+use crate::clock::now;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::pool::Pool;
 use crate::store::remote::sender::Lane;
-use crate::sync::{lock, now};
+use crate::sync::lock;
 
 /// The rest after a sweep, for each of its pages.
 const REST: Duration = Duration::from_secs(5);

@@ -2,8 +2,8 @@
 
 pub(crate) use super::Kind;
 use super::SharedError;
+use crate::clock::timed_out;
 use crate::store::StoreError;
-use crate::sync::timed_out;
 
 /// Why a server did not carry out a request: a [`StoreError`] that several callers can receive.
 #[derive(Debug, Clone, thiserror::Error)]

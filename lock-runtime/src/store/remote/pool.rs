@@ -12,7 +12,8 @@ use tokio::time::sleep_until;
 
 use super::single_flight::SingleFlight;
 use super::{SharedError, current_runtime};
-use crate::sync::{Jitter, lock};
+use crate::jitter::Jitter;
+use crate::sync::lock;
 
 /// The shortest time between two connections of one runtime; jitter adds up to half of it. A server that
 /// drops connections, or refuses writes, would otherwise get a new one with each request.

@@ -31,8 +31,9 @@ pub(crate) use self::error::SendError;
 use self::progress::{Counted, Progress};
 pub(crate) use self::queue::Lane;
 use self::queue::{Place, Queue, Track};
+use crate::clock::now;
 use crate::store::BoxFuture;
-use crate::sync::{lock, now};
+use crate::sync::lock;
 
 /// How many requests may wait for one connection. Renewals and releases are accepted beyond that, because the
 /// held locks bound their number.

@@ -8,7 +8,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{SharedError, current_runtime};
-use crate::sync::{lock, timed_out};
+use crate::clock::timed_out;
+use crate::sync::lock;
 
 /// Makes a value in a task of its own, one attempt at a time. The attempt does not depend on any of
 /// its callers: they may be dropped, or not be polled for a long time.

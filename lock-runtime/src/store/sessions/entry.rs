@@ -7,7 +7,8 @@ use super::backend::Backend;
 use super::creation::Creation;
 use super::seats::Seat;
 use super::session::Session;
-use crate::sync::{lock, now};
+use crate::clock::now;
+use crate::sync::lock;
 use crate::token::Token;
 
 /// What one claim has in the queue of its lock.

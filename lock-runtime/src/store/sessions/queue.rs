@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout_at;
 
+use crate::clock::now;
+use crate::jitter::Jitter;
 use crate::store::remote::error::RemoteError;
 use crate::store::{Claim, retry_delay};
-use crate::sync::{Jitter, now};
 
 /// How long a waiter relies on its watch before it polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(20);

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::Clock;
+use crate::clock::now;
+use crate::lease::clock::Clock;
 use crate::store::remote::error::{Kind, RemoteError};
-use crate::sync::{lock, now};
+use crate::sync::lock;
 
 /// How long a session is kept without users.
 pub(super) const MAX_IDLE: Duration = Duration::from_secs(60);

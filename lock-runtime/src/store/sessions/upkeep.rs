@@ -11,9 +11,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::Sessions;
 use super::backend::Backend;
 use super::session::{MAX_IDLE, Session};
+use crate::clock::now;
 use crate::store::Alarm;
 use crate::store::remote::error::RemoteError;
-use crate::sync::{lock, now};
+use crate::sync::lock;
 
 /// How often to look for new sessions, and for entries that have run out.
 const TICK: Duration = Duration::from_millis(100);
@@ -112,7 +113,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::clock::Clock;
+    use crate::lease::clock::Clock;
     use crate::token::Token;
 
     const SECOND: Duration = Duration::from_secs(1);

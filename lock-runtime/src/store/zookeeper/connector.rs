@@ -14,13 +14,15 @@ use super::connection::Connection;
 use super::driver;
 use super::error::explain;
 use super::tree::Tree;
+use crate::clock::timed_out;
+use crate::jitter::Jitter;
 use crate::store::options::Options;
 use crate::store::remote::address::Group;
 use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::{SharedError as _, authority};
 use crate::store::retry_delay;
-use crate::sync::{Jitter, lock, timed_out};
+use crate::sync::lock;
 
 /// How many round trips it takes to connect.
 const ROUND_TRIPS: u32 = 3;

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use zookeeper_client::{Acl, Acls};
 
+use crate::clock::now;
 use crate::store::sessions::path::segment;
-use crate::sync::{lock, now};
+use crate::sync::lock;
 
 /// The content of the directories that this crate creates. It deletes no others.
 pub(super) const SIGNATURE: &[u8] = b"lock-runtime";

@@ -5,9 +5,9 @@ use std::fmt;
 
 use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisError, Value};
 
+use crate::clock::timed_out;
 use crate::store::remote::sender::SendError;
 use crate::store::remote::{self, SharedError};
-use crate::sync::timed_out;
 
 /// Codes of error replies to commands that were not executed; a retry may succeed.
 const TEMPORARY: [&str; 7] =

@@ -8,6 +8,7 @@ use tokio::time::sleep_until;
 use super::word::Word;
 use super::{ACQUIRE, QueueStore};
 use crate::fence::Fence;
+use crate::jitter::Jitter;
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::error::{ClientError, Kind};
 use crate::store::redis::client::replication::Written;
@@ -17,7 +18,6 @@ use crate::store::redis::reply::Acquisition;
 use crate::store::remote::sender::{Lane, Sent};
 use crate::store::waiter::{Message, WaitTerms, Waiter};
 use crate::store::{Acquired, Claim};
-use crate::sync::Jitter;
 
 /// The place of a waiter that could not join the queue.
 const NO_PLACE: u64 = 0;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::sync::Jitter;
+use crate::jitter::Jitter;
 
 /// The upper bound of the first delay.
 const FIRST: Duration = Duration::from_millis(50);

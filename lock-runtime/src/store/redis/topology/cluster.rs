@@ -11,6 +11,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::slot::Slot;
 use super::slot_map::SlotMap;
+use crate::jitter::Jitter;
 use crate::store::redis::client::config::Config;
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::connector::{Connector, Target};
@@ -18,7 +19,7 @@ use crate::store::redis::client::error::{ClientError, Kind};
 use crate::store::redis::client::{Pool, SingleFlight};
 use crate::store::redis::client::{fan_out, handshake, url};
 use crate::store::remote::sender::Lane;
-use crate::sync::{Jitter, lock};
+use crate::sync::lock;
 
 /// The delay before a request is retried because its keys are being moved.
 const TRY_AGAIN_DELAY: Duration = Duration::from_millis(20);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::clock::timed_out;
 use crate::store::remote::Kind;
-use crate::sync::timed_out;
 
 /// Why a request has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -8,7 +8,8 @@ use tokio::runtime::Handle;
 use tokio::time::timeout_at;
 
 use super::error::SendError;
-use crate::sync::{lock, now};
+use crate::clock::now;
+use crate::sync::lock;
 
 /// How long a request may take while others get replies, in timeouts.
 pub(super) const MAX_TIMEOUTS: u32 = 30;

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::error::LockError;
+use super::activity::Activity;
 use crate::lease::release::ReleaseJob;
 use crate::manager::LockManager;
 
@@ -15,36 +13,6 @@ use crate::manager::LockManager;
 const FOR_HOLDERS: Duration = Duration::from_secs(10);
 /// How long a request, or a holder that was stopped, may take to end. After that, locks are released all the same.
 const FOR_STOPPING: Duration = Duration::from_secs(1);
-
-/// The requests and the guards of a manager.
-#[derive(Debug, Default)]
-pub(crate) struct Activity {
-    requests: TaskTracker,
-    guards: TaskTracker,
-    /// Notified when the manager is shut down.
-    closed: Notify,
-}
-
-impl Activity {
-    /// Adds a request, until the token is dropped.
-    pub(crate) fn add_request(&self) -> TaskTrackerToken {
-        self.requests.token()
-    }
-
-    /// Adds a guard, until the token is dropped.
-    pub(crate) fn add_guard(&self) -> TaskTrackerToken {
-        self.guards.token()
-    }
-
-    /// Waits until the manager is shut down, and returns the error for its requests.
-    pub(crate) async fn closed(&self) -> LockError {
-        let closed = self.closed.notified();
-        if !self.requests.is_closed() {
-            closed.await;
-        }
-        shut_down()
-    }
-}
 
 impl LockManager {
     /// Refuses new requests from now on, and waits until all locks are released. Call this last, because
@@ -62,9 +30,7 @@ impl LockManager {
     /// Cancel safe; the releases go on.
     pub async fn shutdown(&self) {
         let activity = self.activity();
-        activity.guards.close();
-        activity.requests.close();
-        activity.closed.notify_waiters();
+        activity.close();
         let is_unused = activity.requests.is_empty() && activity.guards.is_empty();
         let is_idle = is_unused && self.watchdog().backlog().pending() == 0;
         if self.is_inherited() || is_idle || self.watchdog().start().is_err() {
@@ -98,16 +64,4 @@ impl LockManager {
             tracing::warn!(left, %store, "shut down with pending releases, their locks will expire");
         }
     }
-
-    /// Fails once the manager was shut down.
-    pub(crate) fn check_open(&self) -> Result<(), LockError> {
-        if self.activity().requests.is_closed() {
-            return Err(shut_down());
-        }
-        Ok(())
-    }
-}
-
-fn shut_down() -> LockError {
-    LockError::not_configured("the manager was shut down")
 }

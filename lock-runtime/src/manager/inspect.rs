@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use crate::clock::runtime_with_timers;
 use crate::error::{LockError, Step};
 use crate::key::Key;
 use crate::manager::LockManager;
 use crate::store::retry::{self, once_more};
 use crate::store::{Holder, Release, Standing, StoreError};
-use crate::sync::runtime_with_timers;
 use crate::text::quoted;
 use crate::token::Token;
 

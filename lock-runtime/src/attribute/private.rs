@@ -9,16 +9,16 @@ use std::num::{
 };
 use std::pin::Pin;
 
+use crate::attribute::run::Run;
 use crate::error::LockError;
 use crate::manager::LockManager;
-use crate::run::Run;
 
+pub use crate::attribute::outcome::Outcome;
+pub use crate::attribute::run::OnFailure;
 pub use crate::key::Key;
 pub use crate::key::escaping::KeyParts;
 pub use crate::lease::Lease;
-pub use crate::outcome::Outcome;
 pub use crate::request::LockRequest;
-pub use crate::run::OnFailure;
 
 /// A request to the installed manager.
 pub fn request(template: &'static str, key: Result<Key, LockError>) -> LockRequest {

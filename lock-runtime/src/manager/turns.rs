@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{timeout, timeout_at};
 
+use crate::clock::now;
 use crate::key::Key;
-use crate::sync::{lock, now};
+use crate::sync::lock;
 
 /// How long the requests whose turn it is may go without a poll before more are let in.
 const MAX_PARKED: Duration = Duration::from_secs(2);

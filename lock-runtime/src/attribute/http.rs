@@ -39,8 +39,8 @@ mod axum {
     use http::{HeaderValue, StatusCode, header};
 
     use super::ErrorResponse;
+    use crate::attribute::outcome::Outcome;
     use crate::error::LockError;
-    use crate::outcome::Outcome;
 
     /// The response has the error as an extension, `Arc<LockError>`, for layers that log or replace it.
     impl IntoResponse for LockError {
@@ -102,8 +102,8 @@ mod actix_web {
     use actix_web::{HttpResponse, ResponseError};
 
     use super::ErrorResponse;
+    use crate::attribute::outcome::Outcome;
     use crate::error::LockError;
-    use crate::outcome::Outcome;
 
     impl ResponseError for LockError {
         fn status_code(&self) -> StatusCode {

@@ -11,6 +11,7 @@ use crate::error::{LockError, Step};
 use crate::fence::Fence;
 use crate::manager::LockManager;
 use crate::store::Store;
+use crate::store::memory::MemoryStore;
 use crate::store::options::Options;
 #[cfg(feature = "redis")]
 use crate::store::redis;
@@ -20,6 +21,55 @@ use crate::store::url;
 
 /// How long connecting, or waiting for a reply, may take by default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl LockManager {
+    /// Connects to the store at `endpoint`, with the default options of a [`Builder`].
+    ///
+    /// | URL | store |
+    /// | --- | --- |
+    /// | `redis://[user:password@]host[:port][/database]` | Redis or Valkey |
+    /// | `rediss://…` | the same over TLS, with the feature `tls` |
+    /// | `redis+unix:///path/to/socket[?db=1]` | the same over a Unix socket |
+    /// | `redis-sentinel://[user:password@]host[:port],…/service[/database]` | the master that these sentinels name; `rediss-sentinel://…` over TLS |
+    /// | `redis-cluster://[user:password@]host[:port],…` | the Redis Cluster that these nodes belong to; `rediss-cluster://…` over TLS |
+    /// | `redlock://[user:password@]host[:port],host[:port],host[:port]…[/database]` | an odd number of at least three independent servers; `redlocks://…` over TLS |
+    /// | `postgres://[user:password@]host[:port]/database` | PostgreSQL, with the feature `postgres`; the URL is that of `libpq` |
+    /// | `etcd://[user:password@]host[:port],…[/prefix]` | the etcd cluster that these members belong to, with the feature `etcd`; `etcds://…` over TLS |
+    /// | `zookeeper://[user:password@]host[:port],…[/path]` | the ZooKeeper ensemble that these servers belong to, with the feature `zookeeper` |
+    /// | `memory://[name]` | this process only, for tests and local runs; managers with the same name share their locks, others have their own |
+    ///
+    /// Special characters of user and password are percent-encoded, such as `%23` for `#`. The database
+    /// can also be given as `?db=1`, and `?protocol=resp2` avoids RESP3. The login for sentinels is
+    /// `?sentinel_username=…&sentinel_password=…`, that for a Unix socket `?user=…&pass=…`.
+    ///
+    /// With `redlock://`, all clients of a lock must use the same ttl for it. A server votes only once it
+    /// has been up, or has persisted every write, for the ttl and one more second.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::NotConfigured`] when the URL cannot be used, [`LockError::Unavailable`] when
+    /// the server cannot: it is unreachable, refuses the password, is not a Redis server, is a
+    /// replica, lacks the required replicas, or does not run scripts.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: nothing is left open.
+    pub async fn connect(endpoint: impl Into<Endpoint>) -> Result<Self, LockError> {
+        Self::builder().connect(endpoint).await
+    }
+
+    /// Returns a builder for a manager with options other than the defaults.
+    pub fn builder() -> Builder {
+        Builder::new()
+    }
+
+    /// Creates a manager whose locks exist in this process only, for tests and local runs. If the clock of
+    /// the runtime is paused (`tokio::time::pause`), the leases of the manager follow that clock.
+    #[must_use]
+    pub fn in_memory() -> Self {
+        Self::builder().store(MemoryStore::default())
+    }
+}
 
 /// The options of a [`LockManager`].
 #[derive(Debug, Clone)]

@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::time::{timeout, timeout_at};
 
-use crate::clock::Moment;
+use crate::clock::{now, runtime_with_timers};
 use crate::error::{LockError, Step};
 use crate::guard::LockGuard;
 use crate::key::Key;
+use crate::lease::clock::Moment;
 use crate::lease::release::ReleaseJob;
 use crate::lease::shared::{Grant, SharedLease};
 use crate::lease::terms::Terms;
 use crate::manager::LockManager;
 use crate::store::{Acquired, Claim, RETRY_DELAY, Release, Standing, StoreError, retry_delay};
-use crate::sync::{now, runtime_with_timers};
 use crate::token::Token;
 
 /// The longest outage that a request with a wait tolerates, in timeouts.

@@ -1,0 +1,8 @@
+//! What a locked function needs at run time.
+
+#[cfg(any(feature = "axum", feature = "actix-web"))]
+mod http;
+pub(crate) mod outcome;
+#[doc(hidden)]
+pub mod private;
+mod run;
