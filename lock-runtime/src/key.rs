@@ -58,8 +58,8 @@ impl Key {
         if HIDDEN.load(Ordering::Relaxed) { "(hidden)" } else { &self.text }
     }
 
-    /// What is wrong with the length of the key, if anything.
-    pub(crate) fn length_error(&self) -> Option<String> {
+    /// What is wrong with the key, if anything.
+    pub(crate) fn error(&self) -> Option<String> {
         match self.text.len() {
             length if length == self.prefix => Some("it is empty".to_owned()),
             length if length > MAX_KEY => {
@@ -173,9 +173,9 @@ mod tests {
 
     #[test]
     fn limits_the_length_of_keys() {
-        assert!(Key::from("").length_error().is_some());
-        assert!(Key::from("k".repeat(4096)).length_error().is_none());
-        assert!(Key::from("k".repeat(4097)).length_error().is_some());
+        assert!(Key::from("").error().is_some());
+        assert!(Key::from("k".repeat(4096)).error().is_none());
+        assert!(Key::from("k".repeat(4097)).error().is_some());
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(key.clone().with_prefix("").as_str(), "a:k");
         assert_eq!(key.with_prefix("b:").as_str(), "b:k");
         assert_eq!(Key::from("a:k").with_prefix("a:").as_str(), "a:a:k");
-        assert!(Key::from("").with_prefix("a:").length_error().is_some());
+        assert!(Key::from("").with_prefix("a:").error().is_some());
     }
 
     #[test]

@@ -222,7 +222,7 @@ impl LockRequest {
 
 /// Fails if the request can never succeed.
 fn check(manager: &LockManager, key: &Key, terms: &Terms) -> Result<(), LockError> {
-    if let Some(reason) = key.length_error().or_else(|| manager.store().key_error(key)) {
+    if let Some(reason) = key.error().or_else(|| manager.store().key_error(key)) {
         return Err(LockError::invalid_key(key.clone(), reason));
     }
     if let Some(reason) = terms.error() {

@@ -1,15 +1,19 @@
 //! [`Store`]: the trait of the backends that keep locks.
 
+mod claim;
 pub(crate) mod error;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
 pub(crate) mod footprint;
+mod holder;
+mod limit;
 pub(crate) mod memory;
 pub(crate) mod options;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
+mod release;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod remote;
 pub(crate) mod retry;
@@ -24,20 +28,17 @@ mod zookeeper;
 use std::fmt;
 use std::future::{Future, ready};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
+pub use self::claim::{Acquired, Claim};
+pub(crate) use self::claim::{RETRY_DELAY, retry_delay};
 pub use self::error::StoreError;
-use self::footprint::Footprint;
-use crate::clock::now;
-use crate::fence::Fence;
-use crate::jitter::Jitter;
+pub use self::holder::Holder;
+pub use self::limit::Limit;
+pub use self::release::{Release, Standing};
 use crate::key::Key;
-use crate::sync::lock;
 use crate::token::Token;
-
-/// The delay before a waiting request is repeated after a failure; jitter adds up to half of it.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A boxed future, as the methods of [`Store`] return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -69,6 +70,16 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// compete at a time.
     fn has_queue(&self) -> bool {
         true
+    }
+
+    /// Whether claims may have a [`Limit`] other than one. Otherwise, `permits` and `shared` are refused.
+    fn has_groups(&self) -> bool {
+        false
+    }
+
+    /// Whether the store keeps [records](Self::record). Otherwise, `once` is refused.
+    fn has_records(&self) -> bool {
+        false
     }
 
     /// Checks that locks can be kept: that the servers reply, and accept what a lock needs. Called by
@@ -124,12 +135,49 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Any [`StoreError`]; releasing again is always safe.
     fn release<'a>(&'a self, release: &'a Release) -> BoxFuture<'a, Result<Owned, StoreError>>;
 
-    /// Looks up the holder of a lock, without any change; `None` if the lock is free.
+    /// Looks up the holder of a lock, without any change; `None` if the lock is free. For a group, the token
+    /// stands for the whole group: [revoking](Standing::Revoked) it revokes all members.
     ///
     /// # Errors
     ///
     /// Any [`StoreError`].
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>>;
+
+    /// Looks up the members of the group that holds a lock. There are none if the lock is free, or has a plain holder.
+    ///
+    /// # Errors
+    ///
+    /// Any [`StoreError`].
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        let _ = key;
+        refuse("this store keeps no groups")
+    }
+
+    /// Looks up the record that the work of a lock is done, and returns for how much longer it is kept. The result
+    /// reflects every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    ///
+    /// Any [`StoreError`].
+    fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        let _ = key;
+        refuse(NO_RECORDS)
+    }
+
+    /// Writes the [record](Self::record) as durably as a grant, whichever client holds the lock, and keeps it for at
+    /// least `keep`. Zero deletes it.
+    ///
+    /// # Errors
+    ///
+    /// Any [`StoreError`]; writing again is always safe.
+    fn set_record<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        let _ = (key, keep);
+        refuse(NO_RECORDS)
+    }
 
     /// Looks up the tokens of the clients that wait for a lock, in the order in which they will get it. A
     /// store without a queue knows none.
@@ -157,38 +205,10 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>>;
 }
 
-/// The holder of a lock.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Holder {
-    /// Its [token](Token), or what another program wrote into the key.
-    pub token: Box<str>,
-    /// How long until the lock expires if it is not renewed; `None` if it never does, or is [kept](Self::kept_by).
-    pub expires_in: Option<Duration>,
-    /// The number of its grant, if the store keeps it: PostgreSQL, etcd and ZooKeeper do.
-    pub fence: Option<Fence>,
-    /// What keeps the lock although its lease is over, such as an open transaction in PostgreSQL. Its end is
-    /// then unknown.
-    pub kept_by: Option<Box<str>>,
-}
+const NO_RECORDS: &str = "this store keeps no records";
 
-impl Holder {
-    /// A holder with this token, whose lease ends in `expires_in`.
-    pub fn new(token: impl Into<Box<str>>, expires_in: Option<Duration>) -> Self {
-        Self { token: token.into(), expires_in, fence: None, kept_by: None }
-    }
-
-    /// The same holder, with the number of its grant.
-    #[must_use]
-    pub fn with_fence(self, fence: Option<Fence>) -> Self {
-        Self { fence, ..self }
-    }
-
-    /// The same holder, whose lock is kept beyond its lease by `keeper`: a phrase such as "an open transaction".
-    #[must_use]
-    pub fn with_keeper(self, keeper: impl Into<Box<str>>) -> Self {
-        Self { expires_in: None, kept_by: Some(keeper.into()), ..self }
-    }
+fn refuse<T: Send + 'static>(why: &'static str) -> BoxFuture<'static, Result<T, StoreError>> {
+    Box::pin(ready(Err(StoreError::Refused(why.into()))))
 }
 
 /// How renewals are sent together.
@@ -217,149 +237,6 @@ pub type Renewed = Result<Owned, StoreError>;
 /// Receives the result of a renewal, and the index of its lease.
 pub type Report<'a> = dyn Fn(usize, Renewed) + Send + Sync + 'a;
 
-/// One attempt to take a lock, under a token of its own.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct Claim {
-    /// The lock.
-    pub key: Key,
-    /// The token that is to hold it.
-    pub token: Token,
-    /// How long the lease lives without renewal.
-    pub ttl: Duration,
-    /// When the wait for a busy lock ends; `None`: never. A past instant: try once.
-    pub wait_until: Option<Instant>,
-    /// The number of earlier attempts of the same request that ended with [`Acquired::Again`].
-    pub attempt: u32,
-    /// Whether the grant needs a fence number.
-    pub fenced: bool,
-    /// How long an outage may last while the claim waits.
-    pub max_outage: Duration,
-    pub(crate) footprint: Footprint,
-    pub(crate) keeper: OnceLock<Box<str>>,
-    pub(crate) key_error: OnceLock<String>,
-    contact: Mutex<Contact>,
-}
-
-/// What a claim that waits knows about its store.
-#[derive(Debug, Default)]
-struct Contact {
-    /// Whether the store has replied while the claim waited.
-    has_replied: bool,
-    /// When requests began to fail after the last reply.
-    failing_since: Option<Instant>,
-}
-
-impl Claim {
-    pub(crate) fn new(
-        key: Key,
-        token: Token,
-        ttl: Duration,
-        wait_until: Option<Instant>,
-        attempt: u32,
-        fenced: bool,
-        max_outage: Duration,
-    ) -> Self {
-        let (footprint, keeper, key_error, contact) = Default::default();
-        Self {
-            key,
-            token,
-            ttl,
-            wait_until,
-            attempt,
-            fenced,
-            max_outage,
-            footprint,
-            keeper,
-            key_error,
-            contact,
-        }
-    }
-
-    /// Records what [keeps](Holder::kept_by) the lock, before the claim ends with [`Acquired::Busy`].
-    pub fn note_keeper(&self, keeper: impl Into<Box<str>>) {
-        let _ = self.keeper.set(keeper.into());
-    }
-
-    /// Records why the server cannot keep this key, before the claim fails. The call ends with `InvalidKey`.
-    #[cfg(feature = "postgres")]
-    pub(crate) fn reject_key(&self, reason: String) {
-        let _ = self.key_error.set(reason);
-    }
-
-    /// Records a reply of the store while the claim waits. The token is released if the claim fails later.
-    pub fn note_reply(&self) {
-        *lock(&self.contact) = Contact { has_replied: true, failing_since: None };
-    }
-
-    /// Whether the store has replied while the claim waited. The claim may then have a place in a queue.
-    pub(crate) fn has_waited(&self) -> bool {
-        lock(&self.contact).has_replied
-    }
-
-    /// Records that a request has failed, and returns when the outage began.
-    pub(crate) fn note_failure(&self) -> Instant {
-        *lock(&self.contact).failing_since.get_or_insert_with(now)
-    }
-
-    /// Waits for a moment after a request has failed. Returns whether to repeat it under the same token, which
-    /// keeps a place in the queue: while there is time to wait, and the outage is short enough.
-    #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
-    pub(crate) async fn outlasts_failure(&self) -> bool {
-        let failing_since = self.note_failure();
-        let has_time = self.wait_until.is_none_or(|until| now() + RETRY_DELAY < until);
-        let may_wait = self.has_waited() && has_time && now() - failing_since < self.max_outage;
-        if may_wait {
-            retry_delay().await;
-        }
-        may_wait
-    }
-}
-
-/// Waits before a request is repeated. With jitter, so that requests that failed together are not repeated together.
-pub(crate) async fn retry_delay() {
-    tokio::time::sleep(RETRY_DELAY + Jitter::random().up_to(RETRY_DELAY / 2)).await;
-}
-
-/// The outcome of a [`Claim`].
-#[derive(Debug)]
-pub enum Acquired {
-    /// The token has held the lock since some instant after `sent`.
-    Granted {
-        /// An instant before the request that was granted was sent.
-        sent: Instant,
-        /// The number of the grant, greater than those of all earlier grants of this lock that have one.
-        /// Required if the claim is [fenced](Claim::fenced); otherwise it is not used.
-        fence: Option<Fence>,
-        /// Whether other clients wait for the lock.
-        contended: bool,
-    },
-    /// Another holder has the lock, and the wait is over.
-    Busy {
-        /// The content of the key.
-        holder: Option<Box<str>>,
-        /// How long until the key expires; `None` if it never does.
-        expires_in: Option<Duration>,
-    },
-    /// The lock was not granted, and the token holds nothing. There is time left for another
-    /// attempt, under a new token.
-    Again,
-    /// The key holds something other than a lock.
-    NotALock {
-        /// The type of the key's content.
-        kind: String,
-    },
-}
-
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-impl Acquired {
-    /// The lock is busy; `None` if its holder has left meanwhile.
-    fn busy(holder: Option<Holder>) -> Self {
-        let expires_in = holder.as_ref().and_then(|holder| holder.expires_in);
-        Self::Busy { holder: holder.map(|holder| holder.token), expires_in }
-    }
-}
-
 /// A lease to renew.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -372,49 +249,8 @@ pub struct Renewal {
     pub ttl: Duration,
     /// How long the reply may take before the connection becomes suspect.
     pub patience: Duration,
-}
-
-/// A lock to release.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Release {
-    /// The lock.
-    pub key: Key,
-    /// Its holder.
-    pub token: Token,
-    /// Until when the key stays taken, for `min_hold`.
-    pub keep_until: Option<Instant>,
-    /// What is known about the token.
-    pub standing: Standing,
-}
-
-/// What a client knows about a token that it releases. A store may release in different ways, but each
-/// way has to be right for every token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Standing {
-    /// It was granted the lock, and no other client was seen waiting.
-    Uncontended,
-    /// It was granted the lock, and other clients wait.
-    Contended,
-    /// Its claim was abandoned: it may hold the lock, wait for it, or neither.
-    Abandoned,
-    /// Its lock is taken away from it. This also ends the time for which a released lock is kept.
-    Revoked,
-}
-
-impl Release {
-    /// A release that frees the key at once.
-    pub(crate) fn new(key: Key, token: Token, standing: Standing) -> Self {
-        Self { key, token, keep_until: None, standing }
-    }
-
-    /// How long from now the key stays taken, if at all.
-    #[must_use]
-    pub fn keep(&self) -> Option<Duration> {
-        let keep = self.keep_until?.saturating_duration_since(now());
-        (!keep.is_zero()).then_some(keep)
-    }
+    /// The limit of its claim.
+    pub limit: Limit,
 }
 
 /// Whether the key held the token.

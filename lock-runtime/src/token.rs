@@ -8,7 +8,7 @@ use crate::store::error::StoreError;
 
 /// Bytes of the process name in a [`Token`].
 const PROCESS: usize = 6;
-/// Bytes of randomness in a [`Token`].
+/// Bytes of the UUID in a [`Token`].
 const RANDOM: usize = 16;
 /// The length of a [`Token`] in bytes.
 pub(crate) const LEN: usize = 2 * PROCESS + 1 + 2 * RANDOM;
@@ -16,8 +16,7 @@ pub(crate) const LEN: usize = 2 * PROCESS + 1 + 2 * RANDOM;
 /// Identifies one grant of a lock: `<process>-<random>`, 12 and 32 hexadecimal digits.
 ///
 /// The first part is the same for all tokens of a process and part of the name of its connections,
-/// so that `CLIENT LIST` shows which process holds a lock. The second part is 128 bits from the
-/// operating system.
+/// so that `CLIENT LIST` shows which process holds a lock. The second part is a version 4 UUID.
 ///
 /// Each attempt to take a lock has a token of its own, so a client never renews or releases the
 /// lock of another holder. The bits come from the operating system each time, because a generator
@@ -34,7 +33,9 @@ impl Token {
     pub fn random() -> Result<Self, StoreError> {
         let mut bits = [0; RANDOM];
         getrandom::fill(&mut bits).map_err(|error| StoreError::Refused(error.into()))?;
-        Ok(Self::from_bits(process(), bits))
+        // `Uuid::new_v4` would panic where this returns an error.
+        let uuid = uuid::Builder::from_random_bytes(bits).into_uuid();
+        Ok(Self::from_bits(process(), uuid.into_bytes()))
     }
 
     fn from_bits(process: [u8; PROCESS], bits: [u8; RANDOM]) -> Self {

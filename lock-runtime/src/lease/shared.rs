@@ -17,7 +17,7 @@ use crate::fence::Fence;
 use crate::key::Key;
 use crate::lease::clock::Clock;
 use crate::meter::Meter;
-use crate::store::{Release, Renewal, Standing, StoreError};
+use crate::store::{Limit, Release, Renewal, Standing, StoreError};
 use crate::sync::lock;
 use crate::token::Token;
 
@@ -201,7 +201,13 @@ impl SharedLease {
         let contended = self.contended.load(Ordering::Relaxed);
         let standing = if contended { Standing::Contended } else { Standing::Uncontended };
         let Self { key, token, .. } = self;
-        Release { key: key.clone(), token: *token, keep_until: self.keep_until(), standing }
+        Release {
+            key: key.clone(),
+            token: *token,
+            keep_until: self.keep_until(),
+            standing,
+            limit: Limit::ONE,
+        }
     }
 
     pub(crate) fn next_tick(&self) -> Option<Instant> {
@@ -210,7 +216,13 @@ impl SharedLease {
 
     pub(crate) fn renewal(&self) -> Renewal {
         let patience = self.state().patience();
-        Renewal { key: self.key.clone(), token: self.token, ttl: self.terms.ttl, patience }
+        Renewal {
+            key: self.key.clone(),
+            token: self.token,
+            ttl: self.terms.ttl,
+            patience,
+            limit: Limit::ONE,
+        }
     }
 
     pub(crate) fn lost_error(&self, cause: LossCause) -> LockError {

@@ -15,7 +15,7 @@ use crate::lease::release::ReleaseJob;
 use crate::lease::shared::{Grant, SharedLease};
 use crate::lease::terms::Terms;
 use crate::manager::LockManager;
-use crate::store::{Acquired, Claim, RETRY_DELAY, Release, Standing, StoreError, retry_delay};
+use crate::store::{Acquired, Claim, RETRY_DELAY, StoreError, retry_delay};
 use crate::token::Token;
 
 /// The longest outage that a request with a wait tolerates, in timeouts.
@@ -306,7 +306,7 @@ impl Attempt<'_> {
         }
         let Attempts { manager, key, template, terms, started, .. } = *self.request;
         let waited = now() - started;
-        let release = Release::new(key.clone(), self.claim.token, Standing::Abandoned);
+        let release = self.claim.abandon();
         let until = now() + terms.ttl;
         // Before the events, because a subscriber may panic.
         manager.watchdog().release(ReleaseJob { release, template, waited, until, first });

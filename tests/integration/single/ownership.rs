@@ -60,7 +60,7 @@ async fn leaves_a_foreign_lock_alone_at_the_end_of_a_call() {
 }
 
 #[tokio::test]
-async fn draws_128_random_bits_per_acquire() {
+async fn draws_a_random_uuid_per_acquire() {
     const LIMIT: Duration = Duration::from_secs(40);
     let (server, _, _) = setup().await;
     let log = server.log();
@@ -81,7 +81,9 @@ async fn draws_128_random_bits_per_acquire() {
         parts.map(|(process, bits)| (process, u128::from_str_radix(bits, 16).unwrap())).unzip();
     assert_eq!(processes.len(), 2, "{processes:?}");
     assert_eq!(tokens.len(), 20_000, "tokens are repeated");
-    for bit in 0..128 {
+    let (fixed, version_4) = (0xf << 76 | 0x3 << 62, 0x4 << 76 | 0x2 << 62);
+    assert!(tokens.iter().all(|token| token & fixed == version_4));
+    for bit in (0..128).filter(|bit| fixed >> bit & 1 == 0) {
         let ones = tokens.iter().filter(|token| *token >> bit & 1 == 1).count();
         // Ten standard deviations around one half.
         assert!((9_300..10_700).contains(&ones), "bit {bit} is set in {ones} of 20,000 tokens");
