@@ -32,6 +32,7 @@ mod history;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tokio::select;
 use tokio::sync::watch;
@@ -116,7 +117,7 @@ impl TestStore {
         self.connection.loses_reply.store(true, Ordering::Relaxed);
     }
 
-    /// Takes a lock away from its holder, whose work is stopped at once, and hands it over to the next waiter,
+    /// Takes a lock away from its holders, whose work is stopped at once, and hands it over to the next waiter,
     /// whose work may begin a moment earlier. A lease without renewal notices nothing and runs to its end.
     ///
     /// # Panics
@@ -155,6 +156,40 @@ impl TestStore {
         assert_eq!(holder, None, "the lock {key:?} is held");
     }
 
+    /// Checks how many holders a lock has, for `permits` and `shared`.
+    ///
+    /// # Panics
+    ///
+    /// If it has more or fewer.
+    #[track_caller]
+    pub fn assert_holders(&self, key: impl Into<Key>, expected: usize) {
+        let (key, memory) = (key.into(), &self.locks.memory);
+        let holders = memory.look_up(&key).map_or(0, |_| memory.group(&key).len().max(1));
+        assert_eq!(holders, expected, "the number of holders of the lock {key:?}");
+    }
+
+    /// Checks that a success is recorded, so that a call with `once` would not run.
+    ///
+    /// # Panics
+    ///
+    /// If there is no record.
+    #[track_caller]
+    pub fn assert_done(&self, key: impl Into<Key>) {
+        let key = key.into();
+        assert!(self.locks.memory.done_for(&key).is_some(), "{key:?} is not recorded as done");
+    }
+
+    /// Checks that no success is recorded, so that a call with `once` would run.
+    ///
+    /// # Panics
+    ///
+    /// If there is a record.
+    #[track_caller]
+    pub fn assert_not_done(&self, key: impl Into<Key>) {
+        let key = key.into();
+        assert!(self.locks.memory.done_for(&key).is_none(), "{key:?} is recorded as done");
+    }
+
     /// Executes a request, unless the connection is down or goes down before the reply.
     async fn request<T>(
         &self,
@@ -190,6 +225,14 @@ impl Store for TestStore {
         "memory://test"
     }
 
+    fn has_groups(&self) -> bool {
+        true
+    }
+
+    fn has_records(&self) -> bool {
+        true
+    }
+
     fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
         let mut taken_away = self.taken_away.clone();
         tokio::spawn(async move {
@@ -222,6 +265,22 @@ impl Store for TestStore {
         Box::pin(self.request(self.locks.memory.holder(key)))
     }
 
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        Box::pin(self.request(self.locks.memory.members(key)))
+    }
+
+    fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(self.request(self.locks.memory.record(key)))
+    }
+
+    fn set_record<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(self.request(async move { self.locks.memory.set_record(key, keep).await }))
+    }
+
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {
         Box::pin(self.request(self.locks.memory.waiters(key)))
     }
@@ -232,104 +291,4 @@ impl Store for TestStore {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use tokio::time::{Instant, sleep};
-
-    use super::*;
-    use crate::error::{LockError, LossCause};
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    #[tokio::test(start_paused = true)]
-    async fn stops_a_holder_that_is_disconnected_before_a_peer_begins() {
-        let (store, history) = (TestStore::new(), History::new());
-        let peer = store.peer();
-        let held = store.manager().lock("k").ttl(SECOND * 30).await.unwrap();
-        store.disconnect();
-        let first = held.run(async {
-            let _work = history.begin("k");
-            sleep(SECOND * 3600).await;
-        });
-        let peer_locks = peer.manager();
-        let second = async {
-            let _held = peer_locks.lock("k").wait(SECOND * 60).await.unwrap();
-            drop(history.begin("k"));
-        };
-        let (lost, ()) = tokio::join!(first, second);
-        assert!(matches!(lost, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{lost:?}");
-        history.assert_exclusive();
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn refuses_requests_during_an_outage() {
-        let store = TestStore::new();
-        let locks = store.manager();
-        store.disconnect();
-        assert!(locks.lock("k").await.unwrap_err().is_unavailable());
-        store.reconnect();
-        let held = locks.lock("k").await.unwrap();
-        store.assert_locked("k");
-        held.release().await.unwrap();
-        store.assert_free("k");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn fails_a_waiter_when_an_outage_begins() {
-        let store = TestStore::new();
-        let _held = store.peer().manager().lock("k").await.unwrap();
-        let locks = store.manager();
-        let outage = async {
-            sleep(SECOND).await;
-            store.disconnect();
-        };
-        let (refused, ()) = tokio::join!(locks.lock("k").wait(SECOND * 20).into_future(), outage);
-        assert!(refused.unwrap_err().is_unavailable());
-        // The waiter has left the queue, although its release could not be sent.
-        sleep(SECOND * 3600).await;
-        assert!(store.locks.memory.queue(&"k".into()).is_empty());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn stops_a_holder_at_once_when_its_lock_is_taken_away() {
-        let store = TestStore::new();
-        for delay in [Duration::ZERO, SECOND] {
-            let held = store.manager().lock("k").await.unwrap();
-            let begun = Instant::now();
-            let fault = async {
-                if !delay.is_zero() {
-                    sleep(delay).await;
-                }
-                store.take_away("k");
-            };
-            let (lost, ()) = tokio::join!(held.run(sleep(SECOND * 3600)), fault);
-            let is_taken = matches!(lost, Err(LockError::Lost { cause: LossCause::Taken, .. }));
-            assert!(is_taken && begun.elapsed() < delay + SECOND / 10, "{lost:?}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn leaves_no_lock_behind_when_a_reply_is_lost() {
-        let store = TestStore::new();
-        let locks = store.manager();
-        store.lose_next_reply();
-        assert!(locks.lock("k").await.unwrap_err().is_unavailable());
-        locks.shutdown().await;
-        store.assert_free("k");
-    }
-
-    #[tokio::test]
-    #[should_panic(expected = r#"the lock "k" is free"#)]
-    async fn reports_a_lock_that_is_free() {
-        TestStore::new().assert_locked("k");
-    }
-
-    #[tokio::test]
-    #[should_panic(expected = r#"the lock "k" is held"#)]
-    async fn reports_a_lock_that_is_held() {
-        let store = TestStore::new();
-        let _held = store.manager().lock("k").await.unwrap();
-        store.assert_free("k");
-    }
-}
+mod tests;

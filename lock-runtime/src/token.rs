@@ -55,6 +55,13 @@ impl Token {
         text.iter().enumerate().all(is_token).then_some(Self(text))
     }
 
+    /// The token of the group that this member leads. Its UUID has version 8, so it is the token of no claim.
+    pub(crate) fn of_group(mut self) -> Self {
+        const VERSION: usize = 2 * PROCESS + 1 + 12;
+        self.0[VERSION] = b'8';
+        self
+    }
+
     /// A number that differs from token to token, as a seed for jitter.
     pub(crate) fn seed(&self) -> u64 {
         self.0.iter().fold(0, |seed, &digit| seed.rotate_left(5) ^ u64::from(digit))

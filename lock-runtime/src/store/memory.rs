@@ -1,22 +1,23 @@
 //! `memory://`: locks of one process, for tests and local runs.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+mod lock;
+
+use std::collections::{BTreeMap, HashMap};
 use std::future::ready;
-use std::mem;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
+use self::lock::Lock;
 use super::{
-    Acquired, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store, StoreError,
+    Acquired, BoxFuture, Claim, Holder, Limit, Owned, Release, Renewal, Report, Store, StoreError,
 };
 use crate::clock::{now, runtime_with_timers};
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::sync::lock;
-use crate::token::Token;
 
 /// Keeps locks in the memory of this process, each with a fair queue, on the clock of Tokio's timers.
 #[derive(Debug, Default)]
@@ -30,131 +31,38 @@ struct Locks {
     last_fence: u64,
 }
 
-#[derive(Debug, Default)]
-struct Lock {
-    held: Option<Held>,
-    /// In order of arrival.
-    waiters: VecDeque<Waiter>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Held {
-    by: Token,
-    until: Instant,
-}
-
-#[derive(Debug)]
-struct Waiter {
-    token: Token,
-    ttl: Duration,
-    /// Notified when it holds the lock, and when the lock may be free earlier.
-    wake: Arc<Notify>,
-}
-
 /// The reply to a request for a lock.
 enum Reply {
     Granted(Fence),
-    Busy(Held),
-    /// In the queue. The waiter polls again at `poll_at`, when the lease ends, or when it is notified.
+    Busy(Acquired),
+    /// In the queue. The waiter polls again at `poll_at`, when a lease ends, or when it is notified.
     Queued {
         poll_at: Instant,
     },
 }
 
-impl Lock {
-    fn held(&self) -> Option<Held> {
-        self.held.filter(|held| held.until > now())
-    }
-
-    fn is_held_by(&self, token: Token) -> bool {
-        self.held().is_some_and(|held| held.by == token)
-    }
-
-    fn is_needed(&self) -> bool {
-        self.held().is_some() || !self.waiters.is_empty()
-    }
-
-    /// Takes the lock, or joins the queue if `waiter` is given. A repeated request keeps its place.
-    fn request(&mut self, claim: &Claim, waiter: Option<&Arc<Notify>>) -> Option<Held> {
-        self.hand_over_if_free();
-        if self.held.is_none() || self.is_held_by(claim.token) {
-            self.hold(Some(Held { by: claim.token, until: now() + claim.ttl }));
-            return None;
-        }
-        match waiter {
-            None => self.leave(claim.token),
-            Some(_) if self.waiters.iter().any(|waiter| waiter.token == claim.token) => {}
-            Some(wake) => {
-                let (token, ttl, wake) = (claim.token, claim.ttl, Arc::clone(wake));
-                self.waiters.push_back(Waiter { token, ttl, wake });
+impl Locks {
+    fn request(&mut self, claim: &Claim, wake: Option<&Arc<Notify>>) -> Reply {
+        let lock = self.entry(&claim.key);
+        match lock.request(claim, wake) {
+            None => Reply::Granted(self.next_fence()),
+            // All waiters poll then, because the runtime of the first one may be blocked.
+            Some(poll_at) if wake.is_some() => Reply::Queued { poll_at },
+            Some(first_end) => {
+                let (holder, last_end) = lock.holder().map(|it| (it.token, it.expires_in)).unzip();
+                let is_plain = claim.limit == Limit::ONE;
+                let expires_in = last_end.filter(|_| is_plain).unwrap_or(Some(first_end - now()));
+                Reply::Busy(Acquired::Busy { holder, expires_in })
             }
         }
-        self.held
     }
 
-    /// Hands the lock over to the first waiter, if there is one and the lock is free.
-    fn hand_over_if_free(&mut self) {
-        if self.held().is_none() {
-            self.hand_over();
-        }
-    }
-
-    fn hand_over(&mut self) {
-        let next = self.waiters.pop_front().map(|Waiter { token, ttl, wake }| {
-            wake.notify_one();
-            Held { by: token, until: now() + ttl }
-        });
-        self.hold(next);
-    }
-
-    /// Sets the holder. If the lock may now be free earlier than expected, all waiters are notified, because the first
-    /// one may not be polled.
-    fn hold(&mut self, held: Option<Held>) {
-        let expected = mem::replace(&mut self.held, held).map(|held| held.until);
-        if held.map(|held| held.until) < expected {
-            self.waiters.iter().for_each(|waiter| waiter.wake.notify_one());
-        }
-    }
-
-    fn leave(&mut self, token: Token) {
-        self.waiters.retain(|waiter| waiter.token != token);
-    }
-
-    fn renew(&mut self, token: Token, ttl: Duration) -> Owned {
-        if !self.is_held_by(token) {
-            return Owned::No;
-        }
-        self.held = Some(Held { by: token, until: now() + ttl });
-        Owned::Yes
-    }
-
-    fn release(&mut self, release: &Release) -> Owned {
-        let token = release.token;
-        if !self.is_held_by(token) {
-            self.leave(token);
-            return Owned::No;
-        }
-        match release.keep() {
-            Some(keep) => self.hold(Some(Held { by: token, until: now() + keep })),
-            None => self.hand_over(),
-        }
-        Owned::Yes
-    }
-}
-
-impl Locks {
-    fn request(&mut self, claim: &Claim, waiter: Option<&Arc<Notify>>) -> Reply {
+    fn entry(&mut self, key: &Key) -> &mut Lock {
         if self.by_key.len() >= self.sweep_at {
             self.by_key.retain(|_, lock| lock.is_needed());
             self.sweep_at = self.by_key.len() * 2 + 64;
         }
-        let lock = self.by_key.entry(claim.key.clone()).or_default();
-        match lock.request(claim, waiter) {
-            None => Reply::Granted(self.next_fence()),
-            Some(held) if waiter.is_none() => Reply::Busy(held),
-            // All waiters poll then, because the runtime of the first one may be blocked.
-            Some(held) => Reply::Queued { poll_at: held.until },
-        }
+        self.by_key.entry(key.clone()).or_default()
     }
 
     /// Starts from the current time, as Redis does, so that fences grow from one run of a program
@@ -192,15 +100,22 @@ impl MemoryStore {
 
     /// Returns the holder of a lock.
     pub(crate) fn look_up(&self, key: &Key) -> Option<Holder> {
-        let Held { by, until } = lock(&self.0).by_key.get(key).and_then(Lock::held)?;
-        Some(Holder::new(by.to_string(), Some(until - now())))
+        self.read(key, Lock::holder)
+    }
+
+    /// Returns the members of the group that holds a lock.
+    pub(crate) fn group(&self, key: &Key) -> Vec<Holder> {
+        self.read(key, Lock::members)
     }
 
     /// Returns the tokens of those that wait for a lock, in order.
     pub(crate) fn queue(&self, key: &Key) -> Vec<Box<str>> {
-        let locks = lock(&self.0);
-        let waiters = locks.by_key.get(key).into_iter().flat_map(|lock| &lock.waiters);
-        waiters.map(|waiter| waiter.token.to_string().into()).collect()
+        self.read(key, Lock::waiters)
+    }
+
+    /// Returns for how much longer the record of a lock is kept.
+    pub(crate) fn done_for(&self, key: &Key) -> Option<Duration> {
+        self.read(key, Lock::record)
     }
 
     /// Renews one lease.
@@ -210,14 +125,18 @@ impl MemoryStore {
         lock(&self.0).by_key.get_mut(key).map_or(Owned::No, renew)
     }
 
-    /// Takes a lock away from its holder, and returns whether it had one.
+    /// Takes a lock away from its holders, and returns whether it had any.
     #[cfg(feature = "test-util")]
     pub(crate) fn revoke(&self, key: &Key) -> bool {
         let mut locks = lock(&self.0);
-        let holder = locks.by_key.get(key).and_then(Lock::held);
-        holder.is_some_and(|Held { by: token, .. }| {
+        let holder = locks.by_key.get(key).and_then(Lock::holder);
+        holder.and_then(|holder| crate::token::Token::parse(&holder.token)).is_some_and(|token| {
             locks.release(&Release::new(key.clone(), token, super::Standing::Revoked)) == Owned::Yes
         })
+    }
+
+    fn read<T: Default>(&self, key: &Key, read: fn(&Lock) -> T) -> T {
+        lock(&self.0).by_key.get(key).map(read).unwrap_or_default()
     }
 
     async fn take(&self, claim: &Claim) -> Result<Acquired, StoreError> {
@@ -230,10 +149,7 @@ impl MemoryStore {
                 Reply::Granted(fence) => {
                     return Ok(Acquired::Granted { sent, fence: Some(fence), contended: false });
                 }
-                Reply::Busy(Held { by, until }) => {
-                    let (holder, expires_in) = (Some(by.to_string().into()), Some(until - sent));
-                    return Ok(Acquired::Busy { holder, expires_in });
-                }
+                Reply::Busy(busy) => return Ok(busy),
                 Reply::Queued { poll_at } => poll_at,
             };
             place.get_or_insert_with(|| Place { store: self, claim });
@@ -265,6 +181,14 @@ impl Store for MemoryStore {
         "memory://"
     }
 
+    fn has_groups(&self) -> bool {
+        true
+    }
+
+    fn has_records(&self) -> bool {
+        true
+    }
+
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(self.take(claim))
     }
@@ -282,6 +206,23 @@ impl Store for MemoryStore {
 
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
         Box::pin(ready(Ok(self.look_up(key))))
+    }
+
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        Box::pin(ready(Ok(self.group(key))))
+    }
+
+    fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(ready(Ok(self.done_for(key))))
+    }
+
+    fn set_record<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        lock(&self.0).entry(key).done_until = Some(now() + keep);
+        Box::pin(ready(Ok(())))
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {

@@ -1,5 +1,6 @@
 //! [`History`]: a check that work on the same subject does not overlap.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -25,9 +26,24 @@ pub struct History(Arc<Mutex<Record>>);
 #[derive(Debug, Default)]
 struct Record {
     begun: u64,
-    /// Work that has not ended: its number, its subject and when it began.
-    open: Vec<(u64, Box<str>, Instant)>,
+    open: Vec<Open>,
+    by_subject: HashMap<Box<str>, Counts>,
     first_overlap: Option<String>,
+}
+
+/// Work that has not ended.
+#[derive(Debug)]
+struct Open {
+    number: u64,
+    subject: Box<str>,
+    is_shared: bool,
+    since: Instant,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    begun: usize,
+    most_at_once: usize,
 }
 
 impl History {
@@ -40,21 +56,27 @@ impl History {
     /// Records the beginning of work on `subject`, such as the key of a lock. It ends when the returned value is
     /// dropped.
     pub fn begin(&self, subject: impl Into<Box<str>>) -> Work {
-        let (subject, now) = (subject.into(), now());
-        let mut record = lock(&self.0);
-        let other = record.open.iter().find(|(_, other, _)| *other == subject);
-        let overlap = other.map(|(_, _, since)| {
-            let age = now - *since;
-            format!("work on {subject:?} began {age:?} after other work on it, which had not ended")
-        });
-        record.first_overlap = record.first_overlap.take().or(overlap);
-        record.begun += 1;
-        let number = record.begun;
-        record.open.push((number, subject, now));
-        Work { history: self.clone(), number }
+        self.open(subject.into(), false)
     }
 
-    /// Checks that no two pieces of work on the same subject overlapped.
+    /// Records the beginning of work that may overlap other shared work, as under `shared` or `permits`.
+    pub fn begin_shared(&self, subject: impl Into<Box<str>>) -> Work {
+        self.open(subject.into(), true)
+    }
+
+    /// Returns how often work on `subject` has begun.
+    #[must_use]
+    pub fn count(&self, subject: &str) -> usize {
+        lock(&self.0).by_subject.get(subject).map_or(0, |counts| counts.begun)
+    }
+
+    /// Returns the greatest number of pieces of work on `subject` that ran at the same time.
+    #[must_use]
+    pub fn most_at_once(&self, subject: &str) -> usize {
+        lock(&self.0).by_subject.get(subject).map_or(0, |counts| counts.most_at_once)
+    }
+
+    /// Checks that no two pieces of work on the same subject overlapped, unless both were shared.
     ///
     /// # Panics
     ///
@@ -66,6 +88,23 @@ impl History {
         if let Some(overlap) = &record.first_overlap {
             panic!("{overlap}");
         }
+    }
+
+    fn open(&self, subject: Box<str>, is_shared: bool) -> Work {
+        let (record, since) = (&mut *lock(&self.0), now());
+        let mut others = record.open.iter().filter(|other| other.subject == subject);
+        let counts = record.by_subject.entry(subject.clone()).or_default();
+        counts.begun += 1;
+        counts.most_at_once = counts.most_at_once.max(others.clone().count() + 1);
+        let overlap = others.find(|other| !(is_shared && other.is_shared)).map(|other| {
+            let age = since - other.since;
+            format!("work on {subject:?} began {age:?} after other work on it, which had not ended")
+        });
+        record.first_overlap = record.first_overlap.take().or(overlap);
+        record.begun += 1;
+        let number = record.begun;
+        record.open.push(Open { number, subject, is_shared, since });
+        Work { history: self.clone(), number }
     }
 }
 
@@ -79,7 +118,7 @@ pub struct Work {
 
 impl Drop for Work {
     fn drop(&mut self) {
-        lock(&self.history.0).open.retain(|(number, ..)| *number != self.number);
+        lock(&self.history.0).open.retain(|open| open.number != self.number);
     }
 }
 
@@ -101,6 +140,23 @@ mod tests {
     fn reports_work_that_overlaps() {
         let history = History::new();
         drop((history.begin("a"), history.begin("a")));
+        history.assert_exclusive();
+    }
+
+    #[test]
+    fn accepts_and_counts_shared_work() {
+        let history = History::new();
+        drop((history.begin_shared("a"), history.begin("b"), history.begin_shared("a")));
+        drop(history.begin("a"));
+        history.assert_exclusive();
+        assert_eq!((history.count("a"), history.most_at_once("a")), (3, 2));
+    }
+
+    #[test]
+    #[should_panic(expected = "which had not ended")]
+    fn reports_a_reader_beside_a_writer() {
+        let history = History::new();
+        drop((history.begin("a"), history.begin_shared("a")));
         history.assert_exclusive();
     }
 

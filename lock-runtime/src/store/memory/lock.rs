@@ -1,0 +1,147 @@
+//! [`Lock`]: the holders, the queue and the record of one key in memory.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use crate::clock::now;
+use crate::store::{Claim, Holder, Limit, Owned, Release};
+use crate::token::Token;
+
+#[derive(Debug, Default)]
+pub(super) struct Lock {
+    holders: Vec<Held>,
+    /// The token of the group that the holders form; `None` for a plain holder.
+    group: Option<Token>,
+    /// In order of arrival.
+    waiters: VecDeque<Waiter>,
+    pub(super) done_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Held {
+    token: Token,
+    limit: Limit,
+    until: Instant,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    token: Token,
+    limit: Limit,
+    ttl: Duration,
+    /// Notified when it holds the lock, and when the lock may be free earlier.
+    wake: Arc<Notify>,
+}
+
+impl Lock {
+    /// Takes the lock, or joins the queue if `wake` is given. A repeated request keeps its place. Returns
+    /// when the first lease ends, or `None` if the claim is granted.
+    pub(super) fn request(&mut self, claim: &Claim, wake: Option<&Arc<Notify>>) -> Option<Instant> {
+        let &Claim { token, limit, ttl, .. } = claim;
+        self.hand_over();
+        if self.renew(token, ttl) == Owned::Yes
+            || self.waiters.is_empty() && self.admit(token, limit, ttl)
+        {
+            return None;
+        }
+        let first_end = self.first_end();
+        match wake {
+            None => self.leave(token),
+            Some(_) if self.waiters.iter().any(|waiter| waiter.token == token) => {}
+            Some(wake) => {
+                self.waiters.push_back(Waiter { token, limit, ttl, wake: Arc::clone(wake) });
+            }
+        }
+        first_end
+    }
+
+    pub(super) fn renew(&mut self, token: Token, ttl: Duration) -> Owned {
+        let now = now();
+        let held = self.holders.iter_mut().find(|held| held.token == token && held.until > now);
+        held.map(|held| held.until = now + ttl).is_some().into()
+    }
+
+    pub(super) fn release(&mut self, release: &Release) -> Owned {
+        let expected = self.first_end();
+        let owned = if self.group == Some(release.token) {
+            self.holders.drain(..).any(|held| held.until > now()).into()
+        } else {
+            self.renew(release.token, release.keep().unwrap_or_default())
+        };
+        self.waiters.retain(|waiter| waiter.token != release.token);
+        self.admit_waiters(expected);
+        owned
+    }
+
+    pub(super) fn leave(&mut self, token: Token) {
+        self.waiters.retain(|waiter| waiter.token != token);
+        self.hand_over();
+    }
+
+    pub(super) fn holder(&self) -> Option<Holder> {
+        let last = self.live().max_by_key(|held| held.until)?;
+        Some(Holder::new(self.group.unwrap_or(last.token).to_string(), Some(last.until - now())))
+    }
+
+    pub(super) fn members(&self) -> Vec<Holder> {
+        let member = |held: &Held| {
+            Holder::new(held.token.to_string(), Some(held.until - now())).with_limit(held.limit)
+        };
+        self.live().filter(|held| held.limit != Limit::ONE).map(member).collect()
+    }
+
+    pub(super) fn waiters(&self) -> Vec<Box<str>> {
+        self.waiters.iter().map(|waiter| waiter.token.to_string().into()).collect()
+    }
+
+    pub(super) fn record(&self) -> Option<Duration> {
+        Some(self.done_until? - now()).filter(|left| !left.is_zero())
+    }
+
+    pub(super) fn is_needed(&self) -> bool {
+        !self.waiters.is_empty() || self.live().next().is_some() || self.record().is_some()
+    }
+
+    fn hand_over(&mut self) {
+        self.admit_waiters(self.first_end());
+    }
+
+    /// Drops the leases that are over, and admits the waiters that fit. If a lease now ends before `expected`, all
+    /// other waiters are notified, because the first one may not be polled.
+    fn admit_waiters(&mut self, expected: Option<Instant>) {
+        let now = now();
+        self.holders.retain(|held| held.until > now);
+        while let Some(&Waiter { token, limit, ttl, .. }) = self.waiters.front()
+            && self.admit(token, limit, ttl)
+            && let Some(admitted) = self.waiters.pop_front()
+        {
+            admitted.wake.notify_one();
+        }
+        if self.first_end() < expected {
+            self.waiters.iter().for_each(|waiter| waiter.wake.notify_one());
+        }
+    }
+
+    /// Adds a holder if all limits allow it, and returns whether they do.
+    fn admit(&mut self, token: Token, limit: Limit, ttl: Duration) -> bool {
+        match self.holders.iter().map(|held| held.limit).min() {
+            None => self.group = (limit != Limit::ONE).then(|| token.of_group()),
+            Some(smallest) if limit.admits(self.holders.len(), smallest) => {}
+            Some(_) => return false,
+        }
+        self.holders.push(Held { token, limit, until: now() + ttl });
+        true
+    }
+
+    fn live(&self) -> impl Iterator<Item = &Held> {
+        let now = now();
+        self.holders.iter().filter(move |held| held.until > now)
+    }
+
+    fn first_end(&self) -> Option<Instant> {
+        self.holders.iter().map(|held| held.until).min()
+    }
+}

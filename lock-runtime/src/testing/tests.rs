@@ -1,0 +1,99 @@
+//! The faults and the checks of [`TestStore`].
+
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::error::{LockError, LossCause};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[tokio::test(start_paused = true)]
+async fn stops_a_holder_that_is_disconnected_before_a_peer_begins() {
+    let (store, history) = (TestStore::new(), History::new());
+    let peer = store.peer();
+    let held = store.manager().lock("k").ttl(SECOND * 30).await.unwrap();
+    store.disconnect();
+    let first = held.run(async {
+        let _work = history.begin("k");
+        sleep(SECOND * 3600).await;
+    });
+    let peer_locks = peer.manager();
+    let second = async {
+        let _held = peer_locks.lock("k").wait(SECOND * 60).await.unwrap();
+        drop(history.begin("k"));
+    };
+    let (lost, ()) = tokio::join!(first, second);
+    assert!(matches!(lost, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{lost:?}");
+    history.assert_exclusive();
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_requests_during_an_outage() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    store.disconnect();
+    assert!(locks.lock("k").await.unwrap_err().is_unavailable());
+    store.reconnect();
+    let held = locks.lock("k").await.unwrap();
+    store.assert_locked("k");
+    held.release().await.unwrap();
+    store.assert_free("k");
+}
+
+#[tokio::test(start_paused = true)]
+async fn fails_a_waiter_when_an_outage_begins() {
+    let store = TestStore::new();
+    let _held = store.peer().manager().lock("k").await.unwrap();
+    let locks = store.manager();
+    let outage = async {
+        sleep(SECOND).await;
+        store.disconnect();
+    };
+    let (refused, ()) = tokio::join!(locks.lock("k").wait(SECOND * 20).into_future(), outage);
+    assert!(refused.unwrap_err().is_unavailable());
+    // The waiter has left the queue, although its release could not be sent.
+    sleep(SECOND * 3600).await;
+    assert!(store.locks.memory.queue(&"k".into()).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn stops_a_holder_at_once_when_its_lock_is_taken_away() {
+    let store = TestStore::new();
+    for delay in [Duration::ZERO, SECOND] {
+        let held = store.manager().lock("k").await.unwrap();
+        let begun = Instant::now();
+        let fault = async {
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            store.take_away("k");
+        };
+        let (lost, ()) = tokio::join!(held.run(sleep(SECOND * 3600)), fault);
+        let is_taken = matches!(lost, Err(LockError::Lost { cause: LossCause::Taken, .. }));
+        assert!(is_taken && begun.elapsed() < delay + SECOND / 10, "{lost:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaves_no_lock_behind_when_a_reply_is_lost() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    store.lose_next_reply();
+    assert!(locks.lock("k").await.unwrap_err().is_unavailable());
+    locks.shutdown().await;
+    store.assert_free("k");
+}
+
+#[tokio::test]
+#[should_panic(expected = r#"the lock "k" is free"#)]
+async fn reports_a_lock_that_is_free() {
+    TestStore::new().assert_locked("k");
+}
+
+#[tokio::test]
+#[should_panic(expected = r#"the lock "k" is held"#)]
+async fn reports_a_lock_that_is_held() {
+    let store = TestStore::new();
+    let _held = store.manager().lock("k").await.unwrap();
+    store.assert_free("k");
+}
