@@ -87,7 +87,7 @@ pub enum LockError {
         kind: Box<str>,
     },
 
-    /// A duration of this lock is out of range or contradicts another one.
+    /// An option of this lock is out of range, contradicts another one, or is not supported by the store.
     #[non_exhaustive]
     InvalidOption {
         /// The lock.
@@ -102,6 +102,15 @@ pub enum LockError {
     NotConfigured {
         /// What is missing, and how to provide it.
         reason: Cow<'static, str>,
+    },
+
+    /// The work was done before: the request has [`once`](crate::LockRequest::once), and found its record.
+    #[non_exhaustive]
+    Done {
+        /// The lock.
+        key: Key,
+        /// For how much longer the record is kept.
+        expires_in: Duration,
     },
 }
 
@@ -124,6 +133,7 @@ impl LockError {
         match self {
             Self::Busy { key, .. }
             | Self::Lost { key, .. }
+            | Self::Done { key, .. }
             | Self::AlreadyHeld { key }
             | Self::InvalidKey { key, .. }
             | Self::KeyOccupied { key, .. }
@@ -143,6 +153,12 @@ impl LockError {
     #[must_use]
     pub fn is_lost(&self) -> bool {
         matches!(self, Self::Lost { .. })
+    }
+
+    /// Whether the work was done before.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        matches!(self, Self::Done { .. })
     }
 
     /// Whether the store could not be used.
@@ -166,6 +182,10 @@ impl fmt::Display for LockError {
                 }
                 write!(f, "{step} failed at {store}: {source}")
             }
+            Self::Done { key, expires_in } => write!(
+                f,
+                "the work of lock {key:?} is already done; its record expires in {expires_in:.0?}"
+            ),
             Self::AlreadyHeld { key } => write!(
                 f,
                 "lock {key:?} is already held by this call chain; take it in one place, or move the \
@@ -209,6 +229,7 @@ impl From<LockError> for io::Error {
             LockError::InvalidKey { .. } | LockError::InvalidOption { .. } => {
                 io::ErrorKind::InvalidInput
             }
+            LockError::Done { .. } => io::ErrorKind::AlreadyExists,
             _ => io::ErrorKind::Other,
         };
         io::Error::new(kind, error)
@@ -259,6 +280,8 @@ pub enum Step {
     Inspect,
     /// Relying on a lock in a transaction.
     Hold,
+    /// Reading, writing or deleting the record of [`once`](crate::LockRequest::once).
+    Record,
 }
 
 impl fmt::Display for Step {
@@ -269,6 +292,7 @@ impl fmt::Display for Step {
             Self::Release => "release",
             Self::Inspect => "look-up",
             Self::Hold => "hold",
+            Self::Record => "access to the record",
         })
     }
 }

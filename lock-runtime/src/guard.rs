@@ -1,37 +1,51 @@
 //! [`LockGuard`]: a held lock.
 
-use std::fmt;
+mod release;
+
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, iter};
 
-use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::clock::runtime_with_timers;
-use crate::error::{LockError, LossCause, Step};
+use crate::error::{LockError, LossCause};
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::lease::reentry;
-use crate::lease::release::ReleaseJob;
 use crate::lease::shared::SharedLease;
+use crate::lease::terms::Terms;
 use crate::manager::LockManager;
-use crate::store::{BoxFuture, retry};
+use crate::store::BoxFuture;
 
-/// A held lock.
+/// A held lock, or [several](LockManager::lock_all).
 ///
 /// It is renewed until it is released, dropped or lost. [`release`](Self::release) releases it and
 /// reports whether it was held to the end; dropping the guard releases it in the background.
 ///
 /// After a loss, the holder must not touch what the lock protects. [`run`](Self::run) stops the
 /// work in that case.
+///
+/// ```
+/// # use lock_runtime::{LockError, LockManager};
+/// # async fn rebuild_index() {}
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), LockError> {
+/// # let locks = LockManager::in_memory();
+/// let guard = locks.lock("index").await?;
+/// guard.run(rebuild_index()).await?;
+/// guard.release().await
+/// # }
+/// ```
 #[must_use = "the lock is released when this is dropped"]
 pub struct LockGuard {
     manager: LockManager,
     lease: Arc<SharedLease>,
+    /// The guards of further keys, each of which has one.
+    others: Box<[LockGuard]>,
     /// Whether dropping the guard has to release the lock.
     release_on_drop: bool,
     /// Dropped last, when the release is queued: a shutdown waits for it.
@@ -42,16 +56,37 @@ impl LockGuard {
     pub(crate) fn new(manager: LockManager, lease: Arc<SharedLease>) -> Self {
         manager.watchdog().watch(&lease);
         let in_use = manager.activity().add_guard();
-        Self { manager, lease, release_on_drop: true, _in_use: in_use }
+        Self { manager, lease, others: Box::default(), release_on_drop: true, _in_use: in_use }
     }
 
-    /// Reports the grant, and attaches the view of the lease that the holder already has.
-    pub(crate) fn begin(&self, view: &Lease) {
-        view.begin(&self.lease);
-        self.lease.report_grant();
+    /// Joins the guards of further keys. The limits of `terms` count from now.
+    pub(crate) fn join(mut self, others: Vec<Self>, terms: Terms) -> Self {
+        self.others = others.into();
+        for lease in self.leases() {
+            lease.limit_hold(terms);
+            self.manager.watchdog().reschedule(lease);
+        }
+        self
     }
 
-    /// The key of the lock.
+    /// Begins the hold, and attaches the view of the lease that the holder already has.
+    pub(crate) fn begin(&self, view: Option<&Lease>) {
+        if let Some(view) = view {
+            view.begin(self.leases());
+        }
+        self.leases().for_each(|lease| lease.begin());
+    }
+
+    fn leases(&self) -> impl Iterator<Item = &Arc<SharedLease>> {
+        iter::once(&self.lease).chain(self.others.iter().map(|other| &other.lease))
+    }
+
+    /// All keys, in the order in which they were taken.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.leases().map(|lease| &lease.key)
+    }
+
+    /// The key of the lock; of several, the first.
     #[must_use]
     pub fn key(&self) -> &Key {
         &self.lease.key
@@ -61,28 +96,43 @@ impl LockGuard {
     #[must_use]
     pub fn lease(&self) -> Lease {
         let view = Lease::of(self.lease.key.clone());
-        view.begin(&self.lease);
+        view.begin(self.leases());
         view
     }
 
     /// The number of this grant, for the data that the lock protects; see [`fence`](crate::fence).
     ///
-    /// `None` unless it was requested with [`fenced`](crate::LockRequest::fenced).
+    /// `None` unless it was requested with [`fenced`](crate::LockRequest::fenced), and for several keys.
     #[must_use]
     pub fn fence(&self) -> Option<Fence> {
-        self.lease.fence
+        self.lease.fence.filter(|_| self.others.is_empty())
+    }
+
+    /// The number of the grant of one of several keys; see [`Lease::fence_of`].
+    #[must_use]
+    pub fn fence_of(&self, key: impl Into<Key>) -> Option<Fence> {
+        self.lease().fence_of(key)
+    }
+
+    /// Declares the work of a request with [`once`](crate::LockRequest::once) done. Releasing or dropping the guard
+    /// then writes the record first, even if the lease is lost. Without `once`, this only logs an error.
+    pub fn mark_done(&self) {
+        self.lease.set_owes_record(true);
+        if self.lease.once.is_none() {
+            tracing::error!(key = %self.key().logged(), "nothing is recorded; request the lock with `.once(…)`");
+        }
     }
 
     /// How long the lease lasts from now if no further renewal is confirmed; zero when it is lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.lease.remaining()
+        self.leases().map(|lease| lease.remaining()).min().unwrap_or_default()
     }
 
     /// Whether the lease is lost. Checks the clock as well, so it is true from the deadline on.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.lease.loss().is_some()
+        self.check_held().is_err()
     }
 
     /// Waits until the lease is lost.
@@ -91,7 +141,7 @@ impl LockGuard {
     ///
     /// Cancel safe.
     pub async fn lost(&self) -> LossCause {
-        self.lease.ended().await
+        self.lease().lost().await
     }
 
     /// Runs `work` while the lease lives, and drops it at its next await point when the lease is
@@ -106,16 +156,18 @@ impl LockGuard {
     ///
     /// Dropping the future drops `work`; the lock stays held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, LockError> {
-        let mut loss = self.loss_signal();
+        let mut loss = LossSignal::default();
         let mut work = pin!(work);
         let output = poll_fn(|cx| self.poll_held(&mut loss, work.as_mut(), cx)).await?;
         // The lease may have ended during the last poll of `work`.
-        self.lease.loss().map_or(Ok(output), |cause| Err(self.lease.lost_error(cause)))
+        self.check_held().map(|()| output)
     }
 
-    pub(crate) fn loss_signal(&self) -> LossSignal {
-        let lease = Arc::clone(&self.lease);
-        Box::pin(async move { lease.ended().await })
+    /// Fails if a lease is lost. The clock decides, because the watchdog may be late, for example after a suspension
+    /// of the process.
+    pub(crate) fn check_held(&self) -> Result<(), LockError> {
+        self.leases()
+            .try_for_each(|lease| lease.loss().map_or(Ok(()), |cause| Err(lease.lost_error(cause))))
     }
 
     /// Polls `body` unless the lease is lost.
@@ -125,87 +177,29 @@ impl LockGuard {
         body: Pin<&mut F>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<F::Output, LockError>> {
-        // The loss is checked first, because the body must not start anything after it. The signal
-        // may be late, for example after a suspension of the process, so the clock is checked as
-        // well.
-        let cause = match loss.as_mut().poll(cx) {
-            Poll::Ready(cause) => Some(cause),
-            Poll::Pending => self.lease.loss(),
-        };
-        if let Some(cause) = cause {
-            return Poll::Ready(Err(self.lease.lost_error(cause)));
-        }
+        self.check_held()?;
         let _entered = self.lease.enter();
-        let poll = || body.poll(cx).map(Ok);
-        reentry::while_holding(self.manager.id(), &self.lease.key, poll)
+        let output = reentry::while_holding(self.manager.id(), self.keys(), || body.poll(cx));
+        if output.is_pending()
+            && loss.get_or_insert_with(|| self.loss_signal()).as_mut().poll(cx).is_ready()
+        {
+            self.check_held()?;
+        }
+        output.map(Ok)
     }
 
-    /// Releases the lock, and reports whether it was held until now.
-    ///
-    /// # Errors
-    ///
-    /// [`LockError::Lost`] when the lease was lost before. [`LockError::Unavailable`] when the
-    /// store did not reply, so that this is unknown; the release is then retried in the background.
-    ///
-    /// # Cancel safety
-    ///
-    /// Once the release has begun, the lock is released even if this future is dropped.
-    pub async fn release(mut self) -> Result<(), LockError> {
-        if self.manager.is_inherited() {
-            self.release_on_drop = false; // the lock belongs to the parent
-            return self.manager.check_process();
+    fn loss_signal(&self) -> BoxFuture<'static, LossCause> {
+        if self.others.is_empty() {
+            let lease = Arc::clone(&self.lease);
+            return Box::pin(async move { lease.ended().await });
         }
-        self.lease.end().map_err(|cause| self.lease.lost_error(cause))?;
-        // A renewal in flight must not arrive after the release.
-        if self.lease.renewal_in_flight() && runtime_with_timers().is_ok() {
-            let _ = timeout(self.manager.timeout(), self.lease.renewals_finished()).await;
-        }
-        let released = retry::release(self.manager.store(), &self.lease.release()).await;
-        self.manager.watchdog().forget(&self.lease);
-        match released {
-            Ok(Some(false)) if !self.lease.is_overdue() => {
-                self.release_on_drop = false;
-                self.lease.stop_holder(LossCause::Taken);
-                Err(self.lease.lost_error(LossCause::Taken))
-            }
-            Ok(None) => {
-                self.release_on_drop = false;
-                self.lease.report_unconfirmed_release();
-                let key = Some(self.key().clone());
-                Err(self.manager.unavailable(key, Step::Release, retry::unconfirmed()))
-            }
-            // A key that expired while the release was in flight counts as released: the holder
-            // finished in time.
-            Ok(_) => {
-                self.release_on_drop = false;
-                self.lease.report_release();
-                Ok(())
-            }
-            Err(source) => {
-                self.lease.report_failed_release(&source, &self.manager.store_name());
-                Err(self.manager.unavailable(Some(self.key().clone()), Step::Release, source))
-            }
-        }
+        let lease = self.lease();
+        Box::pin(async move { lease.lost().await })
     }
 }
 
-/// Resolves when a lease is lost.
-pub(crate) type LossSignal = BoxFuture<'static, LossCause>;
-
-/// The fallback for guards that were not [released](LockGuard::release).
-impl Drop for LockGuard {
-    fn drop(&mut self) {
-        // After a fork, the lock belongs to the parent.
-        if !self.release_on_drop || self.manager.is_inherited() {
-            return;
-        }
-        let ended = self.lease.end();
-        self.manager.watchdog().forget(&self.lease);
-        if ended != Err(LossCause::Taken) {
-            self.manager.watchdog().release(ReleaseJob::of(&self.lease));
-        }
-    }
-}
+/// Wakes a body's task when a lease is lost; created when the body first has to wait.
+pub(crate) type LossSignal = Option<BoxFuture<'static, LossCause>>;
 
 impl fmt::Debug for LockGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

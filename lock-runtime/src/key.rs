@@ -49,6 +49,11 @@ impl Key {
         Self { text: format!("{prefix}{name}").into(), prefix: prefix.len() }
     }
 
+    /// The prefix of the manager that this key comes from.
+    pub(crate) fn prefix(&self) -> &str {
+        &self.text[..self.prefix]
+    }
+
     /// The key as log events show it.
     pub(crate) fn logged(&self) -> impl fmt::Display {
         printable(self.unless_hidden(), SHOWN)

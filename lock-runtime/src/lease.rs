@@ -6,6 +6,7 @@ pub(crate) mod reentry;
 pub(crate) mod release;
 mod schedule;
 pub(crate) mod shared;
+pub(crate) mod spec;
 pub(crate) mod state;
 pub(crate) mod terms;
 pub(crate) mod watchdog;
@@ -15,6 +16,8 @@ use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::select_all;
+
 use self::shared::SharedLease;
 use crate::error::LossCause;
 use crate::fence::Fence;
@@ -23,11 +26,25 @@ use crate::token::Token;
 
 /// A view of a lease: cheap to clone, and without control over the lock.
 ///
-/// In a locked function, `lease = name` binds it.
+/// In a locked function, `lease = name` binds it. With several keys, it covers all of them.
+///
+/// ```
+/// # use lock_runtime::{LockError, LockManager};
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), LockError> {
+/// # let locks = LockManager::in_memory();
+/// let guard = locks.lock("import").await?;
+/// let lease = guard.lease();
+/// // A thread cannot be stopped from outside, so it checks before each step.
+/// let import = move || (0..100).take_while(|_row| !lease.is_lost()).count();
+/// assert_eq!(tokio::task::spawn_blocking(import).await.unwrap(), 100);
+/// guard.release().await
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Lease {
     key: Key,
-    granted: Arc<OnceLock<Arc<SharedLease>>>,
+    granted: Arc<OnceLock<Box<[Arc<SharedLease>]>>>,
 }
 
 impl Lease {
@@ -36,26 +53,36 @@ impl Lease {
         Self { key, granted: Arc::default() }
     }
 
-    /// Attaches the view to a lease that was granted.
-    pub(crate) fn begin(&self, lease: &Arc<SharedLease>) {
-        let _ = self.granted.set(Arc::clone(lease));
+    /// Attaches the view to the leases that were granted.
+    pub(crate) fn begin<'a>(&self, leases: impl Iterator<Item = &'a Arc<SharedLease>>) {
+        let _ = self.granted.set(leases.cloned().collect());
     }
 
-    /// The key of the lock.
+    /// The lease of each key, in order; none before the grant.
+    pub(crate) fn grants(&self) -> impl Iterator<Item = &SharedLease> {
+        self.granted.get().into_iter().flatten().map(|lease| &**lease)
+    }
+
+    /// The key of the lock; of several, the first.
     #[must_use]
     pub fn key(&self) -> &Key {
         &self.key
     }
 
-    /// The token of the holder; `None` for a lease that has not begun.
+    /// The keys that were granted, in the order in which they were taken.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.grants().map(|lease| &lease.key)
+    }
+
+    /// The token under which [`key`](Self::key) is held; `None` for a lease that has not begun.
     #[must_use]
     pub fn token(&self) -> Option<Token> {
-        self.granted.get().map(|lease| lease.token)
+        self.grants().next().map(|lease| lease.token)
     }
 
     /// The number of this grant, for the data that the lock protects; see [`fence`](crate::fence).
     ///
-    /// A locked function with `lease = name` always has one. For a lease that was requested without
+    /// A locked function with one key, one holder and `lease = name` has one. For a lease that was requested without
     /// [`fenced`](crate::LockRequest::fenced), this logs an error and returns zero, which protects nothing;
     /// [`try_fence`](Self::try_fence) returns `None` instead.
     #[must_use]
@@ -63,23 +90,34 @@ impl Lease {
         self.try_fence().unwrap_or_else(|| {
             tracing::error!(
                 key = %self.key.logged(),
-                "this lease has no fence, and 0 protects nothing; request the lock with `.fenced()`"
+                "this lease has no fence, and 0 protects nothing; request the lock with `.fenced()`, \
+                 and use `fence_of` for several keys"
             );
             Fence::new(0)
         })
     }
 
-    /// The number of this grant; `None` unless it was requested with [`fenced`](crate::LockRequest::fenced).
+    /// The number of this grant; `None` unless it was requested with [`fenced`](crate::LockRequest::fenced),
+    /// and for several keys, whose numbers are unrelated.
     #[must_use]
     pub fn try_fence(&self) -> Option<Fence> {
-        self.granted.get()?.fence
+        let [lease] = &**self.granted.get()? else { return None };
+        lease.fence
+    }
+
+    /// The number of the grant of one of several keys; `None` for any other key, and unless it was requested with
+    /// [`fenced`](crate::LockRequest::fenced).
+    #[must_use]
+    pub fn fence_of(&self, key: impl Into<Key>) -> Option<Fence> {
+        let key = key.into().with_prefix(self.key.prefix());
+        self.grants().find(|lease| lease.key == key)?.fence
     }
 
     /// How long the lease lasts from now if no further renewal is confirmed; zero when it is lost
     /// or released.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.granted.get().map_or(Duration::ZERO, |lease| lease.remaining())
+        self.grants().map(SharedLease::remaining).min().unwrap_or_default()
     }
 
     /// Whether the lock is not held: not granted yet, lost, or released by its holder. Checks the clock as
@@ -90,7 +128,7 @@ impl Lease {
     /// where the protected data is kept can close that gap.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.granted.get().is_none_or(|lease| lease.end_cause().is_some())
+        self.granted.get().is_none() || self.grants().any(|lease| lease.end_cause().is_some())
     }
 
     /// Waits until the lock is no longer held. Never completes if the lock was not granted.
@@ -100,7 +138,7 @@ impl Lease {
     /// Cancel safe.
     pub async fn lost(&self) -> LossCause {
         match self.granted.get() {
-            Some(lease) => lease.ended().await,
+            Some(leases) => select_all(leases.iter().map(|lease| Box::pin(lease.ended()))).await.0,
             None => pending().await,
         }
     }

@@ -28,6 +28,8 @@ pub struct Stats {
     pub failed: u64,
     /// Locks that were lost.
     pub lost: u64,
+    /// Requests that ended with [`LockError::Done`].
+    pub done: u64,
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +40,7 @@ struct Counts {
     busy: AtomicU64,
     failed: AtomicU64,
     lost: AtomicU64,
+    done: AtomicU64,
 }
 
 /// The counts of one manager.
@@ -57,7 +60,7 @@ impl Meter {
     }
 
     pub(crate) fn stats(&self) -> Stats {
-        let Counts { held, waiting, granted, busy, failed, lost } = &self.counts;
+        let Counts { held, waiting, granted, busy, failed, lost, done } = &self.counts;
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         Stats {
             held: read(held),
@@ -66,6 +69,7 @@ impl Meter {
             busy: read(busy),
             failed: read(failed),
             lost: read(lost),
+            done: read(done),
         }
     }
 
@@ -83,9 +87,9 @@ impl Meter {
     }
 
     /// Counts a lock as no longer held, whether it was released or lost.
-    pub(crate) fn hold_ended(&self, template: Template, held: Duration) {
+    pub(crate) fn hold_ended(&self, template: Template, since: Instant) {
         self.counts.held.fetch_sub(1, Ordering::Relaxed);
-        self.facade.hold_ended(template, held);
+        self.facade.hold_ended(template, since);
     }
 
     pub(crate) fn lost(&self, template: Template, cause: LossCause) {
@@ -120,6 +124,7 @@ impl Waiting<'_> {
         let (count, outcome) = match result {
             Ok(_) => (&counts.granted, "granted"),
             Err(LockError::Busy { .. }) => (&counts.busy, "busy"),
+            Err(LockError::Done { .. }) => (&counts.done, "done"),
             Err(LockError::Unavailable { .. }) => (&counts.failed, "unavailable"),
             Err(_) => (&counts.failed, "invalid"),
         };

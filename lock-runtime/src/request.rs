@@ -1,28 +1,25 @@
-//! [`LockRequest`]: the options of one lock, and their checks.
+//! [`LockRequest`]: the options of one request for a lock.
 
 mod attempts;
+mod keys;
+mod once;
+mod options;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::time::Duration;
 
-use tracing::Instrument as _;
-use tracing::field::display;
-
-use self::attempts::Attempts;
-use crate::clock::now;
+use self::keys::MAX_KEYS;
+use self::options::Options;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::key::Key;
 use crate::lease::Lease;
-use crate::lease::reentry;
-use crate::lease::terms::Terms;
+use crate::lease::spec::Spec;
 use crate::manager::LockManager;
-use crate::text::{SHOWN, printable};
-
-/// The default ttl of a lease.
-const DEFAULT_TTL: Duration = Duration::from_secs(30);
+use crate::store::Limit;
 
 /// A request for a lock: set its options, then `.await` it.
 ///
@@ -56,23 +53,30 @@ const DEFAULT_TTL: Duration = Duration::from_secs(30);
 #[must_use = "a lock is requested when this is awaited"]
 pub struct LockRequest(Box<Options>);
 
-struct Options {
-    manager: Result<LockManager, LockError>,
-    key: Key,
-    /// The error of a key with invalid values.
-    key_error: Option<LockError>,
-    template: Option<&'static str>,
-    /// How long to wait while the lock is busy; `None`: without a limit.
-    wait: Option<Duration>,
-    terms: Terms,
-    fenced: bool,
-    lease: Lease,
-}
-
 impl LockManager {
     /// Requests the lock `key`: set the options of the request, then await it.
     pub fn lock(&self, key: impl Into<Key>) -> LockRequest {
         LockRequest::new(Ok(self.clone()), key.into())
+    }
+
+    /// Requests 1 to 256 locks at once, in an order in which such requests never deadlock each other. A key that is
+    /// named twice is taken once.
+    ///
+    /// One wait covers all keys, and the loss of one is the loss of all. `max_hold`, `min_hold` and the ttl of
+    /// `renew(false)` count from the grant of the last key.
+    ///
+    /// ```
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), LockError> {
+    /// # let locks = LockManager::in_memory();
+    /// let guard = locks.lock_all(["account:7", "account:3"]).await?;
+    /// assert!(locks.lock("account:3").await.is_err());
+    /// guard.release().await
+    /// # }
+    /// ```
+    pub fn lock_all(&self, keys: impl IntoIterator<Item: Into<Key>>) -> LockRequest {
+        LockRequest::of_all(Ok(self.clone()), keys)
     }
 }
 
@@ -82,20 +86,36 @@ impl LockRequest {
             Ok(manager) => manager.prefixed(key),
             Err(_) => key,
         };
-        let terms =
-            Terms { ttl: DEFAULT_TTL, renew: true, max_hold: None, min_hold: Duration::ZERO };
-        let wait = Some(Duration::ZERO);
-        let lease = Lease::of(key.clone());
-        Self(Box::new(Options {
-            manager,
-            key,
-            key_error: None,
-            template: None,
-            wait,
-            terms,
-            fenced: false,
-            lease,
-        }))
+        let (wait, spec) = (Some(Duration::ZERO), Spec::default());
+        Self(Box::new(Options { manager, key, keys: Vec::new(), wait, spec, lease: None }))
+    }
+
+    pub(crate) fn of_all(
+        manager: Result<LockManager, LockError>,
+        keys: impl IntoIterator<Item: Into<Key>>,
+    ) -> Self {
+        let Ok(locks) = &manager else { return Self::new(manager, "".into()) };
+        let mut sorted = BTreeSet::new();
+        for key in keys {
+            let key = locks.prefixed(key.into());
+            sorted.insert(key.clone());
+            let too_many = || {
+                (sorted.len() > MAX_KEYS)
+                    .then(|| format!("the request has more than {MAX_KEYS} keys"))
+            };
+            if let Some(reason) = key.error().or_else(too_many) {
+                return Self::new(Err(LockError::invalid_key(key.clone(), reason)), key);
+            }
+        }
+        let Some(first) = sorted.first() else {
+            return Self::new(
+                Err(LockError::invalid_key("".into(), "the list of keys is empty")),
+                "".into(),
+            );
+        };
+        let mut request = Self::new(manager, first.clone());
+        request.0.keys = sorted.into_iter().collect();
+        request
     }
 
     /// The request of a locked function, whose key comes from a template.
@@ -104,20 +124,20 @@ impl LockRequest {
         template: &'static str,
         key: Result<Key, LockError>,
     ) -> Self {
-        let (key, key_error) = match key {
-            Ok(key) => (key, None),
-            Err(error) => (error.key().cloned().unwrap_or_else(|| template.into()), Some(error)),
+        let request = match key {
+            Ok(key) => Self::new(manager, key),
+            Err(error) => {
+                let key = error.key().cloned().unwrap_or_else(|| template.into());
+                Self::new(manager.and(Err(error)), key)
+            }
         };
-        let mut request = Self::new(manager, key);
-        request.0.key_error = key_error;
-        request.0.template = Some(template);
-        request
+        request.template(template)
     }
 
     /// How long the lease lives without renewal: 250 ms (100 ms with [`renew(false)`](Self::renew))
     /// to 24 hours, 30 s by default.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.0.terms.ttl = ttl;
+        self.0.spec.terms.ttl = ttl;
         self
     }
 
@@ -130,7 +150,7 @@ impl LockRequest {
     /// Names the lock in metrics and log events by a template such as `order:<id>`, the same for all ids. The
     /// attribute does this by itself.
     pub fn template(mut self, template: &'static str) -> Self {
-        self.0.template = Some(template);
+        self.0.spec.template = Some(template);
         self
     }
 
@@ -143,7 +163,7 @@ impl LockRequest {
     /// Whether the lease is renewed while the lock is held: `true` by default. Without renewal, the
     /// lock is lost after its ttl.
     pub fn renew(mut self, renew: bool) -> Self {
-        self.0.terms.renew = renew;
+        self.0.spec.terms.renew = renew;
         self
     }
 
@@ -152,7 +172,7 @@ impl LockRequest {
     ///
     /// [`LossCause::MaxHold`]: crate::LossCause::MaxHold
     pub fn max_hold(mut self, limit: Duration) -> Self {
-        self.0.terms.max_hold = Some(limit);
+        self.0.spec.terms.max_hold = Some(limit);
         self
     }
 
@@ -160,89 +180,88 @@ impl LockRequest {
     /// for jobs that are shorter than the difference between their machines' clocks. At most the
     /// ttl.
     pub fn min_hold(mut self, least: Duration) -> Self {
-        self.0.terms.min_hold = least;
+        self.0.spec.terms.min_hold = least;
         self
     }
 
     /// Requests a fence number with the lock, for [`LockGuard::fence`]. In Redis, it costs a script
     /// where a lock without a fence takes one `SET NX`.
     pub fn fenced(mut self) -> Self {
-        self.0.fenced = true;
+        self.0.spec.fenced = true;
+        self
+    }
+
+    /// Fails with [`LockError::Done`] for this long, up to 400 days, after a holder has called
+    /// [`mark_done`](LockGuard::mark_done). A crash between the work and its record lets the work run again.
+    /// Needs one key and one holder; ZooKeeper and Redlock refuse it.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), LockError> {
+    /// # let locks = LockManager::in_memory();
+    /// let delivery = || locks.lock("webhook:81").once(Duration::from_secs(3_600));
+    /// let guard = delivery().await?;
+    /// guard.mark_done();
+    /// guard.release().await?;
+    /// assert!(delivery().await.unwrap_err().is_done());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn once(mut self, keep: Duration) -> Self {
+        if !self.0.keys.is_empty() {
+            return self.refuse("`once` needs a single key, which names the operation".into());
+        }
+        self.0.spec.once = Some(keep);
+        self
+    }
+
+    /// Allows up to this many holders at a time, from 1 to 1,000,000. Where requests name different numbers, the
+    /// smallest among the holders applies. Redlock refuses more than one.
+    ///
+    /// ```
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), LockError> {
+    /// # let locks = LockManager::in_memory();
+    /// let export = || locks.lock("export").permits(2);
+    /// let _running = (export().await?, export().await?);
+    /// assert!(export().await.unwrap_err().is_busy());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn permits(mut self, permits: u32) -> Self {
+        let Some(limit) = Limit::of(permits) else {
+            return self
+                .refuse(format!("`permits` has to be between 1 and {}", Limit::MAX_PERMITS));
+        };
+        self.0.spec.limit = limit;
+        self
+    }
+
+    /// Holds the lock together with any number of other shared holders: they read, and a plain request writes.
+    /// No reader passes a writer that waits. Replaces [`permits`](Self::permits); Redlock refuses it.
+    pub fn shared(mut self) -> Self {
+        self.0.spec.limit = Limit::SHARED;
+        self
+    }
+
+    /// Makes the request fail because of an option, unless it fails already.
+    fn refuse(mut self, reason: String) -> Self {
+        self.0.manager =
+            self.0.manager.and(Err(LockError::invalid_option(self.0.key.clone(), reason)));
         self
     }
 
     /// A view of the lease that this request will be granted.
-    pub(crate) fn lease(&self) -> Lease {
-        self.0.lease.clone()
+    pub(crate) fn lease(&mut self) -> Lease {
+        self.0.lease.insert(Lease::of(self.0.key.clone())).clone()
     }
 
     /// Takes the lock.
-    pub(crate) async fn acquire(self) -> Result<LockGuard, LockError> {
-        let Options { manager, key, key_error, template, wait, terms, fenced, lease } = *self.0;
-        let checked = manager.and_then(|manager| {
-            key_error.map_or(Ok(()), Err)?;
-            let in_use = manager.activity().add_request();
-            check(&manager, &key, &terms)?;
-            Ok((manager, in_use))
-        });
-        let (manager, _in_use) = match checked {
-            Ok(checked) => checked,
-            Err(error) => {
-                report_failure(&error, &key, template, Duration::ZERO);
-                return Err(error);
-            }
-        };
-
-        let started = now();
-        let wait_until = wait.and_then(|limit| started.checked_add(limit));
-        let manager = &manager;
-        let attempts =
-            Attempts { manager, key: &key, template, terms, fenced, started, wait_until };
-        let waiting = manager.meter().request(template, started);
-        let span = tracing::info_span!("lock.acquire", template);
-        let result = tokio::select! {
-            biased;
-            result = attempts.run().instrument(span) => result,
-            error = manager.activity().closed() => Err(error),
-        };
-        waiting.end(&result);
-        match result {
-            Ok(guard) => {
-                guard.begin(&lease);
-                manager.check_open()?; // it may have been shut down in the meantime
-                Ok(guard)
-            }
-            Err(error) => {
-                report_failure(&error, &key, template, now() - started);
-                Err(error)
-            }
-        }
-    }
-}
-
-/// Fails if the request can never succeed.
-fn check(manager: &LockManager, key: &Key, terms: &Terms) -> Result<(), LockError> {
-    if let Some(reason) = key.error().or_else(|| manager.store().key_error(key)) {
-        return Err(LockError::invalid_key(key.clone(), reason));
-    }
-    if let Some(reason) = terms.error() {
-        return Err(LockError::invalid_option(key.clone(), reason));
-    }
-    manager.check_process()?;
-    manager.check_open()?;
-    if reentry::holds(manager.id(), key) {
-        return Err(LockError::AlreadyHeld { key: key.clone() });
-    }
-    Ok(())
-}
-
-fn report_failure(error: &LockError, key: &Key, template: Option<&'static str>, waited: Duration) {
-    match error {
-        LockError::Busy { holder, retry_after, .. } => {
-            let holder = holder.as_deref().map(|holder| display(printable(holder, SHOWN)));
-            tracing::debug!(key = %key.logged(), template, ?waited, holder, ?retry_after, "busy");
-        }
-        error => tracing::warn!(key = %key.logged(), template, ?waited, %error, "acquire failed"),
+    pub(crate) fn acquire(self) -> impl Future<Output = Result<LockGuard, LockError>> {
+        self.0.acquire()
     }
 }
 

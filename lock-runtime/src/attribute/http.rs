@@ -18,6 +18,7 @@ impl From<&LockError> for ErrorResponse {
     fn from(error: &LockError) -> Self {
         let (status, text) = match error {
             LockError::Busy { .. } => (409, "another request is working on this; try again"),
+            LockError::Done { .. } => (409, "this has already been done"),
             LockError::Lost { .. } => (503, "the request was interrupted and may be half done"),
             LockError::Unavailable { .. } | LockError::NotConfigured { .. } => {
                 (503, "temporarily unavailable; try again later")

@@ -83,7 +83,7 @@ impl<N: Number + ?Sized> Number for &mut N {}
 
 /// A view of the lease that the request will be granted, with a fence.
 pub fn lease(request: LockRequest) -> (Lease, LockRequest) {
-    let request = request.fenced();
+    let mut request = request.fenced();
     (request.lease(), request)
 }
 

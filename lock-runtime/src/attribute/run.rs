@@ -71,10 +71,7 @@ impl<F: Future, E> Future for Run<'_, F, E> {
         loop {
             phase = match phase {
                 Phase::Acquiring(mut acquire) => match acquire.as_mut().poll(cx) {
-                    Poll::Ready(Ok(guard)) => {
-                        let loss = guard.loss_signal();
-                        Phase::Holding(guard, loss)
-                    }
+                    Poll::Ready(Ok(guard)) => Phase::Holding(guard, LossSignal::default()),
                     Poll::Ready(Err(error)) => return Poll::Ready(on_failure.failed(error)),
                     Poll::Pending => {
                         phase = Phase::Acquiring(acquire);

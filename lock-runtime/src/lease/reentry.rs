@@ -9,18 +9,26 @@ thread_local! {
     static HELD: RefCell<Vec<(usize, Key)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs `poll`, which polls a body that holds `key` with the manager `manager`.
-pub(crate) fn while_holding<T>(manager: usize, key: &Key, poll: impl FnOnce() -> T) -> T {
-    /// Removes the entry even if the poll panics.
-    struct Leave;
+/// Runs `poll`, which polls a body that holds `keys` with the manager `manager`.
+pub(crate) fn while_holding<'a, T>(
+    manager: usize,
+    keys: impl IntoIterator<Item = &'a Key>,
+    poll: impl FnOnce() -> T,
+) -> T {
+    /// Removes the entries from this index on, even if the poll panics.
+    struct Leave(usize);
     impl Drop for Leave {
         fn drop(&mut self) {
-            let _ = HELD.try_with(|held| held.borrow_mut().pop());
+            let _ = HELD.try_with(|held| held.borrow_mut().truncate(self.0));
         }
     }
 
-    let entered = HELD.try_with(|held| held.borrow_mut().push((manager, key.clone())));
-    let _leave = entered.ok().map(|()| Leave);
+    let _leave = HELD.try_with(|held| {
+        let mut held = held.borrow_mut();
+        let outer = held.len();
+        held.extend(keys.into_iter().map(|key| (manager, key.clone())));
+        Leave(outer)
+    });
     poll()
 }
 
@@ -37,11 +45,11 @@ mod tests {
     #[test]
     fn entry_ends_with_the_poll_even_on_panic() {
         let key = Key::from("k");
-        while_holding(1, &key, || {
+        while_holding(1, [&key], || {
             assert!(holds(1, &key));
             assert!(!holds(2, &key) && !holds(1, &"other".into()));
         });
-        assert!(std::panic::catch_unwind(|| while_holding(1, &key, || panic!("boom"))).is_err());
+        assert!(std::panic::catch_unwind(|| while_holding(1, [&key], || panic!("boom"))).is_err());
         assert!(!holds(1, &key));
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::shared::SharedLease;
 use crate::clock::now;
 use crate::store::retry::once_more;
-use crate::store::{Release, Store};
+use crate::store::{Owned, Release, Store, StoreError};
 
 /// The backoff between two tries: the first delay and the longest.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -17,6 +17,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 #[derive(Debug)]
 pub(crate) struct ReleaseJob {
     pub(crate) release: Release,
+    /// For how long to keep the record that has to be written first.
+    pub(crate) record: Option<Duration>,
     /// The template of the key.
     pub(crate) template: Option<&'static str>,
     /// How long the holder waited for the lock.
@@ -32,13 +34,20 @@ impl ReleaseJob {
     pub(crate) fn of(lease: &SharedLease) -> Self {
         let SharedLease { template, waited, terms, .. } = *lease;
         let until = now() + terms.ttl;
-        Self { release: lease.release(), template, waited, until, first: None }
+        Self {
+            release: lease.release(),
+            record: lease.owed_record(),
+            template,
+            waited,
+            until,
+            first: None,
+        }
     }
 
     /// Tries to release the lock, and returns whether the store has replied.
     pub(super) async fn attempt(&mut self, store: &dyn Store) -> bool {
-        let Self { release, template, waited, until, first } = self;
-        let result = once_more(|| store.release(release)).await;
+        let result = self.send(store).await;
+        let Self { release, template, waited, until, first, .. } = self;
         let (key, name) = (release.key.logged(), store.name());
         match &result {
             Ok(_) => tracing::debug!(%key, template, ?waited, "released"),
@@ -53,6 +62,23 @@ impl ReleaseJob {
         }
         *first = None;
         result.is_ok()
+    }
+
+    /// Until the record is written, the lock keeps duplicates out, for as long as its lease would.
+    async fn send(&mut self, store: &dyn Store) -> Result<Owned, StoreError> {
+        let key = &self.release.key;
+        if let Some(keep) = self.record {
+            match once_more(|| store.set_record(key, keep)).await {
+                Ok(()) => {}
+                Err(error) if now() < self.until => return Err(error),
+                Err(error) => tracing::error!(
+                    key = %key.logged(), template = self.template, store = store.name(), %error,
+                    "the work is done but not recorded, and may run again"
+                ),
+            }
+            self.record = None;
+        }
+        once_more(|| store.release(&self.release)).await
     }
 
     /// Retries until the lease has run out, each time in one of `places`. Returns whether the store has replied.

@@ -1,14 +1,15 @@
 //! [`SharedLease`]: one granted lease, as its guard, its views and the watchdog share it.
 
-use std::panic::{self, AssertUnwindSafe};
+mod report;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tracing::Span;
-use tracing::span::Entered;
 
+use super::spec::Spec;
 use super::state::{Action, Event, LeaseState};
 use super::terms::Terms;
 use crate::clock::now;
@@ -17,7 +18,7 @@ use crate::fence::Fence;
 use crate::key::Key;
 use crate::lease::clock::Clock;
 use crate::meter::Meter;
-use crate::store::{Limit, Release, Renewal, Standing, StoreError};
+use crate::store::{Limit, Release, Renewal, Standing};
 use crate::sync::lock;
 use crate::token::Token;
 
@@ -43,6 +44,13 @@ pub(crate) struct SharedLease {
     pub(crate) token: Token,
     pub(crate) fence: Option<Fence>,
     pub(crate) terms: Terms,
+    pub(crate) limit: Limit,
+    /// For how long a success is recorded.
+    pub(crate) once: Option<Duration>,
+    /// Whether the work is done, and its record is still to be written.
+    owes_record: AtomicBool,
+    /// Until when the key stays taken, for `min_hold`; unset until the holder has the lock.
+    keep_until: OnceLock<Instant>,
     /// How long the holder waited for the lock.
     pub(crate) waited: Duration,
     granted: Instant,
@@ -66,14 +74,14 @@ impl SharedLease {
     /// The lease of a request that began at `started`.
     pub(crate) fn new(
         key: Key,
-        template: Option<&'static str>,
+        spec: &Spec,
         grant: Grant,
-        terms: Terms,
         started: Instant,
         meter: Arc<Meter>,
     ) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let Grant { token, fence, contended, sent, clock } = grant;
+        let (Spec { template, terms, limit, once, .. }, granted) = (*spec, now());
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
             key,
@@ -81,8 +89,12 @@ impl SharedLease {
             token,
             fence,
             terms,
-            waited: now() - started,
-            granted: now(),
+            limit,
+            once,
+            owes_record: AtomicBool::new(false),
+            keep_until: OnceLock::new(),
+            waited: granted - started,
+            granted,
             clock,
             meter,
             is_counted: AtomicBool::new(false),
@@ -182,14 +194,26 @@ impl SharedLease {
         self.state().is_overdue(self.clock.now())
     }
 
-    pub(crate) fn held_for(&self) -> Duration {
-        now() - self.granted
+    /// Begins the hold: the caller now has the lock.
+    pub(crate) fn begin(&self) {
+        if !self.terms.min_hold.is_zero() {
+            let _ = self.keep_until.set(now() + self.terms.min_hold);
+        }
+        self.report_grant();
     }
 
-    /// Until when the key stays taken, for `min_hold`.
-    fn keep_until(&self) -> Option<Instant> {
-        let least = self.terms.min_hold;
-        (!least.is_zero()).then(|| self.granted + least)
+    /// See [`LeaseState::begin_hold`].
+    pub(crate) fn limit_hold(&self, terms: Terms) {
+        self.state().begin_hold(terms, self.clock.now());
+    }
+
+    pub(crate) fn set_owes_record(&self, owes: bool) {
+        self.owes_record.store(owes, Ordering::Relaxed);
+    }
+
+    /// For how long to keep the record that has to be written before the release, if there is one.
+    pub(crate) fn owed_record(&self) -> Option<Duration> {
+        self.once.filter(|_| self.owes_record.load(Ordering::Relaxed))
     }
 
     pub(crate) fn note_contention(&self) {
@@ -204,9 +228,9 @@ impl SharedLease {
         Release {
             key: key.clone(),
             token: *token,
-            keep_until: self.keep_until(),
+            keep_until: self.keep_until.get().copied(),
             standing,
-            limit: Limit::ONE,
+            limit: self.limit,
         }
     }
 
@@ -221,107 +245,11 @@ impl SharedLease {
             token: self.token,
             ttl: self.terms.ttl,
             patience,
-            limit: Limit::ONE,
+            limit: self.limit,
         }
     }
 
     pub(crate) fn lost_error(&self, cause: LossCause) -> LockError {
         LockError::Lost { key: self.key.clone(), cause }
     }
-
-    /// Enters the span of the hold, until the returned value is dropped.
-    pub(crate) fn enter(&self) -> Option<Entered<'_>> {
-        self.span.get().map(Span::enter)
-    }
-
-    /// Counts the lock as no longer held, once.
-    fn count_end(&self) {
-        if self.is_counted.swap(false, Ordering::Relaxed) {
-            self.meter.hold_ended(self.template, self.held_for());
-        }
-    }
-
-    pub(crate) fn report_grant(&self) {
-        self.is_counted.store(true, Ordering::Relaxed);
-        let _ = self.span.set(tracing::info_span!("lock.hold", template = self.template));
-        self.meter.hold_began(self.template);
-        let Self { key, template, waited, token, fence, .. } = self;
-        let fence = fence.map(Fence::get);
-        tracing::debug!(key = %key.logged(), template, ?waited, %token, fence, "acquired");
-    }
-
-    /// Reports an event in the span of the hold.
-    fn report(&self, event: impl FnOnce()) {
-        contain_panic(|| {
-            let _entered = self.enter();
-            event();
-        });
-    }
-
-    /// `margin` is what was left of the lease when the renewal was confirmed.
-    pub(crate) fn report_renewal(&self, margin: Duration) {
-        let Self { key, template, waited, .. } = self;
-        let held = self.held_for();
-        self.report(|| {
-            self.meter.renewed(*template, Some(margin));
-            if margin < self.terms.ttl / 10 {
-                tracing::warn!(key = %key.logged(), template, ?waited, ?held, ?margin, "renewed late");
-            } else {
-                tracing::debug!(key = %key.logged(), template, ?waited, ?held, ?margin, "renewed");
-            }
-        });
-    }
-
-    pub(crate) fn report_failed_renewal(&self, error: &StoreError, store: &str) {
-        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
-        self.report(|| {
-            self.meter.renewed(*template, None);
-            tracing::warn!(
-                key = %key.logged(), template, ?waited, ?held, store, %error,
-                "renewal failed, will be retried"
-            );
-        });
-    }
-
-    /// Stops the holder and logs the loss.
-    pub(crate) fn stop_holder(&self, cause: LossCause) {
-        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
-        contain_panic(|| self.ended.notify_waiters());
-        self.report(|| {
-            self.meter.lost(*template, cause);
-            self.count_end();
-            tracing::warn!(key = %key.logged(), template, ?waited, ?held, %cause, "lost");
-        });
-    }
-
-    pub(crate) fn report_release(&self) {
-        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
-        self.report(|| tracing::debug!(key = %key.logged(), template, ?waited, ?held, "released"));
-    }
-
-    pub(crate) fn report_unconfirmed_release(&self) {
-        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
-        self.report(|| {
-            tracing::warn!(
-                key = %key.logged(), template, ?waited, ?held,
-                "released, but whether the lock was held to the end is unknown"
-            );
-        });
-    }
-
-    pub(crate) fn report_failed_release(&self, error: &StoreError, store: &str) {
-        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
-        self.report(|| {
-            tracing::warn!(
-                key = %key.logged(), template, ?waited, ?held, store, %error,
-                "release failed, will be retried in the background"
-            );
-        });
-    }
-}
-
-/// Runs code of the application, such as a subscriber of events. If it panics, other leases still have to be renewed, and
-/// other holders to be stopped.
-fn contain_panic(work: impl FnOnce()) {
-    let _ = panic::catch_unwind(AssertUnwindSafe(work));
 }

@@ -97,6 +97,15 @@ impl LeaseState {
         }
     }
 
+    /// Begins the hold of a lease that was kept alive while its holder waited for other keys. The limits of `terms`
+    /// count from `now`. Renewals go on even without `renew`, because the lease has to last for one more ttl.
+    pub(crate) fn begin_hold(&mut self, terms: Terms, now: Instant) {
+        let unrenewed = (!terms.renew).then(|| validity(terms.ttl));
+        let limit = terms.max_hold.into_iter().chain(unrenewed).min();
+        self.terms.max_hold = terms.max_hold.filter(|max_hold| Some(*max_hold) == limit);
+        self.limit = limit.map(|limit| now + limit);
+    }
+
     /// Whether the lease has run out, even if it was released before.
     pub fn is_overdue(&self, now: Instant) -> bool {
         self.expires_at <= now
@@ -163,7 +172,8 @@ impl LeaseState {
         // Before anything else: a confirmation after the deadline does not revive the lease,
         // because the holder has already been stopped.
         if now >= self.deadline() {
-            let limit_reached = self.limit.is_some_and(|limit| limit <= self.expires_at);
+            let limit_reached = self.terms.max_hold.is_some()
+                && self.limit.is_some_and(|limit| limit <= self.expires_at);
             return self.lose(if limit_reached { LossCause::MaxHold } else { LossCause::Expired });
         }
         match event {
@@ -234,6 +244,24 @@ mod tests {
     fn lease(terms: Terms) -> (LeaseState, Instant) {
         let sent = Instant::now();
         (LeaseState::granted(terms, sent, sent, 7), sent)
+    }
+
+    #[test]
+    fn counts_limits_from_the_beginning_of_the_hold() {
+        let ttl = MS * 1_000;
+        for (renew, max_hold, lasts, cause) in [
+            (true, Some(ttl), ttl, LossCause::MaxHold),
+            (false, Some(MS * 200), MS * 200, LossCause::MaxHold),
+            (false, Some(ttl), validity(ttl), LossCause::Expired),
+            (false, None, validity(ttl), LossCause::Expired),
+        ] {
+            let (mut lease, granted) = lease(terms(ttl));
+            let (began, sent) = (granted + MS * 600, granted + MS * 700);
+            lease.begin_hold(Terms { renew, max_hold, ..terms(ttl) }, began);
+            lease.step(Event::Renewed { sent }, sent);
+            assert_eq!(lease.deadline(), began + lasts);
+            assert_eq!(lease.step(Event::Check, began + lasts), Action::Stop(cause));
+        }
     }
 
     #[test]

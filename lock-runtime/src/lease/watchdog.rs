@@ -152,6 +152,11 @@ impl Watchdog {
         }
     }
 
+    /// Follows a change of the deadline of a lease.
+    pub(crate) fn reschedule(&self, lease: &SharedLease) {
+        self.0.reschedule(lease);
+    }
+
     /// Stops watching a lease.
     pub(crate) fn forget(&self, lease: &SharedLease) {
         self.0.state().schedule.remove(lease.id);
@@ -388,6 +393,7 @@ mod tests {
     use super::*;
     use crate::error::LossCause;
     use crate::lease::shared::Grant;
+    use crate::lease::spec::Spec;
     use crate::lease::terms::{Terms, validity};
     use crate::meter::Meter;
     use crate::store::memory::MemoryStore;
@@ -400,13 +406,14 @@ mod tests {
         let (watchdog, start) =
             (Watchdog::new(Arc::new(MemoryStore::default()), Clock::Machine), Clock::Machine.now());
         let terms = Terms { ttl, renew: true, max_hold: None, min_hold: Duration::ZERO };
+        let spec = Spec { terms, ..Spec::default() };
         let leases: Vec<_> = (0..count)
             .map(|_| {
                 let token = Token::random().unwrap();
                 let clock = Clock::Machine;
                 let grant = Grant { token, fence: None, contended: false, sent: start, clock };
                 let meter = Arc::new(Meter::new("memory://"));
-                let lease = SharedLease::new("k".into(), None, grant, terms, Instant::now(), meter);
+                let lease = SharedLease::new("k".into(), &spec, grant, Instant::now(), meter);
                 Arc::new(lease)
             })
             .collect();

@@ -21,8 +21,10 @@ const AT_ONCE: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Inspection {
-    /// The holder, and the end of its lease.
+    /// The holder, and the end of its lease. With several holders, it stands for their group.
     pub holder: Holder,
+    /// The holders of permits and the shared holders; none for a plain lock.
+    pub members: Vec<Holder>,
     /// The network address of the holder's process. Redis and PostgreSQL know it, if the user may look at other
     /// clients.
     pub address: Option<Box<str>>,
@@ -88,7 +90,52 @@ impl LockManager {
         };
         let waiters = once_more(|| self.store().waiters(&key)).await.map_err(failed)?;
         let address = self.store().address(&key, &holder.token).await;
-        Ok(Some(Inspection { holder, address, waiters }))
+        let members = self.members(&key).await.map_err(failed)?;
+        Ok(Some(Inspection { holder, members, address, waiters }))
+    }
+
+    async fn members(&self, key: &Key) -> Result<Vec<Holder>, StoreError> {
+        if !self.store().has_groups() {
+            return Ok(Vec::new());
+        }
+        once_more(|| self.store().members(key)).await
+    }
+
+    /// Returns for how much longer [`once`](crate::LockRequest::once) remembers that the work of a lock is done;
+    /// `None` if there is no such record.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Unavailable`] when the store cannot be used.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn record(&self, key: impl Into<Key>) -> Result<Option<Duration>, LockError> {
+        let key = self.usable(key)?;
+        if !self.store().has_records() {
+            return Ok(None);
+        }
+        let record = once_more(|| self.store().record(&key)).await;
+        record.map_err(|source| self.unavailable(Some(key), Step::Record, source))
+    }
+
+    /// Deletes the [record](Self::record) of a lock, so that its work runs again. Returns whether there was one.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Unavailable`] when the store cannot be used.
+    ///
+    /// # Cancel safety
+    ///
+    /// When the future is dropped, the record may have been deleted.
+    pub async fn forget(&self, key: impl Into<Key>) -> Result<bool, LockError> {
+        let key = self.usable(key)?;
+        if self.record(&key).await?.is_none() {
+            return Ok(false);
+        }
+        let deleted = once_more(|| self.store().set_record(&key, Duration::ZERO)).await;
+        deleted.map(|()| true).map_err(|source| self.unavailable(Some(key), Step::Record, source))
     }
 
     /// Returns the held locks whose keys begin with `prefix`, and their holders, in the order of the keys. An
@@ -152,7 +199,7 @@ impl LockManager {
 
     /// Takes a lock away from the holder with this token, as [`holder`](Self::holder) returned it, and returns
     /// whether it still held the lock. The first waiter gets the lock. This also ends the time for which
-    /// `min_hold` keeps a released lock.
+    /// `min_hold` keeps a released lock. The token of a group revokes all its [members](Inspection::members).
     ///
     /// The holder goes on until its next renewal shows the loss, so for a while two bodies may run at the
     /// same time. Make sure first that the holder is dead or harmless.
@@ -172,8 +219,7 @@ impl LockManager {
             let reason = format!("{} is not the token of a lock of this crate", quoted(token));
             return Err(LockError::invalid_key(key, reason));
         };
-        let release = Release::new(key.clone(), token, Standing::Revoked);
-        let released = retry::release(self.store(), &release).await;
+        let released = self.revoke(&key, token).await;
         // After a reply of any kind, the lock may still be kept.
         if !released.as_ref().is_err_and(StoreError::may_have_run)
             && let Ok(Some(Holder { token: holder, kept_by: kept_by @ Some(_), .. })) =
@@ -185,6 +231,22 @@ impl LockManager {
         }
         let released = released.and_then(|was_held| was_held.ok_or_else(retry::unconfirmed));
         released.map_err(|source| self.unavailable(Some(key), Step::Release, source))
+    }
+
+    /// Revokes a holder, a group, or else a member of one. The result is that of [`retry::release`].
+    async fn revoke(&self, key: &Key, token: Token) -> Result<Option<bool>, StoreError> {
+        let release = Release::new(key.clone(), token, Standing::Revoked);
+        let released = retry::release(self.store(), &release).await?;
+        if released == Some(true) {
+            return Ok(released);
+        }
+        let members = self.members(key).await?;
+        match members.iter().find(|member| member.token.as_bytes() == token.as_bytes()) {
+            Some(member) => {
+                retry::release(self.store(), &Release { limit: member.limit, ..release }).await
+            }
+            None => Ok(released),
+        }
     }
 
     /// Fails unless the manager can be used. Starts its thread, on which some stores keep their sessions.

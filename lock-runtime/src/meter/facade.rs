@@ -67,10 +67,10 @@ impl Facade {
         gauge!("lock_held", "lock" => lock, "store" => store).increment(1);
     }
 
-    pub(super) fn hold_ended(&self, template: Template, held: Duration) {
+    pub(super) fn hold_ended(&self, template: Template, since: Instant) {
         let (lock, store) = self.labels(template);
         gauge!("lock_held", "lock" => lock, "store" => store.clone()).decrement(1);
-        histogram!("lock_hold_seconds", "lock" => lock, "store" => store).record(held);
+        histogram!("lock_hold_seconds", "lock" => lock, "store" => store).record(now() - since);
     }
 
     pub(super) fn lost(&self, template: Template, cause: LossCause) {

@@ -18,7 +18,7 @@ impl Facade {
     pub(super) fn requested(&self, _: Template) {}
     pub(super) fn ended(&self, _: Template, _outcome: &'static str, _started: Instant) {}
     pub(super) fn hold_began(&self, _: Template) {}
-    pub(super) fn hold_ended(&self, _: Template, _held: Duration) {}
+    pub(super) fn hold_ended(&self, _: Template, _since: Instant) {}
     pub(super) fn lost(&self, _: Template, _: LossCause) {}
     pub(super) fn renewed(&self, _: Template, _margin: Option<Duration>) {}
     pub(super) fn abandoned(&self, _: Template) {}

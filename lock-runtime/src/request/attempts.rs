@@ -1,4 +1,8 @@
 //! [`Attempts`]: the attempts of one request, and the clean-up after an unknown outcome.
+//!
+//! - Each attempt is one [`Claim`] under a new token. The store does the waiting.
+//! - An attempt that is dropped, or whose outcome is unknown, is released in the background.
+//! - A broken connection gets one more attempt. A request that may wait also outlasts a short outage.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +17,7 @@ use crate::key::Key;
 use crate::lease::clock::Moment;
 use crate::lease::release::ReleaseJob;
 use crate::lease::shared::{Grant, SharedLease};
-use crate::lease::terms::Terms;
+use crate::lease::spec::Spec;
 use crate::manager::LockManager;
 use crate::store::{Acquired, Claim, RETRY_DELAY, StoreError, retry_delay};
 use crate::token::Token;
@@ -56,12 +60,11 @@ impl Failure {
 }
 
 /// A valid request, and the attempts that it makes.
+#[derive(Clone, Copy)]
 pub(crate) struct Attempts<'a> {
     pub(crate) manager: &'a LockManager,
     pub(crate) key: &'a Key,
-    pub(crate) template: Option<&'static str>,
-    pub(crate) terms: Terms,
-    pub(crate) fenced: bool,
+    pub(crate) spec: &'a Spec,
     pub(crate) started: Instant,
     /// When the wait ends; `None`: never.
     pub(crate) wait_until: Option<Instant>,
@@ -69,11 +72,11 @@ pub(crate) struct Attempts<'a> {
 
 impl Attempts<'_> {
     /// Makes attempts until the store has granted the lock or refused it for good. The retries take
-    /// no longer than [`MAX_OVERRUN`] beyond the wait.
-    pub(crate) async fn run(&self) -> Result<LockGuard, LockError> {
+    /// no longer than [`MAX_OVERRUN`] beyond the wait. An outage at the first attempt counts from `since`.
+    pub(crate) async fn run(&self, since: Instant) -> Result<LockGuard, LockError> {
         self.manager.start().map_err(|error| self.failed(error))?;
         if self.manager.store().has_queue() || !self.can_wait() {
-            self.compete(self.started).await
+            self.compete(since).await
         } else {
             Box::pin(self.compete_in_turn()).await
         }
@@ -103,7 +106,6 @@ impl Attempts<'_> {
         result
     }
 
-    /// An outage at the first attempt counts from `since`.
     async fn compete(&self, since: Instant) -> Result<LockGuard, LockError> {
         match self.attempt_until_failure().await? {
             Ok(guard) => Ok(guard),
@@ -198,31 +200,31 @@ impl Attempts<'_> {
 
     /// Makes one attempt, after `earlier` ones that ended with [`Attempted::Again`].
     async fn attempt(&self, earlier: u32) -> Result<Attempted, LockError> {
-        let Self { manager, key, template, terms, fenced, started, wait_until } = *self;
+        let Self { manager, key, spec, started, wait_until } = *self;
         // Each attempt has its own token, because an abandoned request may still arrive.
         let token = Token::random().map_err(|error| self.failed(error))?;
-        let max_outage = self.max_outage();
-        let claim =
-            Claim::new(key.clone(), token, terms.ttl, wait_until, earlier, fenced, max_outage);
+        let mut claim =
+            Claim::new(key.clone(), token, spec.terms.ttl, wait_until, self.max_outage());
+        (claim.attempt, claim.fenced, claim.limit) = (earlier, spec.fenced, spec.limit);
         let clock = manager.watchdog().clock();
         let begun = Moment::now(clock);
         let attempt = Attempt { request: self, claim: &claim, open: true };
         let (error, late) = match manager.store().acquire(&claim).await {
             Ok(Acquired::Granted { sent, fence, contended }) => {
-                let fence = fence.filter(|_| fenced);
+                let fence = fence.filter(|_| spec.fenced);
                 let grant = Grant { token, fence, contended, sent: begun.convert(sent), clock };
                 let meter = Arc::clone(manager.meter());
-                let lease = SharedLease::new(key.clone(), template, grant, terms, started, meter);
+                let lease = Arc::new(SharedLease::new(key.clone(), spec, grant, started, meter));
                 if !lease.is_overdue() {
-                    let guard = LockGuard::new(manager.clone(), Arc::new(lease));
+                    let guard = LockGuard::new(manager.clone(), lease);
                     attempt.settle();
                     if claim.has_waited() {
-                        let waited = now() - started;
+                        let (template, waited) = (spec.template, now() - started);
                         tracing::debug!(key = %key.logged(), template, ?waited, "handed over");
                     }
                     return Ok(Attempted::Granted(guard));
                 }
-                let ttl = terms.ttl;
+                let ttl = spec.terms.ttl;
                 let error = format!("the reply came after the lease of {ttl:?} had run out");
                 (StoreError::Unknown(error.into()), true)
             }
@@ -260,7 +262,7 @@ impl Attempts<'_> {
     }
 
     /// Whether the wait has not ended, and there are timers for it.
-    fn can_wait(&self) -> bool {
+    pub(super) fn can_wait(&self) -> bool {
         self.has_time_for(Duration::ZERO) && runtime_with_timers().is_ok()
     }
 
@@ -273,7 +275,7 @@ impl Attempts<'_> {
         self.wait_until.is_none_or(|until| now() + delay < until)
     }
 
-    fn failed(&self, source: StoreError) -> LockError {
+    pub(super) fn failed(&self, source: StoreError) -> LockError {
         self.manager.unavailable(Some(self.key.clone()), Step::Acquire, source)
     }
 }
@@ -304,12 +306,20 @@ impl Attempt<'_> {
         if self.claim.footprint.is_empty() {
             return;
         }
-        let Attempts { manager, key, template, terms, started, .. } = *self.request;
+        let Attempts { manager, key, spec: &Spec { template, terms, .. }, started, .. } =
+            *self.request;
         let waited = now() - started;
         let release = self.claim.abandon();
         let until = now() + terms.ttl;
         // Before the events, because a subscriber may panic.
-        manager.watchdog().release(ReleaseJob { release, template, waited, until, first });
+        manager.watchdog().release(ReleaseJob {
+            release,
+            record: None,
+            template,
+            waited,
+            until,
+            first,
+        });
         tracing::info!(key = %key.logged(), template, ?waited, "abandoned");
         manager.meter().abandoned(template);
     }

@@ -54,13 +54,12 @@ struct Contact {
 }
 
 impl Claim {
+    /// The first attempt of a request for a plain lock.
     pub(crate) fn new(
         key: Key,
         token: Token,
         ttl: Duration,
         wait_until: Option<Instant>,
-        attempt: u32,
-        fenced: bool,
         max_outage: Duration,
     ) -> Self {
         let (footprint, keeper, key_error, contact) = Default::default();
@@ -69,8 +68,8 @@ impl Claim {
             token,
             ttl,
             wait_until,
-            attempt,
-            fenced,
+            attempt: 0,
+            fenced: false,
             limit: Limit::ONE,
             max_outage,
             footprint,

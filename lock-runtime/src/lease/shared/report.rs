@@ -1,0 +1,118 @@
+//! The span, the log events and the metrics of a lease.
+
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tracing::Span;
+use tracing::span::Entered;
+
+use super::SharedLease;
+use crate::clock::now;
+use crate::error::LossCause;
+use crate::fence::Fence;
+use crate::store::StoreError;
+
+impl SharedLease {
+    fn held_for(&self) -> Duration {
+        now() - self.granted
+    }
+
+    /// Enters the span of the hold, until the returned value is dropped.
+    pub(crate) fn enter(&self) -> Option<Entered<'_>> {
+        self.span.get().map(Span::enter)
+    }
+
+    /// Counts the lock as no longer held, once.
+    pub(super) fn count_end(&self) {
+        if self.is_counted.swap(false, Ordering::Relaxed) {
+            self.meter.hold_ended(self.template, self.granted);
+        }
+    }
+
+    pub(super) fn report_grant(&self) {
+        self.is_counted.store(true, Ordering::Relaxed);
+        let _ = self.span.set(tracing::info_span!("lock.hold", template = self.template));
+        self.meter.hold_began(self.template);
+        let Self { key, template, waited, token, fence, .. } = self;
+        let fence = fence.map(Fence::get);
+        tracing::debug!(key = %key.logged(), template, ?waited, %token, fence, "acquired");
+    }
+
+    /// Reports an event in the span of the hold.
+    fn report(&self, event: impl FnOnce()) {
+        contain_panic(|| {
+            let _entered = self.enter();
+            event();
+        });
+    }
+
+    /// `margin` is what was left of the lease when the renewal was confirmed.
+    pub(crate) fn report_renewal(&self, margin: Duration) {
+        let Self { key, template, waited, .. } = self;
+        let held = self.held_for();
+        self.report(|| {
+            self.meter.renewed(*template, Some(margin));
+            if margin < self.terms.ttl / 10 {
+                tracing::warn!(key = %key.logged(), template, ?waited, ?held, ?margin, "renewed late");
+            } else {
+                tracing::debug!(key = %key.logged(), template, ?waited, ?held, ?margin, "renewed");
+            }
+        });
+    }
+
+    pub(crate) fn report_failed_renewal(&self, error: &StoreError, store: &str) {
+        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
+        self.report(|| {
+            self.meter.renewed(*template, None);
+            tracing::warn!(
+                key = %key.logged(), template, ?waited, ?held, store, %error,
+                "renewal failed, will be retried"
+            );
+        });
+    }
+
+    /// Stops the holder and logs the loss.
+    pub(crate) fn stop_holder(&self, cause: LossCause) {
+        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
+        contain_panic(|| self.ended.notify_waiters());
+        self.report(|| {
+            self.meter.lost(*template, cause);
+            self.count_end();
+            tracing::warn!(key = %key.logged(), template, ?waited, ?held, %cause, "lost");
+        });
+    }
+
+    pub(crate) fn report_release(&self) {
+        let Self { key, template, waited, .. } = self;
+        self.report(|| {
+            tracing::debug!(key = %key.logged(), template, ?waited, held = ?self.held_for(), "released");
+        });
+    }
+
+    pub(crate) fn report_unconfirmed_release(&self) {
+        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
+        self.report(|| {
+            tracing::warn!(
+                key = %key.logged(), template, ?waited, ?held,
+                "released, but whether the lock was held to the end is unknown"
+            );
+        });
+    }
+
+    pub(crate) fn report_failed_release(&self, error: &StoreError, store: &str) {
+        let (Self { key, template, waited, .. }, held) = (self, self.held_for());
+        self.report(|| {
+            tracing::warn!(
+                key = %key.logged(), template, ?waited, ?held, store, %error,
+                "release failed, will be retried in the background"
+            );
+        });
+    }
+}
+
+/// Runs code of the application, such as a subscriber of events. If it panics, other leases still have to be renewed, and
+/// other holders to be stopped.
+fn contain_panic(work: impl FnOnce()) {
+    let _ = panic::catch_unwind(AssertUnwindSafe(work));
+}

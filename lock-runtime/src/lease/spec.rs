@@ -1,0 +1,60 @@
+//! [`Spec`]: what a request asks of each of its leases.
+
+use std::time::Duration;
+
+use super::terms::Terms;
+use crate::store::{Limit, Store};
+
+const DEFAULT_TTL: Duration = Duration::from_secs(30);
+/// For how long the record of `once` can be kept.
+const MAX_ONCE: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+
+/// The options of a request, apart from its keys and its wait.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Spec {
+    /// The template of the key, such as `order:<id>`.
+    pub(crate) template: Option<&'static str>,
+    pub(crate) terms: Terms,
+    pub(crate) limit: Limit,
+    pub(crate) fenced: bool,
+    /// For how long a success is recorded.
+    pub(crate) once: Option<Duration>,
+}
+
+impl Default for Spec {
+    fn default() -> Self {
+        let terms =
+            Terms { ttl: DEFAULT_TTL, renew: true, max_hold: None, min_hold: Duration::ZERO };
+        Self { template: None, terms, limit: Limit::ONE, fenced: false, once: None }
+    }
+}
+
+impl Spec {
+    /// The first option that is out of range, contradicts another one, or is beyond the store, if any.
+    pub(crate) fn error(&self, store: &dyn Store) -> Option<String> {
+        let unsupported =
+            |option| Some(format!("the store {} does not support `{option}`", store.name()));
+        if self.limit != Limit::ONE {
+            let option = if self.limit == Limit::SHARED { "shared" } else { "permits" };
+            let exclusive = [
+                ("fenced", self.fenced),
+                ("min_hold", !self.terms.min_hold.is_zero()),
+                ("once", self.once.is_some()),
+            ];
+            if let Some((other, _)) = exclusive.iter().find(|(_, is_set)| *is_set) {
+                return Some(format!(
+                    "`{other}` needs a single holder, and `{option}` allows several"
+                ));
+            }
+            if !store.has_groups() {
+                return unsupported(option);
+            }
+        }
+        match self.once {
+            Some(Duration::ZERO) => Some("a `once` of zero records nothing".into()),
+            Some(keep) if keep > MAX_ONCE => Some("`once` is longer than 400 days".into()),
+            Some(_) if !store.has_records() => unsupported("once"),
+            _ => self.terms.error(),
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! [`Options`]: a request on its way from its checks to its guard.
+
+use std::slice;
+use std::time::Duration;
+
+use tracing::Instrument as _;
+use tracing::field::display;
+
+use super::attempts::Attempts;
+use super::{keys, once};
+use crate::clock::now;
+use crate::error::LockError;
+use crate::guard::LockGuard;
+use crate::key::Key;
+use crate::lease::spec::Spec;
+use crate::lease::{Lease, reentry};
+use crate::manager::LockManager;
+use crate::text::{SHOWN, printable};
+
+pub(super) struct Options {
+    /// The manager, or the first mistake that was made while the request was built.
+    pub(super) manager: Result<LockManager, LockError>,
+    /// The key; of several, the first.
+    pub(super) key: Key,
+    /// The keys of [`LockManager::lock_all`], sorted and distinct; otherwise empty.
+    pub(super) keys: Vec<Key>,
+    /// How long to wait while the lock is busy; `None`: without a limit.
+    pub(super) wait: Option<Duration>,
+    pub(super) spec: Spec,
+    /// The view that the holder has before the grant.
+    pub(super) lease: Option<Lease>,
+}
+
+impl Options {
+    pub(super) async fn acquire(self: Box<Self>) -> Result<LockGuard, LockError> {
+        let (key, spec) = (&self.key, &self.spec);
+        let failed = |error, waited| {
+            report_failure(&error, key, spec.template, waited);
+            error
+        };
+        let manager = match self.manager {
+            Ok(ref manager) => manager,
+            Err(error) => return Err(failed(error, Duration::ZERO)),
+        };
+        let _in_use = manager.activity().add_request();
+        self.check(manager).map_err(|error| failed(error, Duration::ZERO))?;
+
+        let started = now();
+        let wait_until = self.wait.and_then(|limit| started.checked_add(limit));
+        let attempts = Attempts { manager, key, spec, started, wait_until };
+        let waiting = manager.meter().request(spec.template, started);
+        let span = tracing::info_span!("lock.acquire", template = spec.template);
+        let result = tokio::select! {
+            biased;
+            result = self.take(&attempts).instrument(span) => result,
+            error = manager.activity().closed() => Err(error),
+        };
+        waiting.end(&result);
+        let guard = result.map_err(|error| failed(error, now() - started))?;
+        guard.begin(self.lease.as_ref());
+        manager.check_open()?; // it may have been shut down in the meantime
+        Ok(guard)
+    }
+
+    /// The rare ways are boxed, because they would be part of the future of each request.
+    async fn take(&self, attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
+        if self.keys.len() > 1 {
+            Box::pin(keys::acquire(attempts, &self.keys)).await
+        } else if self.spec.once.is_some() {
+            Box::pin(once::acquire(attempts)).await
+        } else {
+            attempts.run(attempts.started).await
+        }
+    }
+
+    /// Fails if the request can never succeed.
+    fn check(&self, manager: &LockManager) -> Result<(), LockError> {
+        let keys = if self.keys.is_empty() { slice::from_ref(&self.key) } else { &self.keys };
+        for key in keys {
+            if let Some(reason) = key.error().or_else(|| manager.store().key_error(key)) {
+                return Err(LockError::invalid_key(key.clone(), reason));
+            }
+        }
+        if let Some(reason) = self.spec.error(manager.store()) {
+            return Err(LockError::invalid_option(self.key.clone(), reason));
+        }
+        manager.check_process()?;
+        manager.check_open()?;
+        match keys.iter().find(|key| reentry::holds(manager.id(), key)) {
+            Some(key) => Err(LockError::AlreadyHeld { key: key.clone() }),
+            None => Ok(()),
+        }
+    }
+}
+
+fn report_failure(error: &LockError, key: &Key, template: Option<&'static str>, waited: Duration) {
+    let key = error.key().unwrap_or(key);
+    match error {
+        LockError::Done { .. } => {
+            tracing::debug!(key = %key.logged(), template, ?waited, "already done")
+        }
+        LockError::Busy { holder, retry_after, .. } => {
+            let holder = holder.as_deref().map(|holder| display(printable(holder, SHOWN)));
+            tracing::debug!(key = %key.logged(), template, ?waited, holder, ?retry_after, "busy");
+        }
+        error => tracing::warn!(key = %key.logged(), template, ?waited, %error, "acquire failed"),
+    }
+}
