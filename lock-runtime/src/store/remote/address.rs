@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use percent_encoding::percent_decode_str;
+
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use super::authority;
 
@@ -30,20 +32,8 @@ pub(crate) fn host_and_port(text: &str, default_port: u16) -> Result<(String, u1
 
 /// Decodes `%41`. A `%` without two hexadecimal digits stands for itself.
 pub(crate) fn decode(text: &str) -> Result<String, String> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (mut decoded, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
-    while let [byte, after @ ..] = rest {
-        let escaped = match after {
-            [high, low, after @ ..] if *byte == b'%' => {
-                digit(*high).zip(digit(*low)).map(|(high, low)| (high * 16 + low, after))
-            }
-            _ => None,
-        };
-        let (byte, after) = escaped.unwrap_or((*byte, after));
-        decoded.push(byte);
-        rest = after;
-    }
-    String::from_utf8(decoded).map_err(|_| "a percent-encoded part is not UTF-8".into())
+    let decoded = percent_decode_str(text).decode_utf8();
+    Ok(decoded.map_err(|_| "a percent-encoded part is not UTF-8")?.into_owned())
 }
 
 /// A URL that names the members of a group: `scheme://user:password@host:port,host:port/path`.
