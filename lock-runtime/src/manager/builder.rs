@@ -6,11 +6,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::clock::{now, timed_out};
 use crate::error::{LockError, Step};
 #[cfg(feature = "redis")]
 use crate::fence::Fence;
 use crate::manager::LockManager;
-use crate::store::Store;
 use crate::store::memory::MemoryStore;
 use crate::store::options::Options;
 #[cfg(feature = "redis")]
@@ -18,8 +18,8 @@ use crate::store::redis;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
 use crate::store::remote::credentials::Credentials;
 use crate::store::url;
+use crate::store::{Store, StoreError};
 
-/// How long connecting, or waiting for a reply, may take by default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl LockManager {
@@ -84,13 +84,22 @@ impl Builder {
         Self { options: Options::new(DEFAULT_TIMEOUT), key_prefix: Box::default() }
     }
 
-    /// How long connecting to the store, or waiting for its reply, may take: one second by default,
+    /// How long a call waits for a silent store, connected or not: one second by default,
     /// at least 10 ms, at most one minute.
     ///
     /// It limits the silence of a connection. While the store replies to others, a request of a burst may take 30
     /// times as long, and 100,000 may wait for one connection; beyond that, they fail as overloaded.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = timeout.clamp(Duration::from_millis(10), Duration::from_secs(60));
+        self
+    }
+
+    /// How long connecting may take, such as to a database that has to wake up: ten times the
+    /// [timeout](Self::timeout) by default, at least one timeout, at most ten minutes.
+    ///
+    /// [`connect`](Self::connect) waits this long for a silent store, rounded up to whole timeouts.
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.options.connect_timeout = Some(timeout);
         self
     }
 
@@ -217,9 +226,14 @@ impl Builder {
     ///
     /// Cancel safe: nothing is left open.
     pub async fn connect(self, endpoint: impl Into<Endpoint>) -> Result<LockManager, LockError> {
+        let deadline = now() + self.options.connect_limit();
         let manager = self.connect_lazy(endpoint)?;
         let failed = |source| manager.unavailable(None, Step::Connect, source);
-        manager.store().verify().await.map_err(failed)?;
+        while let Err(error) = manager.store().verify().await {
+            if !is_silence(&error) || now() >= deadline {
+                return Err(failed(error));
+            }
+        }
         // The thread follows the sentinels, so that the first lock does not go to a replaced
         // master.
         manager.start().map_err(failed)?;
@@ -258,6 +272,15 @@ impl Builder {
         self.options.warn_about_ignored("custom");
         LockManager::new(Arc::new(store), self.options.timeout, self.key_prefix)
     }
+}
+
+/// Whether a server has not replied yet. Only the text shows it, because an error may combine those of
+/// several servers.
+fn is_silence(error: &StoreError) -> bool {
+    let text = error.to_string();
+    let has_timed_out =
+        ["no connection", "no reply"].iter().any(|what| text.contains(&timed_out(what)));
+    has_timed_out && !matches!(error, StoreError::Refused(_))
 }
 
 /// Where locks are kept: a URL or, with the feature `redis`, a `redis::Client` with settings that a

@@ -11,11 +11,16 @@ use super::remote::credentials::Credentials;
 #[cfg(feature = "redis")]
 use crate::error::LockError;
 
+/// How long connecting may take by default, in timeouts.
+const CONNECT_TIMEOUTS: u32 = 10;
+const MAX_CONNECT_LIMIT: Duration = Duration::from_secs(600);
+
 /// The options of all stores.
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
-    /// How long connecting, or waiting for a reply, may take.
+    /// How long a caller waits for a silent server.
     pub(crate) timeout: Duration,
+    pub(crate) connect_timeout: Option<Duration>,
     /// The login of each new connection, in place of that of the URL.
     #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
     pub(crate) credentials: Option<Credentials>,
@@ -31,6 +36,7 @@ impl Options {
     pub(crate) fn new(timeout: Duration) -> Self {
         Self {
             timeout,
+            connect_timeout: None,
             #[cfg(any(
                 feature = "redis",
                 feature = "postgres",
@@ -45,6 +51,12 @@ impl Options {
             #[cfg(feature = "redis")]
             redis: RedisOptions::default(),
         }
+    }
+
+    /// Returns how long connecting may take.
+    pub(crate) fn connect_limit(&self) -> Duration {
+        let limit = self.connect_timeout.unwrap_or(self.timeout * CONNECT_TIMEOUTS);
+        limit.min(MAX_CONNECT_LIMIT).max(self.timeout)
     }
 
     /// Logs a warning for each option that is set, and has no effect on this kind of store.

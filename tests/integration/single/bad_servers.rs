@@ -29,7 +29,7 @@ fn all_texts(error: &LockError) -> String {
 /// Returns the error of connecting, which comes within three timeouts and contains no `secrets`.
 async fn refused(url: &str, secrets: &[&str]) -> LockError {
     let began = Instant::now();
-    let connecting = LockManager::builder().timeout(TIMEOUT).connect(url);
+    let connecting = LockManager::builder().timeout(TIMEOUT).connect_timeout(TIMEOUT).connect(url);
     let error = timeout(SOON, connecting).await.expect("connecting ends").expect_err(url);
     assert!(began.elapsed() < TIMEOUT * 3 + ms(500), "{url}: {:?}", began.elapsed());
     let texts = all_texts(&error);
@@ -293,8 +293,8 @@ async fn times_out_after_a_second_by_default() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let began = Instant::now();
     let url = format!("redis://{}", silent.local_addr().unwrap());
-    let error =
-        timeout(SOON, LockManager::connect(url)).await.expect("connecting ends").unwrap_err();
+    let locks = LockManager::builder().connect_lazy(url).unwrap();
+    let error = timeout(SOON, locks.lock("k")).await.expect("the call ends").unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     assert!(began.elapsed() > ms(900) && began.elapsed() < SOON, "{:?}", began.elapsed());
 }
