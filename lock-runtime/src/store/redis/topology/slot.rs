@@ -3,6 +3,11 @@
 
 use std::sync::LazyLock;
 
+use crc::{CRC_16_XMODEM, Crc};
+
+/// The checksum that the Redis Cluster specification demands.
+static CRC: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+
 /// A slot of the key space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Slot(u16);
@@ -16,7 +21,7 @@ impl Slot {
 
     /// Returns the slot of a key: of its hash tag if it has one, or else of the whole key.
     pub(crate) fn of(key: &str) -> Self {
-        Self(crc16(0, hash_tag(key).unwrap_or(key).as_bytes()) % Self::COUNT)
+        Self(CRC.checksum(hash_tag(key).unwrap_or(key).as_bytes()) % Self::COUNT)
     }
 
     pub(crate) fn number(self) -> u16 {
@@ -33,7 +38,9 @@ impl Slot {
             while missing > 0 {
                 let number = crcs.len();
                 let prefix = if number < 10 { 0 } else { crcs[number / 10] };
-                let crc = crc16(prefix, &[b"0123456789"[number % 10]]);
+                let mut digest = CRC.digest_with_initial(prefix);
+                digest.update(&[b"0123456789"[number % 10]]);
+                let crc = digest.finalize();
                 crcs.push(crc);
                 let tag = &mut tags[usize::from(crc % Slot::COUNT)];
                 if tag.is_none() {
@@ -53,34 +60,6 @@ pub(crate) fn hash_tag(key: &str) -> Option<&str> {
     (!tag.is_empty()).then_some(tag)
 }
 
-/// Extends the CRC of a prefix by some bytes. It is the CRC of XMODEM, as the Redis Cluster
-/// specification demands.
-fn crc16(prefix: u16, bytes: &[u8]) -> u16 {
-    bytes.iter().fold(prefix, |crc, byte| {
-        let [high, low] = crc.to_be_bytes();
-        u16::from(low) << 8 ^ CRCS[usize::from(high ^ byte)]
-    })
-}
-
-/// The CRC of each single byte.
-const CRCS: [u16; 256] = {
-    let mut crcs = [0; 256];
-    let mut byte = 0;
-    loop {
-        let mut crc = u16::from_be_bytes([byte, 0]);
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
-            bit += 1;
-        }
-        crcs[byte as usize] = crc;
-        if byte == u8::MAX {
-            break crcs;
-        }
-        byte += 1;
-    }
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,13 +67,13 @@ mod tests {
     /// Compares with the check value of the specification, and with slots that a server reported.
     #[test]
     fn slots_equal_those_of_redis() {
-        assert_eq!(crc16(0, b"123456789"), 0x31C3);
+        assert_eq!(CRC.checksum(b"123456789"), 0x31C3);
         let slots = [("", 0), ("foo", 12_182), ("{foo}bar", 12_182), ("order:42", 8_691)];
         for (key, slot) in slots {
             assert_eq!(Slot::of(key), Slot(slot), "{key}");
         }
-        assert_eq!(Slot::of("a{}b"), Slot(crc16(0, b"a{}b") % Slot::COUNT));
-        assert_eq!(Slot::of("}{"), Slot(crc16(0, b"}{") % Slot::COUNT));
+        assert_eq!(Slot::of("a{}b"), Slot(CRC.checksum(b"a{}b") % Slot::COUNT));
+        assert_eq!(Slot::of("}{"), Slot(CRC.checksum(b"}{") % Slot::COUNT));
     }
 
     #[test]
