@@ -52,6 +52,11 @@ pub(crate) fn key_error(key: &Key, reserved: &[&str]) -> Option<String> {
     collides.then(|| "the store keeps its own data under this name".to_owned())
 }
 
+/// Returns the key of the record that the work of a lock is done.
+pub(crate) fn record(key: &Key) -> String {
+    namespaced(key.as_str(), "done")
+}
+
 /// Returns the fence counter in the slot of a key.
 fn counter(key: &str) -> String {
     format!("{COUNTERS}{{{}}}", Slot::of(key).tag())
@@ -64,8 +69,13 @@ fn helper(key: &str, name: &str) -> String {
         Some(tag) if tag.len() + 2 != key.len() => [key, ":", name].concat(),
         None if !key.contains('}') => ["{", key, "}:", name].concat(),
         // `{a}` would share its helpers with `a`; other keys have unusual braces.
-        _ => format!("lock-runtime:{name}:{{{}}}:{key}", Slot::of(key).tag()),
+        _ => namespaced(key, name),
     }
+}
+
+/// Returns a helper key of a lock below `lock-runtime:`, in the slot of its key.
+fn namespaced(key: &str, name: &str) -> String {
+    format!("lock-runtime:{name}:{{{}}}:{key}", Slot::of(key).tag())
 }
 
 #[cfg(test)]

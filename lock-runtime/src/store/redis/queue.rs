@@ -5,10 +5,12 @@ mod arguments;
 mod contention;
 pub(crate) mod lua;
 mod pending;
+mod record;
 mod release;
 mod word;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 
@@ -16,7 +18,7 @@ use self::contention::Contention;
 use self::pending::Pending;
 use self::word::Word;
 use super::client::config::Config;
-use super::client::connection::PerConnection;
+use super::client::connection::{Connection, PerConnection};
 use super::client::error::ClientError;
 use super::client::pubsub::PushHandler;
 use super::client::script::Script;
@@ -74,6 +76,15 @@ impl QueueStore {
         let (epochs, floor) = (PerConnection::default(), Floor::new(fence_floor));
         let (monitor, contention) = (Monitor::default(), Contention::new());
         Self { name, router, monitor, pending, contention, trusts_messages, epochs, floor }
+    }
+
+    /// Sends a request to the server that keeps a lock.
+    async fn send<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        key: &Key,
+        request: impl Fn(Connection) -> F,
+    ) -> Result<T, ClientError> {
+        self.router.send(key.as_str(), self.router.connection(key.as_str()).await?, request).await
     }
 
     /// Renews the leases of one server with one request, and each lease that a cluster redirects
@@ -143,6 +154,10 @@ impl Store for QueueStore {
         key_error(key, &[])
     }
 
+    fn has_records(&self) -> bool {
+        true
+    }
+
     fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { Ok(self.router.verify(&self.name).await?) })
     }
@@ -199,19 +214,29 @@ impl Store for QueueStore {
 
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
         Box::pin(async {
-            let connection = self.router.connection(key.as_str()).await?;
             let query = async |connection| inspect::query(&connection, key).await;
-            let content = self.router.send(key.as_str(), connection, query).await?;
+            let content = self.send(key, query).await?;
             Ok(content.and_then(|(content, expires_in)| word::holder(content, expires_in)))
         })
+    }
+
+    fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(async { Ok(self.read_record(key).await?) })
+    }
+
+    fn set_record<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move { Ok(self.write_record(key, keep).await?) })
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {
         Box::pin(async {
             let keys = Keys::of(key);
-            let connection = self.router.connection(key.as_str()).await?;
             let query = async |connection| inspect::queue(&connection, &keys, word::is_word).await;
-            let words = self.router.send(key.as_str(), connection, query).await?;
+            let words = self.send(key, query).await?;
             let tokens = words.iter().filter_map(|word| Word::token(word));
             Ok(tokens.map(|token| token.to_string().into()).collect())
         })
