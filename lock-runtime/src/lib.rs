@@ -69,7 +69,9 @@ pub mod internals {
     }
     pub mod scripts {
         pub use crate::store::redis::leases::RENEW;
-        pub use crate::store::redis::queue::lua::{ACQUIRE, RELEASE, UNLOCK};
+        pub use crate::store::redis::queue::lua::{
+            ACQUIRE, GROUP_ACQUIRE, GROUP_RELEASE, GROUP_RENEW, RELEASE, UNLOCK,
+        };
     }
     pub mod waiter {
         pub use crate::store::waiter::{Message, Queued, WaitTerms, Waiter};

@@ -169,7 +169,7 @@ async fn narrow<T: FromRedisValue>(
     Ok(())
 }
 
-fn parse<T: FromRedisValue>(reply: Value) -> Result<T, ClientError> {
+pub(super) fn parse<T: FromRedisValue>(reply: Value) -> Result<T, ClientError> {
     from_redis_value(reply).map_err(|error| ClientError::unknown(error.to_string()))
 }
 

@@ -2,6 +2,7 @@
 
 use super::topology::slot::{self, Slot};
 use crate::key::Key;
+use crate::store::Limit;
 
 /// The fence counters: one for each slot, because a counter for each lock would stay for ever, and the
 /// keys of a script have to share a slot. The key of a counter ends with a tag of its slot.
@@ -22,17 +23,35 @@ pub(crate) struct Keys {
     queue: String,
     waiting: String,
     fence: String,
+    /// The members of a group, and the limits of the waiters.
+    group: Option<[String; 2]>,
 }
 
 impl Keys {
     pub(crate) fn of(key: &Key) -> Self {
         let fence = counter(key.as_str());
         let helper = |name: &str| helper(key.as_str(), name);
-        Self { key: key.clone(), queue: helper("queue"), waiting: helper("waiting"), fence }
+        Self {
+            key: key.clone(),
+            queue: helper("queue"),
+            waiting: helper("waiting"),
+            fence,
+            group: None,
+        }
     }
 
-    pub(crate) fn all(&self) -> [&str; 4] {
-        [self.key.as_str(), &self.queue, &self.waiting, &self.fence]
+    /// The keys for a claim with this limit. A plain lock declares none of a group, and so needs no permission
+    /// for them.
+    pub(crate) fn with_limit(key: &Key, limit: Limit) -> Self {
+        let group =
+            (limit != Limit::ONE).then(|| [members(key), namespaced(key.as_str(), "limits")]);
+        Self { group, ..Self::of(key) }
+    }
+
+    pub(crate) fn all(&self) -> Vec<&str> {
+        let mut all = vec![self.key.as_str(), &self.queue, &self.waiting, &self.fence];
+        all.extend(self.group.iter().flatten().map(String::as_str));
+        all
     }
 
     pub(crate) fn queue(&self) -> &str {
@@ -50,6 +69,11 @@ pub(crate) fn key_error(key: &Key, reserved: &[&str]) -> Option<String> {
     let key = key.as_str();
     let collides = reserved.contains(&key) || key.starts_with(COUNTERS) && key == counter(key);
     collides.then(|| "the store keeps its own data under this name".to_owned())
+}
+
+/// Returns the key with the members of the group that holds a lock.
+pub(crate) fn members(key: &Key) -> String {
+    namespaced(key.as_str(), "members")
 }
 
 /// Returns the key of the record that the work of a lock is done.
@@ -83,7 +107,8 @@ mod tests {
     use super::*;
 
     fn keys(key: &str) -> Vec<String> {
-        Keys::of(&key.into()).all().map(str::to_owned).into()
+        let keys = Keys::with_limit(&key.into(), Limit::SHARED);
+        keys.all().into_iter().map(str::to_owned).chain([record(&key.into())]).collect()
     }
 
     #[test]

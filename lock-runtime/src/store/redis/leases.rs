@@ -70,8 +70,19 @@ async fn renew<C: AsRef<[u8]>>(
         contents.iter().zip(&ttls).flat_map(|(c, ttl)| [c.as_ref(), ttl.as_bytes()]).collect();
     let calls = keys.chunks(per_script).zip(args.chunks(2 * per_script));
     let calls: Vec<_> = calls.map(|(keys, args)| Call { keys, args }).collect();
+    send(connection, &SCRIPT, &calls, per_script, patience(leases)).await
+}
+
+/// Sends calls of a script that renews `per_script` leases, and returns the result for each lease.
+pub(super) async fn send(
+    connection: &Connection,
+    script: &Script,
+    calls: &[Call<'_>],
+    per_script: usize,
+    patience: Duration,
+) -> Result<Vec<RenewReply>, ClientError> {
     let Written { reply, acknowledgement, .. } =
-        SCRIPT.write_timed(connection, &calls, patience(leases)).await?;
+        script.write_timed(connection, calls, patience).await?;
     let mut results: Vec<_> =
         reply.into_iter().flat_map(|reply| results_of(reply, per_script)).collect();
     // A loss needs no acknowledgement.

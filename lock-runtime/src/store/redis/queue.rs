@@ -3,16 +3,16 @@
 mod acquire;
 mod arguments;
 mod contention;
+mod group;
 pub(crate) mod lua;
 mod pending;
 mod record;
 mod release;
+mod renew;
 mod word;
 
 use std::sync::Arc;
 use std::time::Duration;
-
-use futures_util::future::join_all;
 
 use self::contention::Contention;
 use self::pending::Pending;
@@ -25,13 +25,12 @@ use super::client::script::Script;
 use super::fences::{Floor, ReportedEpoch};
 use super::inspect;
 use super::keys::{Keys, key_error};
-use super::leases;
 use super::topology::monitor::Monitor;
 use super::topology::router::Router;
 use crate::key::Key;
 use crate::store::{
-    Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Standing, Store,
-    StoreError,
+    Acquired, Alarm, BoxFuture, Claim, Holder, Limit, Owned, Release, Renewal, Report, Standing,
+    Store, StoreError,
 };
 use crate::token::connection_name_of;
 
@@ -87,33 +86,6 @@ impl QueueStore {
         self.router.send(key.as_str(), self.router.connection(key.as_str()).await?, request).await
     }
 
-    /// Renews the leases of one server with one request, and each lease that a cluster redirects
-    /// with another.
-    async fn renew_all(&self, leases: &[Renewal], report: &Report<'_>) -> Result<(), ClientError> {
-        let Some(first) = leases.first() else { return Ok(()) };
-        let connection =
-            &self.router.connection_within(first.key.as_str(), leases::patience(leases)).await?;
-        let word = |lease: &Renewal| Word::of(lease.token);
-        let replies = leases::renew_all(connection, leases, word).await?;
-        let mut redirected = Vec::new();
-        for (index, (reply, lease)) in replies.into_iter().zip(leases).enumerate() {
-            match reply {
-                Ok(owned) => report(index, Ok(owned)),
-                Err(error) => redirected.push(async move {
-                    let renew = |connection| async move {
-                        let lease = std::slice::from_ref(lease);
-                        let replies = leases::renew_all(&connection, lease, word).await?;
-                        replies.into_iter().next().unwrap_or_else(|| Err(ClientError::no_reply()))
-                    };
-                    let resent = self.router.resend(lease.key.as_str(), connection, error, renew);
-                    report(index, resent.await.map_err(StoreError::from));
-                }),
-            }
-        }
-        join_all(redirected).await;
-        Ok(())
-    }
-
     async fn find_keys(&self, prefix: &str) -> Result<Vec<Key>, ClientError> {
         let mut keys = Vec::new();
         for connection in self.router.connections().await? {
@@ -154,6 +126,10 @@ impl Store for QueueStore {
         key_error(key, &[])
     }
 
+    fn has_groups(&self) -> bool {
+        true
+    }
+
     fn has_records(&self) -> bool {
         true
     }
@@ -182,6 +158,7 @@ impl Store for QueueStore {
         Box::pin(async {
             let _unsent = self.pending.end_if_unsent(claim);
             if !claim.fenced
+                && claim.limit == Limit::ONE
                 && !self.contention.is_recent(claim.key.as_str())
                 && let Some(granted) = self.take_free(claim).await?
             {
@@ -217,6 +194,13 @@ impl Store for QueueStore {
             let query = async |connection| inspect::query(&connection, key).await;
             let content = self.send(key, query).await?;
             Ok(content.and_then(|(content, expires_in)| word::holder(content, expires_in)))
+        })
+    }
+
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        Box::pin(async {
+            let query = async |connection| group::members(&connection, key).await;
+            Ok(self.send(key, query).await?)
         })
     }
 

@@ -6,18 +6,18 @@ use redis::{Cmd, Value};
 use tokio::time::sleep_until;
 
 use super::word::Word;
-use super::{ACQUIRE, QueueStore};
+use super::{ACQUIRE, QueueStore, group};
 use crate::fence::Fence;
 use crate::jitter::Jitter;
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::error::{ClientError, Kind};
 use crate::store::redis::client::replication::Written;
-use crate::store::redis::client::script::{Call, millis};
+use crate::store::redis::client::script::{Call, Script, millis};
 use crate::store::redis::keys::Keys;
 use crate::store::redis::reply::Acquisition;
 use crate::store::remote::sender::{Lane, Sent};
 use crate::store::waiter::{Message, WaitTerms, Waiter};
-use crate::store::{Acquired, Claim};
+use crate::store::{Acquired, Claim, Limit};
 
 /// The place of a waiter that could not join the queue.
 const NO_PLACE: u64 = 0;
@@ -96,11 +96,13 @@ impl QueueStore {
             let connection = self.router.connection(claim.key.as_str()).await?;
             Box::pin(self.floor.read(&connection)).await?;
         }
-        let (trusts_messages, floor) = (self.trusts_messages, Fence::new(self.floor.get()));
-        let fence_above = fenced.then_some(floor);
+        // A member may be handed a plain word, which its next request turns into a group.
+        let is_plain = claim.limit == Limit::ONE;
+        let trusts_messages = self.trusts_messages && is_plain;
+        let fence_above = fenced.then(|| Fence::new(self.floor.get()));
         let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages };
         let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(claim.token.seed()));
-        let mut expects_grant = fenced;
+        let mut expects_grant = fenced || !is_plain;
         loop {
             let Polled { sent, reply, connection } =
                 self.poll(claim, &waiter, expects_grant).await?;
@@ -218,15 +220,19 @@ impl QueueStore {
             Some(interval) => (millis(interval), connection.inbox().await?),
             None => (String::new(), ""),
         };
-        let (keys, ttl) = (Keys::of(&claim.key), millis(claim.ttl));
+        let (keys, ttl) = (Keys::with_limit(&claim.key, claim.limit), millis(claim.ttl));
         let [epoch, floor] = self.fence_args(&connection);
-        let (word, fenced) = (Word::of(claim.token), if claim.fenced { "1" } else { "0" });
-        let [ttl, interval, inbox, fenced, epoch, floor] =
-            [&ttl, &interval, inbox, fenced, &epoch, &floor].map(str::as_bytes);
-        let args = &[word.as_ref(), ttl, interval, inbox, fenced, epoch, floor];
+        let word = Word::of(claim.token);
+        let (script, terms) = match claim.limit {
+            Limit::ONE => (&ACQUIRE, if claim.fenced { "1" } else { "0" }),
+            limit => (&group::ACQUIRE, &*group::argument(limit)),
+        };
+        let [ttl, interval, inbox, terms, epoch, floor] =
+            [&ttl, &interval, inbox, terms, &epoch, &floor].map(str::as_bytes);
+        let args = &[word.as_ref(), ttl, interval, inbox, terms, epoch, floor];
         let call = Call { keys: &keys.all(), args };
         self.pending.sent(claim.token, &connection);
-        let reply = call_acquire(&connection, claim, call, expects_grant).await;
+        let reply = call_acquire(&connection, claim, script, call, expects_grant).await;
         let reply = reply.and_then(|Sent { at, reply }| Ok((at, Acquisition::read(&reply)?)));
         match &reply {
             Ok((_, Acquisition::Queued(_))) => self.pending.queued(claim.token),
@@ -241,18 +247,19 @@ impl QueueStore {
     }
 }
 
-/// Runs the acquire script. Only a request that expects a grant takes `WAIT` along.
+/// Runs an acquire script. Only a request that expects a grant takes `WAIT` along.
 async fn call_acquire(
     connection: &Connection,
     claim: &Claim,
+    script: &Script,
     call: Call<'_>,
     expects_grant: bool,
 ) -> Result<Sent<Value>, ClientError> {
     let lane = Lane::Acquire(&claim.footprint);
     let written = if expects_grant {
-        ACQUIRE.write(connection, lane, call).await?
+        script.write(connection, lane, call).await?
     } else {
-        ACQUIRE.call(connection, lane, call).await?.into()
+        script.call(connection, lane, call).await?.into()
     };
     acknowledged(connection, written).await
 }

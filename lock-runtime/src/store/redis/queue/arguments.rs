@@ -2,26 +2,29 @@
 
 use std::sync::Mutex;
 
-use super::QueueStore;
 use super::word::Word;
+use super::{QueueStore, group};
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::script::millis;
 use crate::store::redis::reply::NodeEpoch;
-use crate::store::{Release, Standing};
+use crate::store::{Limit, Release, Standing};
 use crate::sync::lock;
 
 impl QueueStore {
-    /// Returns the arguments of `lua/release.lua`.
+    /// Returns the arguments of `lua/release.lua`, or of `lua/group/release.lua`.
     pub(super) fn release_args(&self, connection: &Connection, release: &Release) -> [Vec<u8>; 6] {
         let word = Word::of(release.token).as_ref().to_vec();
-        let keep = release.keep().map_or_else(String::new, millis);
+        let terms = match release.limit {
+            Limit::ONE => release.keep().map_or_else(String::new, millis),
+            limit => group::argument(limit),
+        };
         let standing = match release.standing {
             Standing::Uncontended | Standing::Contended => "",
             Standing::Abandoned => "abandoned",
             Standing::Revoked => "revoked",
         };
         let (inbox, [epoch, floor]) = (connection.inbox_name(), self.fence_args(connection));
-        [word, keep.into(), standing.into(), inbox.into(), epoch.into(), floor.into()]
+        [word, terms.into(), standing.into(), inbox.into(), epoch.into(), floor.into()]
     }
 
     /// Returns the arguments `epoch` and `floor` of the scripts.

@@ -1,7 +1,7 @@
 //! Releasing a lock: with one compare-and-delete, or by a script that hands it over.
 
 use super::word::Word;
-use super::{QueueStore, RELEASE, UNLOCK};
+use super::{QueueStore, RELEASE, UNLOCK, group};
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::error::ClientError;
 use crate::store::redis::client::script::Call;
@@ -9,13 +9,16 @@ use crate::store::redis::keys::Keys;
 use crate::store::redis::leases::release_after;
 use crate::store::redis::reply::owned;
 use crate::store::remote::sender::Lane;
-use crate::store::{Owned, Release, Standing};
+use crate::store::{Limit, Owned, Release, Standing};
 
 impl QueueStore {
     /// Releases a lock that no client waits for, with one command. Returns `None` if the release script has
     /// to decide.
     pub(super) async fn unlock(&self, release: &Release) -> Option<Result<Owned, ClientError>> {
-        if release.standing != Standing::Uncontended || release.keep_until.is_some() {
+        if release.standing != Standing::Uncontended
+            || release.keep_until.is_some()
+            || release.limit != Limit::ONE
+        {
             return None;
         }
         let key = release.key.as_str();
@@ -44,10 +47,12 @@ impl QueueStore {
         release: &Release,
     ) -> Result<Owned, ClientError> {
         let key = release.key.as_str();
+        let script = if release.limit == Limit::ONE { &RELEASE } else { &group::RELEASE };
         let request = async |connection: Connection| {
-            let (keys, args) = (Keys::of(&release.key), self.release_args(&connection, release));
+            let keys = Keys::with_limit(&release.key, release.limit);
+            let args = self.release_args(&connection, release);
             let call = Call { keys: &keys.all(), args: &args.each_ref().map(Vec::as_slice) };
-            owned(&RELEASE.call(&connection, Lane::Release, call).await?.reply)
+            owned(&script.call(&connection, Lane::Release, call).await?.reply)
         };
         let release_on = |connection| self.router.send(key, connection, request);
         release_after(carrier, || self.router.connection(key), release_on).await

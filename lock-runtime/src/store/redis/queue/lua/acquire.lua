@@ -15,17 +15,11 @@ local inbox = ARGV[4] -- empty: none
 local fenced = ARGV[5] -- 1 if the grant needs a fence, else 0
 local epoch, floor = ARGV[6], ARGV[7] -- for `next_fence`
 
-local PROMPT = 8 -- how many waiters poll at the end of a lease: not only the first, because it may be dead
-local POLL_UNNOTIFIED = 100 -- the poll interval if no message will announce the release
-local SLOWER, SLOWEST = 60, 5000 -- by how much each place extends the poll interval, and up to which length
-local KEEP_AGAIN = 10000 -- after how long a request renews the expiry of the queue
-local REMEMBER_OTHERS = 10000 -- for how long a client that does not queue counts as being around
-
 -- Grants the lock to the caller. The word is written last, because a failed script is not rolled back.
 local function grant(is_marked)
   local fence, failure, report = 0, nil, nil
   if fenced == '1' then
-    fence, failure, report = next_fence(counter, time_in_us(), epoch, floor)
+    fence, failure, report = next_fence(counter, clock(), epoch, floor)
   end
   if failure then
     return failure
@@ -49,8 +43,7 @@ if holder == token and not is_kept then
 end
 
 -- A free lock goes to the first waiter, unless it is left free for clients that do not queue.
-local now_us = time_in_us()
-local now = (now_us - now_us % 1000) / 1000
+local now_us, now = clock()
 local waits = poll_in ~= ''
 local free_in = content and lease_left(lock, is_marked)
 if not free_in then
@@ -68,59 +61,11 @@ end
 
 if not waits then
   local is_turn = not content and not holder
-  local first = leave(queue, waiting, token) and is_turn and first_waiter(queue, waiting, now, nil, inbox)
-  if first then
-    notify(first, ' free ' .. free_in)
+  if leave(queue, waiting, token) and (is_turn or holder and string.sub(holder, 1, #GROUP) == GROUP) then
+    -- Behind a group, the next waiter may fit now.
+    notify(first_waiter(queue, waiting, now, nil, inbox), ' free ' .. (is_turn and free_in or 0))
   end
   return {2, holder and string.sub(holder, 3) or content and string.sub(content, 1, 64), free_in}
 end
 
--- Both keys have to be absent, or belong to the lock. Otherwise the caller polls without a place.
-local tail = redis.pcall('ZRANGE', queue, '-1', '-1', 'WITHSCORES')
-if tail.err and not string.find(tail.err, 'WRONGTYPE') then
-  return tail
-end
-local last, kept_for = tail[1], redis.call('PTTL', waiting)
-local owns_queue = not tail.err and (not last or is_token(last))
-local is_fresh = last and kept_for >= KEEP_QUEUE - KEEP_AGAIN and kept_for <= KEEP_QUEUE
-local owns_hash = is_fresh or kept_for == -2
-  or is_own_hash(waiting, kept_for, token) or last and is_own_hash(waiting, kept_for, last)
-if not (owns_queue and owns_hash) then
-  return {1, POLL_UNNOTIFIED, free_in, 0}
-end
-
--- The caller takes a place, or keeps its own. Places are in order of arrival even if the clock goes back.
-local place, rank = last and math.max(now_us, tail[2] + 1) or now_us, 0
-if redis.call('ZADD', queue, 'NX', string.format('%.0f', place), token) == 0 then
-  place, rank = redis.call('ZSCORE', queue, token) + 0, redis.call('ZRANK', queue, token)
-elseif last then
-  rank = redis.call('ZCARD', queue) - 1
-end
-local is_foreign = content and not holder
-if is_foreign or inbox == '' then
-  poll_in = POLL_UNNOTIFIED
-end
-poll_in = math.min(poll_in + SLOWER * rank, SLOWEST)
-local entry = string.format('%.0f %s %s %s', now + 3 * poll_in, ttl, fenced, inbox)
-local written = redis.pcall('HSET', waiting, token, entry)
-if type(written) == 'table' then
-  redis.call('ZREM', queue, token)
-  return written
-end
-if is_foreign then
-  redis.call('HSET', waiting, 'others', now + REMEMBER_OTHERS)
-end
-if not is_fresh then
-  redis.call('PEXPIRE', queue, KEEP_QUEUE)
-  redis.call('PEXPIRE', waiting, KEEP_QUEUE)
-end
-
-if holder and not is_marked then
-  redis.call('APPEND', lock, '!')
-  if free_in >= 0 then
-    redis.call('PEXPIRE', lock, free_in + GRACE)
-  end
-end
--- Only the first waiters poll when the lease of the holder ends: the others would poll in vain, all at the
--- same time.
-return {1, poll_in, rank < PROMPT and free_in or -1, place}
+return join(KEYS, ARGV, fenced, now_us, free_in, content and not holder, holder and not is_marked)

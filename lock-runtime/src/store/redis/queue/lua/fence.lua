@@ -1,11 +1,5 @@
 -- Functions for the fence of a grant. Times are in microseconds.
 
--- Returns the server's time.
-local function time_in_us()
-  local time = redis.call('TIME')
-  return time[1] * 1000000 + time[2]
-end
-
 -- Stores and returns the next fence, or returns nil and the error.
 -- epoch  the number of failovers before this server became the master
 -- floor  every fence is greater than this

@@ -80,9 +80,9 @@ local function first_waiter(queue, waiting, now, caller, own_inbox)
   end
 end
 
--- Sends a message to a waiter.
+-- Sends a message to a waiter, if there is one.
 local function notify(waiter, message)
-  if waiter.inbox ~= '' then
+  if waiter and waiter.inbox ~= '' then
     redis.pcall('PUBLISH', waiter.inbox, waiter.token .. message)
   end
 end
@@ -96,6 +96,14 @@ local function hand_over(keys, waiter, is_marked, now_us, epoch, floor)
   write_word(keys[1], waiter.token, waiter.ttl, is_marked)
   -- The message follows the word, because only the key proves a grant.
   notify(waiter, ' held ' .. place .. ' ' .. (fence and string.format('%.0f', fence) or '0'))
+end
+
+-- Deletes a lock that no client waits for, and its notes.
+local function free(lock, waiting, token)
+  if is_own_hash(waiting, redis.call('PTTL', waiting), token) then
+    redis.call('HDEL', waiting, 'since', 'others', 'turn')
+  end
+  return redis.call('DEL', lock)
 end
 
 -- Returns when waiters poll during a turn; nil if there is none, it is over, or the clock went back.

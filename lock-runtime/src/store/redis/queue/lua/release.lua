@@ -26,6 +26,10 @@ if holder ~= token then
   -- A waiter that leaves a free lock passes it on.
   local passes_on = has_left and (not content or not lease_left(lock, is_marked))
   if not passes_on then
+    if has_left and holder and string.sub(holder, 1, #GROUP) == GROUP then
+      local _, now = clock()
+      notify(first_waiter(queue, waiting, now, nil, inbox), ' free 0') -- the next waiter may fit now
+    end
     return 0
   end
 elseif is_kept and not is_revoked then
@@ -35,8 +39,7 @@ end
 -- Without a mark, no waiter has had a reply.
 local now_us, now, first, since, others
 if is_marked or is_abandoned then
-  now_us = time_in_us()
-  now = (now_us - now_us % 1000) / 1000
+  now_us, now = clock()
   first, since, others = first_waiter(queue, waiting, now, nil, inbox)
 end
 
@@ -56,17 +59,12 @@ if keep ~= '' then
   -- First, because a server without memory refuses `SET`.
   redis.call('PEXPIRE', lock, is_marked and keep + GRACE or keep)
   write_word(lock, token .. '~', keep, is_marked)
-  if first then
-    notify(first, ' free ' .. keep)
-  end
+  notify(first, ' free ' .. keep)
   return 1
 end
 
 if not first then
-  if is_own_hash(waiting, redis.call('PTTL', waiting), token) then
-    redis.call('HDEL', waiting, 'since', 'others', 'turn')
-  end
-  return redis.call('DEL', lock)
+  return free(lock, waiting, token)
 end
 
 local limit = others and others > now and CONTINUOUS_WITH_OTHERS or CONTINUOUS

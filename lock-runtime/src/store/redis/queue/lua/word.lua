@@ -6,6 +6,7 @@
 -- take the lock, and they hand it over: `SET NX` of newcomers would win against the polls of the waiters
 -- whenever a holder dies or keeps the key.
 local GRACE = 1000
+local GROUP = 'w1000000000000-' -- how the token of a group begins: it belongs to no process
 
 -- Returns the token of a word, whether it is kept, and whether it is marked; nothing for any other text.
 local function parse_word(text)

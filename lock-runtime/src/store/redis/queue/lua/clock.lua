@@ -1,0 +1,6 @@
+-- Returns the server's time in microseconds, and in milliseconds.
+local function clock()
+  local time = redis.call('TIME')
+  local now_us = time[1] * 1000000 + time[2]
+  return now_us, (now_us - now_us % 1000) / 1000
+end
