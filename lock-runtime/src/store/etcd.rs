@@ -79,6 +79,10 @@ impl Store for EtcdStore {
         &self.name
     }
 
+    fn has_groups(&self) -> bool {
+        true
+    }
+
     fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async {
             let until = now() + self.sessions.backend.timeout();
@@ -116,6 +120,10 @@ impl Store for EtcdStore {
 
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
         Box::pin(async { Ok(inspect::holder(&self.sessions.backend, key).await?) })
+    }
+
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        Box::pin(async { Ok(inspect::members(&self.sessions.backend, key).await?) })
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {

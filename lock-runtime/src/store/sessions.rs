@@ -1,13 +1,15 @@
 //! [`Sessions`]: the locks of a manager in a store without a ttl for each lock (etcd and ZooKeeper).
 //!
-//! Each claim creates an [entry] in the [queue] of its lock, and the oldest entry holds it. An entry lives as long
-//! as its [session], which it shares with others of the same ttl, so that a renewal costs the same for one lock and
-//! for a thousand. The servers end only whole sessions. Therefore, an entry is registered here from before its
-//! creation until its deletion is confirmed, and the [upkeep] deletes those that have run out.
+//! Each claim creates an [entry] in the [queue] of its lock, and the oldest entry holds it, alone or in a [group].
+//! An entry lives as long as its [session], which it shares with others of the same ttl, so that a renewal costs the
+//! same for one lock and for a thousand. The servers end only whole sessions. Therefore, an entry is registered here
+//! from before its creation until its deletion is confirmed, and the [upkeep] deletes those that have run out.
 
 pub(super) mod backend;
+pub(super) mod blockers;
 pub(super) mod creation;
 pub(super) mod entry;
+pub(super) mod group;
 pub(super) mod path;
 pub(super) mod queue;
 mod seats;
@@ -26,7 +28,7 @@ use self::entry::Entry;
 use self::seats::Seats;
 pub(super) use self::seats::{CAPACITY, Seat};
 use super::remote::error::RemoteError;
-use super::{Acquired, Batching, Claim, Renewal, Report};
+use super::{Acquired, Batching, Claim, Limit, Renewal, Report};
 use crate::clock::now;
 use crate::fence::Fence;
 use crate::sync::lock;
@@ -122,7 +124,7 @@ impl<B: Backend> Sessions<B> {
 }
 
 impl<B: Backend> Pending<'_, B> {
-    /// The outcome of a claim whose entry was the oldest after a request sent at `sent`.
+    /// The outcome of a claim whose entry held the lock after a request sent at `sent`.
     pub(super) fn grant(
         &self,
         claim: &Claim,
@@ -136,7 +138,7 @@ impl<B: Backend> Pending<'_, B> {
         self.entry.hold_for(claim.ttl);
         let sent =
             sent.min(now().checked_sub(session.shortfall(claim.ttl)).ok_or_else(session::ended)?);
-        Ok(Acquired::Granted { sent, fence: fence(created), contended: false })
+        Ok(Acquired::Granted { sent, fence: fence(created, claim.limit), contended: false })
     }
 }
 
@@ -150,7 +152,7 @@ impl<B: Backend> Drop for Pending<'_, B> {
     }
 }
 
-/// The fence of a lock: the number of the transaction that created its entry.
-pub(super) fn fence(created: i64) -> Option<Fence> {
-    created.try_into().ok().map(Fence::new)
+/// The fence of a lock: the number of the transaction that created its entry. Members of a group have none.
+pub(super) fn fence(created: i64, limit: Limit) -> Option<Fence> {
+    created.try_into().ok().filter(|_| limit == Limit::ONE).map(Fence::new)
 }

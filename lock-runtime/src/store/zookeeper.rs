@@ -68,6 +68,10 @@ impl Store for ZooKeeperStore {
         &self.name
     }
 
+    fn has_groups(&self) -> bool {
+        true
+    }
+
     fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { Ok(self.sessions.backend.verify().await?) })
     }
@@ -95,6 +99,10 @@ impl Store for ZooKeeperStore {
 
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
         Box::pin(async { Ok(Inspector::new(&self.sessions).await?.holder(key).await?) })
+    }
+
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        Box::pin(async { Ok(Inspector::new(&self.sessions).await?.members(key).await?) })
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {

@@ -1,5 +1,5 @@
-//! Taking a lock: one transaction creates the key of a claim if the lock is free, or if the claim waits. A waiter
-//! then watches the last key before its own.
+//! Taking a lock: one transaction creates the key of a claim if the lock is free, or if the claim waits or may
+//! join a group. A waiter then watches its [`Blockers`].
 
 use std::time::Instant;
 
@@ -11,10 +11,11 @@ use super::messages::{KeyValue, PutRequest, RangeRequest};
 use super::txn::{Request, TxnRequest, TxnResponse};
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::sender::Lane;
+use crate::store::sessions::blockers::Blockers;
 use crate::store::sessions::entry::Entry;
 use crate::store::sessions::queue::{self, Queued, Rank};
 use crate::store::sessions::{CAPACITY, Sessions, session};
-use crate::store::{Acquired, Claim};
+use crate::store::{Acquired, Claim, Limit};
 
 /// How many keys share a lease at most: a lease with many keys holds up the server when it ends.
 const MAX_KEYS: usize = 1_000;
@@ -25,16 +26,25 @@ pub(super) async fn take(
     store: &str,
 ) -> Result<Acquired, RemoteError> {
     let etcd = &*sessions.backend;
-    let key = etcd.keys.assign(&etcd.directory(claim.key.as_str()));
+    let key = etcd.keys.assign(&etcd.directory(claim.key.as_str()), claim.limit);
+    // The keys of claims that cannot wait could otherwise use up the permits for ever.
+    if !queue::has_time(claim) && matches!(claim.limit.permits(), Some(2..)) {
+        let ahead = RangeRequest::ahead(key.directory(), claim.limit);
+        let ahead = etcd.client().await?.range(Lane::Other, ahead).await?.kvs;
+        if blockers(&ahead, claim.limit).is_some() {
+            return Ok(Acquired::busy(inspect::holder(etcd, &claim.key).await?));
+        }
+    }
     let reserved = sessions.seat(claim.ttl, key.as_ref().len().max(CAPACITY / MAX_KEYS)).await?;
     let pending = sessions.register(claim.token, key, reserved);
     let (sent, reply) = join(etcd, &pending.entry, claim).await?;
     if !reply.has_put() {
-        return Ok(Acquired::busy(inspect::describe(etcd, reply.into_first()).await?));
+        return Ok(Acquired::busy(inspect::describe(etcd, reply.into_keys().pop()).await?));
     }
-    let place = Place { etcd, entry: &pending.entry, revision: reply.revision() };
-    let (sent, rank) = queue::wait(&place, claim, store, (sent, Ok(rank_in(reply)))).await?;
-    if rank == Rank::First {
+    let place =
+        Place { etcd, entry: &pending.entry, limit: claim.limit, revision: reply.revision() };
+    let (sent, rank) = queue::wait(&place, claim, store, (sent, Ok(place.rank_in(reply)))).await?;
+    if rank == Rank::Admitted {
         return pending.grant(claim, sent, place.revision);
     }
     sessions.delete(&pending.entry).await?;
@@ -44,7 +54,7 @@ pub(super) async fn take(
     Ok(Acquired::busy(inspect::holder(etcd, &claim.key).await?))
 }
 
-/// Sends the first request. If the lock is busy, its reply has the key ahead of a waiter, or else the holder's.
+/// Sends the first request. If the lock is busy, its reply has the keys ahead of the new one, or else the holder's.
 async fn join(
     etcd: &Etcd,
     entry: &Entry<Etcd>,
@@ -53,8 +63,8 @@ async fn join(
     let (key, directory) = (entry.name.as_ref().into(), entry.name.directory());
     let (value, lease) = (entry.token.as_bytes().to_vec(), entry.session().handle);
     let put = Request::Put(PutRequest { key, value, lease });
-    let or_else = if queue::has_time(claim) {
-        vec![Request::Range(RangeRequest::newest(directory)), put.clone()]
+    let or_else = if queue::has_time(claim) || claim.limit != Limit::ONE {
+        vec![Request::Range(RangeRequest::ahead(directory, claim.limit)), put.clone()]
     } else {
         vec![Request::Range(RangeRequest::oldest(directory))]
     };
@@ -73,16 +83,24 @@ async fn join(
 struct Place<'a> {
     etcd: &'a Etcd,
     entry: &'a Entry<Etcd>,
+    limit: Limit,
     /// When the key was created, which decides about the order.
     revision: i64,
 }
 
-/// The last key before a place, and the revision in which that was true.
-type Ahead = (KeyValue, i64);
+/// The keys that keep a place waiting, and the revision in which that was true.
+type Ahead = (Blockers<Vec<u8>>, i64);
 
-fn rank_in(reply: TxnResponse) -> Rank<Ahead> {
-    let revision = reply.revision();
-    reply.into_first().map_or(Rank::First, |ahead| Rank::Behind((ahead, revision)))
+impl Place<'_> {
+    fn rank_in(&self, reply: TxnResponse) -> Rank<Ahead> {
+        let revision = reply.revision();
+        blockers(&reply.into_keys(), self.limit)
+            .map_or(Rank::Admitted, |ahead| Rank::Behind((ahead, revision)))
+    }
+}
+
+fn blockers(ahead: &[KeyValue], own: Limit) -> Option<Blockers<Vec<u8>>> {
+    Blockers::among(ahead.iter().map(|place| (&*place.key, place.limit())), own)
 }
 
 impl Queued for Place<'_> {
@@ -90,15 +108,17 @@ impl Queued for Place<'_> {
 
     async fn rank(&self) -> Result<Rank<Ahead>, RemoteError> {
         let Entry { name, token, .. } = self.entry;
-        let newest = RangeRequest::newest(name.directory());
-        let ahead = RangeRequest { max_create_revision: self.revision - 1, ..newest };
+        let ahead = RangeRequest::ahead(name.directory(), self.limit);
+        let ahead = RangeRequest { max_create_revision: self.revision - 1, ..ahead };
         let request = TxnRequest::if_owned(name.as_ref(), *token, Request::Range(ahead));
         let reply = self.etcd.client().await?.read(request).await?;
-        Ok(if reply.succeeded { rank_in(reply) } else { Rank::Gone })
+        Ok(if reply.succeeded { self.rank_in(reply) } else { Rank::Gone })
     }
 
-    async fn watch(&self, (ahead, revision): &Ahead) -> Result<(), RemoteError> {
-        let keys = [&ahead.key, self.entry.name.as_ref().as_bytes()];
-        self.etcd.client().await?.deleted(&keys, *revision).await
+    async fn watch(&self, (mut ahead, revision): Ahead) -> Result<(), RemoteError> {
+        let (own, mut keys) = (self.entry.name.as_ref().as_bytes(), ahead.names());
+        keys.push(own.to_vec());
+        let is_last = |key| key == own || !ahead.block_without(&key);
+        self.etcd.client().await?.deleted(keys, revision, is_last).await
     }
 }

@@ -150,24 +150,29 @@ impl Client {
         Ok(Duration::from_secs(ttl.try_into().unwrap_or(0)))
     }
 
-    /// Waits until one of these keys is deleted after `revision`.
-    pub(super) async fn deleted(&self, keys: &[&[u8]], revision: i64) -> Result<(), RemoteError> {
-        let watch = |key: &&[u8]| {
-            let (key, start_revision) = (key.to_vec(), revision + 1);
+    /// Reports the deletions of these keys after `revision` to `is_last`, until it returns true.
+    pub(super) async fn deleted(
+        &self,
+        keys: Vec<Vec<u8>>,
+        revision: i64,
+        mut is_last: impl FnMut(Vec<u8>) -> bool,
+    ) -> Result<(), RemoteError> {
+        let watch = |key| {
+            let start_revision = revision + 1;
             WatchRequest {
                 create: Some(WatchCreateRequest { key, start_revision, filters: vec![0] }),
             }
         };
-        let requests = keys.iter().map(watch).collect();
+        let requests = keys.into_iter().map(watch).collect();
         let deletion = async {
             let mut replies = self.watches.stream("/etcdserverpb.Watch/Watch", requests).await?;
             loop {
-                match replies.next().await? {
-                    WatchResponse { canceled: true, .. } => {
-                        return Err(Status::aborted("the server has cancelled a watch"));
-                    }
-                    WatchResponse { created: true, .. } => {}
-                    WatchResponse { .. } => return Ok(()),
+                let WatchResponse { canceled, events } = replies.next().await?;
+                if canceled {
+                    return Err(Status::aborted("the server has cancelled a watch"));
+                }
+                if events.into_iter().filter_map(|event| event.kv).any(|kv| is_last(kv.key)) {
+                    return Ok(());
                 }
             }
         };

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::try_join_all;
+
 use super::keys::is_assigned;
 use super::lease::Etcd;
 use super::messages::{KeyValue, RangeRequest};
 use crate::key::Key;
-use crate::store::Holder;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::sender::Lane;
-use crate::store::sessions::fence;
 use crate::store::sessions::path::key_of;
+use crate::store::sessions::{fence, group};
+use crate::store::{Holder, Limit};
 use crate::token::Token;
 
 /// How many keys are listed by one request.
@@ -21,28 +23,36 @@ pub(super) async fn holder(etcd: &Etcd, key: &Key) -> Result<Option<Holder>, Rem
     describe(etcd, etcd.client().await?.first(Lane::Other, oldest).await?).await
 }
 
-/// Returns the holder that a key belongs to, and when the lease of the key ends.
+/// Returns the holder of a lock, given its oldest key.
 pub(super) async fn describe(
     etcd: &Etcd,
-    holder: Option<KeyValue>,
+    oldest: Option<KeyValue>,
 ) -> Result<Option<Holder>, RemoteError> {
-    let Some(holder) = holder else { return Ok(None) };
-    let expires_in = match holder.lease {
-        0 => None,
-        lease => Some(etcd.client().await?.time_left(lease).await?),
-    };
-    Ok(Some(Holder::new(label(&holder), expires_in).with_fence(fence(holder.create_revision))))
+    let Some(oldest) = oldest else { return Ok(None) };
+    Ok(Some(group::led_by(owner(etcd, &oldest).await?)))
+}
+
+pub(super) async fn members(etcd: &Etcd, key: &Key) -> Result<Vec<Holder>, RemoteError> {
+    let mut queue = queue(etcd, key).await?;
+    queue.truncate(group::holders(queue.iter().map(KeyValue::limit)));
+    queue.retain(|place| place.limit() != Limit::ONE);
+    try_join_all(queue.iter().map(|place| owner(etcd, place))).await
 }
 
 pub(super) async fn waiters(etcd: &Etcd, key: &Key) -> Result<Vec<Box<str>>, RemoteError> {
-    Ok(queue(etcd, key).await?.iter().skip(1).map(label).collect()) // the first one holds the lock
+    let queue = queue(etcd, key).await?;
+    Ok(queue.iter().skip(group::holders(queue.iter().map(KeyValue::limit))).map(label).collect())
 }
 
-/// Deletes the key of a token, and returns whether there was one.
+/// Deletes the keys that a token stands for, and returns whether there were any.
 pub(super) async fn revoke(etcd: &Etcd, key: &Key, token: Token) -> Result<bool, RemoteError> {
-    let found = queue(etcd, key).await?.into_iter().find(|place| place.token() == Some(token));
-    let Some(found) = found else { return Ok(false) };
-    etcd.client().await?.delete_owned(&String::from_utf8_lossy(&found.key), token).await
+    let (queue, client) = (&queue(etcd, key).await?, &etcd.client().await?);
+    let claims: Vec<_> = queue.iter().map(|place| (place.token(), place.limit())).collect();
+    let delete = |place: usize| async move {
+        let Some(token) = queue[place].token() else { return Ok(false) };
+        client.delete_owned(&String::from_utf8_lossy(&queue[place].key), token).await
+    };
+    group::revoke(token, &claims, delete).await
 }
 
 /// Returns the locks that begin with `prefix`.
@@ -70,6 +80,16 @@ fn lock_of(root: &str, place: &KeyValue) -> Option<Key> {
 async fn queue(etcd: &Etcd, key: &Key) -> Result<Vec<KeyValue>, RemoteError> {
     let all = RangeRequest::all(&etcd.directory(key.as_str()));
     Ok(etcd.client().await?.range(Lane::Other, all).await?.kvs)
+}
+
+/// Returns the holder that a key belongs to, and when the lease of the key ends.
+async fn owner(etcd: &Etcd, place: &KeyValue) -> Result<Holder, RemoteError> {
+    let expires_in = match place.lease {
+        0 => None,
+        lease => Some(etcd.client().await?.time_left(lease).await?),
+    };
+    let holder = Holder::new(label(place), expires_in).with_limit(place.limit());
+    Ok(holder.with_fence(fence(place.create_revision, place.limit())))
 }
 
 /// The token of a request, or the name of a foreign key.

@@ -1,10 +1,12 @@
-//! [`Keys`]: which key of etcd a request has: `<directory><manager>-<generation>-<number>`. Pure.
+//! [`Keys`]: which key of etcd a request has: `<directory><manager>-<generation>-<number>`, and its limit. Pure.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use crate::store::Limit;
+use crate::store::sessions::group;
 use crate::sync::lock;
 
 /// The keys of a manager's requests.
@@ -42,13 +44,14 @@ impl Keys {
         Arc::new(Self { manager, generation: AtomicU64::new(0), numbers: Mutex::default() })
     }
 
-    pub(super) fn assign(self: &Arc<Self>, directory: &str) -> Assigned {
+    pub(super) fn assign(self: &Arc<Self>, directory: &str, limit: Limit) -> Assigned {
         let mut numbers = lock(&self.numbers);
         let numbers = numbers.entry(directory.to_owned()).or_default();
         let number = numbers.free.pop_first().unwrap_or(numbers.next);
         numbers.next = numbers.next.max(number + 1);
         let generation = self.generation.load(Ordering::Relaxed);
-        let key = format!("{directory}{:016x}-{generation}-{number}", self.manager);
+        let key = format!("{directory}{:016x}-{generation}-{number}", self.manager)
+            + &group::suffix(limit);
         Assigned { key, directory: directory.len(), number, keys: Arc::clone(self) }
     }
 
@@ -87,9 +90,14 @@ impl Drop for Assigned {
     }
 }
 
+/// The limit of a request, by the last part of its key.
+pub(super) fn limit(name: &str) -> Limit {
+    group::split(name).filter(|_| is_assigned(name)).map_or(Limit::ONE, |(_, limit)| limit)
+}
+
 /// Whether the last part of a key has the form that [`Keys`] gives it.
 pub(super) fn is_assigned(name: &str) -> bool {
-    let parts: Vec<_> = name.split('-').collect();
+    let parts: Vec<_> = group::split(name).map_or(name, |(stem, _)| stem).split('-').collect();
     let is_number = |part: &&str| u64::from_str_radix(part, 16).is_ok();
     matches!(parts[..], [manager, _, _] if manager.len() == 16) && parts.iter().all(is_number)
 }
@@ -101,12 +109,12 @@ mod tests {
     #[test]
     fn uses_the_keys_of_earlier_requests_again() {
         let keys = Keys::new(10);
-        let (first, second) = (keys.assign("k/"), keys.assign("k/"));
+        let (first, second) = (keys.assign("k/", Limit::ONE), keys.assign("k/", Limit::ONE));
         assert_eq!(first.key, "k/000000000000000a-0-0");
         assert_eq!(second.key, "k/000000000000000a-0-1");
-        assert_eq!(keys.assign("other/").key, "other/000000000000000a-0-0");
+        assert_eq!(keys.assign("other/", Limit::ONE).key, "other/000000000000000a-0-0");
         drop(first);
-        assert_eq!(keys.assign("k/").key, "k/000000000000000a-0-0");
+        assert_eq!(keys.assign("k/", Limit::ONE).key, "k/000000000000000a-0-0");
         drop(second);
         assert!(lock(&keys.numbers).is_empty());
     }
@@ -114,9 +122,9 @@ mod tests {
     #[test]
     fn does_not_use_a_key_again_that_a_late_request_may_change() {
         let keys = Keys::new(10);
-        let first = keys.assign("k/");
+        let first = keys.assign("k/", Limit::ONE);
         keys.begin_generation();
         drop(first);
-        assert_eq!(keys.assign("k/").key, "k/000000000000000a-1-0");
+        assert_eq!(keys.assign("k/", Limit::ONE).key, "k/000000000000000a-1-0");
     }
 }

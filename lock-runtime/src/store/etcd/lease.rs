@@ -93,7 +93,8 @@ impl Etcd {
             if found.kvs.is_empty() {
                 return Ok(());
             }
-            client.deleted(&[key.as_bytes()], found.header.unwrap_or_default().revision).await?;
+            let revision = found.header.unwrap_or_default().revision;
+            client.deleted(vec![key.into()], revision, |_| true).await?;
         }
     }
 }

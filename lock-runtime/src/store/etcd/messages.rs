@@ -2,7 +2,8 @@
 
 use prost::Message;
 
-use super::keys::is_assigned;
+use super::keys::{is_assigned, limit};
+use crate::store::Limit;
 use crate::token::Token;
 
 /// What every reply begins with.
@@ -29,6 +30,10 @@ impl KeyValue {
     pub(super) fn name(&self) -> String {
         let name = self.key.rsplit(|byte| *byte == b'/').next();
         String::from_utf8_lossy(name.unwrap_or_default()).into_owned()
+    }
+
+    pub(super) fn limit(&self) -> Limit {
+        limit(&self.name())
     }
 
     /// The token in a key of this crate; `None` for any other key.
@@ -78,9 +83,10 @@ impl RangeRequest {
         Self { limit: 1, ..Self::all(directory) }
     }
 
-    /// The newest key of a lock, without its value.
-    pub(super) fn newest(directory: &str) -> Self {
-        Self { sort_order: 2, keys_only: true, ..Self::oldest(directory) }
+    /// The keys that decide about a claim with this limit, without their values. For a plain claim, the newest does.
+    pub(super) fn ahead(directory: &str, limit: Limit) -> Self {
+        let all = Self { keys_only: true, ..Self::all(directory) };
+        if limit == Limit::ONE { Self { sort_order: 2, limit: 1, ..all } } else { all }
     }
 }
 
@@ -177,10 +183,16 @@ pub(super) struct WatchCreateRequest {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WatchResponse {
-    #[prost(bool, tag = "3")]
-    pub(super) created: bool,
     #[prost(bool, tag = "4")]
     pub(super) canceled: bool,
+    #[prost(message, repeated, tag = "11")]
+    pub(super) events: Vec<Event>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Event {
+    #[prost(message, optional, tag = "2")]
+    pub(super) kv: Option<KeyValue>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -113,9 +113,9 @@ impl TxnResponse {
         self.responses.iter().any(|response| response.put.is_some())
     }
 
-    /// The first key that the transaction has found.
-    pub(super) fn into_first(self) -> Option<KeyValue> {
-        self.responses.into_iter().find_map(|response| response.range)?.kvs.into_iter().next()
+    /// The keys that the transaction has found.
+    pub(super) fn into_keys(self) -> Vec<KeyValue> {
+        self.responses.into_iter().find_map(|response| response.range).unwrap_or_default().kvs
     }
 
     /// The replies to nested transactions.

@@ -1,4 +1,4 @@
-//! Waiting in the queue of a lock, where each client watches the request ahead of its own.
+//! Waiting in the queue of a lock, where each client watches requests ahead of its own.
 
 use std::time::{Duration, Instant};
 
@@ -14,27 +14,27 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// A request in the queue of a lock.
 pub(in crate::store) trait Queued: Sync {
-    /// What names the request ahead of this one.
-    type Ahead: Send + Sync;
+    /// What names the requests that keep this one waiting.
+    type Ahead: Send;
 
     fn rank(&self) -> impl Future<Output = Result<Rank<Self::Ahead>, RemoteError>> + Send;
 
     /// Waits until the rank may have changed.
-    fn watch(&self, ahead: &Self::Ahead) -> impl Future<Output = Result<(), RemoteError>> + Send;
+    fn watch(&self, ahead: Self::Ahead) -> impl Future<Output = Result<(), RemoteError>> + Send;
 }
 
 /// The place of a request in the queue.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::store) enum Rank<A> {
     /// It holds the lock.
-    First,
-    /// It is next after this one.
+    Admitted,
+    /// It waits for these.
     Behind(A),
     /// It was deleted, or its session has ended.
     Gone,
 }
 
-/// Waits until a request, whose rank was polled at `sent`, is first or gone, or has no time left. Returns its last
+/// Waits until a request, whose rank was polled at `sent`, is admitted or gone, or has no time left. Returns its last
 /// rank, and when the poll for that was sent.
 pub(in crate::store) async fn wait<Q: Queued>(
     place: &Q,
@@ -48,7 +48,7 @@ pub(in crate::store) async fn wait<Q: Queued>(
                 claim.note_reply();
                 let poll_at = now() + POLL_INTERVAL + Jitter::random().up_to(POLL_INTERVAL / 4);
                 let until = claim.wait_until.map_or(poll_at, |until| until.min(poll_at));
-                if let Ok(Err(_)) = timeout_at(until.into(), place.watch(&ahead)).await {
+                if let Ok(Err(_)) = timeout_at(until.into(), place.watch(ahead)).await {
                     retry_delay().await;
                 }
             }

@@ -1,9 +1,10 @@
-//! Taking a lock: a claim creates its node, and lists the queue. A waiter then watches the last node before its own.
+//! Taking a lock: a claim creates its node, and lists the queue. A waiter then watches nodes before its own.
 //!
 //! A lease counts from a write of its session, because only writes are confirmed by the leader, which ends sessions.
 
 use std::time::Instant;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
 use zookeeper_client::Client;
 
@@ -17,10 +18,10 @@ use super::session::{ZooKeeper, connection};
 use crate::lease::clock::{Clock, Moment};
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::Lane;
-use crate::store::sessions::Sessions;
 use crate::store::sessions::entry::Entry;
 use crate::store::sessions::queue::{self, Queued, Rank};
 use crate::store::sessions::session::{Session, ended};
+use crate::store::sessions::{Sessions, group};
 use crate::store::{Acquired, Claim};
 use crate::token::Token;
 
@@ -37,14 +38,14 @@ pub(super) async fn take(
     let zookeeper = &*sessions.backend;
     let tree = &zookeeper.connector.tree;
     let directory = tree.directory(claim.key.as_str());
-    let prefix = node::prefix(&directory, &claim.token);
+    let prefix = node::prefix(&directory, &claim.token, claim.limit);
     let reserved = sessions.seat(claim.ttl, prefix.len() + node::DIGITS).await?;
     let pending = sessions.register(claim.token, prefix, reserved);
     let (entry, session) = (&*pending.entry, &**pending.entry.session());
     // The nodes of claims that cannot wait could otherwise keep the queue from ever becoming empty.
     if !queue::has_time(claim) && tree.was_busy(&directory) {
         let inspector = Inspector::on(zookeeper, connection(session).await?).await?;
-        if let Some(holder) = inspector.holder(&claim.key).await? {
+        if let Some(holder) = inspector.holder_against(&claim.key, claim.limit).await? {
             tree.note_busy(directory);
             return Ok(Acquired::busy(Some(holder)));
         }
@@ -67,13 +68,13 @@ pub(super) async fn take(
     let place = Place { session, claim, path: node::path(&entry.name, node.number) };
     let polled = (sent, queue.map(|queue| queue.rank(node::name(&place.path))));
     let (sent, rank) = queue::wait(&place, claim, store, polled).await?;
-    if rank == Rank::First {
+    if rank == Rank::Admitted {
         return pending.grant(claim, sent, node.zxid);
     }
     sessions.delete(entry).await?;
     let Rank::Behind(Ahead { first, .. }) = rank else { return Ok(Acquired::Again) };
     let inspector = Inspector { zookeeper, connection: connection(session).await? };
-    let holder = inspector.describe(&claim.key, &first).await?;
+    let holder = inspector.describe(&claim.key, &first).await?.map(group::led_by);
     let is_over = holder.is_none() && claim.attempt < MAX_REPEATS;
     if is_over && Token::parse(node::token(&first)).is_some() {
         inspector.connection.delete(place.beside(&first)).await?; // left over from a `min_hold`
@@ -131,6 +132,27 @@ impl Place<'_> {
         }
         Ok(())
     }
+
+    /// Waits until another node may be gone, and returns its name. Deletes it when its `min_hold` is over.
+    async fn changed(&self, name: String) -> Result<String, RemoteError> {
+        let (connection, path) = (connection(self.session).await?, self.beside(&name));
+        let watch = async move |client: Client| client.get_and_watch_data(&path).await;
+        let Some((data, stat, watcher)) = connection.call(Lane::Other, watch).await? else {
+            return Ok(name);
+        };
+        let kept = match Content::parse(&name, &data) {
+            Some(Content::Kept(keep)) => Some(time_left(&connection, keep, &stat).await?),
+            _ => None,
+        };
+        tokio::select! {
+            _ = watcher.changed() => {}
+            () = connection.driver.stop.cancelled() => {}
+            () = sleep(kept.unwrap_or_default()), if kept.is_some() => {
+                connection.delete(self.beside(&name)).await?;
+            }
+        }
+        Ok(name)
+    }
 }
 
 impl Queued for Place<'_> {
@@ -146,21 +168,12 @@ impl Queued for Place<'_> {
         Ok(queue.rank(node::name(&self.path)))
     }
 
-    async fn watch(&self, ahead: &Ahead) -> Result<(), RemoteError> {
-        let (connection, path) = (connection(self.session).await?, self.beside(&ahead.last));
-        let watch = async move |client: Client| client.get_and_watch_data(&path).await;
-        let Some((data, stat, watcher)) = connection.call(Lane::Other, watch).await? else {
-            return Ok(());
-        };
-        let kept = match Content::parse(&ahead.last, &data) {
-            Some(Content::Kept(keep)) => Some(time_left(&connection, keep, &stat).await?),
-            _ => None,
-        };
-        tokio::select! {
-            _ = watcher.changed() => {}
-            () = connection.driver.stop.cancelled() => {}
-            () = sleep(kept.unwrap_or_default()), if kept.is_some() => {
-                connection.delete(self.beside(&ahead.last)).await?;
+    async fn watch(&self, Ahead { mut blockers, .. }: Ahead) -> Result<(), RemoteError> {
+        let mut changes: FuturesUnordered<_> =
+            blockers.names().into_iter().map(|name| self.changed(name)).collect();
+        while let Some(name) = changes.next().await {
+            if !blockers.block_without(&name?) {
+                break;
             }
         }
         Ok(())

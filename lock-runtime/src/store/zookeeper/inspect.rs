@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _};
 use zookeeper_client::{Client, Error, Stat};
 
@@ -11,12 +12,12 @@ use super::error::Found;
 use super::node::{self, Content, Queue};
 use super::session::{ZooKeeper, connection};
 use crate::key::Key;
-use crate::store::Holder;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::sender::Lane;
 use crate::store::sessions::path::key_of;
 use crate::store::sessions::session::ended;
-use crate::store::sessions::{Sessions, fence};
+use crate::store::sessions::{Sessions, fence, group};
+use crate::store::{Holder, Limit};
 use crate::token::Token;
 
 /// The ttl of the session that is begun if the manager has none.
@@ -46,9 +47,18 @@ impl<'a> Inspector<'a> {
     }
 
     pub(super) async fn holder(&self, key: &Key) -> Found<Holder> {
-        for name in self.queue(key).await?.names() {
+        self.holder_against(key, Limit::ONE).await
+    }
+
+    /// Returns the holder of a lock, unless a claim with this limit could join it.
+    pub(super) async fn holder_against(&self, key: &Key, limit: Limit) -> Found<Holder> {
+        let queue = self.queue(key).await?;
+        if queue.admits(limit) {
+            return Ok(None);
+        }
+        for name in queue.names() {
             if let Some(holder) = self.describe(key, name).await? {
-                return Ok(Some(holder));
+                return Ok(Some(group::led_by(holder)));
             }
         }
         Ok(None)
@@ -68,20 +78,31 @@ impl<'a> Inspector<'a> {
                 left => Some(left),
             },
         };
-        Ok(Some(Holder::new(node::token(name), expires_in).with_fence(fence(stat.czxid))))
+        let limit = node::limit(name);
+        let holder = Holder::new(node::token(name), expires_in).with_limit(limit);
+        Ok(Some(holder.with_fence(fence(stat.czxid, limit))))
+    }
+
+    pub(super) async fn members(&self, key: &Key) -> Result<Vec<Holder>, RemoteError> {
+        let queue = self.queue(key).await?;
+        let mut names: Vec<_> = queue.names().take(queue.holders()).collect();
+        names.retain(|name| node::limit(name) != Limit::ONE);
+        let members = try_join_all(names.into_iter().map(|name| self.describe(key, name))).await?;
+        Ok(members.into_iter().flatten().collect())
     }
 
     pub(super) async fn waiters(&self, key: &Key) -> Result<Vec<Box<str>>, RemoteError> {
         let queue = self.queue(key).await?;
-        Ok(queue.names().skip(1).map(|name| node::token(name).into()).collect()) // the first one holds the lock
+        Ok(queue.names().skip(queue.holders()).map(|name| node::token(name).into()).collect())
     }
 
-    /// Deletes the node of a token, and returns whether there was one.
+    /// Deletes the nodes that a token stands for, and returns whether there were any.
     pub(super) async fn revoke(&self, key: &Key, token: Token) -> Result<bool, RemoteError> {
         let queue = self.queue(key).await?;
-        let found = queue.names().find(|name| node::token(name).as_bytes() == token.as_bytes());
-        let Some(name) = found else { return Ok(false) };
-        self.connection.delete(self.path(key, name)).await
+        let claim = |name| (name, (Token::parse(node::token(name)), node::limit(name)));
+        let (names, claims): (Vec<_>, Vec<_>) = queue.names().map(claim).unzip();
+        group::revoke(token, &claims, |place| self.connection.delete(self.path(key, names[place])))
+            .await
     }
 
     /// Returns the locks that begin with `prefix`, and no other nodes below the root.

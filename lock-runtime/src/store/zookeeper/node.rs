@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use crate::store::Limit;
+use crate::store::sessions::blockers::Blockers;
+use crate::store::sessions::group;
 use crate::store::sessions::queue::Rank;
 use crate::token::Token;
 
@@ -11,8 +14,8 @@ const MARK: &str = "-lock-";
 pub(super) const DIGITS: usize = 10;
 
 /// The path of a node without its sequence number, which the server adds.
-pub(super) fn prefix(directory: &str, token: &Token) -> String {
-    format!("{directory}/_c_{token}{MARK}")
+pub(super) fn prefix(directory: &str, token: &Token, limit: Limit) -> String {
+    format!("{directory}/_c_{token}{}{MARK}", group::suffix(limit))
 }
 
 pub(super) fn path(prefix: &str, number: i64) -> String {
@@ -35,8 +38,20 @@ pub(super) fn name(path: &str) -> &str {
 
 /// The token in the name of a node, or the whole name if it belongs to another library.
 pub(super) fn token(name: &str) -> &str {
-    let token = name.strip_prefix("_c_").and_then(|name| name.split_once(MARK));
-    token.map_or(name, |(token, _)| token)
+    claim(name).0
+}
+
+pub(super) fn limit(name: &str) -> Limit {
+    claim(name).1
+}
+
+fn claim(name: &str) -> (&str, Limit) {
+    let Some((stem, _)) = name.strip_prefix("_c_").and_then(|name| name.split_once(MARK)) else {
+        return (name, Limit::ONE);
+    };
+    group::split(stem)
+        .filter(|(token, _)| Token::parse(token).is_some())
+        .unwrap_or((stem, Limit::ONE))
 }
 
 /// Whether a node is named as those of this crate, of Curator or of kazoo.
@@ -59,36 +74,48 @@ fn sequence(name: &str) -> Option<u32> {
     i32::try_from(if is_negative { -number } else { number }).ok().map(i32::cast_unsigned)
 }
 
-/// The names of the nodes of a lock, by age. The first one holds it.
+/// The numbers, limits and names of the nodes of a lock, by age.
 #[derive(Debug, Default)]
-pub(super) struct Queue(Vec<(u32, String)>);
+pub(super) struct Queue(Vec<(u32, Limit, String)>);
 
 /// The nodes before a waiter that matter to it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Ahead {
     pub(super) first: String,
-    pub(super) last: String,
+    pub(super) blockers: Blockers<String>,
 }
 
 impl Queue {
     pub(super) fn new(names: Vec<String>) -> Self {
-        let numbered = names.into_iter().filter_map(|name| Some((sequence(&name)?, name)));
+        let numbered =
+            names.into_iter().filter_map(|name| Some((sequence(&name)?, limit(&name), name)));
         let mut nodes: Vec<_> = numbered.collect();
-        nodes.sort_unstable_by_key(|(number, _)| *number);
+        nodes.sort_unstable_by_key(|(number, ..)| *number);
         Self(nodes)
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(_, name)| name.as_str())
+        self.0.iter().map(|(.., name)| name.as_str())
+    }
+
+    /// Counts the nodes that hold the lock.
+    pub(super) fn holders(&self) -> usize {
+        group::holders(self.0.iter().map(|(_, limit, _)| *limit))
+    }
+
+    /// Whether a new node with this limit would hold the lock.
+    pub(super) fn admits(&self, limit: Limit) -> bool {
+        self.blockers(self.0.len(), limit).is_none()
     }
 
     pub(super) fn rank(&self, name: &str) -> Rank<Ahead> {
-        let at = |index: usize| self.0[index].1.clone();
-        match self.names().position(|other| other == name) {
-            None => Rank::Gone,
-            Some(0) => Rank::First,
-            Some(index) => Rank::Behind(Ahead { first: at(0), last: at(index - 1) }),
-        }
+        let Some(place) = self.names().position(|other| other == name) else { return Rank::Gone };
+        let behind = |blockers| Rank::Behind(Ahead { first: self.0[0].2.clone(), blockers });
+        self.blockers(place, limit(name)).map_or(Rank::Admitted, behind)
+    }
+
+    fn blockers(&self, place: usize, own: Limit) -> Option<Blockers<String>> {
+        Blockers::among(self.0[..place].iter().map(|(_, limit, name)| (name, *limit)), own)
     }
 }
 
@@ -132,8 +159,9 @@ mod tests {
     #[test]
     fn finds_the_node_ahead() {
         let queue = Queue::new([12, 7, 9].map(node).into());
-        assert_eq!(queue.rank(&node(12)), Rank::Behind(Ahead { first: node(7), last: node(9) }));
-        assert_eq!(queue.rank(&node(7)), Rank::First);
+        let Rank::Behind(ahead) = queue.rank(&node(12)) else { panic!("it does not wait") };
+        assert_eq!((ahead.first, ahead.blockers.names()), (node(7), vec![node(9)]));
+        assert_eq!(queue.rank(&node(7)), Rank::Admitted);
         assert_eq!(queue.rank(&node(8)), Rank::Gone);
         assert_eq!(token(&node(7)), "ab");
     }
