@@ -10,6 +10,7 @@ mod inspect;
 mod keys;
 mod lease;
 mod messages;
+mod records;
 mod txn;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use tokio::time::sleep;
 
 use self::connector::Connector;
 use self::lease::Etcd;
+use self::records::Records;
 use super::options::Options;
 use super::remote::address::Group;
 use super::remote::error::{Kind, RemoteError};
@@ -46,6 +48,7 @@ const ELECTION_DELAY: Duration = Duration::from_millis(100);
 struct EtcdStore {
     name: String,
     sessions: Arc<Sessions<Etcd>>,
+    records: Records,
 }
 
 /// Opens the store of a URL.
@@ -58,7 +61,8 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
         Token::random().map_err(|error| LockError::not_configured(error.to_string()))?.seed();
     let store = Etcd::new(connector, prefix, options.timeout, manager);
     let sessions = Arc::new(Sessions::new(store));
-    Ok(Arc::new(EtcdStore { name: group.name(scheme), sessions }))
+    let records = Records::new(Arc::clone(&sessions.backend));
+    Ok(Arc::new(EtcdStore { name: group.name(scheme), sessions, records }))
 }
 
 impl EtcdStore {
@@ -80,6 +84,10 @@ impl Store for EtcdStore {
     }
 
     fn has_groups(&self) -> bool {
+        true
+    }
+
+    fn has_records(&self) -> bool {
         true
     }
 
@@ -124,6 +132,18 @@ impl Store for EtcdStore {
 
     fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
         Box::pin(async { Ok(inspect::members(&self.sessions.backend, key).await?) })
+    }
+
+    fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(async { Ok(self.records.read(key).await?) })
+    }
+
+    fn set_record<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move { Ok(self.records.write(key, keep).await?) })
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {

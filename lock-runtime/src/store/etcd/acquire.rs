@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::batches::Write;
 use super::error::NO_LEASE;
 use super::inspect;
-use super::lease::Etcd;
+use super::lease::{Etcd, MAX_KEYS};
 use super::messages::{KeyValue, PutRequest, RangeRequest};
 use super::txn::{Request, TxnRequest, TxnResponse};
 use crate::store::remote::error::RemoteError;
@@ -16,9 +16,6 @@ use crate::store::sessions::entry::Entry;
 use crate::store::sessions::queue::{self, Queued, Rank};
 use crate::store::sessions::{CAPACITY, Sessions, session};
 use crate::store::{Acquired, Claim, Limit};
-
-/// How many keys share a lease at most: a lease with many keys holds up the server when it ends.
-const MAX_KEYS: usize = 1_000;
 
 pub(super) async fn take(
     sessions: &Sessions<Etcd>,

@@ -67,6 +67,9 @@ pub(super) async fn keys(etcd: &Etcd, prefix: &str) -> Result<Vec<Key>, RemoteEr
         locks.extend(found.iter().filter_map(|place| lock_of(&root, place)));
         let Some(last) = found.last() else { return Ok(locks.into_iter().collect()) };
         page.key = [&last.key[..], b"\0"].concat();
+        if page.key.get(root.len()) == Some(&b'.') {
+            page.key = format!("{root}/").into(); // skips the records: `/` follows `.`
+        }
     }
 }
 

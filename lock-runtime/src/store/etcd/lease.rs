@@ -20,6 +20,8 @@ use crate::store::sessions::path::segment;
 use crate::store::sessions::session::Session;
 use crate::token::Token;
 
+/// How many keys share a lease at most: a lease with many keys holds up the server when it ends.
+pub(super) const MAX_KEYS: usize = 1_000;
 /// How long to wait before a lease is watched again after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -57,6 +59,11 @@ impl Etcd {
         self.path(key) + "/"
     }
 
+    /// The key of the record of a lock.
+    pub(super) fn record(&self, key: &str) -> String {
+        format!("{}/.done/{}", self.prefix, segment(key, |_| false))
+    }
+
     /// Moves a key to a lease of its own, which outlives this process. Returns whether the token had the key.
     pub(super) async fn keep(
         &self,
@@ -76,7 +83,11 @@ impl Etcd {
 
     /// Creates a lease, and returns its time to live. Its id is chosen here, so that a lost reply leaves
     /// nothing without a name.
-    async fn grant(&self, lane: Lane<'_>, ttl: Duration) -> Result<(i64, Duration), RemoteError> {
+    pub(super) async fn grant(
+        &self,
+        lane: Lane<'_>,
+        ttl: Duration,
+    ) -> Result<(i64, Duration), RemoteError> {
         let random =
             Token::random().map_err(|error| RemoteError::new(Kind::Refused, error.to_string()))?;
         let id = i64::try_from(random.seed() >> 1).unwrap_or(1).max(1);
