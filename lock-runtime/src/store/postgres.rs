@@ -3,11 +3,13 @@
 
 mod acquire;
 mod batch;
+mod call;
 mod connection;
 mod connector;
 mod error;
 mod inspect;
 mod listener;
+mod record;
 mod release;
 mod renew;
 mod schema;
@@ -19,6 +21,7 @@ mod tls;
 mod unanswered;
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::join;
 
@@ -78,6 +81,14 @@ impl Store for PostgresStore {
         key.as_str()
             .contains('\0')
             .then(|| "keys in PostgreSQL are limited to text without NUL".to_owned())
+    }
+
+    fn has_groups(&self) -> bool {
+        true
+    }
+
+    fn has_records(&self) -> bool {
+        true
     }
 
     fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
@@ -144,6 +155,22 @@ impl Store for PostgresStore {
 
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
         Box::pin(async { Ok(inspect::holder(&self.pool.connection().await?, key).await?) })
+    }
+
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        Box::pin(async { Ok(inspect::members(&self.pool.connection().await?, key).await?) })
+    }
+
+    fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(async { Ok(record::get(&self.pool.connection().await?, key).await?) })
+    }
+
+    fn set_record<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move { Ok(record::set(&self.pool.connection().await?, key, keep).await?) })
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {

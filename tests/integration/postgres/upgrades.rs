@@ -19,7 +19,7 @@ async fn migrates_while_locks_and_transactions_are_open() {
     transaction.batch_execute("BEGIN; SELECT lock_runtime.hold('k', 'old')").await.unwrap();
 
     let locks = LockManager::connect(server.url()).await.unwrap();
-    assert_eq!(count(&old, VERSION).await, 4);
+    assert_eq!(count(&old, VERSION).await, 5);
     let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON * 4).into_future());
     until(&old, WAITERS, 1).await;
     let renew = "SELECT count(*) FROM lock_runtime.renew('{k}', '{old}', '{0}')";
@@ -57,7 +57,7 @@ async fn recovers_from_the_script_of_version_3() {
     guard.release().await.unwrap();
     locks.lock("k").fenced().await.unwrap().release().await.unwrap();
     LockManager::connect(server.url()).await.unwrap();
-    assert_eq!(count(&owner, VERSION).await, 4);
+    assert_eq!(count(&owner, VERSION).await, 5);
 }
 
 #[tokio::test]

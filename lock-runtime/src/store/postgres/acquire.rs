@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep_until, timeout_at};
 use tokio_postgres::Row;
 
-use super::batch::{Acquire, Request};
+use super::call::{Acquire, Call};
 use super::connector::Connector;
 use super::error::Failure;
 use super::listener::Listener;
@@ -17,7 +17,7 @@ use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::pool::Pool;
 use crate::store::remote::sender::{Lane, Sent};
 use crate::store::waiter::{Message, Queued, WaitTerms, Waiter};
-use crate::store::{Acquired, Claim};
+use crate::store::{Acquired, Claim, Limit};
 
 /// The poll interval of the first waiter while notifications do not arrive.
 const WITHOUT_NOTIFICATIONS: Duration = Duration::from_millis(100);
@@ -29,7 +29,7 @@ pub(super) async fn take(
     unanswered: &Unanswered,
     claim: &Claim,
 ) -> Result<Acquired, RemoteError> {
-    let Claim { token, ttl, wait_until, fenced: is_fenced, .. } = *claim;
+    let Claim { token, ttl, wait_until, fenced: is_fenced, limit, .. } = *claim;
     let fence_above = is_fenced.then_some(Fence::new(0));
     let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages: false };
     let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(token.seed()));
@@ -40,7 +40,7 @@ pub(super) async fn take(
             _ => waiter.poll_interval(),
         });
         let (key, inbox) = (claim.key.clone(), listener.channel());
-        let acquire = Acquire { key, token, ttl, is_fenced, interval, inbox };
+        let acquire = Acquire { key, token, ttl, is_fenced, limit, interval, inbox };
         let Sent { at: sent, reply } = match request(pool, unanswered, claim, acquire).await {
             Ok(reply) => reply,
             // The place in the queue belongs to the token.
@@ -60,6 +60,10 @@ pub(super) async fn take(
             }
             "queued" => claim.note_reply(),
             "locked" if waiter.may_queue(Instant::now()) => continue,
+            // The group may have room.
+            "locked" if limit != Limit::ONE && !claim.has_waited() => {
+                return Err(Failure::Conflict.into());
+            }
             outcome @ ("busy" | "locked") => {
                 let is_still_queued = outcome == "locked" && claim.has_waited();
                 unanswered.end_without_release(claim, is_still_queued);
@@ -96,9 +100,12 @@ async fn request(
     acquire: Acquire,
 ) -> Result<Sent<Row>, RemoteError> {
     let connection = pool.connection().await?;
+    if claim.limit != Limit::ONE {
+        connection.require_current_schema().await?;
+    }
     let in_flight = unanswered.track(claim, &connection);
-    let request = |manner| Request::Acquire(acquire.clone(), manner);
-    let reply = connection.change(Lane::Acquire(&claim.footprint), true, request).await;
+    let reply =
+        connection.call(Lane::Acquire(&claim.footprint), true, Call::Acquire(acquire)).await;
     if let Err(Failure::InvalidKey(reason)) = &reply {
         claim.reject_key(reason.clone());
     }

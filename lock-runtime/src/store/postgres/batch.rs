@@ -1,22 +1,18 @@
-//! [`Batcher`]: makes one statement of many acquires, or of many releases. The two never share a transaction, because
-//! only a grant has to wait for the disk.
+//! [`Batcher`]: makes one statement of the calls of each kind that arrive together. Acquires and releases never share
+//! a batch, because only a grant has to wait for the disk.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio_postgres::Row;
-use tokio_postgres::types::Type;
 
+use super::call::{self, Acquire, Call, Manner};
 use super::error::Failure;
 use super::schema::Dialect;
 use super::session::Session;
-use super::statement::{Statement, millis, read};
-use crate::key::Key;
+use super::statement::{Statement, read};
 use crate::store::remote::sender::Transport;
-use crate::store::{Release, Standing};
-use crate::token::Token;
 
 /// How many requests travel together if each needs a statement of its own. All have to fit into one timeout.
 const PIPELINE: usize = 16;
@@ -24,33 +20,8 @@ const PIPELINE: usize = 16;
 const MAX_FENCED: usize = 32;
 
 pub(super) enum Request {
-    Acquire(Acquire, Manner),
-    Release(Release, Manner),
+    Call(Call, Manner),
     Other(Statement),
-}
-
-/// A request for a lock.
-#[derive(Clone)]
-pub(super) struct Acquire {
-    pub(super) key: Key,
-    pub(super) token: Token,
-    pub(super) ttl: Duration,
-    pub(super) is_fenced: bool,
-    /// The poll interval, if it may join the queue.
-    pub(super) interval: Option<Duration>,
-    /// The channel of the manager.
-    pub(super) inbox: Arc<str>,
-}
-
-/// How a request behaves towards the others in its batch.
-#[derive(Clone, Copy)]
-pub(super) struct Manner {
-    /// Whether it may delay them for a moment if its row is locked.
-    pub(super) may_wait: bool,
-    /// The size of the largest batch that it joins.
-    pub(super) max_batch: usize,
-    /// Repetitions travel apart from first tries, whose grants would send them back again.
-    pub(super) is_repeated: bool,
 }
 
 /// The rows that concern one request.
@@ -71,16 +42,16 @@ impl Transport for Batcher {
 
     fn joins(&self, batch: &[Request], next: &Request) -> bool {
         let is_fenced = |request: &&Request| {
-            matches!(request, Request::Acquire(Acquire { is_fenced: true, .. }, _))
+            matches!(request, Request::Call(Call::Acquire(Acquire { is_fenced: true, .. }), _))
         };
         if is_fenced(&next) && batch.iter().filter(is_fenced).count() == MAX_FENCED {
             return false;
         }
         match (batch.first(), next) {
-            (Some(Request::Acquire(_, first)), Request::Acquire(_, next))
-            | (Some(Request::Release(_, first)), Request::Release(_, next)) => {
+            (Some(Request::Call(first_call, first)), Request::Call(call, next)) => {
                 let most = if self.dialect.has_batches { next.max_batch } else { PIPELINE };
                 (first.max_batch, first.is_repeated) == (next.max_batch, next.is_repeated)
+                    && first_call.releases() == call.releases()
                     && batch.len() < most
             }
             (Some(Request::Other(_)), Request::Other(next)) => {
@@ -91,24 +62,19 @@ impl Transport for Batcher {
     }
 
     async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
-        let (mut acquires, mut releases, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut calls, mut others) = (Vec::new(), Vec::new());
         for request in batch {
             match request {
-                Request::Acquire(acquire, manner) => acquires.push((acquire, manner)),
-                Request::Release(release, manner) => releases.push((release, manner)),
+                Request::Call(call, manner) => calls.push((call, manner)),
                 Request::Other(statement) => others.push(statement),
             }
         }
-        if self.dialect.has_batches && acquires.len() > 1 {
-            let reply = self.session.execute(&self.acquire(&acquires)).await;
-            return distribute(reply, acquires.iter().map(|(acquire, _)| &acquire.token));
+        if self.dialect.has_batches && calls.len() > 1 {
+            return self.send_by_kind(&calls).await;
         }
-        if self.dialect.has_batches && releases.len() > 1 {
-            let reply = self.session.execute(&self.release(&releases)).await;
-            return distribute(reply, releases.iter().map(|(release, _)| &release.token));
-        }
-        others.extend(acquires.chunks(1).map(|acquire| self.acquire(acquire)));
-        others.extend(releases.chunks(1).map(|release| self.release(release)));
+        others.extend(
+            calls.iter().map(|one| call::statement(one.0.sql(self.dialect), [one].into_iter())),
+        );
         join_all(others.iter().map(|statement| self.session.execute(statement))).await
     }
 
@@ -118,36 +84,43 @@ impl Transport for Batcher {
 }
 
 impl Batcher {
-    fn acquire(&self, batch: &[(Acquire, Manner)]) -> Statement {
-        let each = || batch.iter().map(|(acquire, _)| acquire);
-        Statement::for_keys(self.dialect.acquire, each().map(|acquire| acquire.key.as_str()))
-            .bind_all(Type::TEXT_ARRAY, each().map(|acquire| acquire.token.to_string()))
-            .bind_all(Type::BOOL_ARRAY, batch.iter().map(|(_, manner)| manner.may_wait))
-            .bind_all(Type::INT8_ARRAY, each().map(|acquire| millis(acquire.ttl)))
-            .bind_all(Type::BOOL_ARRAY, each().map(|acquire| acquire.is_fenced))
-            .bind_all(Type::INT8_ARRAY, each().map(|acquire| acquire.interval.map(millis)))
-            .bind_text(each().next().map_or("", |acquire| &acquire.inbox))
-    }
-
-    fn release(&self, batch: &[(Release, Manner)]) -> Statement {
-        let each = || batch.iter().map(|(release, _)| release);
-        Statement::for_keys(self.dialect.release, each().map(|release| release.key.as_str()))
-            .bind_all(Type::TEXT_ARRAY, each().map(|release| release.token.to_string()))
-            .bind_all(Type::BOOL_ARRAY, batch.iter().map(|(_, manner)| manner.may_wait))
-            .bind_all(Type::INT8_ARRAY, each().map(|release| release.keep().map(millis)))
-            .bind_all(Type::BOOL_ARRAY, each().map(|release| release.standing == Standing::Revoked))
+    /// Sends a statement for each kind at once. With a batch for each, calls whose kinds alternate would commit one
+    /// by one.
+    async fn send_by_kind(&self, calls: &[(Call, Manner)]) -> Vec<Reply> {
+        let mut kinds = BTreeMap::<_, Vec<_>>::new();
+        for (index, one) in calls.iter().enumerate() {
+            kinds.entry(one.0.sql(self.dialect)).or_default().push((index, one));
+        }
+        let mut statements = Vec::new();
+        for (sql, calls) in &kinds {
+            let mut statement = call::statement(sql, calls.iter().map(|(_, one)| *one));
+            statement.is_large |= kinds.len() > 1; // it may begin at the end of a packet
+            statements.push(statement);
+        }
+        let executed =
+            join_all(statements.iter().map(|statement| self.session.execute(statement))).await;
+        let mut replies = vec![Ok(Vec::new()); calls.len()];
+        for (calls, reply) in kinds.values().zip(executed) {
+            let claimants = calls.iter().map(|(_, (call, _))| call.claimant());
+            for ((index, _), reply) in calls.iter().zip(distribute(reply, claimants)) {
+                replies[*index] = reply;
+            }
+        }
+        replies
     }
 }
 
-/// Gives each request the row with its token.
-pub(super) fn distribute<'a>(reply: Reply, tokens: impl Iterator<Item = &'a Token>) -> Vec<Reply> {
+/// Gives each request the row with its claimant.
+pub(super) fn distribute<'a>(
+    reply: Reply,
+    claimants: impl Iterator<Item = &'a [u8]>,
+) -> Vec<Reply> {
     match reply {
         Ok(rows) => {
             let claimant = |row| Some((read::<&str>(row, "claimant").ok()?.as_bytes(), row));
             let rows: HashMap<_, _> = rows.iter().rev().filter_map(claimant).collect();
-            let own = |token: &Token| rows.get(token.as_bytes()).copied().cloned();
-            tokens.map(|token| Ok(own(token).into_iter().collect())).collect()
+            claimants.map(|own| Ok(rows.get(own).copied().cloned().into_iter().collect())).collect()
         }
-        Err(failure) => tokens.map(|_| Err(failure.clone())).collect(),
+        Err(failure) => claimants.map(|_| Err(failure.clone())).collect(),
     }
 }

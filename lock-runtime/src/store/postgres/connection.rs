@@ -6,13 +6,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_postgres::Row;
 
-use super::batch::{Batcher, Manner, Reply, Request};
+use super::batch::{Batcher, Reply, Request};
+use super::call::{Call, Manner};
 use super::error::Failure;
-use super::schema::Dialect;
+use super::schema::{CURRENT, Dialect};
 use super::session::Session;
-use super::statement::{Statement, read, unexpected};
+use super::statement::{Statement, only_row, read, unexpected};
 use crate::clock::now;
-use crate::store::remote::error::RemoteError;
+use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::{Lane, Sender, Sent, Transport as _};
 
 /// By how much the delay grows from one repetition to the next.
@@ -44,18 +45,42 @@ impl Connection {
         Arc::ptr_eq(&self.session, &other.session)
     }
 
+    /// Returns whether the schema has groups and records. Its owner may have upgraded it since the handshake.
+    pub(super) async fn has_current_schema(&self) -> Result<bool, RemoteError> {
+        if self.dialect.version == CURRENT {
+            return Ok(true);
+        }
+        let rows = self.query(Lane::Other, Statement::new("SELECT lock_runtime.version()")).await?;
+        let is_upgraded = read::<i32>(only_row(&rows)?, "version")? >= CURRENT;
+        if is_upgraded {
+            self.session.retire();
+        }
+        Ok(is_upgraded)
+    }
+
+    pub(super) async fn require_current_schema(&self) -> Result<(), RemoteError> {
+        if self.has_current_schema().await? {
+            return Ok(());
+        }
+        let what = format!(
+            "`once`, `permits` and `shared` need version {CURRENT} of the schema `lock_runtime`; connect once as \
+             its owner, or run the SQL of `postgres::SCHEMA` as that owner"
+        );
+        Err(RemoteError::new(Kind::Refused, what))
+    }
+
     /// Executes a statement in a transaction of its own.
     pub(super) async fn query(&self, lane: Lane<'_>, statement: Statement) -> Reply {
         self.sender.send(lane, Request::Other(statement)).await.map_err(RemoteError::from)?.reply
     }
 
-    /// Sends an acquire or a release, and returns its row. While the outcome is `locked`, it is repeated for up to a
+    /// Sends a call, and returns its row. While the outcome is `locked`, it is repeated for up to a
     /// timeout. A batch that one request has made fail is split until that request is alone.
-    pub(super) async fn change(
+    pub(super) async fn call(
         &self,
         lane: Lane<'_>,
         may_share: bool,
-        request: impl Fn(Manner) -> Request,
+        call: Call,
     ) -> Result<Sent<Row>, Failure> {
         let mut max_batch = if may_share { Batcher::BATCH } else { 1 };
         let (mut tries, mut first_reply) = (1_u32, None);
@@ -63,8 +88,11 @@ impl Connection {
             // A wait in the server is fair, but delays the batch, so it becomes ever rarer.
             let manner =
                 Manner { may_wait: tries.is_power_of_two(), max_batch, is_repeated: tries > 1 };
-            let Sent { at, reply } =
-                self.sender.send(lane, request(manner)).await.map_err(RemoteError::from)?;
+            let Sent { at, reply } = self
+                .sender
+                .send(lane, Request::Call(call.clone(), manner))
+                .await
+                .map_err(RemoteError::from)?;
             let has_time = first_reply.is_none_or(|first| now() - first < self.timeout);
             match reply {
                 Ok(mut rows) => {

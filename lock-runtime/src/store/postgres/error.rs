@@ -39,6 +39,15 @@ impl Failure {
             _ => explain(error).into(),
         }
     }
+
+    /// The same failure for a request that may have taken effect before it.
+    pub(super) fn after_commit(self) -> Self {
+        let mut error = RemoteError::from(self);
+        if !error.may_have_run() {
+            error.kind = Kind::Unknown;
+        }
+        error.into()
+    }
 }
 
 impl From<RemoteError> for Failure {

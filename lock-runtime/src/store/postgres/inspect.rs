@@ -4,11 +4,11 @@ use tokio_postgres::Row;
 
 use super::connection::Connection;
 use super::error::Failure;
-use super::statement::{Statement, duration, read, read_fence, read_keeper};
+use super::statement::{Statement, duration, read, read_fence, read_keeper, unexpected};
 use crate::key::Key;
-use crate::store::Holder;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::sender::Lane;
+use crate::store::{Holder, Limit};
 use crate::token::connection_name_of;
 
 pub(super) async fn holder(
@@ -20,6 +20,27 @@ pub(super) async fn holder(
     let left = read::<Option<_>>(row, "left_ms")?.map(duration);
     let holder = Holder::new(read::<&str>(row, "holder")?, left).with_fence(read_fence(row)?);
     Ok(Some(if left.is_some() { holder } else { holder.with_keeper(read_keeper(row)?) }))
+}
+
+pub(super) async fn members(
+    connection: &Connection,
+    key: &Key,
+) -> Result<Vec<Holder>, RemoteError> {
+    if !connection.has_current_schema().await? {
+        return Ok(Vec::new());
+    }
+    let rows = look_up(connection, "SELECT * FROM lock_runtime.members($1)", key.as_str()).await?;
+    let member = |row| {
+        let limit = match read::<Option<i32>>(row, "permits")? {
+            Some(permits) => {
+                Limit::of(permits.cast_unsigned()).ok_or_else(|| unexpected("invalid permits"))?
+            }
+            None => Limit::SHARED,
+        };
+        let left = duration(read(row, "left_ms")?);
+        Ok(Holder::new(read::<&str>(row, "holder")?, Some(left)).with_limit(limit))
+    };
+    rows.iter().map(member).collect()
 }
 
 pub(super) async fn waiters(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::batch::Request;
+use super::call::Call;
 use super::connection::Connection;
 use super::error::Failure;
 use super::statement::{read, read_keeper, unexpected};
@@ -23,13 +23,13 @@ pub(super) async fn release_on(
 ) -> Result<Owned, RemoteError> {
     // The replies of a batch go by token, and the holder may release the same one.
     let may_share = release.standing != Standing::Revoked;
-    let request = |manner| Request::Release(release.clone(), manner);
     let mut delay = Duration::from_millis(1);
     loop {
-        let row = match connection.change(Lane::Release, may_share, request).await {
-            Err(Failure::InvalidKey(_)) => return Ok(Owned::No),
-            sent => sent?.reply,
-        };
+        let row =
+            match connection.call(Lane::Release, may_share, Call::Release(release.clone())).await {
+                Err(Failure::InvalidKey(_)) => return Ok(Owned::No),
+                sent => sent?.reply,
+            };
         match read(&row, "outcome")? {
             "held" => return Ok(Owned::Yes),
             "lost" => return Ok(Owned::No),

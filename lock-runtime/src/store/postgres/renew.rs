@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::types::Type;
@@ -14,13 +15,19 @@ use super::statement::{Statement, millis, only_row, read, unexpected};
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::pool::{Connect as _, Pool};
 use crate::store::remote::sender::Lane;
-use crate::store::{Owned, Renewal, Report};
+use crate::store::{Limit, Owned, Renewal, Report};
 
 /// After which part of its ttl a renewal without a reply is also sent on a new connection. A short lease would be
 /// over before a timeout shows that the usual one is dead.
 const SPARE_AFTER: u32 = 12;
 /// Which part of the ttl that connection has for its reply; after that, the lease is over.
 const SPARE_LIMIT: u32 = 4;
+/// The most members in one statement. Each may have a group of its own, which costs much more than a plain lease.
+const MAX_MEMBERS: usize = 256;
+const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members($1, $2, $3, $4)";
+
+/// Leases that share a statement, each with its index for the report.
+type Leases<'a> = [(usize, &'a Renewal)];
 
 #[derive(Debug)]
 pub(super) struct Renewer {
@@ -35,28 +42,34 @@ impl Renewer {
         Self { spare: Mutex::new(connector), waiting: Mutex::default() }
     }
 
-    /// Renews the leases whose rows are not locked, and then waits a moment for the others.
     pub(super) async fn renew(
         &self,
         pool: &Pool<Connector>,
         leases: &[Renewal],
         report: &Report<'_>,
     ) {
+        let (plain, members): (Vec<_>, Vec<_>) =
+            leases.iter().enumerate().partition(|(_, lease)| lease.limit == Limit::ONE);
+        let parts = plain.chunks(usize::MAX).chain(members.chunks(MAX_MEMBERS));
+        join_all(parts.map(|part| self.renew_part(pool, part, report))).await;
+    }
+
+    /// Renews the leases whose rows are not locked, and then waits a moment for the others.
+    async fn renew_part(&self, pool: &Pool<Connector>, leases: &Leases<'_>, report: &Report<'_>) {
         let report = |index, owned: Result<Owned, Failure>| {
             report(index, owned.map_err(|failure| RemoteError::from(failure).into()));
         };
-        let patience = leases.iter().map(|lease| lease.patience).min().unwrap_or_default();
+        let patience = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
         let usual = async { send(&pool.connection_within(patience).await?, leases, false).await };
         let reply = tokio::select! {
             biased;
             reply = usual => reply,
             Some(reply @ Ok(_)) = self.send_on_spare(leases) => reply,
         };
-        let (mut indexes, mut locked) = (Vec::new(), Vec::new());
-        for (index, (lease, owned)) in leases.iter().zip(outcomes(reply, leases)).enumerate() {
+        let mut locked = Vec::new();
+        for (&(index, lease), owned) in leases.iter().zip(outcomes(reply, leases)) {
             if matches!(owned, Err(Failure::Conflict)) {
-                indexes.push(index);
-                locked.push(lease.clone());
+                locked.push((index, lease));
             } else {
                 report(index, owned);
             }
@@ -65,14 +78,14 @@ impl Renewer {
             let turn = self.waiting.try_lock();
             let reply =
                 async { send(&pool.connection().await?, &locked, turn.is_ok()).await }.await;
-            for (index, owned) in indexes.into_iter().zip(outcomes(reply, &locked)) {
+            for (&(index, _), owned) in locked.iter().zip(outcomes(reply, &locked)) {
                 report(index, owned);
             }
         }
     }
 
-    async fn send_on_spare(&self, leases: &[Renewal]) -> Option<Reply> {
-        let ttl: Duration = leases.iter().map(|lease| lease.ttl).min()?;
+    async fn send_on_spare(&self, leases: &Leases<'_>) -> Option<Reply> {
+        let ttl: Duration = leases.iter().map(|(_, lease)| lease.ttl).min()?;
         sleep(ttl / SPARE_AFTER).await;
         let renew = async {
             let connector = self.spare.lock().await;
@@ -82,21 +95,28 @@ impl Renewer {
     }
 }
 
-async fn send(connection: &Connection, leases: &[Renewal], may_wait: bool) -> Reply {
-    let keys = leases.iter().map(|lease| lease.key.as_str());
-    let statement = Statement::for_keys(connection.dialect.renew, keys)
-        .bind_all(Type::TEXT_ARRAY, leases.iter().map(|lease| lease.token.to_string()))
-        .bind_all(Type::INT8_ARRAY, leases.iter().map(|lease| millis(lease.ttl)))
+async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> Reply {
+    let keys = leases.iter().map(|(_, lease)| lease.key.as_str());
+    let statement = match leases.first() {
+        Some((_, lease)) if lease.limit != Limit::ONE => {
+            Statement::for_keys(RENEW_MEMBERS, keys).flushed()
+        }
+        _ => Statement::for_keys(connection.dialect.renew, keys),
+    };
+    let statement = statement
+        .bind_all(Type::TEXT_ARRAY, leases.iter().map(|(_, lease)| lease.token.to_string()))
+        .bind_all(Type::INT8_ARRAY, leases.iter().map(|(_, lease)| millis(lease.ttl)))
         .bind(Type::BOOL, may_wait);
     connection.query(Lane::Renewal, statement).await
 }
 
-fn outcomes(reply: Reply, leases: &[Renewal]) -> Vec<Result<Owned, Failure>> {
+fn outcomes(reply: Reply, leases: &Leases<'_>) -> Vec<Result<Owned, Failure>> {
     let outcome = |reply: Reply| match read(only_row(&reply?)?, "outcome")? {
         "held" => Ok(Owned::Yes),
         "lost" => Ok(Owned::No),
         "locked" => Err(Failure::Conflict),
         outcome => Err(unexpected(outcome).into()),
     };
-    distribute(reply, leases.iter().map(|lease| &lease.token)).into_iter().map(outcome).collect()
+    let tokens = leases.iter().map(|(_, lease)| lease.token.as_bytes());
+    distribute(reply, tokens).into_iter().map(outcome).collect()
 }

@@ -26,17 +26,27 @@ pub(crate) const SCHEMA: &str = concat!(
     include_str!("schema/4/renew.sql"),
     include_str!("schema/4/release.sql"),
     include_str!("schema/4/compatibility.sql"),
+    "END IF;\n\nIF installed < 5 THEN\n",
+    include_str!("schema/5/tables.sql"),
+    include_str!("schema/5/records.sql"),
+    include_str!("schema/5/group.sql"),
+    include_str!("schema/5/members.sql"),
+    include_str!("schema/5/privileges.sql"),
     "END IF;\nEND\n$migrations$;\n",
 );
+
+/// The version that [`SCHEMA`] installs, and the first with groups and records.
+pub(super) const CURRENT: i32 = 5;
 
 /// How long a migration may take, in timeouts.
 const MIGRATION: u32 = 5;
 /// How long a [handshake](Migrator::handshake) may take, in timeouts.
 pub(super) const HANDSHAKE: u32 = MIGRATION + 2;
 
-/// The statements for one version. Those of all versions have the same parameters and columns.
+/// The statements of plain locks for one version. Those of all versions have the same parameters and columns.
 #[derive(Debug)]
 pub(super) struct Dialect {
+    pub(super) version: i32,
     /// Whether `acquire` and `release` serve more than their first request.
     pub(super) has_batches: bool,
     pub(super) acquire: &'static str,
@@ -46,7 +56,17 @@ pub(super) struct Dialect {
     pub(super) sweep: Option<&'static str>,
 }
 
+const VERSION_5: Dialect = Dialect {
+    version: 5,
+    // A sweep stays at its first page until the expired members and records are gone.
+    sweep: Some(
+        "SELECT CASE WHEN $1 = '' AND lock_runtime.purge() THEN '' ELSE lock_runtime.sweep($1) END AS sweep",
+    ),
+    ..VERSION_4
+};
+
 const VERSION_4: Dialect = Dialect {
+    version: 4,
     has_batches: true,
     acquire: "SELECT * FROM lock_runtime.acquire_all($1, $2, $3, $4, $5, $6, $7, '200ms')",
     release: "SELECT * FROM lock_runtime.release_all($1, $2, $3, $4, $5)",
@@ -68,6 +88,7 @@ macro_rules! durable_if {
 }
 
 const VERSION_3: Dialect = Dialect {
+    version: 3,
     has_batches: false,
     acquire: concat!(
         "SELECT *, NULL::integer AS keeper, \
@@ -106,11 +127,14 @@ impl Migrator {
         Self { store, timeout, has_given_up: AtomicBool::new(false) }
     }
 
-    /// Looks at the database of a new connection, and migrates it if necessary. Where that fails, version 3 will do.
+    /// Looks at the database of a new connection, and migrates it if necessary. Plain locks also work from
+    /// version 3 on.
     pub(super) async fn handshake(&self, client: &Client) -> Result<Database, RemoteError> {
         let has_given_up = self.has_given_up.load(Ordering::Relaxed);
         let outdated = match self.look(client).await? {
-            Some(database) if database.dialect.has_batches || has_given_up => return Ok(database),
+            Some(database) if database.dialect.version == CURRENT || has_given_up => {
+                return Ok(database);
+            }
             outdated => outdated,
         };
         match (self.migrate(client).await, outdated) {
@@ -119,8 +143,9 @@ impl Migrator {
                 if !self.has_given_up.swap(true, Ordering::Relaxed) {
                     tracing::warn!(
                         store = self.store, %error,
-                        "the schema `lock_runtime` stays at version 3, which is slower and keeps expired rows, \
-                         until its owner runs `postgres::SCHEMA`"
+                        "the schema `lock_runtime` stays at version {}, without `once`, `permits` and `shared`, \
+                         until its owner runs `postgres::SCHEMA`",
+                        database.dialect.version
                     );
                 }
                 Ok(database)
@@ -143,7 +168,8 @@ impl Migrator {
         let dialect = match read::<i32>(row, "version")? {
             ..3 => return Ok(None),
             3 => &VERSION_3,
-            4.. => &VERSION_4,
+            4 => &VERSION_4,
+            5.. => &VERSION_5,
         };
         Ok(Some(Database { dialect, reads_committed: read(row, "reads_committed")? }))
     }

@@ -30,6 +30,8 @@ pub(super) type Driver =
 /// The timeout frees the rows if the network fails just before the `COMMIT`.
 const BEGIN: &str =
     "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '2s'";
+/// One message, so that a pooler gives both transactions to the same backend.
+const COMMIT_AND_FLUSH: &str = "COMMIT; SELECT lock_runtime.flush()";
 
 /// How many statements to cancel: the server may have read the next ones before it notices the end of the
 /// connection.
@@ -71,9 +73,14 @@ impl Session {
         !self.client.is_closed() && !self.is_stale.load(Ordering::Relaxed)
     }
 
+    /// Makes the pool replace the connection. Its statements go on.
+    pub(super) fn retire(&self) {
+        self.is_stale.store(true, Ordering::Relaxed);
+    }
+
     /// Closes the connection, and cancels its statements.
     pub(super) fn give_up(&self) {
-        self.is_stale.store(true, Ordering::Relaxed);
+        self.retire();
         self.signals.given_up.notify_one();
     }
 
@@ -86,10 +93,7 @@ impl Session {
             let _sending = lock(&self.sending);
             transaction.as_mut().poll(cx)
         });
-        let rows = reply.await.map_err(|error| {
-            self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
-            Failure::new(&error)
-        })?;
+        let rows = reply.await?;
         if unconfirmed() != before {
             let what = "the wait for the synchronous standby was cancelled";
             return Err(RemoteError::new(Kind::Unknown, what).into());
@@ -99,16 +103,27 @@ impl Session {
 
     /// A large statement needs a block as well: PgBouncer takes the server away when the previous statement ends,
     /// even if it has passed on a part of this one.
-    async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, Error> {
+    async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, Failure> {
+        let failed = |error: Error| {
+            self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
+            Failure::new(&error)
+        };
         let (client, parameters) = (&self.client, statement.parameters());
         let query = client.query_typed(statement.sql, &parameters);
-        if self.reads_committed && !statement.is_large {
-            return query.await;
+        if self.reads_committed && !statement.is_large && !statement.needs_flush {
+            return query.await.map_err(failed);
         }
+        let commit = if statement.needs_flush { COMMIT_AND_FLUSH } else { "COMMIT" };
         let (_, rows, committed) =
-            join3(client.batch_execute(BEGIN), query, client.batch_execute("COMMIT")).await;
+            join3(client.batch_execute(BEGIN), query, client.batch_execute(commit)).await;
         self.is_stale.fetch_or(committed.is_err(), Ordering::Relaxed); // the block may still be open
-        rows.and_then(|rows| committed.map(|()| rows))
+        let rows = rows.map_err(failed)?;
+        match committed.map_err(failed) {
+            Ok(()) => Ok(rows),
+            // A flush fails after its statement has committed.
+            Err(failure) if statement.needs_flush => Err(failure.after_commit()),
+            Err(failure) => Err(failure),
+        }
     }
 }
 

@@ -19,11 +19,13 @@ pub(super) struct Statement {
     parameters: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
     /// Whether it may take several packets.
     pub(super) is_large: bool,
+    /// Whether it commits asynchronously, and counts only after a flush of the log.
+    pub(super) needs_flush: bool,
 }
 
 impl Statement {
     pub(super) fn new(sql: &'static str) -> Self {
-        Self { sql, parameters: Vec::new(), is_large: false }
+        Self { sql, parameters: Vec::new(), is_large: false, needs_flush: false }
     }
 
     /// A statement whose first parameter is the keys of its requests.
@@ -31,6 +33,10 @@ impl Statement {
         let keys: Vec<_> = keys.map(str::to_owned).collect();
         let is_large = keys.iter().map(|key| key.len() + REQUEST).sum::<usize>() > PACKET;
         Self { is_large, ..Self::new(sql).bind(Type::TEXT_ARRAY, keys) }
+    }
+
+    pub(super) fn flushed(self) -> Self {
+        Self { needs_flush: true, ..self }
     }
 
     pub(super) fn bind(mut self, kind: Type, value: impl ToSql + Send + Sync + 'static) -> Self {

@@ -1,4 +1,4 @@
-//! [`Sweeper`]: deletes the rows of dead holders, and of locks that were kept for `min_hold`.
+//! [`Sweeper`]: deletes the rows of dead holders, of expired records, and of locks that were kept for `min_hold`.
 //!
 //! An index on the expiry would slow down each renewal, so a sweep goes through the whole table, a page at a time.
 //! Only the use of a manager causes one: an idle database can sleep.

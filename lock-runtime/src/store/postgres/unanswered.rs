@@ -16,7 +16,7 @@ use super::connection::Connection;
 use super::connector::Connector;
 use super::release::release_on;
 use crate::store::remote::pool::Pool;
-use crate::store::{Claim, Owned, Release, Standing};
+use crate::store::{Claim, Owned, Release};
 use crate::sync::lock;
 use crate::token::Token;
 
@@ -73,7 +73,7 @@ impl Unanswered {
     /// Cleans up after a claim that ends as busy, whose token the manager does not release.
     pub(super) fn end_without_release(&self, claim: &Claim, is_still_queued: bool) {
         if lock(&self.carriers).remove(&claim.token).is_some() || is_still_queued {
-            self.repeat(Release::new(claim.key.clone(), claim.token, Standing::Abandoned));
+            self.repeat(claim.abandon());
         }
     }
 

@@ -1,0 +1,172 @@
+
+-- The requests with a limit above one. All members of a group need the row of its lease, which therefore must not
+-- stay locked while a commit waits for the disk. So these requests commit asynchronously, and the client trusts a
+-- grant or a renewal only after `flush` in the next transaction of the same backend.
+
+-- Makes all earlier commits durable. A commit waits only if its transaction has written to the log, which `setval`
+-- does without locking a row.
+CREATE OR REPLACE FUNCTION lock_runtime.flush() RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  PERFORM lock_runtime.authorize(), lock_runtime.commit_durably(), setval('lock_runtime.flush_mark', 1);
+END
+$$;
+
+-- Serves the requests for one lock. A request that no group admits contends as a plain one, and starts a group if it
+-- gets the lock.
+CREATE OR REPLACE FUNCTION lock_runtime.join_group(
+  wanted text, tokens text[], may_wait boolean, ttls_ms bigint[], limits integer[], intervals_ms bigint[], inbox text
+) RETURNS TABLE (claimant text, outcome text, holder text, free_in_ms bigint, seat bigint, poll_in_ms bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+  held lock_runtime.lease := lock_runtime.lock_lease(wanted, may_wait);
+  own_group text := lock_runtime.group_of(held);
+  granted text[];
+BEGIN
+  IF held.key IS NULL THEN
+    INSERT INTO lock_runtime.lease (key, token, expires_at)
+    SELECT wanted, lock_runtime.new_group(), clock_timestamp()
+    WHERE NOT EXISTS (SELECT FROM lock_runtime.lease WHERE key = wanted)
+    ON CONFLICT (key) DO NOTHING
+    RETURNING token INTO own_group;
+    IF NOT FOUND THEN
+      RETURN QUERY
+      SELECT unnest(tokens), * FROM lock_runtime.contend(wanted, NULL, 0, 0, inbox, may_lock => false, may_wait => false);
+      RETURN;
+    END IF;
+  END IF;
+
+  granted := lock_runtime.update_group(wanted, own_group, tokens, ttls_ms, limits);
+  FOR n IN 1..cardinality(tokens) LOOP
+    claimant := tokens[n];
+    outcome := 'granted';
+    IF claimant <> ALL (granted) THEN
+      SELECT * INTO outcome, holder, free_in_ms, seat, poll_in_ms
+      FROM lock_runtime.contend(wanted, claimant, ttls_ms[n], intervals_ms[n], inbox, true, false);
+      IF outcome = 'granted' THEN
+        own_group := lock_runtime.new_group();
+        UPDATE lock_runtime.lease SET token = own_group WHERE token = claimant;
+        PERFORM lock_runtime.put_member(wanted, claimant, limits[n], own_group, ttls_ms[n]);
+        granted := lock_runtime.update_group(wanted, own_group, tokens[n + 1:], ttls_ms[n + 1:], limits[n + 1:]);
+      ELSIF outcome = 'queued' THEN
+        PERFORM lock_runtime.put_member(wanted, claimant, limits[n], NULL, 3 * poll_in_ms);
+      ELSE
+        DELETE FROM lock_runtime.member WHERE token = claimant;
+      END IF;
+      IF holder = own_group AND free_in_ms IS NOT NULL THEN
+        free_in_ms := extract(epoch FROM lock_runtime.first_deadline(own_group) - clock_timestamp()) * 1000;
+      END IF;
+    END IF;
+    RETURN NEXT;
+  END LOOP;
+END
+$$;
+
+-- Joins groups, or the queues of their locks, with the outcomes of `acquire_all`.
+CREATE OR REPLACE FUNCTION lock_runtime.acquire_members(
+  keys text[], tokens text[], may_wait boolean[], ttls_ms bigint[], limits integer[], intervals_ms bigint[], inbox text
+) RETURNS TABLE (
+  claimant text, outcome text, holder text, free_in_ms bigint, seat bigint, poll_in_ms bigint, number bigint,
+  keeper integer
+)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+SET lock_timeout = '200ms' AS $$
+BEGIN
+  PERFORM lock_runtime.authorize();
+  SET LOCAL synchronous_commit = off;
+  RETURN QUERY
+  SELECT reply.*, NULL::bigint,
+    CASE WHEN reply.outcome = 'busy' AND reply.free_in_ms IS NULL THEN lock_runtime.keeper(reply.holder) END
+  FROM (
+    SELECT key, array_agg(token ORDER BY n) AS tokens, bool_or(may_wait[n]) AS may_wait,
+      array_agg(ttls_ms[n] ORDER BY n) AS ttls_ms, array_agg(limits[n] ORDER BY n) AS limits,
+      array_agg(intervals_ms[n] ORDER BY n) AS intervals_ms
+    FROM unnest(keys, tokens) WITH ORDINALITY AS request (key, token, n) GROUP BY key ORDER BY key COLLATE "C"
+  ) AS batch, lock_runtime.join_group(
+    batch.key, batch.tokens, batch.may_wait, batch.ttls_ms, batch.limits, batch.intervals_ms, inbox
+  ) AS reply;
+END
+$$;
+
+-- Renews the leases of members, with the outcomes of `renew_all`.
+CREATE OR REPLACE FUNCTION lock_runtime.renew_members(keys text[], tokens text[], ttls_ms bigint[], may_wait boolean)
+RETURNS TABLE (claimant text, outcome text)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+SET lock_timeout = '200ms' AS $$
+DECLARE
+  batch record;
+  held lock_runtime.lease;
+  renewed text[];
+BEGIN
+  PERFORM lock_runtime.authorize();
+  SET LOCAL synchronous_commit = off;
+  FOR batch IN
+    SELECT key, array_agg(token) AS tokens, array_agg(ttl_ms) AS ttls_ms
+    FROM unnest(keys, tokens, ttls_ms) AS request (key, token, ttl_ms) GROUP BY key ORDER BY key COLLATE "C"
+  LOOP
+    held := lock_runtime.lock_lease(batch.key, may_wait);
+    IF held.key IS NULL AND EXISTS (SELECT FROM lock_runtime.lease WHERE key = batch.key) THEN
+      RETURN QUERY SELECT unnest(batch.tokens), 'locked';
+      CONTINUE;
+    END IF;
+    renewed := lock_runtime.update_group(batch.key, lock_runtime.group_of(held), batch.tokens, batch.ttls_ms, NULL);
+    FOREACH claimant IN ARRAY batch.tokens LOOP
+      outcome := CASE WHEN claimant = ANY (renewed) THEN 'held' ELSE 'lost' END;
+      RETURN NEXT;
+    END LOOP;
+  END LOOP;
+END
+$$;
+
+-- Leaves groups, or the queues of their locks. The outcomes are `held`, `lost` and `locked`.
+CREATE OR REPLACE FUNCTION lock_runtime.release_members(keys text[], tokens text[], may_wait boolean[])
+RETURNS TABLE (claimant text, outcome text)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+SET lock_timeout = '200ms' AS $$
+DECLARE
+  batch record;
+  held lock_runtime.lease;
+  own_group text;
+BEGIN
+  PERFORM lock_runtime.authorize();
+  SET LOCAL synchronous_commit = off;
+  FOR batch IN
+    SELECT key, array_agg(token) AS tokens, bool_or(may_wait[n]) AS may_wait
+    FROM unnest(keys, tokens) WITH ORDINALITY AS request (key, token, n) GROUP BY key ORDER BY key COLLATE "C"
+  LOOP
+    held := lock_runtime.lock_lease(batch.key, batch.may_wait);
+    IF held.key IS NULL AND EXISTS (SELECT FROM lock_runtime.lease WHERE key = batch.key) THEN
+      RETURN QUERY SELECT unnest(batch.tokens), 'locked';
+      CONTINUE;
+    END IF;
+    own_group := lock_runtime.group_of(held);
+    DELETE FROM lock_runtime.waiter WHERE token = ANY (batch.tokens);
+    FOREACH claimant IN ARRAY batch.tokens LOOP
+      DELETE FROM lock_runtime.member WHERE token = claimant AND key = batch.key
+      RETURNING CASE WHEN group_token = own_group AND expires_at > clock_timestamp() THEN 'held' END INTO outcome;
+      outcome := coalesce(outcome, 'lost');
+      RETURN NEXT;
+    END LOOP;
+    IF own_group IS NOT NULL THEN
+      PERFORM lock_runtime.update_group(batch.key, own_group, NULL, NULL, NULL);
+    -- A plain holder hands over a plain lease.
+    ELSIF held.token = ANY (batch.tokens) OR held.expires_at <= clock_timestamp() THEN
+      PERFORM lock_runtime.leave(batch.key, held.token, NULL, false, false);
+    END IF;
+  END LOOP;
+END
+$$;
+
+-- Returns the members of the group that holds a lock.
+CREATE OR REPLACE FUNCTION lock_runtime.members(wanted text)
+RETURNS TABLE (holder text, left_ms bigint, permits integer)
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  SELECT token, ceil(extract(epoch FROM expires_at - clock_timestamp()) * 1000)::bigint, permits
+  FROM lock_runtime.member
+  WHERE group_token = (SELECT lock_runtime.group_of(lease) FROM lock_runtime.lease WHERE key = wanted)
+    AND expires_at > clock_timestamp()
+  ORDER BY expires_at
+$$;

@@ -1,0 +1,42 @@
+
+-- Returns a row for each key, with the time for which its record is still kept; null if it has none.
+CREATE OR REPLACE FUNCTION lock_runtime.read_records(keys text[])
+RETURNS TABLE (claimant text, outcome text, left_ms bigint)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+SET lock_timeout = '200ms' AS $$
+BEGIN
+  RETURN QUERY
+  SELECT wanted, 'read', (
+    SELECT nullif(greatest(ceil(extract(epoch FROM expires_at - clock_timestamp()) * 1000), 0), 0)::bigint
+    FROM lock_runtime.done WHERE key = wanted
+  )
+  FROM unnest(keys) AS wanted;
+END
+$$;
+
+-- Writes records, or deletes those whose time is null. The last request for a key counts.
+CREATE OR REPLACE FUNCTION lock_runtime.write_records(keys text[], keeps_ms bigint[])
+RETURNS TABLE (claimant text, outcome text)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+SET lock_timeout = '200ms' AS $$
+DECLARE
+  keep_ms bigint;
+BEGIN
+  PERFORM lock_runtime.authorize(), lock_runtime.commit_durably();
+  outcome := 'written';
+  FOR claimant, keep_ms IN
+    SELECT key, ms FROM unnest(keys, keeps_ms) WITH ORDINALITY AS batch (key, ms, arrival)
+    ORDER BY key COLLATE "C", arrival
+  LOOP
+    IF keep_ms IS NULL THEN
+      DELETE FROM lock_runtime.done WHERE key = claimant;
+    ELSE
+      INSERT INTO lock_runtime.done VALUES (claimant, clock_timestamp() + keep_ms * interval '1 ms')
+      ON CONFLICT (key) DO UPDATE SET expires_at = excluded.expires_at;
+    END IF;
+    RETURN NEXT;
+  END LOOP;
+END
+$$;
