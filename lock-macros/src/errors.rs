@@ -1,8 +1,13 @@
 //! Compile errors: the form of their messages, and several errors at once.
 
 use std::fmt::Display;
+use std::ops::Range;
 
 use syn::Result;
+
+/// A range of a template, and the message of the compile error for it.
+#[derive(Debug)]
+pub(crate) struct Mistake(pub(crate) Range<usize>, pub(crate) String);
 
 /// Formats a message in two paragraphs: what is wrong, and what to type instead.
 pub(crate) fn message(wrong: impl Display, help: impl Display) -> String {

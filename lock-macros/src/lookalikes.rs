@@ -8,9 +8,8 @@ use proc_macro2::Span;
 use syn::Ident;
 use syn::ext::IdentExt as _;
 
-use crate::errors::message;
+use crate::errors::{Mistake, message};
 use crate::placeholder::{self, Value};
-use crate::template::Mistake;
 
 /// Finds text that can only have been meant as a placeholder.
 ///

@@ -30,26 +30,7 @@ pub(crate) fn nearest<T: AsRef<str>>(wrong: &str, known: &[T]) -> Option<usize> 
 
 /// Counts the letters to add, remove, replace or swap with the next letter, ignoring case.
 fn distance(from: &str, to: &str) -> usize {
-    let from: Vec<char> = from.to_lowercase().chars().collect();
-    let to: Vec<char> = to.to_lowercase().chars().collect();
-    // costs[i][j] is the distance from the first i letters to the first j.
-    let mut costs = vec![vec![0; to.len() + 1]; from.len() + 1];
-    for i in 0..=from.len() {
-        for j in 0..=to.len() {
-            costs[i][j] = if i == 0 || j == 0 {
-                i + j
-            } else {
-                let replaced = costs[i - 1][j - 1] + usize::from(from[i - 1] != to[j - 1]);
-                let cost = replaced.min(costs[i - 1][j] + 1).min(costs[i][j - 1] + 1);
-                if i > 1 && j > 1 && from[i - 2..i] == [to[j - 1], to[j - 2]] {
-                    cost.min(costs[i - 2][j - 2] + 1)
-                } else {
-                    cost
-                }
-            };
-        }
-    }
-    costs[from.len()][to.len()]
+    strsim::osa_distance(&from.to_lowercase(), &to.to_lowercase())
 }
 
 #[cfg(test)]

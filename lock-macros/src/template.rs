@@ -6,7 +6,7 @@ use std::ops::Range;
 use proc_macro2::Span;
 use syn::{Error, Ident, LitStr};
 
-use crate::errors::{all, message};
+use crate::errors::{Mistake, all, message};
 use crate::lookalikes;
 use crate::placeholder::{self, Value};
 
@@ -49,10 +49,6 @@ pub(crate) fn parse(lit: &LitStr, params: &[Ident]) -> syn::Result<Vec<Part>> {
     all(mistakes.into_iter().map(|mistake| Err::<(), _>(error(mistake))))?;
     Ok(parts)
 }
-
-/// A range of the template, and the message of the compile error for it.
-#[derive(Debug)]
-pub(crate) struct Mistake(pub(crate) Range<usize>, pub(crate) String);
 
 /// Returns the span of a range of the template, or of the whole literal if that is not known.
 fn span_in(lit: &LitStr, range: Range<usize>) -> Span {
