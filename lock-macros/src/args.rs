@@ -4,7 +4,7 @@ use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
 use syn::parse::{Parse, ParseStream};
 use syn::punctuated::Punctuated;
-use syn::{Error, Expr, ExprLit, Ident, Lit, LitStr, Result, Token, parse_str};
+use syn::{Error, Expr, ExprLit, Ident, Lit, LitStr, Path, Result, Token, parse_str};
 
 use crate::errors::{all, message};
 use crate::suggest;
@@ -114,6 +114,25 @@ impl Parse for Arg {
             return Err(input.error(message("expected `,`", help)));
         }
         Ok(Self { name, value })
+    }
+}
+
+/// The input of `key!`, after the path of the runtime that the macro adds.
+pub(crate) struct KeyArgs {
+    pub(crate) runtime: Path,
+    pub(crate) template: LitStr,
+}
+
+impl Parse for KeyArgs {
+    fn parse(input: ParseStream<'_>) -> Result<Self> {
+        let wrong = |span| {
+            let help = "name the values in the template, as in `key!(\"stock:<item.sku>\")`";
+            Error::new(span, message("`key!` takes one string literal", help))
+        };
+        let runtime = input.call(Ident::parse_any)?.into();
+        let template = input.parse().map_err(|error| wrong(error.span()))?;
+        input.parse::<Option<Token![,]>>()?;
+        if input.is_empty() { Ok(Self { runtime, template }) } else { Err(wrong(input.span())) }
     }
 }
 

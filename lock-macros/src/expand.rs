@@ -65,6 +65,12 @@ pub(crate) fn rejected(item: &TokenStream, error: Error) -> TokenStream {
     quote_spanned!(Span::mixed_site()=> #item #error)
 }
 
+/// Generates errors in the place of an expression.
+pub(crate) fn rejected_expression(error: Error) -> TokenStream {
+    let error = error.into_compile_error();
+    quote_spanned!(Span::mixed_site()=> { #error })
+}
+
 /// Generates the function without the lock, but with the name of the lease.
 pub(crate) fn unlocked(func: &Func, lease: &Ident, runtime: &Path) -> TokenStream {
     let Func { head, body, .. } = func;
@@ -85,13 +91,7 @@ fn request(lock: &Lock) -> TokenStream {
     let site = Span::mixed_site();
     let Lock { key, times, manager, runtime, .. } = lock;
     let (template, key) = match key {
-        Key::Template(lit, parts) => {
-            let parts = parts.iter().map(|part| self::part(part, runtime));
-            let key = quote_spanned! {site=>
-                #runtime::__private::KeyParts::new()#(#parts)*.build()
-            };
-            (lit.to_token_stream(), key)
-        }
+        Key::Template(lit, parts) => (lit.to_token_stream(), template(parts, runtime)),
         Key::Expr(expr) => (
             quote_spanned!(site=> ::core::stringify!(#expr)),
             quote_spanned!(site=> #runtime::__private::key(::core::stringify!(#expr), #expr)),
@@ -104,6 +104,18 @@ fn request(lock: &Lock) -> TokenStream {
     });
     let request = Ident::new(if manager.is_some() { "request_on" } else { "request" }, site);
     quote_spanned!(site=> #runtime::__private::#request(#manager #template, #key)#times)
+}
+
+/// Generates the key of a template.
+///
+/// The `let` drops the arguments of the formatting, which are not `Send`, before an `await` in the
+/// surrounding statement.
+pub(crate) fn template(parts: &[Part], runtime: &Path) -> TokenStream {
+    let parts = parts.iter().map(|part| self::part(part, runtime));
+    quote_spanned! {Span::mixed_site()=> {
+        let __redis_lock_key = #runtime::__private::KeyParts::new()#(#parts)*;
+        __redis_lock_key.build()
+    }}
 }
 
 fn part(part: &Part, runtime: &Path) -> TokenStream {

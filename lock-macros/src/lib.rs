@@ -19,7 +19,7 @@ mod times;
 use proc_macro2::TokenStream;
 use syn::parse2;
 
-use crate::args::Args;
+use crate::args::{Args, KeyArgs};
 use crate::func::Func;
 use crate::model::Lock;
 
@@ -77,6 +77,7 @@ use crate::model::Lock;
 ///
 /// Only a string literal is a template. A `const` and `concat!(...)` are expressions, whose text is
 /// the key as it is: with `<id>` in it, all ids have one lock, and a warning is logged.
+/// `key!("order:<id>")` is a template as an expression.
 ///
 /// # Durations
 ///
@@ -148,6 +149,16 @@ pub fn redis_lock(
     item: proc_macro::TokenStream,
 ) -> proc_macro::TokenStream {
     expand(args.into(), &item.into()).into()
+}
+
+/// Expands `lock_runtime::key!`.
+#[doc(hidden)]
+#[proc_macro]
+pub fn key_template(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
+    let key = syn::parse(input).and_then(|KeyArgs { runtime, template }| {
+        Ok(expand::template(&template::parse_with_variables(&template)?, &runtime))
+    });
+    key.unwrap_or_else(expand::rejected_expression).into()
 }
 
 fn expand(args: TokenStream, item: &TokenStream) -> TokenStream {

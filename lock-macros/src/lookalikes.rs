@@ -5,19 +5,18 @@
 use std::ops::Range;
 
 use proc_macro2::Span;
-use syn::Ident;
 use syn::ext::IdentExt as _;
 
 use crate::errors::{Mistake, message};
-use crate::placeholder::{self, Value};
+use crate::placeholder::{self, Scope, Value};
 
 /// Finds text that can only have been meant as a placeholder.
 ///
 /// `template` has a `<` in place of each byte within a placeholder; `values` are the placeholders.
 /// Braces around other text are the hash tag of a key in Redis Cluster. They may have the name of a
 /// parameter if the key contains that parameter, as in `{order}:<order.id>`.
-pub(crate) fn find(template: &str, values: &[&Value], params: &[Ident]) -> Vec<Mistake> {
-    let names: Vec<String> = params.iter().map(|param| param.unraw().to_string()).collect();
+pub(crate) fn find(template: &str, values: &[&Value], scope: &Scope) -> Vec<Mistake> {
+    let names: Vec<String> = scope.idents.iter().map(|param| param.unraw().to_string()).collect();
     let first = names.iter().find(|name| *name != "self");
     let text = Text {
         template,
@@ -31,17 +30,23 @@ pub(crate) fn find(template: &str, values: &[&Value], params: &[Ident]) -> Vec<M
     let mistake = |range: Range<usize>| {
         let found = &template[range.clone()];
         let wrong = format_args!("`{found}` is literal text, not a placeholder");
-        let message = match meant(found, params) {
+        let message = match meant(found, scope) {
             Some(value) if found.starts_with('{') => {
                 let tag = format_args!("`{{<{value}>}}` for a Redis Cluster hash tag");
                 message(wrong, format_args!("write `<{value}>`, or {tag}"))
             }
             Some(value) => message(wrong, format_args!("write `<{value}>`")),
-            None => message(wrong, format_args!("name a parameter, as in `<{example}>`")),
+            None => message(wrong, format_args!("name a {}, as in `<{example}>`", scope.noun)),
         };
         Mistake(range, message)
     };
     found.map(mistake).collect()
+}
+
+/// Returns the words of a template that are probably variables, where these are unknown: the names of
+/// ids, or all words if the template has no placeholder.
+pub(crate) fn probable_variables(template: &str) -> impl Iterator<Item = &str> {
+    template.split(|c| !is_word(c)).filter(|word| is_id(word) || !template.contains('<'))
 }
 
 struct Text<'a> {
@@ -129,10 +134,10 @@ fn is_id(name: &str) -> bool {
 }
 
 /// Returns the content of the placeholder that was probably meant, if that is a valid one.
-fn meant<'a>(found: &'a str, params: &[Ident]) -> Option<&'a str> {
+fn meant<'a>(found: &'a str, scope: &Scope) -> Option<&'a str> {
     let text = found.trim_matches(|c: char| "{}$#:".contains(c) || c.is_whitespace());
     let path = text.split(|c| !is_word(c) && c != '.').next()?;
-    let is_valid = |text: &&str| placeholder::parse(text, params, Span::call_site()).is_ok();
+    let is_valid = |text: &&str| placeholder::parse(text, scope, Span::call_site()).is_ok();
     [text, path].into_iter().find(is_valid)
 }
 
@@ -142,8 +147,8 @@ mod tests {
 
     use super::*;
 
-    fn params(names: &[&str]) -> Vec<Ident> {
-        names.iter().map(|name| format_ident!("{name}")).collect()
+    fn params(names: &[&str]) -> Scope {
+        Scope::params(names.iter().map(|name| format_ident!("{name}")))
     }
 
     /// Returns what looks like a placeholder in a template without placeholders, for a method with
@@ -227,8 +232,8 @@ mod tests {
     #[test]
     fn keeps_numbers_in_the_key_of_a_function_without_parameters() {
         assert!(find("{0}:%s", &[], &params(&["self"])).is_empty());
-        assert_eq!(find("{}", &[], &[]).len(), 1);
-        assert_eq!(find("{self.id}", &[], &[]).len(), 1);
+        assert_eq!(find("{}", &[], &params(&[])).len(), 1);
+        assert_eq!(find("{self.id}", &[], &params(&[])).len(), 1);
     }
 
     #[test]

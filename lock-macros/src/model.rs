@@ -7,6 +7,7 @@ use syn::{Attribute, Error, Expr, Ident, LitStr, Path, Result, parse_quote_spann
 use crate::args::{Args, string, ungroup, without_quotes};
 use crate::errors::{both, message};
 use crate::func::{Func, Output};
+use crate::placeholder::Scope;
 use crate::template::{self, Part};
 use crate::times::Times;
 
@@ -80,7 +81,7 @@ fn key(value: &Expr, func: &Func) -> Result<Key> {
     let Some(lit) = string(value, "key = \"order:<id>\"")? else {
         return Ok(Key::Expr(value.clone()));
     };
-    let params: Vec<_> = func.params().into_iter().map(|param| param.ident).collect();
+    let params = Scope::params(func.params().into_iter().map(|param| param.ident));
     let parts = template::parse(lit, &params)?;
     Ok(Key::Template(lit.clone(), parts))
 }

@@ -20,10 +20,39 @@ pub(crate) struct Value {
     pub(crate) raw: bool,
 }
 
+/// The names that placeholders may use.
+pub(crate) struct Scope {
+    pub(crate) idents: Vec<Ident>,
+    /// What messages call them.
+    pub(crate) noun: &'static str,
+}
+
+impl Scope {
+    pub(crate) fn params(params: impl IntoIterator<Item = Ident>) -> Self {
+        Self { idents: params.into_iter().collect(), noun: "parameter" }
+    }
+
+    /// Variables that resolve at `span`. Whether they exist is left to rustc.
+    pub(crate) fn variables<'a>(names: impl Iterator<Item = &'a str>, span: Span) -> Self {
+        let variable = |name| match name {
+            "self" => Some(Ident::new(name, span)),
+            name => ident(name, span),
+        };
+        let mut idents = Vec::new();
+        for variable in names.filter_map(variable) {
+            if !idents.contains(&variable) {
+                idents.push(variable);
+            }
+        }
+        Self { idents, noun: "variable" }
+    }
+}
+
 /// Parses the content of a placeholder, or returns the message of a compile error.
-pub(crate) fn parse(content: &str, params: &[Ident], span: Span) -> Result<Value, String> {
+pub(crate) fn parse(content: &str, scope: &Scope, span: Span) -> Result<Value, String> {
+    let Scope { idents: params, noun } = scope;
     if content.trim().is_empty() {
-        let help = "name a parameter, as in `<id>`; `<<` and `>>` are literal angle brackets";
+        let help = format!("name a {noun}, as in `<id>`; `<<` and `>>` are literal angle brackets");
         return Err(message("placeholder `<>` is empty", help));
     }
     if content.contains(char::is_whitespace) {
@@ -44,14 +73,14 @@ pub(crate) fn parse(content: &str, params: &[Ident], span: Span) -> Result<Value
     let is_path = format.is_some_and(|format| format.starts_with(':'));
     let (true, Some(fields)) = (is_name(root) && !is_path, fields) else {
         return Err(message(
-            format_args!("`<{content}>` is neither a parameter nor a field of a parameter"),
+            format_args!("`<{content}>` is neither a {noun} nor a field of a {noun}"),
             "write it like `<id>`, `<order.id>` or `<pair.0>`, or use an expression as the `key`",
         ));
     };
     let Some(param) = params.iter().find(|param| param.unraw() == root) else {
         let known: Vec<_> = params.iter().map(|param| param.unraw().to_string()).collect();
-        let help = suggest::names(root, &known, "parameter", |name| format!("<{name}>"));
-        return Err(message(format_args!("no parameter named `{root}`"), help));
+        let help = suggest::names(root, &known, noun, |name| format!("<{name}>"));
+        return Err(message(format_args!("no {noun} named `{root}`"), help));
     };
     let (format, raw) = match format {
         None => ("", false),
@@ -86,13 +115,17 @@ fn member(name: &str, span: Span) -> Option<Member> {
         // A sign or leading zeros would parse, but are not part of an index.
         return (u32::to_string(&index) == name).then_some(Member::Unnamed(Index { index, span }));
     }
+    ident(name, span).map(Member::Named)
+}
+
+fn ident(name: &str, span: Span) -> Option<Ident> {
     if !is_name(name) || matches!(name, "self" | "Self" | "super" | "crate" | "_") {
         return None;
     }
-    // Raw identifiers allow fields that are named like keywords.
+    // Raw identifiers allow names that are keywords.
     let mut ident: Ident = syn::parse_str(&format!("r#{name}")).ok()?;
     ident.set_span(span);
-    Some(Member::Named(ident))
+    Some(ident)
 }
 
 /// Returns whether `{:format}` keeps different values different: sign, `#`, leading zeros, type.
@@ -118,7 +151,8 @@ mod tests {
     /// Parses a placeholder, with `self`, `id`, `order`, `pair` and `r#type` as parameters.
     fn parse(content: &str) -> Result<Value, String> {
         let names = ["self", "id", "order", "pair", "r#type"];
-        super::parse(content, &names.map(|name| format_ident!("{name}")), Span::call_site())
+        let scope = Scope::params(names.map(|name| format_ident!("{name}")));
+        super::parse(content, &scope, Span::call_site())
     }
 
     /// Returns the name and the expression of a placeholder.

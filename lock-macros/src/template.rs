@@ -4,19 +4,27 @@ use std::mem;
 use std::ops::Range;
 
 use proc_macro2::Span;
-use syn::{Error, Ident, LitStr};
+use syn::{Error, LitStr};
 
 use crate::errors::{Mistake, all, message};
 use crate::lookalikes;
-use crate::placeholder::{self, Value};
+use crate::placeholder::{self, Scope, Value};
 
 pub(crate) enum Part {
     Text(String),
     Value(Value),
 }
 
-/// Parses a template whose placeholders may name `params`.
-pub(crate) fn parse(lit: &LitStr, params: &[Ident]) -> syn::Result<Vec<Part>> {
+/// Parses a template outside of the attribute, whose placeholders may name any variable.
+pub(crate) fn parse_with_variables(lit: &LitStr) -> syn::Result<Vec<Part>> {
+    let template = lit.value();
+    let roots = template.split('<').skip(1).filter_map(|rest| rest.split(['.', ':', '>']).next());
+    let names = roots.chain(lookalikes::probable_variables(&template));
+    parse(lit, &Scope::variables(names, lit.span()))
+}
+
+/// Parses a template whose placeholders name what is in `scope`.
+pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Vec<Part>> {
     let template = lit.value();
     let error = |Mistake(range, message)| Error::new(span_in(lit, range), message);
     if template.is_empty() {
@@ -34,7 +42,7 @@ pub(crate) fn parse(lit: &LitStr, params: &[Ident]) -> syn::Result<Vec<Part>> {
     let parts = pieces.into_iter().map(|piece| match piece {
         Piece::Text(text) => Ok(Part::Text(text)),
         Piece::Placeholder(range) => {
-            placeholder::parse(&template[range.clone()], params, lit.span())
+            placeholder::parse(&template[range.clone()], scope, lit.span())
                 .map(Part::Value)
                 .map_err(|message| error(Mistake(range, message)))
         }
@@ -44,7 +52,7 @@ pub(crate) fn parse(lit: &LitStr, params: &[Ident]) -> syn::Result<Vec<Part>> {
         Part::Value(value) => Some(value),
         Part::Text(_) => None,
     });
-    let mut mistakes = lookalikes::find(&text, &values.collect::<Vec<_>>(), params);
+    let mut mistakes = lookalikes::find(&text, &values.collect::<Vec<_>>(), scope);
     mistakes.extend(unseparated(&template, &parts));
     all(mistakes.into_iter().map(|mistake| Err::<(), _>(error(mistake))))?;
     Ok(parts)
@@ -144,7 +152,7 @@ mod tests {
     /// Parses a template, with `id`, `order`, `pair` and `r#type` as parameters.
     fn parts(template: &str) -> syn::Result<Vec<Part>> {
         let names = ["id", "order", "pair", "r#type"];
-        parse(&parse_quote!(#template), &names.map(|name| format_ident!("{name}")))
+        parse(&parse_quote!(#template), &Scope::params(names.map(|name| format_ident!("{name}"))))
     }
 
     /// Returns the texts, and the names of the placeholders in angle brackets.

@@ -12,6 +12,8 @@ use crate::text::{SHOWN, printable, quoted};
 
 /// Longest key, in bytes.
 const MAX_KEY: usize = 4096;
+/// Longest value of one placeholder, in bytes before escaping.
+const MAX_VALUE: usize = 512;
 
 /// Whether errors and logs leave keys out.
 static HIDDEN: AtomicBool = AtomicBool::new(false);
@@ -24,12 +26,51 @@ pub fn hide_keys() {
     HIDDEN.store(true, Ordering::Relaxed);
 }
 
+/// Builds a [`Key`] from a template, with the same syntax and escaping as [`redis_lock`](crate::redis_lock).
+/// Placeholders name variables and their fields.
+///
+/// ```
+/// let tenant = "urn:acme";
+/// assert_eq!(lock_runtime::key!("tenant:<tenant>").as_str(), "tenant:urn%3Aacme");
+/// ```
+///
+/// If a value is empty or longer than 512 bytes, a request for the key fails with
+/// [`LockError::InvalidKey`](crate::LockError::InvalidKey).
+///
+/// # `format!` names another lock
+///
+/// `format!("tenant:{tenant}")` does not escape the value. In the example, it gives a key that does not exclude a
+/// function with `key = "tenant:<tenant>"`.
+#[cfg(feature = "macros")]
+#[macro_export]
+macro_rules! key {
+    ($($template:tt)*) => {
+        $crate::__private::key_template!($crate $($template)*)
+    };
+}
+
 /// The name of a lock, such as `order:42`. Cheap to clone.
 #[derive(Clone)]
 pub struct Key {
     text: Arc<str>,
     /// How many bytes of the text are the prefix of a manager.
-    prefix: usize,
+    prefix: u32,
+    invalid: Option<InvalidValue>,
+}
+
+/// The first value of a template that could not go into the key.
+#[derive(Debug, Clone, Copy)]
+struct InvalidValue {
+    /// Where its placeholder stands instead, in bytes after the prefix.
+    at: u16,
+    problem: Problem,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Problem {
+    Empty,
+    TooLong,
+    Unformatted,
 }
 
 impl Key {
@@ -42,16 +83,17 @@ impl Key {
     /// The same key with the prefix of a manager, instead of that of another one. A key that has the prefix already,
     /// because it comes from a guard or an error, does not get it twice.
     pub(crate) fn with_prefix(self, prefix: &str) -> Self {
-        let (before, name) = self.text.split_at(self.prefix);
+        let (before, name) = self.text.split_at(self.prefix as usize);
         if prefix.is_empty() || before == prefix {
             return self;
         }
-        Self { text: format!("{prefix}{name}").into(), prefix: prefix.len() }
+        let text = [prefix, name].concat().into();
+        Self { text, prefix: prefix.len().try_into().unwrap_or_default(), invalid: self.invalid }
     }
 
     /// The prefix of the manager that this key comes from.
     pub(crate) fn prefix(&self) -> &str {
-        &self.text[..self.prefix]
+        &self.text[..self.prefix as usize]
     }
 
     /// The key as log events show it.
@@ -66,19 +108,31 @@ impl Key {
     /// What is wrong with the key, if anything.
     pub(crate) fn error(&self) -> Option<String> {
         match self.text.len() {
-            length if length == self.prefix => Some("it is empty".to_owned()),
+            length if length == self.prefix as usize => Some("it is empty".to_owned()),
             length if length > MAX_KEY => {
                 Some(format!("it has {length} bytes, and the limit is {MAX_KEY}"))
             }
-            _ => None,
+            _ => self.value_error(),
         }
+    }
+
+    /// What is wrong with a value of the key's template, if anything.
+    pub(crate) fn value_error(&self) -> Option<String> {
+        let InvalidValue { at, problem } = self.invalid?;
+        let rest = self.text.get(self.prefix as usize + usize::from(at)..).unwrap_or_default();
+        let placeholder = rest.split_inclusive('>').next().unwrap_or_default();
+        Some(match problem {
+            Problem::Empty => format!("`{placeholder}` is empty"),
+            Problem::TooLong => format!("`{placeholder}` is longer than {MAX_VALUE} bytes"),
+            Problem::Unformatted => format!("`{placeholder}` could not be formatted"),
+        })
     }
 
     /// Logs a warning if the key contains a placeholder, which only a string literal can have. Each
     /// expression is reported once.
     pub(crate) fn warn_about_placeholders(&self, expression: &'static str) {
         static REPORTED: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
-        if !self.has_placeholder() {
+        if self.invalid.is_some() || !self.has_placeholder() {
             return;
         }
         let mut reported = lock(&REPORTED);
@@ -131,7 +185,7 @@ impl Hash for Key {
 
 impl From<&str> for Key {
     fn from(key: &str) -> Self {
-        Self { text: key.into(), prefix: 0 }
+        Self { text: key.into(), prefix: 0, invalid: None }
     }
 }
 
@@ -181,6 +235,11 @@ mod tests {
         assert!(Key::from("").error().is_some());
         assert!(Key::from("k".repeat(4096)).error().is_none());
         assert!(Key::from("k".repeat(4097)).error().is_some());
+    }
+
+    #[test]
+    fn fits_into_24_bytes() {
+        assert!(size_of::<Key>() <= 24);
     }
 
     #[test]

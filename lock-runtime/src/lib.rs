@@ -60,6 +60,11 @@ pub mod internals {
         Ok(crate::store::redis::reply::owned(reply)?)
     }
 
+    /// Fails if a value of the key's template was invalid.
+    pub fn check_values(key: crate::Key) -> Result<crate::Key, String> {
+        key.value_error().map_or(Ok(key), Err)
+    }
+
     pub mod lease {
         pub use crate::lease::state::{Action, Event, LeaseState};
         pub use crate::lease::terms::{Terms, validity};

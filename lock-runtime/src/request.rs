@@ -118,22 +118,6 @@ impl LockRequest {
         request
     }
 
-    /// The request of a locked function, whose key comes from a template.
-    pub(crate) fn of_template(
-        manager: Result<LockManager, LockError>,
-        template: &'static str,
-        key: Result<Key, LockError>,
-    ) -> Self {
-        let request = match key {
-            Ok(key) => Self::new(manager, key),
-            Err(error) => {
-                let key = error.key().cloned().unwrap_or_else(|| template.into());
-                Self::new(manager.and(Err(error)), key)
-            }
-        };
-        request.template(template)
-    }
-
     /// How long the lease lives without renewal: 250 ms (100 ms with [`renew(false)`](Self::renew))
     /// to 24 hours, 30 s by default.
     pub fn ttl(mut self, ttl: Duration) -> Self {

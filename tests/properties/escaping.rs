@@ -1,7 +1,8 @@
 //! Values in keys.
 
 use lock_runtime::__private::KeyParts;
-use lock_runtime::{Key, LockError};
+use lock_runtime::Key;
+use lock_runtime::internals::check_values;
 
 /// A part of a template.
 enum Part {
@@ -40,7 +41,7 @@ pub fn escaping(texts: &[&str], values: &[(&str, &str)]) {
 fn check(parts: &[Part], values: &[&str]) -> Option<String> {
     let key = key(parts, values);
     if let Some(bad) = values.iter().position(|value| !(1..=512).contains(&value.len())) {
-        let error = key.expect_err("a value is empty or too long").to_string();
+        let error = key.expect_err("a value is empty or too long");
         assert!(error.contains(&format!("`<p{bad}>` is ")), "{error}");
         return None;
     }
@@ -56,7 +57,7 @@ fn check(parts: &[Part], values: &[&str]) -> Option<String> {
 }
 
 /// Builds a key as generated code does.
-fn key(parts: &[Part], values: &[&str]) -> Result<Key, LockError> {
+fn key(parts: &[Part], values: &[&str]) -> Result<Key, String> {
     let mut values = values.iter();
     let add = |key: KeyParts, part: &Part| match part {
         Part::Text(text) => key.text(text),
@@ -65,13 +66,13 @@ fn key(parts: &[Part], values: &[&str]) -> Result<Key, LockError> {
             key.value(name, format_args!("{text}"))
         }
     };
-    parts.iter().fold(KeyParts::new(), add).build()
+    check_values(parts.iter().fold(KeyParts::new(), add).build())
 }
 
 /// Returns a value as it appears in a key: without separators, and unchanged if it has none.
 fn escaped(value: &str) -> String {
     let key = KeyParts::new().value("value", format_args!("{value}")).build();
-    let text = key.expect("the value is valid").to_string();
+    let text = check_values(key).expect("the value is valid").to_string();
     assert!(!text.contains(separates), "{text:?}");
     if !value.contains(|c| c == '%' || separates(c)) {
         assert_eq!(text, value);

@@ -8,6 +8,7 @@ use quote::format_ident;
 use syn::LitStr;
 
 use super::{config, words};
+use crate::placeholder::Scope;
 use crate::template::{Part, parse};
 
 proptest! {
@@ -39,7 +40,7 @@ fn check(texts: &[String], values: &[String]) {
         template.extend(["<", &name.to_string(), ">", &text]);
     }
     // Templates that would break the property are refused.
-    if let Ok(parts) = parse(&LitStr::new(&template, Span::call_site()), &names) {
+    if let Ok(parts) = parse(&LitStr::new(&template, Span::call_site()), &Scope::params(names)) {
         let mut values_left = values.iter();
         let pieces = parts.iter().map(|part| match part {
             Part::Text(text) => text.clone(),

@@ -5,11 +5,11 @@ use proc_macro2::extra::invalidate_current_thread_spans;
 use proptest::prelude::*;
 use quote::{ToTokens as _, format_ident};
 use syn::ext::IdentExt as _;
-use syn::{Error, Ident, LitStr};
+use syn::{Error, LitStr};
 
 use super::{check_message, config, words};
-use crate::placeholder::Value;
-use crate::template::{Part, parse};
+use crate::placeholder::{Scope, Value};
+use crate::template::{Part, parse, parse_with_variables};
 
 proptest! {
     #![proptest_config(config())]
@@ -48,8 +48,9 @@ fn check(text: &str) {
     for literal in literals(text) {
         let literal: LitStr = syn::parse_str(&literal).expect("a literal");
         assert_eq!(literal.value(), text);
-        check_literal(&literal, &params);
-        check_literal(&literal, &[]);
+        check_literal(&literal, parse(&literal, &Scope::params(params.clone())));
+        check_literal(&literal, parse(&literal, &Scope::params([])));
+        check_literal(&literal, parse_with_variables(&literal));
     }
     // proc-macro2 keeps each parsed string as a source file.
     invalidate_current_thread_spans();
@@ -64,8 +65,8 @@ fn literals(text: &str) -> impl Iterator<Item = String> {
     [escaped].into_iter().chain(raw)
 }
 
-fn check_literal(literal: &LitStr, params: &[Ident]) {
-    match parse(literal, params) {
+fn check_literal(literal: &LitStr, parsed: syn::Result<Vec<Part>>) {
+    match parsed {
         Ok(parts) => {
             let alternate = |pair: &[Part]| !matches!(pair, [Part::Text(_), Part::Text(_)]);
             assert!(parts.windows(2).all(alternate), "two texts in a row: {}", literal.value());

@@ -13,6 +13,9 @@ use crate::attribute::run::Run;
 use crate::error::LockError;
 use crate::manager::LockManager;
 
+#[cfg(feature = "macros")]
+pub use lock_macros::key_template;
+
 pub use crate::attribute::outcome::Outcome;
 pub use crate::attribute::run::OnFailure;
 pub use crate::key::Key;
@@ -21,24 +24,20 @@ pub use crate::lease::Lease;
 pub use crate::request::LockRequest;
 
 /// A request to the installed manager.
-pub fn request(template: &'static str, key: Result<Key, LockError>) -> LockRequest {
-    LockRequest::of_template(LockManager::current(), template, key)
+pub fn request(template: &'static str, key: Key) -> LockRequest {
+    LockRequest::new(LockManager::current(), key).template(template)
 }
 
 /// A request to the given manager.
-pub fn request_on(
-    manager: &LockManager,
-    template: &'static str,
-    key: Result<Key, LockError>,
-) -> LockRequest {
-    LockRequest::of_template(Ok(manager.clone()), template, key)
+pub fn request_on(manager: &LockManager, template: &'static str, key: Key) -> LockRequest {
+    manager.lock(key).template(template)
 }
 
 /// The key that an expression evaluates to.
-pub fn key(expression: &'static str, key: impl Into<Key>) -> Result<Key, LockError> {
+pub fn key(expression: &'static str, key: impl Into<Key>) -> Key {
     let key = key.into();
     key.warn_about_placeholders(expression);
-    Ok(key)
+    key
 }
 
 /// Checks that the value of a placeholder has a text.

@@ -2,11 +2,10 @@
 
 use std::fmt::{self, Write as _};
 
-use crate::error::LockError;
-use crate::key::Key;
+use super::{InvalidValue, Key, MAX_VALUE, Problem};
 
-/// Longest value of one placeholder, in bytes before escaping.
-const MAX_VALUE: usize = 512;
+/// Room for most keys, such as one with three UUIDs.
+const USUAL_KEY: usize = 160;
 
 /// Builds a key from the text and the values of a template, one part after the other.
 ///
@@ -14,15 +13,14 @@ const MAX_VALUE: usize = 512;
 #[derive(Debug, Default)]
 pub struct KeyParts {
     key: String,
-    /// What is wrong with the first invalid value.
-    problem: Option<String>,
+    invalid: Option<InvalidValue>,
 }
 
 impl KeyParts {
     /// A key without parts.
     #[must_use]
     pub fn new() -> Self {
-        Self::default()
+        Self { key: String::with_capacity(USUAL_KEY), invalid: None }
     }
 
     /// Adds text of the template.
@@ -54,30 +52,23 @@ impl KeyParts {
         let written = writer.write_fmt(value);
         let length = writer.bytes;
         let problem = match written {
-            _ if length > MAX_VALUE => format!("`<{name}>` is longer than {MAX_VALUE} bytes"),
-            Err(_) => format!("`<{name}>` could not be formatted"),
-            Ok(()) if self.key.len() == start => format!("`<{name}>` is empty"),
+            _ if length > MAX_VALUE => Problem::TooLong,
+            Err(_) => Problem::Unformatted,
+            Ok(()) if self.key.len() == start => Problem::Empty,
             Ok(()) => return self,
         };
         // Errors quote the key: a rejected value appears there as its placeholder.
         self.key.truncate(start);
         let _ = write!(self.key, "<{name}>");
-        self.problem.get_or_insert(problem);
+        let at = u16::try_from(start).unwrap_or(u16::MAX);
+        self.invalid.get_or_insert(InvalidValue { at, problem });
         self
     }
 
-    /// The key.
-    ///
-    /// # Errors
-    ///
-    /// [`LockError::InvalidKey`] when a value was empty or longer than 512 bytes, or its
-    /// formatting failed.
-    pub fn build(self) -> Result<Key, LockError> {
-        let key = Key::from(self.key);
-        match self.problem {
-            None => Ok(key),
-            Some(reason) => Err(LockError::invalid_key(key, reason)),
-        }
+    /// The key. If a value was invalid, each use of it is an error.
+    #[must_use]
+    pub fn build(self) -> Key {
+        Key { invalid: self.invalid, ..Key::from(self.key) }
     }
 }
 
@@ -112,7 +103,7 @@ mod tests {
 
     fn pair(a: &str, b: &str) -> String {
         let parts = KeyParts::new().value("a", format_args!("{a}")).text(":");
-        parts.value("b", format_args!("{b}")).build().unwrap().to_string()
+        parts.value("b", format_args!("{b}")).build().to_string()
     }
 
     #[test]
@@ -134,16 +125,16 @@ mod tests {
     #[test]
     fn keeps_raw_values() {
         let key = KeyParts::new().raw("path", format_args!("a:{{b}}")).build();
-        assert_eq!(key.unwrap().as_str(), "a:{b}");
+        assert_eq!(key.as_str(), "a:{b}");
     }
 
     #[test]
     fn names_invalid_values() {
         let key =
             |value: &str| KeyParts::new().text("a:").value("id", format_args!("{value}")).build();
-        let error = |value: &str| key(value).unwrap_err().to_string();
+        let error = |value: &str| key(value).with_prefix("<app>:").error().unwrap();
         assert!(error("").contains("`<id>` is empty"), "{}", error(""));
         assert!(error(&"x".repeat(513)).contains("`<id>` is longer than 512 bytes"));
-        assert!(key(&"x".repeat(512)).is_ok());
+        assert!(key(&"x".repeat(512)).error().is_none());
     }
 }

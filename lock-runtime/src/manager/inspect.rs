@@ -260,7 +260,7 @@ impl LockManager {
     fn usable(&self, key: impl Into<Key>) -> Result<Key, LockError> {
         self.prepare()?;
         let key = self.prefixed(key.into());
-        match self.store().key_error(&key) {
+        match key.value_error().or_else(|| self.store().key_error(&key)) {
             Some(reason) => Err(LockError::invalid_key(key, reason)),
             None => Ok(key),
         }
