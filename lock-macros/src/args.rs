@@ -28,6 +28,7 @@ const OTHER_NAMES: [(&str, &str); 12] = [
 #[derive(Default)]
 pub(crate) struct Args {
     pub(crate) key: Option<Expr>,
+    pub(crate) keys: Option<Expr>,
     pub(crate) ttl: Option<Expr>,
     pub(crate) wait: Option<Expr>,
     pub(crate) renew: Option<Expr>,
@@ -46,6 +47,7 @@ impl Parse for Args {
         let mut args = Self::default();
         let mut slots = [
             ("key", &mut args.key),
+            ("keys", &mut args.keys),
             ("ttl", &mut args.ttl),
             ("wait", &mut args.wait),
             ("renew", &mut args.renew),
@@ -222,7 +224,7 @@ mod tests {
         assert!(args.ttl.is_some());
         let message = args.wrong_names.unwrap().to_string();
         assert!(message.contains("did you mean `ttl`?"), "{message}");
-        assert!(message.contains("`key`, `ttl`, `wait`"), "{message}");
+        assert!(message.contains("`key`, `keys`, `ttl`, `wait`"), "{message}");
     }
 
     #[test]

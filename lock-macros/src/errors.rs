@@ -3,7 +3,8 @@
 use std::fmt::Display;
 use std::ops::Range;
 
-use syn::Result;
+use quote::ToTokens;
+use syn::{Error, Result};
 
 /// A range of a template, and the message of the compile error for it.
 #[derive(Debug)]
@@ -12,6 +13,15 @@ pub(crate) struct Mistake(pub(crate) Range<usize>, pub(crate) String);
 /// Formats a message in two paragraphs: what is wrong, and what to type instead.
 pub(crate) fn message(wrong: impl Display, help: impl Display) -> String {
     format!("{}\n\nhelp: {}", in_one_line(wrong), in_one_line(help))
+}
+
+/// Fails with a [`message`] at `tokens`.
+pub(crate) fn refuse<T>(
+    tokens: impl ToTokens,
+    wrong: impl Display,
+    help: impl Display,
+) -> Result<T> {
+    Err(Error::new_spanned(tokens, message(wrong, help)))
 }
 
 /// Escapes control characters, which a message may quote from a literal.
@@ -54,7 +64,6 @@ pub(crate) fn all<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<Vec
 #[cfg(test)]
 mod tests {
     use proc_macro2::Span;
-    use syn::Error;
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! The expansion of the model to tokens; the only file that quotes code.
+//! The expansion of the model to tokens; the only module that quotes code.
 //!
 //! Generated tokens have `mixed_site` spans, so that the body does not see the locals of the
 //! expansion, and lints do not mistake generated code for the user's.
@@ -6,17 +6,19 @@
 //! Locals are named `__redis_lock_…` nevertheless: a pattern such as `let request` resolves to a
 //! constant, a static or a unit struct `request` of the user's module, whatever its span.
 
+mod request;
+
 use proc_macro2::{Delimiter, Group, Span, TokenStream};
 use quote::{ToTokens as _, quote_spanned};
 use syn::spanned::Spanned as _;
 use syn::visit_mut::{self, VisitMut};
 use syn::{Error, Ident, Path, ReturnType, Token, Type, TypeInfer};
 
+use self::request::request;
+pub(crate) use self::request::template;
 use crate::func::{Func, Output};
-use crate::model::{Key, Lock};
-use crate::placeholder::Value;
-use crate::template::Part;
-use crate::times::{Time, Times, Wait};
+use crate::keys::Keys;
+use crate::model::Lock;
 
 // async fn pay(id: u64) -> Result<Receipt, AppError> { BODY }
 //
@@ -32,14 +34,8 @@ use crate::times::{Time, Times, Wait};
 // there is a `return`.
 pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     let site = Span::mixed_site();
-    let Lock { lease, runtime, .. } = lock;
     let request = request(lock);
-    let lease = lease.as_ref().map(|lease| {
-        quote_spanned! {site=>
-            let (#lease, __redis_lock_request) =
-                #runtime::__private::lease(__redis_lock_request);
-        }
-    });
+    let lease = lease(lock);
     let body = body(lock, func);
     let run = run(lock, func);
     let locked = quote_spanned! {site=>
@@ -87,81 +83,18 @@ pub(crate) fn unlocked(func: &Func, lease: &Ident, runtime: &Path) -> TokenStrea
     }
 }
 
-fn request(lock: &Lock) -> TokenStream {
+/// Binds the lease. Only that of one key and one holder has a `fence()`.
+fn lease(lock: &Lock) -> Option<TokenStream> {
     let site = Span::mixed_site();
-    let Lock { key, times, manager, runtime, .. } = lock;
-    let (template, key) = match key {
-        Key::Template(lit, parts) => (lit.to_token_stream(), template(parts, runtime)),
-        Key::Expr(expr) => (
-            quote_spanned!(site=> ::core::stringify!(#expr)),
-            quote_spanned!(site=> #runtime::__private::key(::core::stringify!(#expr), #expr)),
-        ),
+    let (name, runtime) = (lock.lease.as_ref()?, &lock.runtime);
+    let view = match lock.keys {
+        Keys::One(_) => "lease",
+        _ => "lease_of_keys",
     };
-    let times = self::times(times);
-    let manager = manager.as_ref().map(|manager| {
-        let at_manager = site.located_at(manager.span());
-        quote_spanned!(at_manager=> &(#manager),)
-    });
-    let request = Ident::new(if manager.is_some() { "request_on" } else { "request" }, site);
-    quote_spanned!(site=> #runtime::__private::#request(#manager #template, #key)#times)
-}
-
-/// Generates the key of a template.
-///
-/// The `let` drops the arguments of the formatting, which are not `Send`, before an `await` in the
-/// surrounding statement.
-pub(crate) fn template(parts: &[Part], runtime: &Path) -> TokenStream {
-    let parts = parts.iter().map(|part| self::part(part, runtime));
-    quote_spanned! {Span::mixed_site()=> {
-        let __redis_lock_key = #runtime::__private::KeyParts::new()#(#parts)*;
-        __redis_lock_key.build()
-    }}
-}
-
-fn part(part: &Part, runtime: &Path) -> TokenStream {
-    let site = Span::mixed_site();
-    match part {
-        Part::Text(text) => quote_spanned!(site=> .text(#text)),
-        Part::Value(Value { name, param, fields, format, raw }) => {
-            let at_key = site.located_at(param.span());
-            let mut value = quote_spanned!(at_key=> #param #(.#fields)*);
-            if format.contains('0') && format.ends_with(|c: char| c.is_ascii_digit()) {
-                value = quote_spanned!(at_key=> #runtime::__private::number(&#value));
-            } else if format.is_empty() {
-                value = quote_spanned!(at_key=> #runtime::__private::text(&&#value));
-            }
-            let format = if format.is_empty() { "{}".to_owned() } else { format!("{{:{format}}}") };
-            let method = Ident::new(if *raw { "raw" } else { "value" }, site);
-            quote_spanned!(site=> .#method(#name, ::core::format_args!(#format, #value)))
-        }
-    }
-}
-
-fn times(times: &Times) -> TokenStream {
-    let site = Span::mixed_site();
-    let Times { ttl, wait, renew, max_hold, min_hold } = times;
-    let ttl = time(ttl);
-    let wait = wait.as_ref().map(|wait| match wait {
-        Wait::Limit(limit) => {
-            let limit = time(limit);
-            quote_spanned!(site=> .wait(#limit))
-        }
-        Wait::Forever => quote_spanned!(site=> .wait_forever()),
-    });
-    let renew = (!renew).then(|| quote_spanned!(site=> .renew(false)));
-    let max_hold = max_hold.as_ref().map(time).map(|time| quote_spanned!(site=> .max_hold(#time)));
-    let min_hold = min_hold.as_ref().map(time).map(|time| quote_spanned!(site=> .min_hold(#time)));
-    quote_spanned!(site=> .ttl(#ttl)#wait #renew #max_hold #min_hold)
-}
-
-fn time(time: &Time) -> TokenStream {
-    match time {
-        Time::Literal(duration) => {
-            let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-            quote_spanned!(Span::mixed_site()=> ::core::time::Duration::from_millis(#millis))
-        }
-        Time::Expr(expr) => expr.to_token_stream(),
-    }
+    let view = Ident::new(view, site);
+    Some(quote_spanned! {site=>
+        let (#name, __redis_lock_request) = #runtime::__private::#view(__redis_lock_request);
+    })
 }
 
 // async move {

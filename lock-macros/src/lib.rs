@@ -7,6 +7,7 @@ mod duration;
 mod errors;
 mod expand;
 mod func;
+mod keys;
 mod lookalikes;
 mod model;
 mod placeholder;
@@ -41,6 +42,7 @@ use crate::model::Lock;
 /// | argument | meaning | default |
 /// | --- | --- | --- |
 /// | `key` | a template such as `"order:<id>"`, or an expression that gives a key | required |
+/// | `keys` | instead of `key`: a list of up to 256 keys, or an iterator over them; all are held together | none |
 /// | `ttl` | how long the lease lasts without renewal: `"500ms"`, `"30s"`, `"1m30s"`, `"2h"`, or an expression of type `Duration`; 250 ms (100 ms with `renew = false`) to 24 h | required |
 /// | `wait` | how long to wait while another caller holds the lock; `"forever"` waits without limit | try once |
 /// | `renew` | whether the lease is renewed while the body runs | `true` |
@@ -78,6 +80,21 @@ use crate::model::Lock;
 /// Only a string literal is a template. A `const` and `concat!(...)` are expressions, whose text is
 /// the key as it is: with `<id>` in it, all ids have one lock, and a warning is logged.
 /// `key!("order:<id>")` is a template as an expression.
+///
+/// # Several keys
+///
+/// `keys` takes its keys in sorted order and without duplicates, so such calls never deadlock each
+/// other. One `wait` covers all keys, and the loss of one stops the body. An empty list is an error.
+///
+/// ```text
+/// #[redis_lock(keys = ["account:<from>", "account:<to>"], ttl = "30s", wait = "5s")]
+/// async fn transfer(from: u64, to: u64) -> Result<(), AppError> { ... }
+///
+/// #[redis_lock(keys = cart.iter().map(|item| key!("stock:<item.sku>")), ttl = "10s")]
+/// async fn check_out(cart: Vec<Item>) -> Result<(), AppError> { ... }
+/// ```
+///
+/// Each key has its own fence: the lease has `fence_of(key)` instead of `fence()`.
 ///
 /// # Durations
 ///
@@ -196,7 +213,7 @@ mod tests {
     #[test]
     fn lists_arguments_as_the_readme_does() {
         let expected = table(include_str!("lib.rs"));
-        assert_eq!(expected.len(), 12);
+        assert_eq!(expected.len(), 13);
         let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lock-runtime/README.md");
         // A packaged crate comes without it.
         if let Ok(text) = fs::read_to_string(readme) {

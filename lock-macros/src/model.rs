@@ -2,28 +2,22 @@
 
 use proc_macro2::Span;
 use quote::ToTokens as _;
-use syn::{Attribute, Error, Expr, Ident, LitStr, Path, Result, parse_quote_spanned, parse2};
+use syn::{Error, Expr, Ident, Path, Result, parse_quote_spanned, parse2};
 
-use crate::args::{Args, string, ungroup, without_quotes};
+use crate::args::{Args, ungroup, without_quotes};
 use crate::errors::{both, message};
 use crate::func::{Func, Output};
-use crate::placeholder::Scope;
-use crate::template::{self, Part};
+use crate::keys::Keys;
 use crate::times::Times;
 
 pub(crate) struct Lock {
-    pub(crate) key: Key,
+    pub(crate) keys: Keys,
     pub(crate) times: Times,
     pub(crate) or_else: Option<Expr>,
     pub(crate) lease: Option<Ident>,
     pub(crate) manager: Option<Expr>,
     pub(crate) runtime: Path,
     pub(crate) output: Output,
-}
-
-pub(crate) enum Key {
-    Template(LitStr, Vec<Part>),
-    Expr(Expr),
 }
 
 impl Lock {
@@ -33,10 +27,10 @@ impl Lock {
             without_quotes("or_else", args.or_else.as_ref(), "|_| 0"),
             without_quotes("manager", args.manager.as_ref(), "self.locks"),
         );
-        let required = match (&args.key, &args.ttl) {
-            (Some(key), Some(ttl)) => both(self::key(key, func), Times::check(ttl, args)),
-            (Some(key), None) => both(
-                self::key(key, func),
+        let required = match (Keys::check(args, func), &args.ttl) {
+            (Some(keys), Some(ttl)) => both(keys, Times::check(ttl, args)),
+            (Some(keys), None) => both(
+                keys,
                 Err(missing(
                     "argument `ttl` is required: without it, the lock would never expire",
                     "say how long the lease lasts without renewal, as in `ttl = \"30s\"`",
@@ -56,12 +50,11 @@ impl Lock {
         };
         let lease = lease(args);
         let runtime = runtime(args);
-        let values = both(quotes, locked_once(args, func));
-        let others = both(both(lease, runtime), both(values, func.output()));
-        let (((), (key, times)), ((lease, runtime), (_, output))) =
+        let others = both(both(lease, runtime), both(quotes, func.output()));
+        let (((), (keys, times)), ((lease, runtime), (_, output))) =
             both(both(names, required), others)?;
         Ok(Self {
-            key,
+            keys,
             times,
             or_else: args.or_else.clone(),
             lease,
@@ -75,36 +68,6 @@ impl Lock {
 /// Reports a missing argument at the attribute.
 fn missing(wrong: &str, help: &str) -> Error {
     Error::new(Span::call_site(), message(wrong, help))
-}
-
-fn key(value: &Expr, func: &Func) -> Result<Key> {
-    let Some(lit) = string(value, "key = \"order:<id>\"")? else {
-        return Ok(Key::Expr(value.clone()));
-    };
-    let params = Scope::params(func.params().into_iter().map(|param| param.ident));
-    let parts = template::parse(lit, &params)?;
-    Ok(Key::Template(lit.clone(), parts))
-}
-
-/// Reports a key that an attribute below locks as well: every call would meet its own lock.
-fn locked_once(args: &Args, func: &Func) -> Result<()> {
-    let tokens = |value: &Option<Expr>| value.to_token_stream().to_string();
-    // A call can give another key each time.
-    let is_constant = |key| !matches!(ungroup(key), Expr::Call(_) | Expr::MethodCall(_));
-    let Some(key) = args.key.as_ref().filter(|key| is_constant(key)) else { return Ok(()) };
-    let is_ours = |attr: &&Attribute| {
-        attr.path().segments.last().is_some_and(|last| last.ident == "redis_lock")
-    };
-    let mut below = func.attrs.iter().filter(is_ours).filter_map(|attr| attr.parse_args().ok());
-    let same = |other: Args| {
-        tokens(&other.key) == tokens(&args.key) && tokens(&other.manager) == tokens(&args.manager)
-    };
-    if below.any(same) {
-        let wrong = "another `#[redis_lock]` of this function has the same key";
-        let help = "remove one of the two: each call would fail, because it already holds the key";
-        return Err(Error::new_spanned(key, message(wrong, help)));
-    }
-    Ok(())
 }
 
 /// Returns the name of the lease in the body.
@@ -137,6 +100,7 @@ mod tests {
     use quote::quote;
 
     use super::*;
+    use crate::keys::Key;
 
     fn check(args: TokenStream) -> Result<Lock> {
         let func = Func::parse(quote!(
@@ -152,10 +116,13 @@ mod tests {
 
     #[test]
     fn takes_a_string_for_a_template_and_the_rest_for_expressions() {
-        let key = |args| check(args).unwrap().key;
+        let key = |args| check(args).unwrap().keys;
         let template = key(quote!(key = "a:<id>", ttl = "5s"));
-        assert!(matches!(template, Key::Template(_, parts) if parts.len() == 2));
-        assert!(matches!(key(quote!(key = format!("a"), ttl = "5s")), Key::Expr(Expr::Macro(_))));
+        assert!(matches!(template, Keys::One(Key::Template(_, parts)) if parts.len() == 2));
+        assert!(matches!(
+            key(quote!(key = format!("a"), ttl = "5s")),
+            Keys::One(Key::Expr(Expr::Macro(_)))
+        ));
     }
 
     #[test]
@@ -180,6 +147,16 @@ mod tests {
         assert!(check(quote!(key = KEY, ttl = "5s"), quote!(#[redis_lock] #[cached(key = KEY)])));
         assert!(!check(quote!(key = KEY, ttl = "5s"), quote!(#[redis_lock(key = KEY)])));
         assert!(check(quote!(key = next(), ttl = "5s"), quote!(#[redis_lock(key = next())])));
+    }
+
+    #[test]
+    fn refuses_a_list_of_more_than_256_keys() {
+        let list = |count| {
+            let keys = (0..count).map(|n: u16| n.to_string());
+            quote!(keys = [#(#keys),*], ttl = "5s")
+        };
+        assert!(check(list(256)).is_ok());
+        assert_eq!(wrong(list(257)), ["`keys` has more than 256 keys"]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 #[cfg(any(feature = "axum", feature = "actix-web"))]
 mod http;
+mod lease;
 pub(crate) mod outcome;
 #[doc(hidden)]
 pub mod private;

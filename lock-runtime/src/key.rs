@@ -189,6 +189,13 @@ impl From<&str> for Key {
     }
 }
 
+/// For the items of a `&[&str]`.
+impl From<&&str> for Key {
+    fn from(key: &&str) -> Self {
+        (*key).into()
+    }
+}
+
 impl From<String> for Key {
     fn from(key: String) -> Self {
         key.as_str().into()

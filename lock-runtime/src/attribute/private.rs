@@ -16,21 +16,74 @@ use crate::manager::LockManager;
 #[cfg(feature = "macros")]
 pub use lock_macros::key_template;
 
+pub use crate::attribute::lease::{lease, lease_of_keys};
 pub use crate::attribute::outcome::Outcome;
 pub use crate::attribute::run::OnFailure;
 pub use crate::key::Key;
 pub use crate::key::escaping::KeyParts;
-pub use crate::lease::Lease;
 pub use crate::request::LockRequest;
 
 /// A request to the installed manager.
-pub fn request(template: &'static str, key: Key) -> LockRequest {
-    LockRequest::new(LockManager::current(), key).template(template)
+pub fn request(template: &'static str, target: impl Target) -> LockRequest {
+    target.request(LockManager::current()).template(template)
 }
 
 /// A request to the given manager.
-pub fn request_on(manager: &LockManager, template: &'static str, key: Key) -> LockRequest {
-    manager.lock(key).template(template)
+pub fn request_on(
+    manager: &LockManager,
+    template: &'static str,
+    target: impl Target,
+) -> LockRequest {
+    target.request(Ok(manager.clone())).template(template)
+}
+
+/// What a function locks: one key or several.
+pub trait Target {
+    /// The request for it.
+    fn request(self, manager: Result<LockManager, LockError>) -> LockRequest;
+}
+
+impl Target for Key {
+    fn request(self, manager: Result<LockManager, LockError>) -> LockRequest {
+        LockRequest::new(manager, self)
+    }
+}
+
+/// Several keys.
+#[derive(Debug)]
+pub struct All<I>(pub I);
+
+impl<I: IntoIterator<Item = Key>> Target for All<I> {
+    fn request(self, manager: Result<LockManager, LockError>) -> LockRequest {
+        LockRequest::of_all(manager, self.0)
+    }
+}
+
+/// The keys that an expression evaluates to.
+pub fn keys<'a>(
+    expression: &'static str,
+    keys: impl Keys + 'a,
+) -> All<Box<dyn Iterator<Item = Key> + 'a>> {
+    // Boxed, so that a value of the wrong type is a single error.
+    All(Box::new(keys.into_keys().map(move |one| key(expression, one))))
+}
+
+/// A type that can be the value of `keys`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a list of keys",
+    label = "expected an iterator or a collection of keys or strings",
+    note = "make a key of each item, as in `ids.iter().map(|id| key!(\"order:<id>\"))`"
+)]
+pub trait Keys {
+    /// The items as keys.
+    fn into_keys(self) -> impl Iterator<Item = Key>;
+}
+
+#[diagnostic::do_not_recommend]
+impl<I: IntoIterator<Item: Into<Key>>> Keys for I {
+    fn into_keys(self) -> impl Iterator<Item = Key> {
+        self.into_iter().map(Into::into)
+    }
 }
 
 /// The key that an expression evaluates to.
@@ -79,12 +132,6 @@ numbers! { NonZeroU8 NonZeroU16 NonZeroU32 NonZeroU64 NonZeroU128 NonZeroUsize }
 numbers! { NonZeroI8 NonZeroI16 NonZeroI32 NonZeroI64 NonZeroI128 NonZeroIsize }
 impl<N: Number + ?Sized> Number for &N {}
 impl<N: Number + ?Sized> Number for &mut N {}
-
-/// A view of the lease that the request will be granted, with a fence.
-pub fn lease(request: LockRequest) -> (Lease, LockRequest) {
-    let mut request = request.fenced();
-    (request.lease(), request)
-}
 
 /// What the function returns on a lock failure, by its return type.
 #[must_use]

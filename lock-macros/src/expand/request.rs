@@ -1,0 +1,115 @@
+//! The expansion of a lock's request: its keys and its options.
+
+use proc_macro2::{Span, TokenStream};
+use quote::{ToTokens as _, quote_spanned};
+use syn::spanned::Spanned as _;
+use syn::{Ident, Path};
+
+use crate::keys::{Key, Keys};
+use crate::model::Lock;
+use crate::placeholder::Value;
+use crate::template::Part;
+use crate::times::{Time, Times, Wait};
+
+// request("order:<id>", KeyParts::new()….build()).ttl(…)
+pub(super) fn request(lock: &Lock) -> TokenStream {
+    let site = Span::mixed_site();
+    let Lock { keys, times, manager, runtime, .. } = lock;
+    let (name, keys) = self::keys(keys, runtime);
+    let times = self::times(times);
+    let manager = manager.as_ref().map(|manager| {
+        let at_manager = site.located_at(manager.span());
+        quote_spanned!(at_manager=> &(#manager),)
+    });
+    let request = Ident::new(if manager.is_some() { "request_on" } else { "request" }, site);
+    quote_spanned!(site=> #runtime::__private::#request(#manager #name, #keys)#times)
+}
+
+/// Generates the name of the lock in metrics and logs, and its keys.
+fn keys(keys: &Keys, runtime: &Path) -> (TokenStream, TokenStream) {
+    let site = Span::mixed_site();
+    match keys {
+        Keys::One(one) => key(one, runtime),
+        Keys::List(list) => {
+            let (names, keys): (Vec<_>, Vec<_>) = list.iter().map(|one| key(one, runtime)).unzip();
+            let (first, others) = (names.first(), names.iter().skip(1));
+            (
+                quote_spanned!(site=> ::core::concat!(#first #(, ", ", #others)*)),
+                quote_spanned!(site=> #runtime::__private::All([#(#keys),*])),
+            )
+        }
+        Keys::Iterator(expr) => (
+            quote_spanned!(site=> ::core::stringify!(#expr)),
+            quote_spanned!(site=> #runtime::__private::keys(::core::stringify!(#expr), #expr)),
+        ),
+    }
+}
+
+fn key(key: &Key, runtime: &Path) -> (TokenStream, TokenStream) {
+    let site = Span::mixed_site();
+    match key {
+        Key::Template(lit, parts) => (lit.to_token_stream(), template(parts, runtime)),
+        Key::Expr(expr) => (
+            quote_spanned!(site=> ::core::stringify!(#expr)),
+            quote_spanned!(site=> #runtime::__private::key(::core::stringify!(#expr), #expr)),
+        ),
+    }
+}
+
+/// Generates the key of a template.
+///
+/// The `let` drops the arguments of the formatting, which are not `Send`, before an `await` in the
+/// surrounding statement.
+pub(crate) fn template(parts: &[Part], runtime: &Path) -> TokenStream {
+    let parts = parts.iter().map(|part| self::part(part, runtime));
+    quote_spanned! {Span::mixed_site()=> {
+        let __redis_lock_key = #runtime::__private::KeyParts::new()#(#parts)*;
+        __redis_lock_key.build()
+    }}
+}
+
+fn part(part: &Part, runtime: &Path) -> TokenStream {
+    let site = Span::mixed_site();
+    match part {
+        Part::Text(text) => quote_spanned!(site=> .text(#text)),
+        Part::Value(Value { name, param, fields, format, raw }) => {
+            let at_key = site.located_at(param.span());
+            let mut value = quote_spanned!(at_key=> #param #(.#fields)*);
+            if format.contains('0') && format.ends_with(|c: char| c.is_ascii_digit()) {
+                value = quote_spanned!(at_key=> #runtime::__private::number(&#value));
+            } else if format.is_empty() {
+                value = quote_spanned!(at_key=> #runtime::__private::text(&&#value));
+            }
+            let format = if format.is_empty() { "{}".to_owned() } else { format!("{{:{format}}}") };
+            let method = Ident::new(if *raw { "raw" } else { "value" }, site);
+            quote_spanned!(site=> .#method(#name, ::core::format_args!(#format, #value)))
+        }
+    }
+}
+
+fn times(times: &Times) -> TokenStream {
+    let site = Span::mixed_site();
+    let Times { ttl, wait, renew, max_hold, min_hold } = times;
+    let ttl = time(ttl);
+    let wait = wait.as_ref().map(|wait| match wait {
+        Wait::Limit(limit) => {
+            let limit = time(limit);
+            quote_spanned!(site=> .wait(#limit))
+        }
+        Wait::Forever => quote_spanned!(site=> .wait_forever()),
+    });
+    let renew = (!renew).then(|| quote_spanned!(site=> .renew(false)));
+    let max_hold = max_hold.as_ref().map(time).map(|time| quote_spanned!(site=> .max_hold(#time)));
+    let min_hold = min_hold.as_ref().map(time).map(|time| quote_spanned!(site=> .min_hold(#time)));
+    quote_spanned!(site=> .ttl(#ttl)#wait #renew #max_hold #min_hold)
+}
+
+fn time(time: &Time) -> TokenStream {
+    match time {
+        Time::Literal(duration) => {
+            let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+            quote_spanned!(Span::mixed_site()=> ::core::time::Duration::from_millis(#millis))
+        }
+        Time::Expr(expr) => expr.to_token_stream(),
+    }
+}

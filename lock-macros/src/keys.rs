@@ -1,0 +1,137 @@
+//! What a function locks: the argument `key` or `keys`.
+
+use proc_macro2::{TokenStream, TokenTree};
+use quote::ToTokens as _;
+use syn::{Attribute, Expr, ExprArray, Lit, LitStr, Result};
+
+use crate::args::{Args, string, ungroup};
+use crate::errors::{all, both, refuse};
+use crate::func::Func;
+use crate::placeholder::Scope;
+use crate::template::{self, Part};
+
+/// The runtime's limit for the keys of one call.
+const MAX_KEYS: usize = 256;
+
+const LIST: &str = "keys = [\"account:<from>\", \"account:<to>\"]";
+
+pub(crate) enum Keys {
+    One(Key),
+    List(Vec<Key>),
+    Iterator(Expr),
+}
+
+pub(crate) enum Key {
+    Template(LitStr, Vec<Part>),
+    Expr(Expr),
+}
+
+impl Keys {
+    /// Checks `key` or `keys`, if there is such an argument.
+    pub(crate) fn check(args: &Args, func: &Func) -> Option<Result<Self>> {
+        let params = Scope::params(func.params().into_iter().map(|param| param.ident));
+        let keys = match (args.key.as_ref(), args.keys.as_ref()) {
+            (None, None) => return None,
+            (Some(key), Some(_)) => {
+                refuse(key, "`key` cannot be combined with `keys`", "move this key into `keys`")
+            }
+            (Some(list), None) if matches!(ungroup(list), Expr::Array(_)) => {
+                refuse(list, "`key` cannot be a list", "write `keys = [...]`")
+            }
+            (Some(value), None) => key(value, &params, "key = \"order:<id>\"").map(Self::One),
+            (None, Some(value)) => match ungroup(value) {
+                Expr::Array(array) => list(array, &params).map(Self::List),
+                Expr::Lit(_) | Expr::Tuple(_) => {
+                    let help = format_args!("write `{LIST}`, or `key = ...` for one key");
+                    refuse(value, "`keys` must be a list or an iterator", help)
+                }
+                _ => without_templates(value.to_token_stream())
+                    .map(|()| Self::Iterator(value.clone())),
+            },
+        };
+        Some(both(keys, locked_once(args, func)).map(|(keys, ())| keys))
+    }
+}
+
+fn key(value: &Expr, params: &Scope, example: &str) -> Result<Key> {
+    Ok(match string(value, example)? {
+        Some(lit) => Key::Template(lit.clone(), template::parse(lit, params)?),
+        None => Key::Expr(value.clone()),
+    })
+}
+
+fn list(array: &ExprArray, params: &Scope) -> Result<Vec<Key>> {
+    if array.elems.is_empty() {
+        let help = format_args!("say what to lock, as in `{LIST}`");
+        return refuse(array, "`keys` is empty", help);
+    }
+    if let Some(surplus) = array.elems.iter().nth(MAX_KEYS) {
+        let wrong = format_args!("`keys` has more than {MAX_KEYS} keys");
+        return refuse(surplus, wrong, "lock one key that stands for all of them");
+    }
+    all(array.elems.iter().enumerate().map(|(position, value)| {
+        if array.elems.iter().take(position).any(|earlier| is_same(earlier, value)) {
+            return refuse(value, "this key is listed twice", "change or remove one of the two");
+        }
+        key(value, params, LIST)
+    }))
+}
+
+/// Reports strings with placeholders in an expression: they are not templates there, and would give
+/// all calls one lock.
+fn without_templates(tokens: TokenStream) -> Result<()> {
+    let tokens = Vec::from_iter(tokens);
+    let checked = (0..tokens.len()).map(|last| match &tokens[..=last] {
+        // Any other macro may be `key!` under another name.
+        [.., TokenTree::Ident(name), TokenTree::Punct(mark), TokenTree::Group(_)]
+            if mark.as_char() == '!' && name != "vec" && name != "format" =>
+        {
+            Ok(())
+        }
+        [.., TokenTree::Group(group)] => without_templates(group.stream()),
+        [.., TokenTree::Literal(text)] if has_placeholder(&Lit::new(text.clone())) => {
+            let wrong = "a string in an expression is literal text, not a template";
+            refuse(text, wrong, format_args!("write `key!({text})`"))
+        }
+        _ => Ok(()),
+    });
+    all(checked).map(drop)
+}
+
+fn has_placeholder(lit: &Lit) -> bool {
+    let Lit::Str(lit) = lit else { return false };
+    let parts = template::parse_with_variables(lit).unwrap_or_default();
+    parts.iter().any(|part| matches!(part, Part::Value(_)))
+}
+
+/// Reports a key that an attribute below locks as well: every call would meet its own lock.
+fn locked_once(args: &Args, func: &Func) -> Result<()> {
+    let manager = |args: &Args| args.manager.to_token_stream().to_string();
+    let is_ours = |attr: &&Attribute| {
+        attr.path().segments.last().is_some_and(|last| last.ident == "redis_lock")
+    };
+    let below = func.attrs.iter().filter(is_ours).filter_map(|attr| attr.parse_args().ok());
+    let below: Vec<Args> = below.filter(|other| manager(other) == manager(args)).collect();
+    let is_below = |key: &&Expr| below.iter().flat_map(written).any(|other| is_same(other, key));
+    let Some(key) = written(args).into_iter().find(is_below) else { return Ok(()) };
+    let wrong = "another `#[redis_lock]` of this function has the same key";
+    refuse(
+        key,
+        wrong,
+        "remove one of the two: each call would fail, because it already holds the key",
+    )
+}
+
+/// Returns the keys of an attribute as they are written.
+fn written(args: &Args) -> Vec<&Expr> {
+    match args.keys.as_ref().map(ungroup) {
+        Some(Expr::Array(array)) => array.elems.iter().collect(),
+        keys => args.key.iter().chain(keys).collect(),
+    }
+}
+
+/// Returns whether two expressions give the same key. A call can give another key each time.
+fn is_same(a: &Expr, b: &Expr) -> bool {
+    !matches!(ungroup(a), Expr::Call(_) | Expr::MethodCall(_))
+        && a.to_token_stream().to_string() == b.to_token_stream().to_string()
+}
