@@ -6,7 +6,8 @@ use crate::errors::message;
 use crate::suggest;
 
 /// Units with their length in milliseconds, in the order in which a duration lists them.
-const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+const UNITS: [(&str, u64); 5] =
+    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 const SYNTAX: &str = "write whole numbers with units, as in \"500ms\", \"30s\" or \"1m30s\"";
 
@@ -63,11 +64,12 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(millis))
 }
 
-/// Formats a duration as in a literal.
+/// Formats a duration as in a literal. One day is `24h`.
 pub(crate) fn written(duration: Duration) -> String {
     let mut rest = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let mut text = String::new();
-    for (unit, millis) in UNITS {
+    let in_days = rest > UNITS[0].1;
+    for (unit, millis) in UNITS.into_iter().skip(usize::from(!in_days)) {
         if rest >= millis {
             text.push_str(&(rest / millis).to_string());
             text.push_str(unit);
@@ -92,11 +94,12 @@ mod tests {
     }
 
     #[test]
-    fn parses_units_from_milliseconds_to_hours() {
+    fn parses_units_from_milliseconds_to_days() {
         assert_eq!(millis("500ms"), 500);
         assert_eq!(millis("30s"), 30_000);
         assert_eq!(millis("5m"), 300_000);
         assert_eq!(millis("2h"), 7_200_000);
+        assert_eq!(millis("3d1h"), 262_800_000);
         assert_eq!(millis("1m30s"), 90_000);
         assert_eq!(millis("1h2m3s4ms"), 3_723_004);
         assert_eq!(millis("007s"), 7_000);
@@ -155,7 +158,7 @@ mod tests {
 
     #[test]
     fn writes_durations_as_parsed() {
-        for text in ["100ms", "24h", "1m30s", "1h2m3s4ms"] {
+        for text in ["100ms", "24h", "400d", "1m30s", "1h2m3s4ms"] {
             assert_eq!(written(parse(text).unwrap()), text);
         }
     }

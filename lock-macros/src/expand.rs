@@ -36,11 +36,13 @@ pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     let site = Span::mixed_site();
     let request = request(lock);
     let lease = lease(lock);
+    let done = done(lock);
     let body = body(lock, func);
     let run = run(lock, func);
     let locked = quote_spanned! {site=>
         let __redis_lock_request = #request;
         #lease
+        #done
         let __redis_lock_body = ::core::pin::pin!(::core::option::Option::Some(#body));
         return #run;
     };
@@ -94,6 +96,18 @@ fn lease(lock: &Lock) -> Option<TokenStream> {
     let view = Ident::new(view, site);
     Some(quote_spanned! {site=>
         let (#name, __redis_lock_request) = #runtime::__private::#view(__redis_lock_request);
+    })
+}
+
+/// With `once`, takes the lock before the parameters move into the body, so that `done` can use them.
+fn done(lock: &Lock) -> Option<TokenStream> {
+    let (done, runtime) = (lock.done.as_ref()?, &lock.runtime);
+    Some(quote_spanned! {Span::mixed_site()=>
+        let ::core::option::Option::Some(__redis_lock_acquired) =
+            #runtime::__private::acquire_unless_done(__redis_lock_request).await
+        else {
+            return #done;
+        };
     })
 }
 
@@ -177,6 +191,15 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
         },
         None => outcome(func, runtime),
     };
+    if lock.done.is_some() {
+        let success = Ident::new("success", return_type(func).0);
+        return quote_spanned! {site=>
+            #runtime::__private::run_once(__redis_lock_acquired, #on_failure, {
+                use #runtime::__private::{ByOutcome as _, ByResult as _, ByStatus as _};
+                #runtime::__private::Probe::of(&__redis_lock_body).#success()
+            }, __redis_lock_body).await
+        };
+    }
     quote_spanned! {site=>
         #runtime::__private::run(__redis_lock_request, #on_failure, __redis_lock_body).await
     }
@@ -186,6 +209,16 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
 ///
 /// The call has the span of the return type, which the error underlines.
 fn outcome(func: &Func, runtime: &Path) -> TokenStream {
+    let (first, last) = return_type(func);
+    let runtime = runtime.to_token_stream().into_iter().map(|mut token| {
+        token.set_span(token.span().located_at(first));
+        token
+    });
+    quote_spanned!(last=> #(#runtime)*::__private::outcome())
+}
+
+/// Returns the spans of the first and the last token of the return type.
+fn return_type(func: &Func) -> (Span, Span) {
     let site = Span::mixed_site();
     let output = match &func.sig.output {
         ReturnType::Default => func.sig.ident.to_token_stream(),
@@ -194,9 +227,5 @@ fn outcome(func: &Func, runtime: &Path) -> TokenStream {
     let mut spans = output.into_iter().map(|token| site.located_at(token.span()));
     let first = spans.next().unwrap_or(site);
     let last = spans.last().unwrap_or(first);
-    let runtime = runtime.to_token_stream().into_iter().map(|mut token| {
-        token.set_span(token.span().located_at(first));
-        token
-    });
-    quote_spanned!(last=> #(#runtime)*::__private::outcome())
+    (first, last)
 }

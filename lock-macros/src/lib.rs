@@ -10,6 +10,7 @@ mod func;
 mod keys;
 mod lookalikes;
 mod model;
+mod once;
 mod placeholder;
 #[cfg(test)]
 mod properties;
@@ -48,6 +49,8 @@ use crate::model::Lock;
 /// | `renew` | whether the lease is renewed while the body runs | `true` |
 /// | `max_hold` | how long the lock is held at most; then the body is stopped | no limit |
 /// | `min_hold` | how long the key is kept at least, even after a quick body; at most the ttl | none |
+/// | `once` | for how long after a success the body does not run again for this key, such as `"3d"`; up to 400 days | none |
+/// | `done` | with `once`: what a duplicate call returns, such as `Ok(())` | required with `once` |
 /// | `or_else` | a path or closure that turns the `LockError` into the function's return value | the return type's own conversion |
 /// | `lease` | a name for the live lease in the body: `fence()`, `remaining()`, `is_lost()`, `lost()` | none |
 /// | `manager` | the `LockManager` to use, such as `self.locks` | the installed one |
@@ -96,10 +99,28 @@ use crate::model::Lock;
 ///
 /// Each key has its own fence: the lease has `fence_of(key)` instead of `fence()`.
 ///
+/// # Once
+///
+/// `once` records a success in the store, and later calls with the same key return `done` without
+/// running the body. A crash between the body's effect and the record runs the body again.
+///
+/// ```text
+/// #[redis_lock(key = "webhook:<event.id>", ttl = "30s", wait = "5s", once = "3d", done = Ok(()))]
+/// async fn receive(event: Event) -> Result<(), AppError> { ... }
+/// ```
+///
+/// - `done` is evaluated only for a duplicate, without the lock. It can use the parameters, `.await` and `?`.
+/// - A call that arrives while the first one runs is busy, unless it has a `wait`.
+/// - The function returns a `Result` or an `Outcome`. An `Err`, a panic and a body that was stopped leave no record.
+///   With the features `axum` and `actix-web`, neither does an error status inside `Ok`: in a response, in a
+///   `StatusCode`, or in a tuple with one. Any other `Ok` is a success.
+/// - The key of a periodic job names the period: `"report:<day>"` with `once = "2d"`. With a constant key and
+///   `"24h"`, a daily job would run every second day.
+///
 /// # Durations
 ///
-/// A literal consists of whole numbers with the units `h`, `m`, `s` and `ms`, from large to small,
-/// and is at most a day: `"500ms"`, `"30s"`, `"1m30s"`. The shortest `ttl` is `"250ms"`, or
+/// A literal consists of whole numbers with the units `d`, `h`, `m`, `s` and `ms`, from large to small, and is at
+/// most a day, except for `once`: `"500ms"`, `"30s"`, `"1m30s"`. The shortest `ttl` is `"250ms"`, or
 /// `"100ms"` with `renew = false`. An expression has the type [`Duration`](std::time::Duration).
 ///
 /// ```text
@@ -213,7 +234,7 @@ mod tests {
     #[test]
     fn lists_arguments_as_the_readme_does() {
         let expected = table(include_str!("lib.rs"));
-        assert_eq!(expected.len(), 13);
+        assert_eq!(expected.len(), 15);
         let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lock-runtime/README.md");
         // A packaged crate comes without it.
         if let Ok(text) = fs::read_to_string(readme) {

@@ -8,11 +8,14 @@ use crate::args::{Args, ungroup, without_quotes};
 use crate::errors::{both, message};
 use crate::func::{Func, Output};
 use crate::keys::Keys;
+use crate::once;
 use crate::times::Times;
 
 pub(crate) struct Lock {
     pub(crate) keys: Keys,
     pub(crate) times: Times,
+    /// The return value for a duplicate; present exactly with `once`.
+    pub(crate) done: Option<Expr>,
     pub(crate) or_else: Option<Expr>,
     pub(crate) lease: Option<Ident>,
     pub(crate) manager: Option<Expr>,
@@ -51,11 +54,13 @@ impl Lock {
         let lease = lease(args);
         let runtime = runtime(args);
         let others = both(both(lease, runtime), both(quotes, func.output()));
-        let (((), (keys, times)), ((lease, runtime), (_, output))) =
-            both(both(names, required), others)?;
+        let (((), (keys, times)), (done, others)) =
+            both(both(names, required), both(once::done(args), others))?;
+        let ((lease, runtime), (_, output)) = others;
         Ok(Self {
             keys,
             times,
+            done,
             or_else: args.or_else.clone(),
             lease,
             manager: args.manager.clone(),

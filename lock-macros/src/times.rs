@@ -1,4 +1,4 @@
-//! The times of a lock: ttl, wait, and minimum and maximum hold.
+//! The times of a lock: ttl, wait, minimum and maximum hold, and the period of `once`.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ pub(crate) struct Times {
     pub(crate) renew: bool,
     pub(crate) max_hold: Option<Time>,
     pub(crate) min_hold: Option<Time>,
+    pub(crate) once: Option<Time>,
 }
 
 pub(crate) enum Time {
@@ -27,20 +28,21 @@ pub(crate) enum Wait {
     Forever,
 }
 
-/// The shortest duration of a literal, an example, and the help for durations below the shortest or
-/// above `MAX`.
+/// The range of a literal, an example, and the help for durations below or above the range.
 struct Limits {
     example: &'static str,
     min: Duration,
+    max: Duration,
     below: &'static str,
     above: &'static str,
 }
 
-const MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 const TTL: Limits = Limits {
     example: "30s",
     min: Duration::from_millis(250),
+    max: DAY,
     below: "a shorter lease leaves no time for renewal; with `renew = false`, `100ms` is enough",
     above: "write a short `ttl`, such as \"30s\": the lease is renewed while the body runs",
 };
@@ -48,6 +50,7 @@ const TTL: Limits = Limits {
 const TTL_NOT_RENEWED: Limits = Limits {
     example: "30s",
     min: Duration::from_millis(100),
+    max: DAY,
     below: "a shorter lease could end before the reply of the server arrives",
     above: "remove `renew = false`, so that a short `ttl`, such as \"30s\", is renewed",
 };
@@ -55,6 +58,7 @@ const TTL_NOT_RENEWED: Limits = Limits {
 const HOLD: Limits = Limits {
     example: "30s",
     min: Duration::from_millis(1),
+    max: DAY,
     below: "remove it, or write a longer duration",
     above: "remove it, or use an expression of type `Duration`",
 };
@@ -63,6 +67,13 @@ const WAIT: Limits = Limits {
     example: "2s",
     min: Duration::ZERO,
     above: "write `wait = \"forever\"` to wait without limit",
+    ..HOLD
+};
+
+const ONCE: Limits = Limits {
+    example: "3d",
+    max: DAY.saturating_mul(400),
+    above: "say for how long duplicates can arrive, as in \"3d\"; a lasting record belongs in your database",
     ..HOLD
 };
 
@@ -76,9 +87,10 @@ impl Times {
             value.as_ref().map(|value| time(name, value, &HOLD)).transpose()
         };
         let holds = both(hold("max_hold", &args.max_hold), hold("min_hold", &args.min_hold));
-        let ((ttl, wait), (renew, (max_hold, min_hold))) =
-            both(both(ttl, wait), both(renew, holds))?;
-        let times = Self { ttl, wait, renew, max_hold, min_hold };
+        let once = args.once.as_ref().map(|value| time("once", value, &ONCE)).transpose();
+        let ((ttl, wait), (renew, ((max_hold, min_hold), once))) =
+            both(both(ttl, wait), both(renew, both(holds, once)))?;
+        let times = Self { ttl, wait, renew, max_hold, min_hold, once };
         times.contradictions(args)?;
         Ok(times)
     }
@@ -133,8 +145,8 @@ fn time(name: &str, value: &Expr, limits: &Limits) -> Result<Time> {
             let min = written(limits.min);
             message(format_args!("`{name}` must be at least `{min}`"), limits.below)
         }
-        Ok(duration) if duration > MAX => {
-            let max = written(MAX);
+        Ok(duration) if duration > limits.max => {
+            let max = written(limits.max);
             message(format_args!("`{name}` must be at most `{max}`"), limits.above)
         }
         Ok(duration) => return Ok(Time::Literal(duration)),

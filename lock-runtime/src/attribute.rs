@@ -6,4 +6,6 @@ mod lease;
 pub(crate) mod outcome;
 #[doc(hidden)]
 pub mod private;
+mod probe;
 mod run;
+mod success;

@@ -89,7 +89,7 @@ fn part(part: &Part, runtime: &Path) -> TokenStream {
 
 fn times(times: &Times) -> TokenStream {
     let site = Span::mixed_site();
-    let Times { ttl, wait, renew, max_hold, min_hold } = times;
+    let Times { ttl, wait, renew, max_hold, min_hold, once } = times;
     let ttl = time(ttl);
     let wait = wait.as_ref().map(|wait| match wait {
         Wait::Limit(limit) => {
@@ -101,7 +101,8 @@ fn times(times: &Times) -> TokenStream {
     let renew = (!renew).then(|| quote_spanned!(site=> .renew(false)));
     let max_hold = max_hold.as_ref().map(time).map(|time| quote_spanned!(site=> .max_hold(#time)));
     let min_hold = min_hold.as_ref().map(time).map(|time| quote_spanned!(site=> .min_hold(#time)));
-    quote_spanned!(site=> .ttl(#ttl)#wait #renew #max_hold #min_hold)
+    let once = once.as_ref().map(time).map(|time| quote_spanned!(site=> .once(#time)));
+    quote_spanned!(site=> .ttl(#ttl)#wait #renew #max_hold #min_hold #once)
 }
 
 fn time(time: &Time) -> TokenStream {

@@ -38,9 +38,11 @@ fn text() -> impl Strategy<Value = String> {
         any::<u64>().prop_map(|number| number.to_string()),
         "[0-9]{1,45}",
     ];
-    let unit = select(&["h", "m", "s", "ms", "", "H", "ns", " "][..]);
+    let unit = select(&["d", "h", "m", "s", "ms", "", "H", "ns", " "][..]);
     let pairs = vec((number, unit).prop_map(|(number, unit)| number + unit), 0..=4);
-    let limits = select(&["forever", "100ms", "99ms", "250ms", "249ms", "24h", "24h1ms", "0s"][..]);
+    let limits = select(
+        &["forever", "100ms", "99ms", "250ms", "249ms", "24h", "24h1ms", "400d", "400d1ms", "0s"][..],
+    );
     prop_oneof![
         8 => pairs.prop_map(|pairs| pairs.concat()),
         1 => limits.prop_map(str::to_owned),
@@ -73,6 +75,7 @@ fn check(text: &str) {
     assert_eq!(with_day("wait"), forever || within(0..=DAY).is_some(), "{text:?}");
     assert_eq!(with_day("max_hold"), within(1..=DAY).is_some(), "{text:?}");
     assert_eq!(with_day("min_hold"), within(1..=DAY).is_some(), "{text:?}");
+    assert_eq!(with_day("once"), within(1..=400 * DAY).is_some(), "{text:?}");
     // proc-macro2 keeps each parsed string as a source file.
     invalidate_current_thread_spans();
 }
@@ -81,7 +84,9 @@ fn check(text: &str) {
 fn millis(text: &str) -> Option<u64> {
     let mut millis = 0_u128;
     let mut rest = text;
-    for (unit, length) in [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)] {
+    for (unit, length) in
+        [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)]
+    {
         let after = rest.trim_start_matches(|c: char| c.is_ascii_digit());
         let number = &rest[..rest.len() - after.len()];
         let after =

@@ -41,6 +41,7 @@ mod axum {
 
     use super::ErrorResponse;
     use crate::attribute::outcome::Outcome;
+    use crate::attribute::success::HasStatus;
     use crate::error::LockError;
 
     /// The response has the error as an extension, `Arc<LockError>`, for layers that log or replace it.
@@ -92,9 +93,35 @@ mod axum {
         }
 
         fn is_failure(&self) -> bool {
-            self.status().is_client_error() || self.status().is_server_error()
+            self.is_error()
         }
     }
+
+    impl HasStatus<StatusCode> for StatusCode {
+        fn is_error(&self) -> bool {
+            self.is_client_error() || self.is_server_error()
+        }
+    }
+
+    impl<B> HasStatus<StatusCode> for Response<B> {
+        fn is_error(&self) -> bool {
+            self.status().is_error()
+        }
+    }
+
+    /// Implements [`HasStatus`] for tuples that begin with a status, up to the length that axum accepts.
+    macro_rules! tuples {
+        () => {};
+        ($first:ident $($rest:ident)*) => {
+            impl<$($rest),*> HasStatus<StatusCode> for (StatusCode, $($rest),*) {
+                fn is_error(&self) -> bool {
+                    self.0.is_error()
+                }
+            }
+            tuples!($($rest)*);
+        };
+    }
+    tuples!(A B C D E F G H I J K L M N O P Q R);
 }
 
 #[cfg(feature = "actix-web")]
@@ -104,6 +131,7 @@ mod actix_web {
 
     use super::ErrorResponse;
     use crate::attribute::outcome::Outcome;
+    use crate::attribute::success::HasStatus;
     use crate::error::LockError;
 
     impl ResponseError for LockError {
@@ -134,7 +162,25 @@ mod actix_web {
         }
 
         fn is_failure(&self) -> bool {
-            self.status().is_client_error() || self.status().is_server_error()
+            self.is_error()
+        }
+    }
+
+    impl HasStatus<StatusCode> for StatusCode {
+        fn is_error(&self) -> bool {
+            self.is_client_error() || self.is_server_error()
+        }
+    }
+
+    impl<B> HasStatus<StatusCode> for HttpResponse<B> {
+        fn is_error(&self) -> bool {
+            self.status().is_error()
+        }
+    }
+
+    impl<R> HasStatus<StatusCode> for (R, StatusCode) {
+        fn is_error(&self) -> bool {
+            self.1.is_error()
         }
     }
 }

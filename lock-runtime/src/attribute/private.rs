@@ -1,15 +1,14 @@
 //! What generated code calls. Not part of the public interface.
 
 use std::fmt;
-use std::future::Future;
-use std::marker::PhantomData;
+use std::future::{Future, ready};
 use std::num::{
     NonZeroI8, NonZeroI16, NonZeroI32, NonZeroI64, NonZeroI128, NonZeroIsize, NonZeroU8,
     NonZeroU16, NonZeroU32, NonZeroU64, NonZeroU128, NonZeroUsize,
 };
 use std::pin::Pin;
 
-use crate::attribute::run::Run;
+use crate::attribute::run::{Acquiring, Run};
 use crate::error::LockError;
 use crate::manager::LockManager;
 
@@ -18,7 +17,9 @@ pub use lock_macros::key_template;
 
 pub use crate::attribute::lease::{lease, lease_of_keys};
 pub use crate::attribute::outcome::Outcome;
+pub use crate::attribute::probe::{AnyOutput, KnownOutput, Probe};
 pub use crate::attribute::run::OnFailure;
+pub use crate::attribute::success::{ByOutcome, ByResult, ByStatus};
 pub use crate::key::Key;
 pub use crate::key::escaping::KeyParts;
 pub use crate::request::LockRequest;
@@ -161,50 +162,23 @@ pub fn run<F: Future, E>(
     on_failure: OnFailure<E, F::Output>,
     body: Pin<&mut Option<F>>,
 ) -> impl Future<Output = F::Output> {
-    Run::new(request, on_failure, body)
+    Run::new(request.into_future(), on_failure, |_: &F::Output| false, body)
 }
 
-/// Decides whether an output is a failure where the return type need not be an [`Outcome`].
-#[derive(Debug)]
-pub struct Probe<R>(PhantomData<fn() -> R>);
-
-impl<R> Probe<R> {
-    /// A probe for the output of `body`.
-    #[must_use]
-    pub fn of<F: Future<Output = R>>(_body: &Pin<&mut Option<F>>) -> Self {
-        Self(PhantomData)
+/// Takes the lock of a function with `once`; `None` for a duplicate.
+pub async fn acquire_unless_done(request: LockRequest) -> Option<Acquiring> {
+    match request.await {
+        Err(LockError::Done { .. }) => None,
+        acquired => Some(Box::pin(ready(acquired))),
     }
 }
 
-impl<T, E> Probe<Result<T, E>> {
-    /// An `Err` is a failure. As an inherent method, this takes precedence over those of the traits.
-    #[must_use]
-    pub fn is_failure(&self) -> fn(&Result<T, E>) -> bool {
-        Result::is_err
-    }
-}
-
-/// A [`Probe`] for a type that is an [`Outcome`].
-pub trait KnownOutput<R> {
-    /// What the type says.
-    fn is_failure(&self) -> fn(&R) -> bool;
-}
-
-impl<R: Outcome> KnownOutput<R> for Probe<R> {
-    fn is_failure(&self) -> fn(&R) -> bool {
-        R::is_failure
-    }
-}
-
-/// The fallback of a [`Probe`] for all other types: no value is known to be a failure. It needs one more reference
-/// than [`KnownOutput`], which therefore takes precedence.
-pub trait AnyOutput<R> {
-    /// Never a failure.
-    fn is_failure(&self) -> fn(&R) -> bool;
-}
-
-impl<R> AnyOutput<R> for &Probe<R> {
-    fn is_failure(&self) -> fn(&R) -> bool {
-        |_| false
-    }
+/// Runs `body` under the lock, and records its success.
+pub fn run_once<F: Future, E>(
+    acquired: Acquiring,
+    on_failure: OnFailure<E, F::Output>,
+    is_success: fn(&F::Output) -> bool,
+    body: Pin<&mut Option<F>>,
+) -> impl Future<Output = F::Output> {
+    Run::new(acquired, on_failure, is_success, body)
 }

@@ -6,7 +6,6 @@ use std::task::{Context, Poll};
 
 use crate::error::LockError;
 use crate::guard::{LockGuard, LossSignal};
-use crate::request::LockRequest;
 use crate::store::BoxFuture;
 
 /// What a function returns on a lock failure, and which outputs of its body are failures.
@@ -38,32 +37,36 @@ impl<E, R> OnFailure<E, R> {
 ///
 /// Written by hand, because it is part of the future of every locked function: an `async fn` of the
 /// same steps takes three times the space, for variables that it keeps longer than necessary.
-pub(crate) struct Run<'a, F: Future, E> {
+pub(crate) struct Run<'a, F: Future, E, S> {
     body: Pin<&'a mut Option<F>>,
+    /// Whether an output is recorded as done. Takes no space without `once`.
+    is_done: S,
     /// `None` once the function has returned.
     running: Option<Running<E, F::Output>>,
 }
 
+pub(crate) type Acquiring = BoxFuture<'static, Result<LockGuard, LockError>>;
 type Running<E, R> = (Phase<R>, OnFailure<E, R>);
 
 enum Phase<T> {
-    Acquiring(BoxFuture<'static, Result<LockGuard, LockError>>),
+    Acquiring(Acquiring),
     Holding(LockGuard, LossSignal),
     Releasing(BoxFuture<'static, Result<(), LockError>>, Box<T>),
 }
 
-impl<'a, F: Future, E> Run<'a, F, E> {
+impl<'a, F: Future, E, S> Run<'a, F, E, S> {
     pub(crate) fn new(
-        request: LockRequest,
+        acquiring: Acquiring,
         on_failure: OnFailure<E, F::Output>,
+        is_done: S,
         body: Pin<&'a mut Option<F>>,
     ) -> Self {
-        let phase = Phase::Acquiring(Box::pin(request.acquire()));
-        Self { body, running: Some((phase, on_failure)) }
+        let phase = Phase::Acquiring(acquiring);
+        Self { body, is_done, running: Some((phase, on_failure)) }
     }
 }
 
-impl<F: Future, E> Future for Run<'_, F, E> {
+impl<F: Future, E, S: Fn(&F::Output) -> bool> Future for Run<'_, F, E, S> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -84,6 +87,10 @@ impl<F: Future, E> Future for Run<'_, F, E> {
                         phase = Phase::Holding(guard, loss);
                         break;
                     };
+                    // In the same poll, so that no cancellation comes between a success and its record.
+                    if output.as_ref().is_ok_and(&self.is_done) {
+                        guard.mark_done();
+                    }
                     // Everything that belongs to the body is dropped before the lock is released.
                     self.body.set(None);
                     match output {
@@ -113,11 +120,11 @@ fn polled_after_return() -> ! {
 }
 
 /// No field is pinned in place: the body is pinned in the frame that it is borrowed from.
-impl<F: Future, E> Unpin for Run<'_, F, E> {}
+impl<F: Future, E, S> Unpin for Run<'_, F, E, S> {}
 
 /// Drops the body before the guard, even when this is dropped midway: no part of the body runs once
 /// the next holder may have started.
-impl<F: Future, E> Drop for Run<'_, F, E> {
+impl<F: Future, E, S> Drop for Run<'_, F, E, S> {
     fn drop(&mut self) {
         self.body.set(None);
     }

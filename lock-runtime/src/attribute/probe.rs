@@ -1,0 +1,51 @@
+//! [`Probe`]: which outputs of a body are failures, by the most specific rule that fits their type.
+
+use std::marker::PhantomData;
+use std::pin::Pin;
+
+use crate::attribute::outcome::Outcome;
+
+/// Decides whether an output is a failure where the return type need not be an [`Outcome`].
+#[derive(Debug)]
+pub struct Probe<R>(PhantomData<fn() -> R>);
+
+impl<R> Probe<R> {
+    /// A probe for the output of `body`.
+    #[must_use]
+    pub fn of<F: Future<Output = R>>(_body: &Pin<&mut Option<F>>) -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<T, E> Probe<Result<T, E>> {
+    /// An `Err` is a failure. As an inherent method, this takes precedence over those of the traits.
+    #[must_use]
+    pub fn is_failure(&self) -> fn(&Result<T, E>) -> bool {
+        Result::is_err
+    }
+}
+
+/// A [`Probe`] for a type that is an [`Outcome`].
+pub trait KnownOutput<R> {
+    /// What the type says.
+    fn is_failure(&self) -> fn(&R) -> bool;
+}
+
+impl<R: Outcome> KnownOutput<R> for Probe<R> {
+    fn is_failure(&self) -> fn(&R) -> bool {
+        R::is_failure
+    }
+}
+
+/// The fallback of a [`Probe`] for all other types: no value is known to be a failure. It needs one more reference
+/// than [`KnownOutput`], which therefore takes precedence.
+pub trait AnyOutput<R> {
+    /// Never a failure.
+    fn is_failure(&self) -> fn(&R) -> bool;
+}
+
+impl<R> AnyOutput<R> for &Probe<R> {
+    fn is_failure(&self) -> fn(&R) -> bool {
+        |_| false
+    }
+}
