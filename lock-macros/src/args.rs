@@ -10,7 +10,7 @@ use crate::errors::{all, message};
 use crate::suggest;
 
 /// Names that other libraries give to an argument.
-const OTHER_NAMES: [(&str, &str); 12] = [
+const OTHER_NAMES: [(&str, &str); 14] = [
     ("name", "key"),
     ("resource", "key"),
     ("expire", "ttl"),
@@ -20,6 +20,8 @@ const OTHER_NAMES: [(&str, &str); 12] = [
     ("max_wait", "wait"),
     ("wait_timeout", "wait"),
     ("auto_renew", "renew"),
+    ("concurrency", "permits"),
+    ("limit", "permits"),
     ("fallback", "or_else"),
     ("on_error", "or_else"),
     ("locks", "manager"),
@@ -36,6 +38,9 @@ pub(crate) struct Args {
     pub(crate) min_hold: Option<Expr>,
     pub(crate) once: Option<Expr>,
     pub(crate) done: Option<Expr>,
+    pub(crate) permits: Option<Expr>,
+    /// Without a value, as it should be, this is the name as [`Expr::Verbatim`].
+    pub(crate) shared: Option<Expr>,
     pub(crate) or_else: Option<Expr>,
     pub(crate) lease: Option<Expr>,
     pub(crate) manager: Option<Expr>,
@@ -57,6 +62,8 @@ impl Parse for Args {
             ("min_hold", &mut args.min_hold),
             ("once", &mut args.once),
             ("done", &mut args.done),
+            ("permits", &mut args.permits),
+            ("shared", &mut args.shared),
             ("or_else", &mut args.or_else),
             ("lease", &mut args.lease),
             ("manager", &mut args.manager),
@@ -108,12 +115,16 @@ impl Parse for Arg {
         }
         let name = input.call(Ident::parse_any)?;
         let equals: Option<Token![=]> = input.parse()?;
-        if equals.is_none() || input.is_empty() || input.peek(Token![,]) {
+        let is_flag = suggest::nearest(&name.to_string(), &["shared"]).is_some();
+        let value = if is_flag && equals.is_none() {
+            Expr::Verbatim(name.to_token_stream())
+        } else if equals.is_none() || input.is_empty() || input.peek(Token![,]) {
             let wrong = format_args!("argument `{name}` has no value");
             let help = format_args!("write `{name} = ...`");
             return Err(Error::new(name.span(), message(wrong, help)));
-        }
-        let value = input.parse()?;
+        } else {
+            input.parse()?
+        };
         if !input.is_empty() && !input.peek(Token![,]) {
             let help =
                 "separate arguments with commas, as in `key = \"order:<id>\", ttl = \"30s\"`";

@@ -17,6 +17,7 @@ use syn::{Error, Ident, Path, ReturnType, Token, Type, TypeInfer};
 use self::request::request;
 pub(crate) use self::request::template;
 use crate::func::{Func, Output};
+use crate::holders::Holders;
 use crate::keys::Keys;
 use crate::model::Lock;
 
@@ -89,9 +90,10 @@ pub(crate) fn unlocked(func: &Func, lease: &Ident, runtime: &Path) -> TokenStrea
 fn lease(lock: &Lock) -> Option<TokenStream> {
     let site = Span::mixed_site();
     let (name, runtime) = (lock.lease.as_ref()?, &lock.runtime);
-    let view = match lock.keys {
-        Keys::One(_) => "lease",
-        _ => "lease_of_keys",
+    let view = match (&lock.holders, &lock.keys) {
+        (Holders::One, Keys::One(_)) => "lease",
+        (Holders::One, _) => "lease_of_keys",
+        _ => "lease_of_member",
     };
     let view = Ident::new(view, site);
     Some(quote_spanned! {site=>

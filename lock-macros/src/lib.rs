@@ -7,6 +7,7 @@ mod duration;
 mod errors;
 mod expand;
 mod func;
+mod holders;
 mod keys;
 mod lookalikes;
 mod model;
@@ -51,6 +52,8 @@ use crate::model::Lock;
 /// | `min_hold` | how long the key is kept at least, even after a quick body; at most the ttl | none |
 /// | `once` | for how long after a success the body does not run again for this key, such as `"3d"`; up to 400 days | none |
 /// | `done` | with `once`: what a duplicate call returns, such as `Ok(())` | required with `once` |
+/// | `permits` | how many calls may hold the lock together: a number up to 1,000,000, or an expression of type `u32` | `1` |
+/// | `shared` | without a value: any number of such calls hold the lock together, but never with a plain call | not shared |
 /// | `or_else` | a path or closure that turns the `LockError` into the function's return value | the return type's own conversion |
 /// | `lease` | a name for the live lease in the body: `fence()`, `remaining()`, `is_lost()`, `lost()` | none |
 /// | `manager` | the `LockManager` to use, such as `self.locks` | the installed one |
@@ -116,6 +119,21 @@ use crate::model::Lock;
 ///   `StatusCode`, or in a tuple with one. Any other `Ok` is a success.
 /// - The key of a periodic job names the period: `"report:<day>"` with `once = "2d"`. With a constant key and
 ///   `"24h"`, a daily job would run every second day.
+///
+/// # Several holders
+///
+/// `permits` makes the lock a semaphore. `shared` makes a call a reader; a plain call with the same
+/// key is a writer. Calls are admitted in their order, as long as no holder's limit is exceeded.
+///
+/// ```text
+/// #[redis_lock(key = "export:<tenant.id>", ttl = "30s", permits = tenant.exports)]
+/// async fn export(tenant: &Tenant) -> Result<(), AppError> { ... }
+///
+/// #[redis_lock(key = "catalogue", ttl = "30s", wait = "5s", shared)]
+/// async fn browse() -> Result<Page, AppError> { ... }
+/// ```
+///
+/// Fences, `min_hold` and `once` need a lock with one holder.
 ///
 /// # Durations
 ///
@@ -234,7 +252,7 @@ mod tests {
     #[test]
     fn lists_arguments_as_the_readme_does() {
         let expected = table(include_str!("lib.rs"));
-        assert_eq!(expected.len(), 15);
+        assert_eq!(expected.len(), 17);
         let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lock-runtime/README.md");
         // A packaged crate comes without it.
         if let Ok(text) = fs::read_to_string(readme) {

@@ -7,6 +7,7 @@ use syn::{Error, Expr, Ident, Path, Result, parse_quote_spanned, parse2};
 use crate::args::{Args, ungroup, without_quotes};
 use crate::errors::{both, message};
 use crate::func::{Func, Output};
+use crate::holders::Holders;
 use crate::keys::Keys;
 use crate::once;
 use crate::times::Times;
@@ -14,6 +15,7 @@ use crate::times::Times;
 pub(crate) struct Lock {
     pub(crate) keys: Keys,
     pub(crate) times: Times,
+    pub(crate) holders: Holders,
     /// The return value for a duplicate; present exactly with `once`.
     pub(crate) done: Option<Expr>,
     pub(crate) or_else: Option<Expr>,
@@ -54,12 +56,14 @@ impl Lock {
         let lease = lease(args);
         let runtime = runtime(args);
         let others = both(both(lease, runtime), both(quotes, func.output()));
-        let (((), (keys, times)), (done, others)) =
-            both(both(names, required), both(once::done(args), others))?;
+        let shape = both(Holders::check(args), once::done(args));
+        let (((), (keys, times)), ((holders, done), others)) =
+            both(both(names, required), both(shape, others))?;
         let ((lease, runtime), (_, output)) = others;
         Ok(Self {
             keys,
             times,
+            holders,
             done,
             or_else: args.or_else.clone(),
             lease,

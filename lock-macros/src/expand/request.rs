@@ -5,6 +5,7 @@ use quote::{ToTokens as _, quote_spanned};
 use syn::spanned::Spanned as _;
 use syn::{Ident, Path};
 
+use crate::holders::Holders;
 use crate::keys::{Key, Keys};
 use crate::model::Lock;
 use crate::placeholder::Value;
@@ -14,15 +15,20 @@ use crate::times::{Time, Times, Wait};
 // request("order:<id>", KeyParts::new()….build()).ttl(…)
 pub(super) fn request(lock: &Lock) -> TokenStream {
     let site = Span::mixed_site();
-    let Lock { keys, times, manager, runtime, .. } = lock;
+    let Lock { keys, times, holders, manager, runtime, .. } = lock;
     let (name, keys) = self::keys(keys, runtime);
     let times = self::times(times);
+    let holders = match holders {
+        Holders::One => None,
+        Holders::Permits(permits) => Some(quote_spanned!(site=> .permits(#permits))),
+        Holders::Shared => Some(quote_spanned!(site=> .shared())),
+    };
     let manager = manager.as_ref().map(|manager| {
         let at_manager = site.located_at(manager.span());
         quote_spanned!(at_manager=> &(#manager),)
     });
     let request = Ident::new(if manager.is_some() { "request_on" } else { "request" }, site);
-    quote_spanned!(site=> #runtime::__private::#request(#manager #name, #keys)#times)
+    quote_spanned!(site=> #runtime::__private::#request(#manager #name, #keys)#times #holders)
 }
 
 /// Generates the name of the lock in metrics and logs, and its keys.

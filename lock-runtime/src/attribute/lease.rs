@@ -18,6 +18,11 @@ pub fn lease_of_keys(request: LockRequest) -> (LeaseWithoutFence, LockRequest) {
     (LeaseWithoutFence(lease), request)
 }
 
+/// The same for one of several holders, which have no fences.
+pub fn lease_of_member(mut request: LockRequest) -> (LeaseWithoutFence, LockRequest) {
+    (LeaseWithoutFence(request.lease()), request)
+}
+
 /// A [`Lease`] whose `fence()` does not compile.
 #[derive(Debug, Clone)]
 pub struct LeaseWithoutFence(Lease);
@@ -45,6 +50,7 @@ impl Deref for LeaseWithoutFence {
 #[diagnostic::on_unimplemented(
     message = "`fence()` needs a lock with one key and one holder",
     label = "this lease has no single fence",
-    note = "with `keys`, each key has its own fence: write `fence_of(key!(\"account:<from>\"))`"
+    note = "with `keys`, each key has its own fence: write `fence_of(key!(\"account:<from>\"))`",
+    note = "with `permits` or `shared`, there are no fences: write under a plain lock"
 )]
 pub trait HasFence {}

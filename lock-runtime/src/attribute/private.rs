@@ -15,7 +15,7 @@ use crate::manager::LockManager;
 #[cfg(feature = "macros")]
 pub use lock_macros::key_template;
 
-pub use crate::attribute::lease::{lease, lease_of_keys};
+pub use crate::attribute::lease::{lease, lease_of_keys, lease_of_member};
 pub use crate::attribute::outcome::Outcome;
 pub use crate::attribute::probe::{AnyOutput, KnownOutput, Probe};
 pub use crate::attribute::run::OnFailure;
