@@ -9,6 +9,12 @@ async fn reexported(id: u64) -> Result<u64, LockError> {
     Ok(id)
 }
 
+#[test]
+fn builds_a_key_under_another_name() {
+    let id = 1;
+    assert_eq!(renamed::locks::key!("in:<id>").as_str(), "in:1");
+}
+
 #[tokio::test]
 async fn locks_under_other_names_and_without_cfg_test() {
     let server = Server::start().await;

@@ -1,0 +1,82 @@
+//! `permits` and `shared`: several holders of one lock.
+
+use std::future::{pending, ready};
+
+use lock_runtime::{LockError, redis_lock};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use super::support::server;
+
+type Body = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// Starts calls that never end, until one is busy or there are ten. Returns those that run.
+async fn fill<F>(call: impl Fn(Body) -> F) -> JoinSet<Result<(), LockError>>
+where
+    F: Future<Output = Result<(), LockError>> + Send + 'static,
+{
+    async fn stay(begin: oneshot::Sender<()>) {
+        begin.send(()).unwrap();
+        pending::<()>().await;
+    }
+
+    server().await;
+    let mut calls = JoinSet::new();
+    while calls.len() < 10 {
+        let (begin, begun) = oneshot::channel();
+        calls.spawn(call(Box::pin(stay(begin))));
+        if begun.await.is_err() {
+            let error = calls.join_next().await.unwrap().unwrap().unwrap_err();
+            assert!(error.is_busy(), "{error}");
+            break;
+        }
+    }
+    calls
+}
+
+#[redis_lock(key = "exports", ttl = "30s", permits = 3)]
+async fn export(body: Body) -> Result<(), LockError> {
+    body.await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn admits_as_many_calls_as_there_are_permits() {
+    assert_eq!(fill(export).await.len(), 3);
+}
+
+#[redis_lock(keys = ["seat:<seats>", "desk:<seats>"], ttl = "30s", permits = seats, lease = lease)]
+async fn sit(seats: u32, body: Body) -> Result<(), LockError> {
+    assert_eq!(lease.keys().count(), 2);
+    body.await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn takes_the_permits_from_an_expression() {
+    assert_eq!(fill(|body| sit(1, body)).await.len(), 1);
+    assert_eq!(fill(|body| sit(4, body)).await.len(), 4);
+    assert!(matches!(sit(0, Box::pin(ready(()))).await, Err(LockError::InvalidOption { .. })));
+}
+
+#[redis_lock(key = "catalogue:<id>", shared, ttl = "30s", lease = lease)]
+async fn read(id: u64, body: Body) -> Result<(), LockError> {
+    assert!(!lease.is_lost());
+    body.await;
+    Ok(())
+}
+
+#[redis_lock(key = "catalogue:<id>", ttl = "30s", permits = 1, lease = lease)]
+async fn write(id: u64, body: Body) -> Result<(), LockError> {
+    assert_eq!(Some(lease.fence()), lease.try_fence());
+    body.await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn admits_all_readers_or_one_writer() {
+    let readers = fill(|body| read(1, body)).await;
+    assert_eq!((readers.len(), fill(|body| write(1, body)).await.len()), (10, 0));
+    let writers = fill(|body| write(2, body)).await;
+    assert_eq!((writers.len(), fill(|body| read(2, body)).await.len()), (1, 0));
+}
