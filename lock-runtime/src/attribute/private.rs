@@ -137,7 +137,10 @@ impl<N: Number + ?Sized> Number for &mut N {}
 /// What the function returns on a lock failure, by its return type.
 #[must_use]
 pub fn outcome<R: Outcome>() -> OnFailure<(), R> {
-    OnFailure { or_else: (), make: |(), error| R::failed(error), is_failure: R::is_failure }
+    OnFailure {
+        or_else: (),
+        make: |(), output, error| output.filter(R::is_failure).unwrap_or_else(|| R::failed(error)),
+    }
 }
 
 /// What the function returns on a lock failure, by `or_else`.
@@ -145,13 +148,20 @@ pub fn or_else<F, E>(
     _body: &Pin<&mut Option<F>>,
     or_else: E,
     is_failure: fn(&F::Output) -> bool,
-) -> OnFailure<E, F::Output>
+) -> OnFailure<OrElse<E, F::Output>, F::Output>
 where
     F: Future,
     E: FnOnce(LockError) -> F::Output,
 {
-    OnFailure { or_else, make: |or_else, error| or_else(error), is_failure }
+    OnFailure {
+        or_else: (or_else, is_failure),
+        make: |(or_else, is_failure), output, error| {
+            output.filter(is_failure).unwrap_or_else(|| or_else(error))
+        },
+    }
 }
+
+type OrElse<E, R> = (E, fn(&R) -> bool);
 
 /// Runs `body` under the lock.
 ///

@@ -8,18 +8,18 @@ use crate::error::LockError;
 use crate::guard::{LockGuard, LossSignal};
 use crate::store::BoxFuture;
 
-/// What a function returns on a lock failure, and which outputs of its body are failures.
+/// What a function returns on a lock failure.
 #[derive(Debug)]
 pub struct OnFailure<E, R> {
     pub(crate) or_else: E,
-    pub(crate) make: fn(E, LockError) -> R,
-    pub(crate) is_failure: fn(&R) -> bool,
+    /// Returns the body's output if there is one and it is a failure, or else converts the error.
+    pub(crate) make: fn(E, Option<R>, LockError) -> R,
 }
 
 impl<E, R> OnFailure<E, R> {
     /// The function's return value when the lock has failed before the end of the body.
     fn failed(self, error: LockError) -> R {
-        (self.make)(self.or_else, error)
+        (self.make)(self.or_else, None, error)
     }
 
     /// The function's return value after the body.
@@ -27,8 +27,7 @@ impl<E, R> OnFailure<E, R> {
         match released {
             // A failed release goes on in the background, and does not affect the output.
             Ok(()) | Err(LockError::Unavailable { .. }) => output,
-            Err(_) if (self.is_failure)(&output) => output,
-            Err(error) => self.failed(error),
+            Err(error) => (self.make)(self.or_else, Some(output), error),
         }
     }
 }
