@@ -1,6 +1,7 @@
 //! [`LockGuard`]: a held lock.
 
 mod release;
+mod stream;
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
