@@ -31,6 +31,8 @@ mod meter;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 mod request;
+#[cfg(any(feature = "tower", feature = "actix-web"))]
+mod run_to_end;
 pub mod store;
 mod sync;
 #[cfg(feature = "test-util")]
@@ -97,5 +99,7 @@ pub use manager::builder::{Builder, Endpoint};
 pub use manager::inspect::Inspection;
 pub use meter::Stats;
 pub use request::LockRequest;
+#[cfg(any(feature = "tower", feature = "actix-web"))]
+pub use run_to_end::{RunToEnd, RunToEndService};
 pub use store::Holder;
 pub use token::Token;

@@ -6,9 +6,11 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error::LockError;
 
-/// The requests and the guards of a manager.
+/// The handlers, requests and guards of a manager.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
+    /// The handlers inside `RunToEnd`.
+    pub(super) handlers: TaskTracker,
     pub(super) requests: TaskTracker,
     pub(super) guards: TaskTracker,
     /// Notified when the manager is shut down.
@@ -16,6 +18,15 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
+    /// Adds a handler, until its future is dropped.
+    #[cfg(any(feature = "tower", feature = "actix-web"))]
+    pub(crate) fn add_handler<F: Future>(
+        &self,
+        handler: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        self.handlers.track_future(handler)
+    }
+
     /// Adds a request, until the token is dropped.
     pub(crate) fn add_request(&self) -> TaskTrackerToken {
         self.requests.token()

@@ -46,6 +46,17 @@ impl LockManager {
         SCOPED.scope(self.clone(), work)
     }
 
+    /// Carries the current scope, if there is one, over to `work`.
+    #[cfg(any(feature = "tower", feature = "actix-web"))]
+    pub(crate) fn in_current_scope<F: Future>(work: F) -> impl Future<Output = F::Output> {
+        use futures_util::future::Either;
+
+        match SCOPED.try_with(Clone::clone) {
+            Ok(manager) => Either::Left(SCOPED.scope(manager, work)),
+            Err(_) => Either::Right(work),
+        }
+    }
+
     /// Returns the manager of the current [scope](Self::scope), or else the [installed](Self::install) one.
     ///
     /// # Errors

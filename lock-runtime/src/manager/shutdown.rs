@@ -9,6 +9,8 @@ use super::activity::Activity;
 use crate::lease::release::ReleaseJob;
 use crate::manager::LockManager;
 
+/// How long a shutdown waits for the handlers inside `RunToEnd`.
+const FOR_HANDLERS: Duration = Duration::from_secs(10);
 /// How long a shutdown waits for the holders of locks.
 const FOR_HOLDERS: Duration = Duration::from_secs(10);
 /// How long a request, or a holder that was stopped, may take to end. After that, locks are released all the same.
@@ -23,6 +25,9 @@ impl LockManager {
     /// the store has confirmed none for three times the manager's [timeout](crate::Builder::timeout): when it is
     /// unreachable, the locks expire by themselves.
     ///
+    /// Before all that, handlers inside the middleware `RunToEnd` have ten seconds to finish. The manager stays open
+    /// meanwhile, because they may need further locks.
+    ///
     /// [`LossCause::ShutDown`]: crate::LossCause::ShutDown
     ///
     /// # Cancel safety
@@ -30,10 +35,14 @@ impl LockManager {
     /// Cancel safe; the releases go on.
     pub async fn shutdown(&self) {
         let activity = self.activity();
-        activity.close();
+        let has_handlers = !activity.handlers.is_empty();
+        if !has_handlers {
+            activity.close();
+        }
         let is_unused = activity.requests.is_empty() && activity.guards.is_empty();
-        let is_idle = is_unused && self.watchdog().backlog().pending() == 0;
+        let is_idle = !has_handlers && is_unused && self.watchdog().backlog().pending() == 0;
         if self.is_inherited() || is_idle || self.watchdog().start().is_err() {
+            activity.close();
             return;
         }
         // On the thread of the watchdog, because there may be no timers here.
@@ -46,7 +55,13 @@ impl LockManager {
     }
 
     async fn release_all(&self) {
-        let (Activity { requests, guards, .. }, watchdog) = (self.activity(), self.watchdog());
+        let (Activity { handlers, requests, guards, .. }, watchdog) =
+            (self.activity(), self.watchdog());
+        handlers.close();
+        if timeout(FOR_HANDLERS, handlers.wait()).await.is_err() {
+            tracing::warn!(left = handlers.len(), "shutting down while handlers are still running");
+        }
+        self.activity().close();
         // Requests fail at once, but those that are not polled cannot.
         let _ = timeout(FOR_STOPPING, requests.wait()).await;
         if timeout(FOR_HOLDERS, guards.wait()).await.is_err() {

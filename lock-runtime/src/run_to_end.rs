@@ -1,0 +1,147 @@
+//! [`RunToEnd`]: a middleware that keeps a handler running when its client disconnects.
+
+use std::future::pending;
+use std::panic::resume_unwind;
+
+use tokio::task::{JoinError, JoinHandle};
+use tracing::Instrument as _;
+
+use crate::manager::LockManager;
+
+/// Runs each request to its end, even if the client disconnects: a tower layer (features `tower` and `axum`), and
+/// a middleware of actix-web (feature `actix-web`).
+///
+/// Without it, the server drops the handler midway and the lock is released. A client that retries then finds its
+/// card charged but its order unpaid, and is charged again.
+///
+/// ```text
+/// Router::new().route("/orders/{id}/pay", post(pay)).layer(RunToEnd::new(&locks))
+/// App::new().service(pay).wrap(RunToEnd::new(&locks))
+/// ```
+///
+/// The request runs in a task of its own, with the current span and the [scoped](LockManager::scope) manager, but
+/// without other task-local values. It ends with the response; a streamed body still ends with its connection.
+///
+/// # Outer layers no longer stop the handler
+///
+/// An outer timeout responds while the handler goes on, and an outer concurrency limit stops counting a request
+/// whose client has left. Put the limit inside this layer, and bound the handler with `wait` and `max_hold`.
+///
+/// # actix-web drops its tasks when it stops
+///
+/// Call [`LockManager::shutdown`] before the server stops, at the end of its `shutdown_signal`.
+#[derive(Debug, Clone)]
+pub struct RunToEnd {
+    manager: LockManager,
+}
+
+/// A service inside [`RunToEnd`].
+#[derive(Debug, Clone)]
+pub struct RunToEndService<S> {
+    inner: S,
+    layer: RunToEnd,
+}
+
+impl RunToEnd {
+    /// Returns the middleware. The [`shutdown`](LockManager::shutdown) of `manager` waits for its requests.
+    #[must_use]
+    pub fn new(manager: &LockManager) -> Self {
+        Self { manager: manager.clone() }
+    }
+
+    /// Prepares a handler for a task of its own.
+    fn detach<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
+        let handler = LockManager::in_current_scope(handler).in_current_span();
+        self.manager.activity().add_handler(handler)
+    }
+}
+
+/// Returns the response of a handler, or passes its panic on.
+async fn join<T>(task: JoinHandle<T>) -> T {
+    match task.await.map_err(JoinError::try_into_panic) {
+        Ok(response) => response,
+        Err(Ok(panic)) => resume_unwind(panic),
+        // Only the end of the runtime cancels the task, and that drops the caller as well.
+        Err(Err(_)) => pending().await,
+    }
+}
+
+#[cfg(feature = "tower")]
+mod tower {
+    use std::task::{Context, Poll};
+
+    use tower_layer::Layer;
+    use tower_service::Service;
+
+    use super::{RunToEnd, RunToEndService, join};
+    use crate::store::BoxFuture;
+
+    impl<S> Layer<S> for RunToEnd {
+        type Service = RunToEndService<S>;
+
+        fn layer(&self, inner: S) -> Self::Service {
+            RunToEndService { inner, layer: self.clone() }
+        }
+    }
+
+    impl<S, R> Service<R> for RunToEndService<S>
+    where
+        S: Service<R, Future: Send + 'static, Response: Send + 'static, Error: Send + 'static>,
+    {
+        type Response = S::Response;
+        type Error = S::Error;
+        type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
+
+        fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+            self.inner.poll_ready(cx)
+        }
+
+        fn call(&mut self, request: R) -> Self::Future {
+            let (handler, layer) = (self.inner.call(request), self.layer.clone());
+            // Spawned at the first poll, when outer layers have entered their span and scope.
+            Box::pin(async move { join(tokio::spawn(layer.detach(handler))).await })
+        }
+    }
+}
+
+#[cfg(feature = "actix-web")]
+mod actix_web {
+    use std::future::{Ready, ready};
+
+    use actix_web::dev::{Service, Transform, forward_ready};
+    use actix_web::rt::spawn;
+    use futures_util::future::LocalBoxFuture;
+
+    use super::{RunToEnd, RunToEndService, join};
+
+    impl<S, R> Transform<S, R> for RunToEnd
+    where
+        S: Service<R, Future: 'static, Response: 'static, Error: 'static>,
+    {
+        type Response = S::Response;
+        type Error = S::Error;
+        type Transform = RunToEndService<S>;
+        type InitError = ();
+        type Future = Ready<Result<Self::Transform, ()>>;
+
+        fn new_transform(&self, inner: S) -> Self::Future {
+            ready(Ok(RunToEndService { inner, layer: self.clone() }))
+        }
+    }
+
+    impl<S, R> Service<R> for RunToEndService<S>
+    where
+        S: Service<R, Future: 'static, Response: 'static, Error: 'static>,
+    {
+        type Response = S::Response;
+        type Error = S::Error;
+        type Future = LocalBoxFuture<'static, Result<S::Response, S::Error>>;
+
+        forward_ready!(inner);
+
+        fn call(&self, request: R) -> Self::Future {
+            let (handler, layer) = (self.inner.call(request), self.layer.clone());
+            Box::pin(async move { join(spawn(layer.detach(handler))).await })
+        }
+    }
+}
