@@ -1,8 +1,12 @@
 //! The lock in applications: with web frameworks, with data stores that compare fences, and its metrics and spans.
 
+mod disconnects;
 mod fence;
 mod frameworks;
 mod metrics;
+mod once;
+mod servers;
+mod streams;
 mod support;
 mod traces;
 mod web;
