@@ -138,6 +138,11 @@ impl Bench {
         Ok(micros)
     }
 
+    /// Counts overlapping bodies that no worker has reported.
+    pub(crate) fn add_overlaps(&self, count: u64) {
+        self.overlaps.update(|overlaps| overlaps + count);
+    }
+
     /// Returns the number of overlapping bodies since the last call.
     pub(crate) fn take_overlaps(&self) -> u64 {
         self.overlaps.take()

@@ -45,30 +45,43 @@ pub(crate) fn publish(bench: &Bench, sections: &[Section]) -> Result<()> {
 }
 
 pub(crate) fn markdown(bench: &Bench, sections: &[Section]) -> Result<String> {
-    let mut text = introduction(bench);
+    let quick = bench.pick("", " **This was a quick run: the numbers mean little.**");
+    let mut text = format!(include_str!("introduction.md"), quick = quick);
     for section in sections {
         write_summary(&mut text, section)?;
     }
-    let mut described = BTreeSet::new();
+    for chapter in sections.chunk_by(|a, b| a.chapter == b.chapter) {
+        write_chapter(&mut text, chapter)?;
+    }
+    Ok(text + &reproduction(bench))
+}
+
+/// Writes each description once: under the chapter's heading if all of its sections share it.
+fn write_chapter(text: &mut String, sections: &[Section]) -> Result<()> {
+    let (first, mut described) = (&sections[0], BTreeSet::new());
+    writeln!(text, "\n## {}", first.chapter)?;
+    if sections.iter().all(|section| section.description == first.description) {
+        described.insert(&first.description);
+        writeln!(text, "\n{}", first.description)?;
+    }
     for section in sections {
-        writeln!(text, "\n## {}\n", section.title)?;
+        writeln!(text, "\n### {}\n", section.title)?;
         if described.insert(&section.description) {
             writeln!(text, "{}\n", section.description)?;
         }
-        write_results(&mut text, section)?;
+        write_results(text, section)?;
     }
-    Ok(text)
+    Ok(())
 }
 
-fn introduction(bench: &Bench) -> String {
+fn reproduction(bench: &Bench) -> String {
     let arguments = env::args().skip(1).collect::<Vec<_>>().join(" ");
     let packages = Contender::value_variants().iter().map(|contender| contender.package());
     let mut packages: Vec<_> = packages.map(versions::package).collect();
     packages.dedup();
     format!(
-        include_str!("introduction.md"),
+        include_str!("reproduction.md"),
         command = format!("{COMMAND} -- {arguments}").trim_end_matches(" -- "),
-        quick = bench.pick("", " **It was a quick run: the numbers mean little.**"),
         machine = machine::description(),
         servers = Vec::from_iter(bench.servers.borrow().clone()).join(", "),
         packages = packages.join(", "),

@@ -56,6 +56,8 @@ pub(crate) struct Row {
 pub(crate) struct Section {
     /// The arguments that repeat the measurement.
     pub(crate) arguments: String,
+    /// The heading above this section and related ones.
+    pub(crate) chapter: &'static str,
     pub(crate) title: String,
     /// What is measured, and how.
     pub(crate) description: String,
@@ -90,6 +92,7 @@ impl Section {
         let (rows, excluded, failures, overlaps, pings) = Default::default();
         Self {
             arguments: String::new(),
+            chapter: "",
             title,
             description,
             metrics,

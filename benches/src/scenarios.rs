@@ -13,7 +13,10 @@ mod instructions;
 mod leases;
 mod link;
 mod many_waiters;
+mod permits;
 pub(crate) mod ping;
+mod readers;
+mod shapes;
 mod stores;
 mod topologies;
 mod uncontended;
@@ -61,6 +64,12 @@ pub(crate) enum Scenario {
     /// 1,000 and 10,000 held leases
     #[value(alias = "f")]
     Leases,
+    /// Round trips of several keys, `once`, a permit and a shared hold, over the link
+    Shapes,
+    /// 8 permits for 64 tasks over the link, beside npm's `redis-semaphore`
+    Permits,
+    /// 1,000 and 10,000 shared holds of one key, over the link
+    Readers,
     /// 1 and 64 tasks on free keys in PostgreSQL
     Postgres,
     /// 1, 64 and 256 tasks on free keys in PostgreSQL, with commits of 2 ms
@@ -121,6 +130,7 @@ impl Scenario {
                 if !matches!(self, Self::Instructions | Self::CompileTime) {
                     section.title = format!("{}, {}", section.title, setup.name());
                 }
+                section.chapter = self.chapter();
                 section.arguments.clone_from(&arguments);
                 sections.push(section);
             }
@@ -129,7 +139,25 @@ impl Scenario {
         Ok(sections)
     }
 
-    /// Returns the setups and the number of rounds, which keep a complete run within twelve minutes.
+    /// Returns the heading under which the results are published.
+    fn chapter(self) -> &'static str {
+        match self {
+            Self::LoneCall | Self::FreeKeys | Self::Link => "Free locks",
+            Self::HotKey | Self::HotKeyProcesses | Self::HandOver | Self::ManyWaiters => "Waiting",
+            Self::Leases => "Renewal",
+            Self::Shapes | Self::Permits | Self::Readers => "Other kinds of locks",
+            Self::Postgres | Self::SlowCommits | Self::Etcd | Self::Zookeeper | Self::Stores => {
+                "Other stores"
+            }
+            Self::Burst => "Bursts",
+            Self::Sentinel | Self::Cluster | Self::Redlock | Self::Failover | Self::RoundTrips => {
+                "Several Redis servers"
+            }
+            Self::Instructions | Self::CompileTime => "Instructions and compile time",
+        }
+    }
+
+    /// Returns the setups and the number of rounds.
     fn defaults(self) -> (&'static [Setup], usize) {
         match self {
             Self::LoneCall => (&[Unpinned, Pinned], 5),
@@ -141,7 +169,10 @@ impl Scenario {
             }
             Self::Link | Self::HotKeyProcesses | Self::HandOver => (&[Unpinned], 2),
             Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 3),
+            Self::Readers => (&[Unpinned], 3),
             Self::ManyWaiters
+            | Self::Shapes
+            | Self::Permits
             | Self::Leases
             | Self::Burst
             | Self::Failover
@@ -165,6 +196,9 @@ impl Scenario {
             Self::Leases => {
                 vec![leases::run(bench, 1_000).await?, leases::run(bench, 10_000).await?]
             }
+            Self::Shapes => vec![shapes::run(bench).await?],
+            Self::Permits => vec![permits::run(bench).await?],
+            Self::Readers => vec![readers::run(bench).await?],
             Self::Postgres => free_locks::run(bench, Store::Postgres, &[1, 64]).await?,
             Self::SlowCommits => free_locks::run(bench, Store::SlowPostgres, &[1, 64, 256]).await?,
             Self::Etcd => free_locks::run(bench, Store::Etcd, &[1, 64]).await?,
@@ -204,6 +238,9 @@ pub(crate) enum Workload {
     Wait(many_waiters::Wait),
     Failover(failover::Workload),
     Grants(grants::Workload),
+    Shapes(shapes::Workload),
+    Permits(permits::Workload),
+    Readers(readers::Workload),
 }
 
 impl Workload {
@@ -219,6 +256,9 @@ impl Workload {
             Self::Hold(workload) => to_value(workload.run(worker).await?)?,
             Self::Wait(workload) => to_value(workload.run(worker).await?)?,
             Self::Failover(workload) => to_value(workload.run(&worker, url).await?)?,
+            Self::Shapes(workload) => to_value(workload.run(&worker, url).await?)?,
+            Self::Permits(workload) => to_value(workload.run(&worker, url).await?)?,
+            Self::Readers(workload) => to_value(workload.run(&worker, url).await?)?,
             Self::Grants(workload) => to_value(workload.run(&worker).await?)?,
         })
     }

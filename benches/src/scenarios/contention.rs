@@ -47,8 +47,7 @@ pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
         "{} process(es) with {} tasks each take the same key repeatedly for {time:?}. The body \
          yields once to other tasks. \"per ping\" is the number of acquisitions in the time of one \
          `PING`. A wait lasts from the call to the beginning of the body. Commands are those that \
-         clients send, counted by `MONITOR` in a separate pass, because the server's statistics \
-         also count the commands of scripts.",
+         clients send.",
         variant.processes, variant.tasks
     );
     let (subjects, excluded) = participants(bench, Contender::check_waits);

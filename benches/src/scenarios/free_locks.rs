@@ -25,8 +25,7 @@ const CLIENT_CPU: Metric = Metric::mean("client CPU per pair", "µs");
 const SERVER_CPU: Metric = Metric::mean("server CPU per pair", "µs");
 const READS: Metric = Metric::mean("socket reads of the server per pair", "");
 
-const DESCRIPTION: &str = "Each task takes and releases free locks of its own, with an empty body. \
-                           A pair is one acquire and one release.";
+const DESCRIPTION: &str = "Each task takes and releases free locks of its own, with an empty body.";
 
 /// Number of keys that a lone task takes in turn.
 const LONE_KEYS: usize = 150;
@@ -42,7 +41,7 @@ pub(super) async fn run(bench: &Bench, store: Store, tasks: &[usize]) -> Result<
 }
 
 pub(super) async fn over_a_link(bench: &Bench) -> Result<Vec<Section>> {
-    let url = format!("redis://{}", link::start(bench.addr(), bench.setup())?);
+    let url = link::start(bench)?;
     let name = format!("Redis over a link of {} ms", link::ROUND_TRIP.as_millis());
     let mut sections = Vec::new();
     for tasks in [4, 16, 64] {

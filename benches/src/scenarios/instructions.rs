@@ -18,13 +18,8 @@ const FEW: u32 = 100;
 const MANY: u32 = 1_100;
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
-    let description = format!(
-        "Instructions of the whole client process with all its threads, without the kernel and \
-         the server: `valgrind --tool=callgrind benches count --contender NAME --pairs N --url \
-         URL` counts them for {MANY} and for {FEW} pairs of acquire and release, and the \
-         difference is divided by {}.",
-        MANY - FEW
-    );
+    let description = "Instructions of all threads of a client for a free lock, without the kernel \
+                       and the server, as valgrind counts them.";
     let (subjects, _) = participants(bench, |_| Ok(()));
     let title = "Instructions of a client";
     let mut section = Section::new(title, description, METRICS, &["raw"]);

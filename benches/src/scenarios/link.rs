@@ -2,22 +2,23 @@
 //! resolution of tokio's timers.
 
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use crate::bench::Bench;
 use crate::machine::{self, SERVER_CORE};
-use crate::setup::Setup;
 
 /// The latency that the link adds, all of it to replies: clients cannot tell in which direction
 /// bytes are delayed.
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(1);
 
-/// Starts a relay to `server` until this process ends, and returns its address. It counts as a server.
-pub(super) fn start(server: SocketAddr, setup: Setup) -> Result<SocketAddr> {
+/// Starts a relay to the Redis server until this process ends, and returns its URL. It counts as a server.
+pub(super) fn start(bench: &Bench) -> Result<String> {
+    let (server, setup) = (bench.addr(), bench.setup());
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
     thread::spawn(move || -> Result<()> {
@@ -28,7 +29,7 @@ pub(super) fn start(server: SocketAddr, setup: Setup) -> Result<SocketAddr> {
             relay(listener.accept()?.0, TcpStream::connect(server)?)?;
         }
     });
-    Ok(address)
+    Ok(format!("redis://{address}"))
 }
 
 fn relay(client: TcpStream, server: TcpStream) -> io::Result<()> {
