@@ -9,28 +9,27 @@ use humantime::parse_duration;
 
 #[cfg(target_os = "linux")]
 use crate::run::args::{ABOUT, Exec, Run};
+use crate::store::Store;
 
 /// Runs commands while holding a distributed lock, and inspects locks
-#[derive(Debug, Parser)]
+#[derive(Parser)]
 #[command(version, after_help = EXIT_CODES)]
 pub(crate) struct Args {
-    #[arg(long, env = "LOCK_URL", hide_env_values = true, global = true, help = URL)]
-    pub(crate) url: Option<String>,
-
     #[command(subcommand)]
     pub(crate) action: Action,
-}
 
-const URL: &str = "The store, if LOCK_URL does not name it: redis://127.0.0.1, postgres://host/database, etcd://host, zookeeper://host and others";
+    #[command(flatten)]
+    pub(crate) store: Store,
+}
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0    the command succeeded; for `inspect`: the lock is held
-  1    for `inspect` and `release`: the lock is not held, or not by this token
+  0    the command succeeded, now or within `--once`; for `inspect`: the lock is held
+  1    for `inspect` and `release`: the lock is not held, or not by this token; for `forget`: there is no record
   64   invalid arguments
   69   the store cannot be used
   70   the lock was lost, or `--max-hold` was reached, before the command ended
-  75   another holder has the lock
+  75   another holder has the lock, unless `--busy-exit-code` sets another code
   126  the command cannot be executed
   127  the command was not found
   `run` passes any other exit code of its command on, and 128 + n if signal n has ended it.";
@@ -38,6 +37,11 @@ Exit codes:
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
+    /// Run a command while holding a lock
+    #[cfg(target_os = "linux")]
+    #[command(long_about = ABOUT, after_help = EXIT_CODES)]
+    Run(Run),
+
     #[command(flatten)]
     WithStore(StoreAction),
 
@@ -63,11 +67,6 @@ pub(crate) enum Action {
 /// What to do with the locks of a store.
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreAction {
-    /// Run a command while holding a lock
-    #[cfg(target_os = "linux")]
-    #[command(long_about = ABOUT, after_help = EXIT_CODES)]
-    Run(Run),
-
     /// List held locks
     List {
         /// Only locks whose keys match, such as 'order:*'
@@ -94,7 +93,7 @@ pub(crate) enum StoreAction {
         json: bool,
     },
 
-    /// Show the holder of a lock, and the clients that wait for it
+    /// Show the holders of a lock, its waiters, and the record of `--once`
     Inspect {
         /// The lock
         key: String,
@@ -110,13 +109,19 @@ pub(crate) enum StoreAction {
         /// The lock
         key: String,
 
-        /// The token of the holder, as `inspect` shows it
+        /// The token of the holder or of one member, as `inspect` shows it
         #[arg(long, group = "from")]
         token: Option<String>,
 
-        /// Take the lock from any holder
+        /// Take the lock from any holder, or from all that share it
         #[arg(long, group = "from")]
         force: bool,
+    },
+
+    /// Delete the record of `--once`, so that the work can run again
+    Forget {
+        /// The lock
+        key: String,
     },
 }
 

@@ -1,5 +1,6 @@
 //! `lockctl run`: a command that runs while this process holds a lock.
 
+mod acquire;
 pub(crate) mod args;
 mod processes;
 mod signals;
@@ -10,91 +11,86 @@ use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
 use anyhow::Error;
-use lock_runtime::store::StoreError;
-use lock_runtime::{LockError, LockGuard, LockManager};
+use lock_runtime::{LockError, LockGuard};
 use rustix::process::{Signal, WaitStatus, set_parent_process_death_signal};
 use tokio::select;
 use tokio::time::{sleep, timeout};
 
-use self::args::{Exec, Run, Wait};
+use self::acquire::{Wait, request};
+use self::args::{Exec, Run};
 use self::processes::Processes;
 use self::signals::Signals;
-use crate::{LOST, Usage, report};
+use crate::exit::{LOST, Usage};
+use crate::log::{report, report_error};
+use crate::store::Store;
 
 /// How long the command has after SIGTERM, even if the lock is lost already.
 const SHORTEST_GRACE: Duration = Duration::from_millis(500);
 /// How long a signal may take to arrive here after it has ended the command.
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
-/// How long to wait until a store that was down is used again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to look at the clock of the lease.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the command, and returns the exit code.
-pub(crate) async fn run(locks: &LockManager, options: Run) -> Result<u8, Error> {
-    let grace = options.grace.unwrap_or(options.ttl / 6);
+pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
     // A lease may have no more than a quarter left when it is renewed.
-    if grace > options.ttl / 5 {
-        return Err(Usage("`--grace` is longer than a fifth of the ttl").into());
+    if options.grace() > options.ttl / 5 {
+        return Err(Usage::new("`--grace` is longer than a fifth of the ttl").into());
     }
-    let mut signals = Signals::new()?;
-    let guard = select! {
-        guard = acquire(locks, &options, grace) => guard?,
+    let (url, builder) = (store.url()?, store.builder()?);
+    let (wait, mut signals) = (Wait::start(options.wait), Signals::new()?);
+    let locks = select! {
+        locks = wait.retry(async || builder.clone().connect(url).await) => locks?,
         signal = signals.next() => return Ok(code_of_signal(signal.as_raw())),
     };
+    let code = select! {
+        acquired = wait.retry(async || request(&locks, options).wait(wait.left()).await) => match acquired {
+            Ok(guard) => run_holding(guard, options, &mut signals).await,
+            Err(error) => skip(error, options),
+        },
+        signal = signals.next() => Ok(code_of_signal(signal.as_raw())),
+    };
+    // A process that exits does not release its locks.
+    locks.shutdown().await;
+    code
+}
+
+/// Returns the exit code for a command that does not run.
+fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
+    let code = match error {
+        LockError::Done { .. } => 0,
+        LockError::Busy { .. } => options.busy_exit_code,
+        _ => return Err(error.into()),
+    };
+    report(&error);
+    Ok(code)
+}
+
+async fn run_holding(guard: LockGuard, options: &Run, signals: &mut Signals) -> Result<u8, Error> {
     let started = Instant::now();
-    let processes = start(&options, &guard)?;
-    let Some(status) = supervise(processes, &guard, &mut signals, grace).await? else {
-        let cause = match options.max_hold {
-            Some(limit) if started.elapsed() >= limit => "`--max-hold` was reached".to_owned(),
-            _ => format!("the lock {:?} could not be kept", guard.key()),
+    let processes = start(options, &guard)?;
+    let Some(status) = supervise(processes, &guard, signals, options.grace()).await? else {
+        let cause = match (options.max_hold, timeout(Duration::ZERO, guard.lost()).await) {
+            (Some(limit), _) if started.elapsed() >= limit => "`--max-hold` was reached".to_owned(),
+            (_, Ok(loss)) => loss.to_string(),
+            (_, Err(_)) => format!("the lock {:?} could not be kept", guard.key()),
         };
         report(&format!("{cause}, and the command was stopped"));
         return Ok(LOST);
     };
     let code = code_of(status);
+    // Many programs exit with 0 when they are asked to stop in the middle of their work.
+    if options.once.is_some() && code == 0 && !signals.was_interrupted().await {
+        guard.mark_done();
+    }
     match guard.release().await {
         Ok(()) => Ok(code),
         Err(error) => {
-            report(&error);
+            report_error(&error);
             // If the store does not reply, the lock expires by itself.
             Ok(if error.is_lost() && code == 0 { LOST } else { code })
         }
     }
-}
-
-/// Takes the lock. An outage of the store counts as waiting.
-async fn acquire(
-    locks: &LockManager,
-    options: &Run,
-    grace: Duration,
-) -> Result<LockGuard, LockError> {
-    let started = Instant::now();
-    loop {
-        let mut request = locks.lock(&*options.key).ttl(options.ttl).fenced();
-        let left = match options.wait {
-            Wait::AtMost(limit) => limit.saturating_sub(started.elapsed()),
-            Wait::Forever => Duration::MAX,
-        };
-        request = request.wait(left);
-        if let Some(limit) = options.max_hold {
-            request = request.max_hold(limit.saturating_add(grace)); // the command is stopped at the limit
-        }
-        if let Some(least) = options.min_hold {
-            request = request.min_hold(least);
-        }
-        let error = match request.await {
-            Err(error) if is_outage(&error) && left > RETRY_INTERVAL => error,
-            result => return result,
-        };
-        report(&error);
-        sleep(RETRY_INTERVAL).await;
-    }
-}
-
-/// Whether the same request may succeed later.
-fn is_outage(error: &LockError) -> bool {
-    matches!(error, LockError::Unavailable { source, .. } if !matches!(source, StoreError::Refused(_)))
 }
 
 /// Becomes the command of a `lockctl run`, and lives no longer than that. Returns the exit code of a failure.
@@ -111,12 +107,19 @@ pub(crate) fn exec(Exec { parent, command }: &Exec) -> u8 {
 fn start(options: &Run, guard: &LockGuard) -> io::Result<Processes> {
     let mut command = Command::new("/proc/self/exe");
     command.args(["exec", &process::id().to_string(), "--"]).args(&options.command);
-    command.env("LOCK_KEY", guard.key().as_str());
-    if let Some(token) = guard.lease().token() {
-        command.env("LOCK_TOKEN", token.to_string());
+    // Those of an outer `lockctl run` describe another lock.
+    command.env_remove("LOCK_KEY").env_remove("LOCK_TOKEN").env_remove("LOCK_FENCE");
+    if options.keys.len() == 1 {
+        command.env("LOCK_KEY", guard.key().as_str());
+        command.envs(guard.lease().token().map(|token| ("LOCK_TOKEN", token.to_string())));
+        command.envs(guard.fence().map(|fence| ("LOCK_FENCE", fence.to_string())));
     }
-    if let Some(fence) = guard.fence() {
-        command.env("LOCK_FENCE", fence.to_string());
+    for (number, key) in (1..).zip(&options.keys) {
+        let name = format!("LOCK_FENCE_{number}");
+        match guard.fence_of(key.as_str()) {
+            Some(fence) => command.env(name, fence.to_string()),
+            None => command.env_remove(name),
+        };
     }
     Processes::start(&mut command)
 }

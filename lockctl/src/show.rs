@@ -1,22 +1,23 @@
-//! `lockctl list`, `watch`, `inspect` and `release`.
+//! `lockctl list`, `watch`, `release` and `forget`.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anstyle::Style;
 use anyhow::Error;
+use humantime::format_rfc3339_millis;
 use indicatif::ProgressBar;
-use lock_runtime::{Holder, Inspection, Key, LockError, LockManager};
+use lock_runtime::{Holder, Key, LockError, LockManager};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
-use crate::report;
+use crate::log::{report, report_error};
 use crate::text::{cut, json_line, printable};
 
 /// The style of titles.
-const TITLE: Style = Style::new().bold();
+pub(crate) const TITLE: Style = Style::new().bold();
 /// The shortest interval of [`watch`].
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -76,37 +77,11 @@ pub(crate) async fn watch(
                 }
                 before = held;
             }
-            Err(error @ LockError::Unavailable { .. }) => report(&error),
+            Err(error @ LockError::Unavailable { .. }) => report_error(&error),
             Err(error) => return Err(error.into()),
         }
         sleep(interval.max(SHORTEST_INTERVAL)).await;
     }
-}
-
-/// Prints the holder of a lock, and the clients that wait for it.
-pub(crate) async fn inspect(locks: &LockManager, key: String, json: bool) -> Result<u8, Error> {
-    let key = Key::from(key);
-    let Some(Inspection { holder, address, waiters, .. }) = locks.inspect(&key).await? else {
-        report(&format!("the lock {key:?} is free"));
-        return Ok(1);
-    };
-    if json {
-        let mut lock = object(&key, &holder);
-        lock["address"] = json!(address);
-        lock["waiters"] = json!(waiters);
-        print(&json_line(&lock))?;
-        return Ok(0);
-    }
-    let fence = holder.fence.map(|fence| ("fence", fence.to_string()));
-    let address = address.map(|address| ("address", address.into()));
-    let keeper = holder.kept_by.as_deref().map(|keeper| ("kept by", keeper.to_owned()));
-    let known = [("holder", holder.token.to_string()), ("ends in", ends_in(&holder))];
-    let waiters = waiters.iter().map(|token| ("waiter", token.to_string()));
-    for (title, value) in known.into_iter().chain(keeper).chain(address).chain(fence).chain(waiters)
-    {
-        print(&format!("{TITLE}{title:8}{TITLE:#}{}", printable(&cut(&value))))?;
-    }
-    Ok(0)
 }
 
 /// Takes a lock away from the holder with this token, or from any.
@@ -134,6 +109,16 @@ pub(crate) async fn release(
     Ok(u8::from(!is_released))
 }
 
+/// Deletes the record of `once`.
+pub(crate) async fn forget(locks: &LockManager, key: String) -> Result<u8, Error> {
+    let key = Key::from(key);
+    let was_done = locks.forget(&key).await?;
+    if !was_done {
+        report(&format!("the lock {key:?} has no record"));
+    }
+    Ok(u8::from(!was_done))
+}
+
 /// Asks for a confirmation, if there is a terminal.
 fn is_confirmed(key: &Key, holder: &Holder) -> io::Result<bool> {
     if !io::stdin().is_terminal() {
@@ -157,7 +142,7 @@ fn line(key: &Key, holder: &Holder, json: bool) -> String {
     }
 }
 
-fn object(key: &Key, holder: &Holder) -> Value {
+pub(crate) fn object(key: &Key, holder: &Holder) -> Value {
     let (ends_in_ms, fence) =
         (holder.expires_in.map(|left| left.as_millis()), holder.fence.map(u64::from));
     json!({
@@ -170,10 +155,12 @@ fn object(key: &Key, holder: &Holder) -> Value {
 }
 
 fn change(event: &str, key: &Key, holder: &Holder, json: bool) -> String {
+    let time = format_rfc3339_millis(SystemTime::now()).to_string();
     if json {
-        json_line(&json!({"event": event, "key": key.as_str(), "holder": cut(&holder.token)}))
+        let holder = cut(&holder.token);
+        json_line(&json!({"event": event, "key": key.as_str(), "holder": holder, "time": time}))
     } else {
-        format!("{event}\t{}\t{}", printable(key.as_str()), name(holder))
+        format!("{event}\t{}\t{}\t{time}", printable(key.as_str()), name(holder))
     }
 }
 
@@ -189,7 +176,7 @@ fn end(holder: &Holder) -> String {
 }
 
 /// When the lease of a holder ends unless it is renewed.
-fn ends_in(holder: &Holder) -> String {
+pub(crate) fn ends_in(holder: &Holder) -> String {
     let seconds = |left: Duration| format!("{:.1}s", left.as_secs_f64());
     match (&holder.kept_by, holder.expires_in) {
         (Some(_), _) => "unknown".to_owned(),
@@ -199,6 +186,6 @@ fn ends_in(holder: &Holder) -> String {
 }
 
 /// Prints a line, without styles if it does not go to a terminal. A closed pipe is an error, not a panic.
-fn print(line: &str) -> io::Result<()> {
+pub(crate) fn print(line: &str) -> io::Result<()> {
     writeln!(anstream::stdout(), "{line}")
 }

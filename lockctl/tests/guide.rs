@@ -33,6 +33,8 @@ async fn commands_print_what_the_guide_shows() {
     let shell = Child::spawn(shell.env("LOCK_URL", redis.url()));
     shell.exited(Duration::from_secs(30)).await;
 
-    let printed: Vec<_> = shell.lines().iter().map(|line| pattern(line)).collect();
+    // Only newer servers know the process.
+    let printed = shell.lines().into_iter().filter(|line| !line.starts_with("process "));
+    let printed: Vec<_> = printed.map(|line| pattern(&line)).collect();
     assert_eq!(printed, output.iter().map(|line| pattern(line)).collect::<Vec<_>>());
 }

@@ -2,6 +2,8 @@
 
 mod support;
 
+use std::time::SystemTime;
+
 use harness::{Server, eventually};
 use lock_runtime::LockManager;
 use support::{LIMIT, lockctl, output};
@@ -93,4 +95,31 @@ async fn shows_locks_to_a_user_that_may_not_take_them() {
     let url = redis.url_as("viewer", "pw");
     let (code, lines) = output(&redis, &["--url", &url, "list"]).await;
     assert!(code == Some(0) && lines[0].starts_with("k\t"), "{lines:?}");
+}
+
+#[tokio::test]
+async fn prints_the_time_of_a_change() {
+    let redis = Server::start().await;
+    let before = SystemTime::now();
+    let _held = LockManager::connect(redis.url()).await.unwrap().lock("k").await.unwrap();
+    let text = lockctl(&redis, &["watch"]).line_matching("taken", LIMIT).await;
+    let json = lockctl(&redis, &["watch", "--json"]).line_matching("taken", LIMIT).await;
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    for time in [text.split('\t').nth(3), json["time"].as_str()] {
+        let time = humantime::parse_rfc3339(time.unwrap()).unwrap();
+        assert!((before..SystemTime::now()).contains(&time));
+    }
+}
+
+#[tokio::test]
+async fn shows_the_holder_if_the_record_is_unreadable() {
+    let redis =
+        Server::builder().config("user app on >pw ~k ~{k}:* ~lock-runtime:fence:* &* +@all");
+    let redis = redis.start().await;
+    let _held = LockManager::connect(redis.url()).await.unwrap().lock("k").await.unwrap();
+    let url = redis.url_as("app", "pw");
+    let (code, lines) = output(&redis, &["--url", &url, "inspect", "k", "--json"]).await;
+    let text = lines.concat();
+    assert!(code == Some(0) && text.contains(r#""holder":""#), "{text}");
+    assert!(text.contains("record is unknown") && !text.contains("done_for_ms"), "{text}");
 }

@@ -6,13 +6,18 @@ use std::time::Duration;
 use clap::Args;
 use humantime::parse_duration;
 
+use crate::exit::BUSY;
+
 /// The description of `lockctl run`.
 pub(crate) const ABOUT: &str = "\
 Run a command while holding a lock
 
 For example: lockctl run --key nightly --wait 10s -- ./report.sh --all
 
-The command runs without a shell, and finds LOCK_KEY, LOCK_TOKEN and LOCK_FENCE in its environment. SIGHUP, SIGINT, \
+The command runs without a shell, and finds LOCK_KEY, LOCK_TOKEN and LOCK_FENCE in its environment. With several \
+keys, it finds LOCK_FENCE_1, LOCK_FENCE_2 and so on instead. Holders that share a lock have no fence.
+
+SIGHUP, SIGINT, \
 SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are passed on to it; in the foreground of a terminal, Ctrl-C reaches it \
 directly. The lock is released when the command ends, even if it has left processes running in the background. After a \
 signal that stops it, the lock is held until these have ended, too; they are killed after the grace.
@@ -25,17 +30,33 @@ command has started.";
 /// The options of `lockctl run`.
 #[derive(Debug, Args)]
 pub(crate) struct Run {
-    /// The lock
-    #[arg(long)]
-    pub(crate) key: String,
+    /// The lock; repeat it to hold several
+    #[arg(long = "key", value_name = "KEY", required = true)]
+    pub(crate) keys: Vec<String>,
+
+    /// After the command has succeeded, skip it for this long, with exit code 0
+    #[arg(long, value_name = "PERIOD", value_parser = parse_duration, conflicts_with_all = ["permits", "shared"])]
+    pub(crate) once: Option<Duration>,
+
+    /// How many holders may run at a time
+    #[arg(long, default_value_t = 1)]
+    pub(crate) permits: u32,
+
+    /// Run beside other shared holders, as a reader; a call without this option is a writer
+    #[arg(long, conflicts_with = "permits")]
+    pub(crate) shared: bool,
 
     /// How long the lock stays taken if this process dies
     #[arg(long, value_parser = parse_duration, default_value = "30s")]
     pub(crate) ttl: Duration,
 
-    /// How long to wait for the lock: a duration, or `forever`
+    /// How long to wait for the store and the lock: a duration, or `forever`
     #[arg(long, value_parser = parse_wait, default_value = "0s")]
-    pub(crate) wait: Wait,
+    pub(crate) wait: Duration,
+
+    /// The exit code if another holder has the lock
+    #[arg(long, value_name = "CODE", default_value_t = BUSY)]
+    pub(crate) busy_exit_code: u8,
 
     /// Stop the command after this time: SIGTERM, and SIGKILL after the grace
     #[arg(long, value_parser = parse_duration)]
@@ -48,11 +69,17 @@ pub(crate) struct Run {
     /// How long the command has between SIGTERM and SIGKILL, when the lock cannot be kept or after a signal. At
     /// most a fifth of the ttl [default: a sixth]
     #[arg(long, value_parser = parse_duration)]
-    pub(crate) grace: Option<Duration>,
+    grace: Option<Duration>,
 
     /// The command and its arguments
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
+}
+
+impl Run {
+    pub(crate) fn grace(&self) -> Duration {
+        self.grace.unwrap_or(self.ttl / 6)
+    }
 }
 
 /// The arguments of `lockctl exec`.
@@ -66,18 +93,9 @@ pub(crate) struct Exec {
     pub(crate) command: Vec<OsString>,
 }
 
-/// How long to wait for a lock.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Wait {
-    AtMost(Duration),
-    Forever,
-}
-
-fn parse_wait(text: &str) -> Result<Wait, &'static str> {
+fn parse_wait(text: &str) -> Result<Duration, &'static str> {
     if text == "forever" {
-        return Ok(Wait::Forever);
+        return Ok(Duration::MAX);
     }
-    parse_duration(text)
-        .map(Wait::AtMost)
-        .map_err(|_| "write `forever`, or a duration such as `10s`")
+    parse_duration(text).map_err(|_| "write `forever`, or a duration such as `10s`")
 }

@@ -14,7 +14,7 @@ use rustix::process::{
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::timeout;
 
-use crate::report;
+use crate::log::report;
 
 /// How long to wait for processes that got SIGKILL, until those that they have started get it, too: at first, and at
 /// most.

@@ -3,17 +3,22 @@
 use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
+use std::time::Duration;
 
 use procfs::process::Process;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
+use tokio::time::timeout;
 
 const PASSED_ON: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
 /// Signals that no longer end this process.
 #[derive(Debug)]
-pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
+pub(crate) struct Signals {
+    received: Vec<(Signal, unix::Signal)>,
+    is_interrupted: bool,
+}
 
 impl Signals {
     /// Receives signals from now on, except those that were ignored when this process began, as `nohup` does
@@ -26,20 +31,29 @@ impl Signals {
                 received.push((number, signal(SignalKind::from_raw(number.as_raw()))?));
             }
         }
-        Ok(Self(received))
+        Ok(Self { received, is_interrupted: false })
     }
 
     /// Waits for the next signal.
     pub(crate) async fn next(&mut self) -> Signal {
         poll_fn(|cx| {
-            for (number, signals) in &mut self.0 {
+            for (number, signals) in &mut self.received {
                 if signals.poll_recv(cx).is_ready() {
+                    self.is_interrupted |=
+                        [Signal::INT, Signal::QUIT, Signal::TERM].contains(number);
                     return Poll::Ready(*number);
                 }
             }
             Poll::Pending
         })
         .await
+    }
+
+    /// Whether SIGINT, SIGQUIT or SIGTERM has arrived.
+    pub(crate) async fn was_interrupted(&mut self) -> bool {
+        // A signal to all processes may have ended the command first.
+        while timeout(Duration::ZERO, self.next()).await.is_ok() {}
+        self.is_interrupted
     }
 }
 

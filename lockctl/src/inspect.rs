@@ -1,0 +1,104 @@
+//! `lockctl inspect`: all that is known about one key.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Error;
+use humantime::format_duration;
+use lock_runtime::{Holder, Inspection, Key, LockManager};
+use serde_json::{Value, json};
+
+use crate::log::report;
+use crate::show::{TITLE, ends_in, object, print};
+use crate::text::{cut, json_line, printable};
+
+/// How many processes are looked up. Each look-up lists all connections of the server.
+const MAX_PROCESSES: usize = 32;
+
+/// Prints the holders of a lock, its waiters, and its record.
+pub(crate) async fn inspect(locks: &LockManager, key: String, json: bool) -> Result<u8, Error> {
+    let key = Key::from(key);
+    let (mut lines, mut fields) = (Vec::new(), json!({"key": key.as_str(), "holder": null}));
+    let held = locks.inspect(&key).await?;
+    if let Some(held) = &held {
+        let processes = Processes::look_up(locks, &key, held).await;
+        (lines, fields) = (lines_of(held, &processes), fields_of(&key, held, &processes));
+    } else {
+        report(&format!("the lock {key:?} is free"));
+    }
+    match locks.record(&key).await {
+        Ok(left) => {
+            fields["done_for_ms"] = json!(left.map(|left| left.as_millis()));
+            let left = left.map(|left| format_duration(Duration::from_secs(left.as_secs())));
+            lines.extend(left.map(|left| ("done", format!("for another {left}"))));
+        }
+        // Records need permissions that a user of plain locks may lack.
+        Err(error) => report(&format!("whether `once` has left a record is unknown: {error}")),
+    }
+    if !json {
+        for (title, value) in lines {
+            print(&format!("{TITLE}{title:8}{TITLE:#}{}", printable(&cut(&value))))?;
+        }
+    } else if !lines.is_empty() {
+        print(&json_line(&fields))?;
+    }
+    Ok(u8::from(held.is_none()))
+}
+
+fn lines_of(held: &Inspection, processes: &Processes) -> Vec<(&'static str, String)> {
+    let Inspection { holder, address, members, waiters, .. } = held;
+    let mut lines = vec![("holder", holder.token.to_string()), ("ends in", ends_in(holder))];
+    lines.extend(holder.kept_by.as_deref().map(|keeper| ("kept by", keeper.into())));
+    lines.extend(address.as_deref().map(|address| ("address", address.into())));
+    lines.extend(processes.of(holder).map(|process| ("process", process.into())));
+    lines.extend(holder.fence.map(|fence| ("fence", fence.to_string())));
+    for member in members {
+        let limit = member.limit.permits().map_or("shared".into(), |n| format!("permits={n}"));
+        let process = processes.of(member).unwrap_or_default();
+        let line = format!("{} {} {limit} {process}", member.token, ends_in(member));
+        lines.push(("member", line.trim_end().into()));
+    }
+    lines.extend(waiters.iter().map(|token| ("waiter", token.to_string())));
+    lines
+}
+
+fn fields_of(key: &Key, held: &Inspection, processes: &Processes) -> Value {
+    let member = |member: &Holder| {
+        json!({
+            "holder": cut(&member.token),
+            "ends_in_ms": member.expires_in.map(|left| left.as_millis()),
+            "permits": member.limit.permits(),
+            "process": processes.of(member),
+        })
+    };
+    let mut fields = object(key, &held.holder);
+    fields["address"] = json!(held.address);
+    fields["process"] = json!(processes.of(&held.holder));
+    fields["members"] = held.members.iter().map(member).collect();
+    fields["waiters"] = json!(held.waiters);
+    fields
+}
+
+/// The `pid@host` of holders, by their tokens. A group has none, only its members.
+struct Processes(BTreeMap<Box<str>, Box<str>>);
+
+impl Processes {
+    async fn look_up(locks: &LockManager, key: &Key, held: &Inspection) -> Self {
+        let (mut by_prefix, mut by_token) = (BTreeMap::new(), BTreeMap::new());
+        let alone = held.members.is_empty().then_some(&held.holder);
+        for Holder { token, .. } in held.members.iter().chain(alone) {
+            let prefix = token.split('-').next(); // the same for all tokens of a process
+            if by_prefix.len() < MAX_PROCESSES && !by_prefix.contains_key(&prefix) {
+                by_prefix.insert(prefix, locks.process_of(key, token).await);
+            }
+            if let Some(Some(process)) = by_prefix.get(&prefix) {
+                by_token.insert(token.clone(), process.clone());
+            }
+        }
+        Self(by_token)
+    }
+
+    fn of(&self, holder: &Holder) -> Option<&str> {
+        self.0.get(&holder.token).map(AsRef::as_ref)
+    }
+}

@@ -1,0 +1,104 @@
+//! [`Store`]: the options that say where the locks are, and how to connect.
+
+use std::time::Duration;
+#[cfg(feature = "tls")]
+use std::{fs, path::PathBuf};
+
+use clap::Args;
+use humantime::parse_duration;
+use lock_runtime::{Builder, LockManager};
+
+use crate::exit::Usage;
+
+const URL: &str = "The store: redis://127.0.0.1, postgres://host/database, etcd://host, zookeeper://host and others";
+
+// Without `Debug`, because the URL may contain a password.
+#[derive(Args)]
+#[command(next_help_heading = "Store")]
+pub(crate) struct Store {
+    #[arg(long, global = true, env = "LOCK_URL", hide_env_values = true, help = URL)]
+    url: Option<String>,
+
+    /// Put this text before each key, as `key_prefix` does in an application
+    #[arg(long, global = true, env = "LOCKCTL_PREFIX")]
+    prefix: Option<String>,
+
+    /// How long a reply of the store may take [default: 1s]
+    #[arg(long, global = true, env = "LOCKCTL_TIMEOUT", value_parser = parse_duration)]
+    timeout: Option<Duration>,
+
+    /// How long connecting may take
+    #[arg(long, global = true, env = "LOCKCTL_CONNECT_TIMEOUT", value_parser = parse_duration)]
+    connect_timeout: Option<Duration>,
+
+    /// How many replicas of Redis have to acknowledge each grant and renewal
+    #[arg(long, global = true, env = "LOCKCTL_REPLICAS", default_value_t = 0)]
+    replicas: u32,
+
+    /// Trust the certificate authorities in this PEM file instead of the system's
+    #[cfg(feature = "tls")]
+    #[arg(long, global = true, env = "LOCKCTL_TLS_CA", value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+
+    /// Authenticate with the certificate in this PEM file
+    #[cfg(feature = "tls")]
+    #[arg(long, global = true, env = "LOCKCTL_TLS_CERT", value_name = "FILE")]
+    tls_cert: Option<PathBuf>,
+
+    /// The PEM file with the private key of that certificate
+    #[cfg(feature = "tls")]
+    #[arg(long, global = true, env = "LOCKCTL_TLS_KEY", value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+}
+
+impl Store {
+    pub(crate) fn url(&self) -> Result<&str, Usage> {
+        match &self.url {
+            None => Err(Usage::new("there is no store; set `--url` or LOCK_URL")),
+            // The library ignores quotes and spaces around a pasted URL.
+            Some(url)
+                if url
+                    .trim_start_matches(|c: char| !c.is_alphabetic())
+                    .to_lowercase()
+                    .starts_with("memory:") =>
+            {
+                Err(Usage::new(
+                    "other processes do not see the locks of `memory://`; name a server",
+                ))
+            }
+            Some(url) => Ok(url),
+        }
+    }
+
+    #[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "only files fail"))]
+    pub(crate) fn builder(&self) -> Result<Builder, Usage> {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        let mut builder = LockManager::builder().key_prefix(prefix).replicas(self.replicas);
+        if let Some(timeout) = self.timeout {
+            builder = builder.timeout(timeout);
+        }
+        if let Some(timeout) = self.connect_timeout {
+            builder = builder.connect_timeout(timeout);
+        }
+        #[cfg(feature = "tls")]
+        let builder = self.with_certificates(builder)?;
+        Ok(builder)
+    }
+
+    #[cfg(feature = "tls")]
+    fn with_certificates(&self, mut builder: Builder) -> Result<Builder, Usage> {
+        let read = |path: &PathBuf| {
+            fs::read(path).map_err(|error| Usage::new(format!("{}: {error}", path.display())))
+        };
+        if let Some(roots) = &self.tls_ca {
+            builder = builder.root_certificates(read(roots)?);
+        }
+        match (&self.tls_cert, &self.tls_key) {
+            (Some(certificate), Some(key)) => {
+                Ok(builder.client_certificate(read(certificate)?, read(key)?))
+            }
+            (None, None) => Ok(builder),
+            _ => Err(Usage::new("`--tls-cert` and `--tls-key` need each other")),
+        }
+    }
+}

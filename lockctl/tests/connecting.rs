@@ -1,0 +1,119 @@
+//! The options of a store, and its failures.
+
+mod support;
+
+use std::time::Duration;
+
+use harness::{Mode, Proxy, Server, run};
+use lock_runtime::LockManager;
+use stores::{Backend, backends};
+use support::{LIMIT, lockctl, lockctl_at, output};
+
+async fn exits_with(code: i32, url: &str, args: &[&str]) -> Vec<String> {
+    let process = lockctl_at(url, args);
+    assert_eq!(process.exited(LIMIT).await.code(), Some(code), "{url}: {:?}", process.lines());
+    process.lines()
+}
+
+#[tokio::test]
+async fn runs_the_first_example_on_each_store() {
+    async fn check<B: Backend>() {
+        let mut lines = include_str!("../README.md").lines();
+        let example = lines.find_map(|line| line.strip_prefix("lockctl ")).unwrap();
+        let args: Vec<_> = ["--timeout", "10s"].into_iter().chain(example.split(' ')).collect();
+        let store = B::start().await;
+        exits_with(0, &store.url(), &args).await;
+        exits_with(75, &store.url(), &args).await;
+        let lines = exits_with(0, &store.url(), &["inspect", "report"]).await;
+        assert!(!lines.concat().contains("lockctl:"), "{lines:?}");
+    }
+    check::<backends::Redis>().await;
+    check::<backends::Sentinel>().await;
+    check::<backends::Cluster>().await;
+    check::<backends::Redlock>().await;
+    check::<backends::Postgres>().await;
+    check::<backends::Etcd>().await;
+    check::<backends::ZooKeeper>().await;
+}
+
+#[cfg(feature = "tls")]
+#[tokio::test]
+async fn connects_with_certificates() {
+    let certificates = harness::Certificates::generate();
+    let redis = Server::builder().tls(&certificates).start().await;
+    let etcd = harness::Etcd::start_with_tls(&certificates).await;
+    let [ca, cert, key] =
+        [("ca", "ca.pem"), ("cert", "client.pem"), ("key", "client.key")].map(|(option, file)| {
+            format!("--tls-{option}={}", certificates.authority().with_file_name(file).display())
+        });
+    for url in [redis.url(), etcd.url()] {
+        exits_with(0, &url, &[&ca, "run", &cert, &key, "--key", "k", "--", "true"]).await;
+        exits_with(69, &url, &["list", &ca]).await;
+    }
+    exits_with(64, &redis.url(), &["list", &ca, &cert]).await;
+    let lines = exits_with(64, &redis.url(), &["list", "--tls-ca", "missing.pem"]).await;
+    assert!(lines[0].contains("missing.pem: No such file"), "{lines:?}");
+}
+
+#[tokio::test]
+async fn applies_prefix_and_busy_exit_code() {
+    let redis = Server::start().await;
+    let _held = LockManager::connect(redis.url()).await.unwrap().lock("staging:k").await.unwrap();
+    let run = ["run", "--prefix", "staging:", "--key", "k", "--busy-exit-code", "3", "--", "true"];
+    exits_with(3, &redis.url(), &run).await;
+    assert!(output(&redis, &["list", "--prefix", "staging:"]).await.1[0].starts_with("k\t"));
+}
+
+#[tokio::test]
+async fn demands_replicas() {
+    let redis = Server::start().await;
+    let run = ["run", "--replicas", "1", "--key", "k", "--", "true"];
+    assert!(exits_with(69, &redis.url(), &run).await[0].contains("replica"));
+}
+
+#[tokio::test]
+async fn applies_both_timeouts() {
+    let redis = Server::start().await;
+    let slow = Proxy::start(redis.addr());
+    slow.to_client(Mode::Delay(Duration::from_millis(200)));
+    for (code, reply, connect) in [(0, "20s", "20s"), (69, "50ms", "20s"), (69, "20s", "50ms")] {
+        exits_with(code, &slow.url(), &["list", "--timeout", reply, "--connect-timeout", connect])
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn waits_for_the_first_connection() {
+    let mut redis = Server::start().await;
+    redis.kill();
+    let waiter = lockctl(&redis, &["run", "--key", "k", "--wait", "forever", "--", "true"]);
+    waiter.line_matching("connect failed", LIMIT).await;
+    redis.restart().await;
+    assert!(waiter.exited(LIMIT).await.success(), "{:?}", waiter.lines());
+}
+
+#[tokio::test]
+async fn does_not_wait_for_a_password() {
+    let redis = Server::builder().password("right").start().await;
+    let run = ["run", "--key", "k", "--wait", "forever", "--", "true"];
+    exits_with(69, &redis.url_as("default", "wrong"), &run).await;
+}
+
+#[tokio::test]
+async fn prints_each_error_once() {
+    let redis = Server::start().await;
+    run(&mut redis.connection().await, "HSET hash field 1").await;
+    let lines = exits_with(64, &redis.url(), &["run", "--key", "hash", "--", "true"]).await;
+    assert_eq!(lines.len(), 1, "{lines:?}");
+
+    let revoke = [env!("CARGO_BIN_EXE_lockctl"), "release", "k", "--force"];
+    let run = [&["run", "--key", "k", "--"][..], &revoke].concat();
+    let lines = exits_with(70, &redis.url(), &run).await;
+    assert_eq!(lines.len(), 1, "{lines:?}");
+
+    let closed = Proxy::start(redis.addr());
+    closed.refuse();
+    let run = ["run", "--key", "k", "--wait", "2s", "--", "true"];
+    let lines = exits_with(69, &closed.url(), &run).await;
+    assert_eq!(lines.concat().matches("os error").count(), 1, "{lines:?}");
+}
