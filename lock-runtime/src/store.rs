@@ -197,6 +197,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Box::pin(ready(None))
     }
 
+    /// Looks up the `<pid>@<host>` of the holder with this token; `None` if the store does not know it, or may not say it.
+    fn process<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
+        let _ = (key, token);
+        Box::pin(ready(None))
+    }
+
     /// Looks up the locks whose keys begin with `prefix`, in any order. Some may be free by now.
     ///
     /// # Errors

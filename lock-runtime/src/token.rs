@@ -107,6 +107,19 @@ pub(crate) fn connection_name() -> String {
     format!("lock-runtime:{}", String::from_utf8_lossy(&digits))
 }
 
+/// This process as operators know it: `<pid>@<host>`. Its characters are safe in `CLIENT LIST` and in an SQL comment.
+///
+/// It is no part of the name of a connection, because other versions look for that name as a whole.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(crate) fn process_label() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .or_else(|_| std::env::var("HOSTNAME"))
+        .or_else(|_| std::env::var("COMPUTERNAME"))
+        .unwrap_or_else(|_| "unknown".to_owned());
+    let host = host.chars().filter(|&c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    format!("{}@{}", process::id(), host.take(64).collect::<String>())
+}
+
 /// The name of this process: random, because many containers have the same process ids, and combined with
 /// the process id, because a forked child has the same random part. It is neither secret nor unique, so
 /// zeros suffice without randomness: each token has its own bits.

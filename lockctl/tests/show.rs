@@ -4,7 +4,7 @@ mod support;
 
 use std::time::SystemTime;
 
-use harness::{Server, eventually};
+use harness::{Postgres, Server, eventually};
 use lock_runtime::LockManager;
 use support::{LIMIT, lockctl, output};
 
@@ -122,4 +122,27 @@ async fn shows_the_holder_if_the_record_is_unreadable() {
     let text = lines.concat();
     assert!(code == Some(0) && text.contains(r#""holder":""#), "{text}");
     assert!(text.contains("record is unknown") && !text.contains("done_for_ms"), "{text}");
+}
+
+#[tokio::test]
+async fn names_the_process_of_a_holder() {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    let process = format!(" {}@{}", std::process::id(), host.trim());
+    let (redis, postgres) = (Server::start().await, Postgres::start().await);
+    let info = redis::cmd("CLIENT").arg("INFO").take();
+    let info: String = info.query_async(&mut redis.connection().await).await.unwrap();
+    let serializable = postgres.url() + "?options=-cdefault_transaction_isolation%3Dserializable";
+    for (url, is_known) in
+        [(redis.url(), info.contains("lib-name=")), (serializable, true), (postgres.url(), true)]
+    {
+        let locks = LockManager::connect(&url).await.unwrap();
+        for (title, permits) in [("process", 1), ("member", 2)] {
+            let guard = locks.lock("k").permits(permits).await.unwrap();
+            let (_, lines) = output(&redis, &["--url", &url, "inspect", "k"]).await;
+            let is_shown = |line: &String| line.starts_with(title) && line.ends_with(&process);
+            assert_eq!(lines.iter().any(is_shown), is_known, "{url}: {lines:?}");
+            assert_eq!(lines.concat().contains("address"), permits == 1, "{url}: {lines:?}");
+            guard.release().await.unwrap();
+        }
+    }
 }

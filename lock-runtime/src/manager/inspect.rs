@@ -94,6 +94,16 @@ impl LockManager {
         Ok(Some(Inspection { holder, members, address, waiters }))
     }
 
+    /// Returns the process id and the host name of a holder or a member, as in `4711@web-2`; `None` if they are unknown.
+    /// Redis from 7.2, Valkey and PostgreSQL know them while the holder is connected, if the user may look at other clients.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn process_of(&self, key: impl Into<Key>, token: &str) -> Option<Box<str>> {
+        self.store().process(&self.usable(key).ok()?, token).await
+    }
+
     async fn members(&self, key: &Key) -> Result<Vec<Holder>, StoreError> {
         if !self.store().has_groups() {
             return Ok(Vec::new());

@@ -181,6 +181,10 @@ impl Store for PostgresStore {
         Box::pin(async { inspect::address(&self.pool.connection().await.ok()?, token).await })
     }
 
+    fn process<'a>(&'a self, _key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
+        Box::pin(async { inspect::process(&self.pool.connection().await.ok()?, token).await })
+    }
+
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
         Box::pin(async { Ok(inspect::keys(&self.pool.connection().await?, prefix).await?) })
     }

@@ -59,6 +59,14 @@ pub(super) async fn address(connection: &Connection, token: &str) -> Option<Box<
     read(rows.first()?, "address").ok()
 }
 
+/// Reads the comment at the end of the last statement of a connection.
+pub(super) async fn process(connection: &Connection, token: &str) -> Option<Box<str>> {
+    const PROCESS: &str = "SELECT max(substring(query FROM ' -- ([0-9]+@[^ ]*)$')) AS process \
+                           FROM pg_stat_activity WHERE application_name = $1";
+    let rows = look_up(connection, PROCESS, &connection_name_of(token)?).await.ok()?;
+    read(rows.first()?, "process").ok()?
+}
+
 pub(super) async fn keys(connection: &Connection, prefix: &str) -> Result<Vec<Key>, RemoteError> {
     let rows = look_up(connection, "SELECT lock_runtime.keys($1)", prefix).await?;
     rows.iter().map(|row| Ok(read::<String>(row, "keys")?.into())).collect()

@@ -17,6 +17,7 @@ use super::error::{Failure, is_stale};
 use super::statement::Statement;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::sync::lock;
+use crate::token::process_label;
 
 #[cfg(feature = "postgres-tls")]
 pub(super) type Tls = tokio_postgres_rustls::MakeRustlsConnect;
@@ -50,6 +51,8 @@ pub(super) struct Session {
     /// Keeps the statements of other threads out of a transaction block.
     sending: Mutex<()>,
     signals: Arc<Signals>,
+    /// Ends each statement, so that `pg_stat_activity` and the server's log name this process.
+    comment: String,
 }
 
 /// What a session shares with the task that drives it.
@@ -65,8 +68,9 @@ impl Session {
     /// Drives the connection in a task of its own.
     pub(super) fn new(client: Client, driver: Driver, tls: Tls) -> Self {
         let (is_stale, sending, signals) = Default::default();
+        let comment = format!(" -- {}", process_label());
         tokio::spawn(drive(driver, Arc::clone(&signals), client.cancel_token(), tls));
-        Self { client, reads_committed: false, is_stale, sending, signals }
+        Self { client, reads_committed: false, is_stale, sending, signals, comment }
     }
 
     pub(super) fn is_healthy(&self) -> bool {
@@ -109,13 +113,15 @@ impl Session {
             Failure::new(&error)
         };
         let (client, parameters) = (&self.client, statement.parameters());
-        let query = client.query_typed(statement.sql, &parameters);
+        let sql = [statement.sql, &self.comment].concat();
+        let query = client.query_typed(&sql, &parameters);
         if self.reads_committed && !statement.is_large && !statement.needs_flush {
             return query.await.map_err(failed);
         }
         let commit = if statement.needs_flush { COMMIT_AND_FLUSH } else { "COMMIT" };
+        let commit = [commit, &self.comment].concat();
         let (_, rows, committed) =
-            join3(client.batch_execute(BEGIN), query, client.batch_execute(commit)).await;
+            join3(client.batch_execute(BEGIN), query, client.batch_execute(&commit)).await;
         self.is_stale.fetch_or(committed.is_err(), Ordering::Relaxed); // the block may still be open
         let rows = rows.map_err(failed)?;
         match committed.map_err(failed) {

@@ -65,13 +65,17 @@ pub(super) async fn queue(
     if from(-1).await?.iter().any(|last| is_waiter(last)) { from(0).await } else { Ok(Vec::new()) }
 }
 
-/// Returns the address of a client with this name, if there is one and the user may see it.
-pub(super) async fn address(connection: &Connection, name: &str) -> Option<Box<str>> {
+/// Returns what follows `prefix` in a field of a client with this name, if there is one and the user may see it.
+pub(super) async fn client_field(
+    connection: &Connection,
+    name: &str,
+    prefix: &str,
+) -> Option<Box<str>> {
     let list = connection.call(redis::cmd("CLIENT").arg("LIST")).await.ok()?;
     let list: String = from_redis_value(list).ok()?;
     let name = format!("name={name}");
     let client = list.lines().find(|client| client.split(' ').any(|field| field == name))?;
-    client.split(' ').find_map(|field| field.strip_prefix("addr=")).map(Into::into)
+    client.split(' ').find_map(|field| field.strip_prefix(prefix)).map(Into::into)
 }
 
 /// How many keys a server looks at in one request.

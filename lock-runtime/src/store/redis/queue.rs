@@ -229,7 +229,16 @@ impl Store for QueueStore {
     fn address<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
         Box::pin(async {
             let connection = self.router.connection(key.as_str()).await.ok()?;
-            inspect::address(&connection, &connection_name_of(token)?).await
+            inspect::client_field(&connection, &connection_name_of(token)?, "addr=").await
+        })
+    }
+
+    fn process<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
+        Box::pin(async {
+            let connection = self.router.connection(key.as_str()).await.ok()?;
+            let name = connection_name_of(token)?;
+            let rest = inspect::client_field(&connection, &name, "lib-name=lock-runtime(").await?;
+            rest.strip_suffix(')').map(Into::into)
         })
     }
 

@@ -9,6 +9,7 @@ use super::compare_delete::CompareDelete;
 use super::error;
 use super::state::State;
 use crate::sync::lock;
+use crate::token::process_label;
 
 /// Logs in unless `HELLO` has, selects the database, names the connection, and finds out what the server can do.
 pub(super) async fn introduce(
@@ -24,7 +25,8 @@ pub(super) async fn introduce(
         introduction.cmd("SELECT").arg(database);
     }
     introduction.cmd("CLIENT").arg("SETNAME").arg(&state.config.client_name);
-    for (name, value) in [("LIB-NAME", "lock-runtime"), ("LIB-VER", env!("CARGO_PKG_VERSION"))] {
+    let library = format!("lock-runtime({})", process_label());
+    for (name, value) in [("LIB-NAME", &*library), ("LIB-VER", env!("CARGO_PKG_VERSION"))] {
         introduction.cmd("CLIENT").arg("SETINFO").arg(name).arg(value);
     }
     if state.is_resp3 {
