@@ -2,6 +2,7 @@
 
 mod accesses;
 mod bursts;
+mod deliveries;
 mod expiry;
 mod fences;
 mod holds;
@@ -14,7 +15,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::history::{Entry, Event};
-use holds::Hold;
+use holds::{Company, Hold};
 
 /// The promises of a run.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +34,11 @@ pub(crate) struct Rules {
 pub(crate) struct Verdict {
     pub(crate) faults: usize,
     pub(crate) grants: usize,
-    /// Holds that overlap another one, or a time in which the server may grant the lock again;
+    /// Grants beside other holders, within their limits.
+    pub(crate) joined: usize,
+    /// Duplicates that `once` has skipped.
+    pub(crate) skipped: usize,
+    /// Holds that exceed a limit, or overlap a time in which the server may grant the lock again;
     /// tolerated ones included.
     pub(crate) overlaps: usize,
     /// Late accesses that the resource refused.
@@ -56,7 +61,7 @@ pub(crate) struct Violation {
 /// The promise that was broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Two clients held the same lock at once, or could have.
+    /// More clients held a lock at once than they allowed, or could have.
     Overlap,
     /// A fence was granted twice, was lower than an earlier one, or was accepted out of order.
     Fence,
@@ -68,12 +73,14 @@ pub(crate) enum Kind {
     Outage,
     /// A burst failed a call or lost a lease, although there was no fault.
     Burst,
+    /// `once` repeated a recorded success, or skipped work without one.
+    Once,
 }
 
 /// Checks a history, which is sorted by time.
 pub(crate) fn check(history: &[Entry], rules: &Rules) -> Verdict {
     let holds = holds::all(history);
-    let (mut overlaps, mut violations) = holds::overlaps(&holds, rules);
+    let Company { joined, mut overlaps, mut violations } = holds::count(&holds, rules);
     if !rules.loses_locks {
         let found = expiry::check(history, &holds);
         overlaps += found.len();
@@ -87,13 +94,34 @@ pub(crate) fn check(history: &[Entry], rules: &Rules) -> Verdict {
     violations.extend(found);
     let (bursts, found) = bursts::check(history);
     violations.extend(found);
+    let (skipped, found) = deliveries::check(history, rules.loses_locks);
+    violations.extend(found);
     violations.sort_by_key(|violation| violation.at);
 
     let faults = history.iter().filter(|entry| matches!(entry.event, Event::Faulty { .. })).count();
-    Verdict { faults, grants: holds.len(), overlaps, refused, longest_outage, bursts, violations }
+    Verdict {
+        faults,
+        grants: holds.len(),
+        joined,
+        skipped,
+        overlaps,
+        refused,
+        longest_outage,
+        bursts,
+        violations,
+    }
 }
 
 impl Verdict {
+    /// Returns the cells of a row for the table in `docs/torture.md`.
+    pub(crate) fn cells(&self) -> String {
+        let Self { faults, grants, joined, skipped, overlaps, refused, .. } = self;
+        let (outage, violations) = (self.longest_outage.as_secs_f64(), self.violations.len());
+        format!(
+            "| {faults} | {grants} | {joined} | {skipped} | {overlaps} | {refused} | {outage:.1} s | {violations} |"
+        )
+    }
+
     fn count(&self, kind: Kind) -> usize {
         self.violations.iter().filter(|violation| violation.kind == kind).count()
     }

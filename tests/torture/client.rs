@@ -1,4 +1,4 @@
-//! A client process: two tasks that take locks one after the other and increment counters.
+//! A client process: tasks that take locks one after the other and increment counters.
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -15,20 +15,24 @@ use tokio::time::{sleep, timeout};
 
 use crate::history::{Attempt, Event, Log};
 use crate::operation::{Operation, PlannedPanic, Usage};
-use crate::{burst, millis};
+use crate::topology::Topology;
+use crate::{burst, deliveries, millis};
 
 /// The file whose presence in the folder stops the clients.
 pub(crate) const STOP: &str = "stop";
 
-const TASKS: u64 = 2;
+/// Chooses the next operation of a task.
+type Choose = fn(&Arc<Client>, &mut Rng) -> Operation;
+
+const TASKS: [Choose; 3] = [Operation::plain, Operation::plain, Operation::on_the_pair];
 
 /// The arguments of a client process.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
     /// URL of the server or servers, as this client reaches them
     pub(crate) url: String,
-    /// Number of replicas that have to acknowledge each grant
-    pub(crate) replicas: u32,
+    /// Which servers keep the locks
+    pub(crate) topology: Topology,
     /// Folder of the history and of the resource's socket
     pub(crate) dir: PathBuf,
     /// Number of this client
@@ -44,8 +48,8 @@ impl Options {
     pub(crate) fn command(&self) -> Command {
         let program = env::current_exe().expect("the path of this program is unknown");
         let mut command = Command::new(program);
-        let Self { url, replicas, dir, client, restarts, seed } = self;
-        command.args(["client", url, &replicas.to_string()]).arg(dir);
+        let Self { url, topology, dir, client, restarts, seed } = self;
+        command.args(["client", url, &topology.to_string()]).arg(dir);
         command.args([client.to_string(), restarts.to_string(), seed.to_string()]);
         command
     }
@@ -60,6 +64,17 @@ pub(crate) struct Client {
     operations: AtomicU32,
 }
 
+impl Client {
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.options.dir.join(STOP).exists()
+    }
+
+    pub(crate) fn next_attempt(&self) -> Attempt {
+        let number = self.operations.fetch_add(1, Ordering::Relaxed);
+        Attempt(self.options.client, self.options.restarts, number)
+    }
+}
+
 /// Takes locks until the stop file appears.
 pub(crate) async fn run(options: Options) {
     let log = Log::create(&options.dir, &format!("client-{}-{}", options.client, options.restarts));
@@ -68,8 +83,11 @@ pub(crate) async fn run(options: Options) {
     let client = Arc::new(Client { locks, log, options, operations: AtomicU32::new(0) });
     tokio::spawn(burst::serve(Arc::clone(&client)));
     let mut tasks = JoinSet::new();
-    for _ in 0..TASKS {
-        tasks.spawn(run_operations(Arc::clone(&client), random.fork()));
+    for choose in TASKS {
+        tasks.spawn(run_operations(Arc::clone(&client), choose, random.fork()));
+    }
+    if client.options.topology.has_records() {
+        tasks.spawn(deliveries::run(Arc::clone(&client), random));
     }
     tasks.join_all().await;
     client.locks.shutdown().await;
@@ -77,7 +95,7 @@ pub(crate) async fn run(options: Options) {
 
 async fn connect(options: &Options) -> LockManager {
     loop {
-        let builder = LockManager::builder().replicas(options.replicas);
+        let builder = LockManager::builder().replicas(options.topology.replicas());
         match builder.connect(&options.url).await {
             Ok(locks) => return locks,
             Err(_) => sleep(Duration::from_millis(50)).await,
@@ -85,19 +103,21 @@ async fn connect(options: &Options) -> LockManager {
     }
 }
 
-async fn run_operations(client: Arc<Client>, mut random: Rng) {
-    while !client.options.dir.join(STOP).exists() {
-        let Options { client: id, restarts, .. } = client.options;
-        let number = client.operations.fetch_add(1, Ordering::Relaxed);
-        let attempt = Attempt(id, restarts, number);
-        let operation = Operation::random(&client, attempt, &mut random);
+async fn run_operations(client: Arc<Client>, choose: Choose, mut random: Rng) {
+    while !client.is_stopped() {
+        let operation = choose(&client, &mut random);
         // A forgotten guard outlives a cancelled task, which could not record the end of the hold.
         let cancels = operation.usage != Usage::Forget && random.u8(..10) == 0;
         let limit = if cancels { millis(random.u64(..500)) } else { Duration::MAX };
 
-        client.log.record(Event::Asked { attempt, key: operation.key });
-        let result = join_or_abort(tokio::spawn(operation.run()), limit).await;
-        client.log.record(Event::Returned { attempt, outcome: outcome(result) });
+        let attempts: Vec<_> = operation.parts().map(|part| (part.attempt, part.key)).collect();
+        for &(attempt, key) in &attempts {
+            client.log.record(Event::Asked { attempt, key });
+        }
+        let outcome = outcome(join_or_abort(tokio::spawn(operation.run()), limit).await);
+        for (attempt, _) in attempts {
+            client.log.record(Event::Returned { attempt, outcome: outcome.clone() });
+        }
         sleep(millis(random.u64(..20))).await;
     }
 }

@@ -29,8 +29,8 @@ pub(crate) struct Attempt(pub(crate) usize, pub(crate) u32, pub(crate) u32);
 pub(crate) enum Event {
     /// A client is about to request a lock.
     Asked { attempt: Attempt, key: Key },
-    /// The client holds the lock until the deadline, which a renewal may move.
-    Granted { attempt: Attempt, key: Key, fence: u64, deadline: Duration },
+    /// The client holds the lock until the deadline, which a renewal may move, and allows `limit` holders.
+    Granted { attempt: Attempt, key: Key, fence: u64, limit: u32, deadline: Duration },
     /// The client has checked its current deadline.
     Holds { attempt: Attempt, deadline: Duration },
     /// The client releases the lock, or has learned that it has lost it.
@@ -41,6 +41,8 @@ pub(crate) enum Event {
     Confirmed { attempt: Attempt, key: Key, value: u64 },
     /// The resource has accepted a read or, with a value, a write, or refused it for its old fence.
     Accessed { attempt: Attempt, key: Key, fence: u64, write: Option<u64>, accepted: bool },
+    /// A client has reached a step in handling a message with `once`.
+    Delivered { message: u64, step: Delivery },
     /// All calls of a burst have returned.
     Burst { began: Duration, failure: Option<String> },
     /// A fault begins. With `of_server`, locks may not be grantable until it is healed.
@@ -54,6 +56,22 @@ pub(crate) enum Event {
     Stopped,
     /// The clients have stopped, and any lease that they held has expired.
     Over,
+}
+
+/// The limit of a shared hold.
+pub(crate) const SHARED: u32 = u32::MAX;
+
+/// A step in handling a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Delivery {
+    /// The body has begun, within its lease.
+    Began,
+    /// The body has succeeded, so a record may exist.
+    Succeeded,
+    /// The record was acknowledged within the lease. It has the time of the success, after which no body may begin.
+    Recorded,
+    /// The call has found a record.
+    Skipped,
 }
 
 /// The holder of a lock, as the server knows it.

@@ -1,7 +1,7 @@
-//! Eight processes compete for four locks while faults hit them and their servers, and a checker
+//! Eight processes compete for six locks while faults hit them and their servers, and a checker
 //! goes through the recorded history.
 //!
-//! `cargo run --release -p torture -- --seconds 60 --seed 7` prints one line, and fails if a lock
+//! `cargo run --release -p torture -- --seconds 60 --seed 7` prints a summary, and fails if a lock
 //! broke a promise. With `--amnesia`, the server also forgets its locks now and then: two clients
 //! may then hold the same lock for a while, and only the fences keep their writes apart. With
 //! `--topology`, several servers keep the locks, and the faults hit those servers.
@@ -10,6 +10,7 @@ mod burst;
 mod checker;
 mod client;
 mod database;
+mod deliveries;
 mod ensemble;
 mod faults;
 mod history;
@@ -37,7 +38,12 @@ use testbed::Testbed;
 use topology::Topology;
 
 const CLIENTS: usize = 8;
-const KEYS: usize = 4;
+/// Number of locks that are only taken singly, by one holder.
+const PLAIN_KEYS: usize = 4;
+/// The locks that are also taken together, and by several holders. The first one has no body while its holder waits for
+/// the second.
+const PAIR: [history::Key; 2] = [PLAIN_KEYS, PLAIN_KEYS + 1];
+const KEYS: usize = PLAIN_KEYS + PAIR.len();
 const TTL: Duration = Duration::from_secs(1);
 /// How much longer a key lives while clients wait for the lock; its value ends in `!` then. In this time, they
 /// can take the lock.
@@ -101,6 +107,8 @@ async fn main() -> ExitCode {
         other => format!(", {other}"),
     };
     println!("seed {}, {} s{topology}: {verdict}", args.seed, args.seconds);
+    let subject = if args.amnesia { "--amnesia".to_owned() } else { args.topology.to_string() };
+    println!("| `{subject}` | {} | {} {}", args.seconds, args.seed, verdict.cells());
     ExitCode::from(u8::from(!violations.is_empty()))
 }
 

@@ -1,18 +1,20 @@
 //! One operation of a client: it takes a lock, increments the counter, and releases the lock.
 
+use std::iter::successors;
 use std::panic;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use lock_runtime::{Lease, LockError, redis_lock};
+use futures_util::future::join_all;
+use lock_runtime::{Fence, Lease, LockError, redis_lock};
 use tokio::select;
 
 use crate::client::Client;
-use crate::history::{Attempt, Event, Key, now};
+use crate::history::{Attempt, Event, Key, SHARED, now};
 use crate::resource::{Connection, Request};
-use crate::{KEYS, TTL, millis, name};
+use crate::{PAIR, PLAIN_KEYS, TTL, millis, name};
 
 /// Interval at which a holder checks its lease.
 const STEP: Duration = millis(20);
@@ -24,7 +26,7 @@ const LONG: u64 = 1_800;
 #[derive(Debug)]
 pub(crate) struct Operation {
     client: Arc<Client>,
-    attempt: Attempt,
+    pub(crate) attempt: Attempt,
     pub(crate) key: Key,
     pub(crate) usage: Usage,
     wait: Duration,
@@ -32,6 +34,10 @@ pub(crate) struct Operation {
     /// Whether the body blocks its thread, so that it cannot be stopped when the lease is lost.
     blocks: bool,
     panics: bool,
+    /// How many holders it allows.
+    limit: u32,
+    /// The body for a second key, which the same request takes.
+    second: Option<Box<Self>>,
 }
 
 /// The API that holds a lock.
@@ -52,7 +58,8 @@ pub(crate) enum Usage {
 pub(crate) struct PlannedPanic;
 
 impl Operation {
-    pub(crate) fn random(client: &Arc<Client>, attempt: Attempt, random: &mut Rng) -> Self {
+    /// An operation of a single holder on one of the plain keys.
+    pub(crate) fn plain(client: &Arc<Client>, random: &mut Rng) -> Self {
         let usage = match random.u8(..40) {
             0 => Usage::Forget,
             1..14 => Usage::Attribute,
@@ -67,29 +74,57 @@ impl Operation {
         let longest = if random.u8(..4) == 0 { LONG } else { SHORT };
         Self {
             client: Arc::clone(client),
-            attempt,
+            attempt: client.next_attempt(),
             // The minimum makes some locks contended and leaves others mostly free.
-            key: random.usize(..KEYS).min(random.usize(..KEYS)),
+            key: random.usize(..PLAIN_KEYS).min(random.usize(..PLAIN_KEYS)),
             usage,
             wait,
             length: millis(random.u64(..longest)),
             blocks: random.u8(..3) == 0,
             panics: random.u8(..12) == 0,
+            limit: 1,
+            second: None,
         }
     }
 
+    /// An operation with any limit, on one key of the pair or on both, named in either order.
+    pub(crate) fn on_the_pair(client: &Arc<Client>, random: &mut Rng) -> Self {
+        let limits = [1, 2, 2, 3, 3, SHARED, SHARED];
+        let has_groups = client.options.topology.has_groups();
+        let limit = if has_groups { limits[random.usize(..limits.len())] } else { 1 };
+        let usage = if limit == 1 && random.u8(..3) > 0 { Usage::Guard } else { Usage::Unfenced };
+        let (first, takes_both) = (random.usize(..2), random.u8(..4) == 0);
+        // A blocking body would delay the other one until after a loss.
+        let mut part =
+            |key| Self { key, usage, limit, blocks: false, ..Self::plain(client, random) };
+        Self { second: takes_both.then(|| part(PAIR[1 - first]).into()), ..part(PAIR[first]) }
+    }
+
+    /// Returns one operation for each key of the request.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Self> {
+        successors(Some(self), |part| part.second.as_deref())
+    }
+
     pub(crate) async fn run(self) -> Result<(), LockError> {
-        let request = self.client.locks.lock(name(self.key)).ttl(TTL).wait(self.wait);
+        let request = match &self.second {
+            None => self.client.locks.lock(name(self.key)),
+            Some(second) => self.client.locks.lock_all([self.key, second.key].map(name)),
+        };
+        let request =
+            if self.limit == SHARED { request.shared() } else { request.permits(self.limit) };
+        let request = request.ttl(TTL).wait(self.wait);
         match self.usage {
             Usage::Attribute => self.locked().await,
             Usage::Guard => {
                 let guard = request.fenced().await?;
-                guard.run(self.increment(&guard.lease())).await?;
+                let lease = guard.lease();
+                guard.run(join_all(self.parts().map(|part| part.increment(&lease)))).await?;
                 guard.release().await
             }
             Usage::Unfenced => {
                 let guard = request.await?;
-                guard.run(self.hold(&Hold::begin(&self, &guard.lease()))).await?;
+                let lease = guard.lease();
+                guard.run(join_all(self.parts().map(|part| part.hold_unfenced(&lease)))).await?;
                 guard.release().await
             }
             Usage::Forget => {
@@ -118,7 +153,8 @@ impl Operation {
     async fn increment(&self, lease: &Lease) {
         let hold = Hold::begin(self, lease);
         let mut resource = Connection::open(&self.client.options.dir);
-        let fence = lease.fence().get();
+        let fence = self.fence(lease);
+        assert_ne!(fence, 0, "a fenced grant has no fence");
         let read = Request { attempt: self.attempt, key: self.key, fence, write: None };
         let Some(count) = resource.send(&read) else { return };
         self.hold(&hold).await;
@@ -140,6 +176,15 @@ impl Operation {
             // Skips the panic hook, so that no message is printed.
             panic::resume_unwind(Box::new(PlannedPanic));
         }
+    }
+
+    async fn hold_unfenced(&self, lease: &Lease) {
+        self.hold(&Hold::begin(self, lease)).await;
+    }
+
+    /// Returns the fence of this key, or 0 without one.
+    fn fence(&self, lease: &Lease) -> u64 {
+        lease.fence_of(name(self.key)).map_or(0, Fence::get)
     }
 
     async fn hold_until_lost(&self, lease: &Lease) {
@@ -169,10 +214,10 @@ struct Hold<'a> {
 
 impl<'a> Hold<'a> {
     fn begin(operation: &'a Operation, lease: &'a Lease) -> Self {
-        let Operation { attempt, key, .. } = *operation;
-        let (at, fence) = (now(), lease.fence().get());
+        let Operation { attempt, key, limit, .. } = *operation;
+        let (at, fence) = (now(), operation.fence(lease));
         let deadline = at + lease.remaining();
-        operation.client.log.record_at(at, Event::Granted { attempt, key, fence, deadline });
+        operation.client.log.record_at(at, Event::Granted { attempt, key, fence, limit, deadline });
         Self { operation, lease }
     }
 

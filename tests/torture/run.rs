@@ -9,10 +9,23 @@ fn finds_no_violations_in_ten_seconds() {
     let text = String::from_utf8(output.stdout).unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{text}{errors}");
-    assert!(text.starts_with("seed 7, 10 s: ") && text.lines().count() == 1, "{text}");
+    assert!(text.starts_with("seed 7, 10 s: ") && text.lines().count() == 2, "{text}");
     for count in ["overlaps", "fenced violations", "lost updates", "orphans"] {
         assert!(text.contains(&format!(", 0 {count},")), "{text}");
     }
     assert!(text.contains("bursts failed") && !text.contains(" of 0 bursts"), "{text}");
     assert!(!text.contains(" 0 faults,") && !text.contains(" 0 grants,"), "{text}");
+
+    let head = include_str!("../../docs/torture.md").lines().find(|line| line.contains("| seed |"));
+    let cells = |line: Option<&str>| {
+        line.unwrap().split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>()
+    };
+    let (head, row) = (cells(head), cells(text.lines().last()));
+    assert_eq!(head.len(), row.len(), "{text}");
+    for (title, is_zero) in
+        [("beside others", false), ("duplicates skipped", false), ("violations", true)]
+    {
+        let column = head.iter().position(|cell| cell == title).unwrap();
+        assert_eq!(row[column] == "0", is_zero, "{title}: {text}");
+    }
 }

@@ -16,7 +16,7 @@ use crate::observer::Observer;
 use crate::replica::DistantReplica;
 use crate::resource::Resource;
 use crate::topology::{Servers, Topology};
-use crate::{CLIENTS, GRACE, KEYS, burst, millis};
+use crate::{CLIENTS, GRACE, KEYS, PLAIN_KEYS, burst, millis};
 
 /// Pause between two observations.
 const POLL: Duration = millis(50);
@@ -84,8 +84,8 @@ impl Testbed {
         let clients = (0..CLIENTS).map(|client| {
             let seed = fastrand::Rng::with_seed(seed ^ client as u64).u64(..u64::from(u32::MAX));
             let url = servers.url_through(proxies.get(client));
-            let (replicas, dir) = (topology.replicas(), dir.to_owned());
-            Mutex::new(Process::start(Options { url, replicas, dir, client, restarts: 0, seed }))
+            let dir = dir.to_owned();
+            Mutex::new(Process::start(Options { url, topology, dir, client, restarts: 0, seed }))
         });
         Self {
             topology,
@@ -150,11 +150,12 @@ impl Testbed {
         self.log.record(Event::Faulty { fault: number, what, of_server });
     }
 
-    /// Pauses without faults until every lock has been granted again.
+    /// Pauses without faults until every plain lock has been granted again.
     pub(crate) async fn recover(&self) {
         let (began, before) = (Instant::now(), self.resource.accesses());
-        let recovered =
-            || self.resource.accesses().iter().zip(&before).all(|(now, then)| now > then);
+        let recovered = || {
+            self.resource.accesses().iter().zip(&before[..PLAIN_KEYS]).all(|(now, then)| now > then)
+        };
         while began.elapsed() < MIN_RECOVERY || !recovered() && began.elapsed() < MAX_RECOVERY {
             sleep(POLL).await;
         }

@@ -58,6 +58,16 @@ impl Topology {
         matches!(self, Self::Postgres | Self::SlowCommits)
     }
 
+    /// Whether a lock can have several holders.
+    pub(crate) fn has_groups(self) -> bool {
+        self != Self::Redlock
+    }
+
+    /// Whether `once` works.
+    pub(crate) fn has_records(self) -> bool {
+        !matches!(self, Self::Redlock | Self::ZooKeeper)
+    }
+
     /// Whether a failover may lose the last locks.
     pub(crate) fn loses_locks(self) -> bool {
         matches!(self, Self::Sentinel | Self::Cluster)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Hold, Kind, Violation};
-use crate::history::{Entry, Event, Key};
+use crate::history::{Attempt, Entry, Event};
 
 /// Allows for the server's milliseconds. Deadlines precede the expiry by much more than this.
 const SLACK: Duration = Duration::from_millis(5);
@@ -19,30 +19,32 @@ pub(super) fn check(history: &[Entry], holds: &[Hold]) -> Vec<Violation> {
         _ => entry.at,
     });
     let mut holds = holds.iter();
-    let mut current: BTreeMap<Key, (&Hold, Duration)> = BTreeMap::new();
+    let mut current: BTreeMap<Attempt, (&Hold, Duration)> = BTreeMap::new();
     let mut violations = Vec::new();
     for &&Entry { at, ref event } in &events {
         match *event {
-            Event::Granted { key, deadline, .. } => {
+            Event::Granted { attempt, deadline, .. } => {
                 let hold = holds.next().expect("a grant without a hold");
-                current.insert(key, (hold, deadline));
+                current.insert(attempt, (hold, deadline));
             }
             Event::Holds { attempt, deadline } => {
-                let mut holders = current.values_mut();
-                if let Some((_, known)) = holders.find(|(hold, _)| hold.attempt == attempt) {
+                if let Some((_, known)) = current.get_mut(&attempt) {
                     *known = deadline.max(*known);
                 }
             }
             Event::Seen { key, ref holder, .. } => {
                 let left = holder.as_ref().map_or(Some(Duration::ZERO), |holder| holder.left);
-                let Some((&(hold, deadline), left)) = current.get(&key).zip(left) else { continue };
-                let excess = deadline.saturating_sub(at + left);
-                if hold.until > at && excess > SLACK {
-                    let attempt = hold.attempt;
-                    let text = format!("{attempt} relies on lock {key} for {excess:.1?} too long");
-                    violations.push(Violation { at, kind: Kind::Overlap, text });
-                    current.remove(&key);
-                }
+                let Some(left) = left else { continue };
+                current.retain(|attempt, (hold, deadline)| {
+                    let excess = deadline.saturating_sub(at + left);
+                    if hold.key == key && hold.until > at && excess > SLACK {
+                        let text =
+                            format!("{attempt} relies on lock {key} for {excess:.1?} too long");
+                        violations.push(Violation { at, kind: Kind::Overlap, text });
+                        return false;
+                    }
+                    hold.until > at
+                });
             }
             _ => {}
         }

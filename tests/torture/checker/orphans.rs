@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Hold, Kind, Violation};
-use crate::GRACE;
 use crate::history::{Entry, Event, Holder, Key};
+use crate::{GRACE, PAIR};
 
 /// Allows for clocks and for the latency of the server.
 const SLACK: Duration = Duration::from_millis(100);
@@ -45,7 +45,9 @@ pub(super) fn check(history: &[Entry], holds: &[Hold], ttl: Duration) -> Vec<Vio
             Event::Seen { key, holder: Some(Holder { ref token, left: None }), .. } => {
                 orphan(format!("lock {key} has token {token} without an expiry"));
             }
-            Event::Seen { sent, key, holder: Some(ref holder) } if faults == 0 => {
+            Event::Seen { sent, key, holder: Some(ref holder) }
+                if faults == 0 && key != PAIR[0] =>
+            {
                 let token = holder.token.trim_end_matches('!').to_owned();
                 let grace = if holder.token.ends_with('!') { GRACE } else { Duration::ZERO };
                 let new = Sighting { token, from: at, until: sent };

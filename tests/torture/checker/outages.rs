@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Hold, Kind, Rules, Violation};
+use crate::PAIR;
 use crate::history::{Attempt, Entry, Event, Key};
 
 /// Maximum length of an outage.
@@ -90,6 +91,9 @@ pub(super) fn check(
 impl Outages {
     /// Records the outage of a lock that ends now, by a grant or with the run.
     fn record(&mut self, key: Key, lock: &Lock, healthy: Option<Duration>, at: Duration) {
+        if key == PAIR[0] {
+            return; // it may be held without a body
+        }
         let Some((wanted, healthy)) = lock.wanted.zip(healthy) else { return };
         let outage = at.saturating_sub(wanted.max(lock.free).max(healthy));
         self.longest = self.longest.max(outage);

@@ -1,5 +1,7 @@
 //! Histories with violations and histories without. Times are in milliseconds.
 
+mod groups;
+
 use super::*;
 use crate::history::{Attempt, Holder, Key};
 use crate::{TTL, millis};
@@ -28,7 +30,7 @@ fn granted(time: u64, attempt: Attempt, fence: u64, deadline: u64) -> Entry {
 }
 
 fn granted_of(key: Key, time: u64, attempt: Attempt, fence: u64, deadline: u64) -> Entry {
-    at(time, Event::Granted { attempt, key, fence, deadline: millis(deadline) })
+    at(time, Event::Granted { attempt, key, fence, limit: 1, deadline: millis(deadline) })
 }
 
 fn holds(time: u64, attempt: Attempt, deadline: u64) -> Entry {
@@ -530,4 +532,5 @@ fn prints_verdict_as_one_line() {
         "1 faults, 2 grants, 1 overlaps, 0 fenced violations, 1 late writes refused, \
          1 lost updates, 0 orphans, longest outage 1.2 s, 0 of 0 bursts failed"
     );
+    assert_eq!(verdict(&history, false).cells(), "| 1 | 2 | 0 | 0 | 1 | 1 | 1.2 s | 2 |");
 }
