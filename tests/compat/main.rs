@@ -1,15 +1,18 @@
 //! Processes of the last release beside current ones, with no more permissions than that release documents.
 //!
-//! `.ci/compat` builds the release and runs these tests.
+//! `.ci/compat` builds the release and runs these tests. Those of `cases` need only current processes.
 
+mod cases;
 mod process;
 mod promises;
+mod shapes;
 
 use stores::backends::{self, Postgres};
 use stores::{Backend as _, Restrict as _};
 
-use process::Version::{Current, Released};
+use process::Version::{Current, Released, Shapes};
 use promises::check_all;
+use shapes::{check_shapes, exclude_on_each_key};
 
 macro_rules! stores {
     ($($test:ident: $backend:ident,)*) => {$(
@@ -17,7 +20,11 @@ macro_rules! stores {
         #[ignore = "needs the last release: run `.ci/compat`"]
         async fn $test() {
             let store = backends::$backend::start().await;
-            check_all::<backends::$backend>(&store.restrict().await).await;
+            let url = store.restrict().await;
+            check_all::<backends::$backend>(&url).await;
+            // In Redis, groups and records have keys that the ACL of the release does not cover.
+            let new_url = if url.starts_with("redis") { store.url() } else { url.clone() };
+            check_shapes::<backends::$backend>(&url, &new_url).await;
         }
     )*};
 }
@@ -38,6 +45,13 @@ async fn shares_a_database_that_it_may_not_migrate() {
     let (database, url) = released_database().await;
     let before = version(&database).await;
     check_all::<Postgres>(&url).await;
+    let mut new = Shapes.connect(&url).await;
+    exclude_on_each_key(&mut Released.connect(&url).await, &mut new).await;
+    for option in ["once", "shared", "permits=3"] {
+        new.send(&format!("wait job {option}")).await;
+        let reply = new.reply().await;
+        assert!(reply.starts_with("error") && reply.contains("schema"), "{reply}");
+    }
     assert_eq!(version(&database).await, before);
 }
 
@@ -71,6 +85,7 @@ async fn migrates_a_database_while_locks_are_held() {
     Released.connect(&database.url()).await;
     assert_eq!(version(&database).await, migrated);
     check_all::<Postgres>(&url).await;
+    check_shapes::<Postgres>(&url, &url).await;
 }
 
 /// Returns a database that the release has set up, and the URL of a user that does not own it.

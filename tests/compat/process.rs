@@ -14,14 +14,19 @@ const LIMIT: Duration = Duration::from_secs(60);
 pub(crate) enum Version {
     Released,
     Current,
+    /// The current version, with the commands of `shapes_peer.rs`.
+    Shapes,
 }
 
 /// A connected process, killed on drop.
+#[derive(Debug)]
 pub(crate) struct Peer {
     version: Version,
     child: Child,
     replies: Lines<BufReader<ChildStdout>>,
     last_command: String,
+    /// How long a reply may take.
+    pub(crate) limit: Duration,
 }
 
 impl Version {
@@ -29,13 +34,23 @@ impl Version {
         let mut command = Command::new(match self {
             Self::Released => env::var("RELEASED_PEER").expect("`.ci/compat` names the program"),
             Self::Current => env!("CARGO_BIN_EXE_peer").to_owned(),
+            Self::Shapes => env!("CARGO_BIN_EXE_shapes-peer").to_owned(),
         });
         command.arg(url).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().unwrap();
         let replies = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut peer = Peer { version: self, child, replies, last_command: url.to_owned() };
+        let mut peer =
+            Peer { version: self, child, replies, last_command: url.to_owned(), limit: LIMIT };
         peer.expect("connected").await;
         peer
+    }
+
+    pub(crate) async fn connect_many<const N: usize>(self, url: &str) -> [Peer; N] {
+        let mut peers = Vec::new();
+        for _ in 0..N {
+            peers.push(self.connect(url).await);
+        }
+        peers.try_into().unwrap()
     }
 }
 
@@ -73,12 +88,32 @@ impl Peer {
         .await;
     }
 
+    /// Repeats a command until it has this reply.
+    pub(crate) async fn until(&mut self, command: &str, reply: &str) {
+        harness::eventually(&format!("`{command}` is {reply}"), LIMIT, async || {
+            self.send(command).await;
+            self.reply().await == reply
+        })
+        .await;
+    }
+
+    /// Checks that the last command has no reply yet.
+    pub(crate) async fn expect_waiting(&mut self) {
+        let reply = timeout(Duration::from_millis(100), self.replies.next_line()).await;
+        assert!(reply.is_err(), "{:?}: {}: {reply:?}", self.version, self.last_command);
+    }
+
+    /// Ends the process with SIGKILL.
+    pub(crate) async fn kill(mut self) {
+        self.child.kill().await.unwrap();
+    }
+
     pub(crate) async fn fence(&mut self, key: &str) -> u64 {
         self.query(&format!("fence {key}")).await.parse().unwrap()
     }
 
-    async fn reply(&mut self) -> String {
-        match timeout(LIMIT, self.replies.next_line()).await {
+    pub(crate) async fn reply(&mut self) -> String {
+        match timeout(self.limit, self.replies.next_line()).await {
             Ok(Ok(Some(reply))) => reply,
             other => panic!("{:?}: no reply to {}: {other:?}", self.version, self.last_command),
         }

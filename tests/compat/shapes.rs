@@ -1,0 +1,95 @@
+//! A process of the last release against current ones that share a key, hold several, or use `once`.
+
+use stores::Backend;
+
+use crate::process::Peer;
+use crate::process::Version::{Released, Shapes};
+
+pub(crate) fn has_groups<B: Backend>() -> bool {
+    B::SCHEME != "redlock"
+}
+
+pub(crate) fn has_records<B: Backend>() -> bool {
+    !matches!(B::SCHEME, "redlock" | "zookeeper")
+}
+
+/// Checks all that the store can do.
+pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
+    let mut old = Released.connect(old_url).await;
+    let mut new = Shapes.connect_many(new_url).await;
+    exclude_on_each_key(&mut old, &mut new[0]).await;
+    if has_records::<B>() {
+        ignore_a_record(&mut old, &mut new[0]).await;
+    }
+    if has_groups::<B>() {
+        take_turns_with_a_group(&mut old, &mut new, "shared").await;
+        take_turns_with_a_group(&mut old, &mut new, "permits=3").await;
+    }
+}
+
+pub(crate) async fn exclude_on_each_key(old: &mut Peer, new: &mut Peer) {
+    old.check("wait-fenced b", "granted").await;
+    let mut fences = vec![old.fence("b").await];
+    new.check("try b,a", "busy").await;
+    old.check("wait a", "granted").await;
+    new.send("wait b,a fenced").await;
+    old.check("release a", "released").await;
+    old.check("release b", "released").await;
+    new.expect("granted").await;
+    fences.push(new.fence("b").await);
+    old.check("try a", "busy").await;
+    old.check("try b", "busy").await;
+    new.check("release", "released").await;
+    old.check("wait-fenced b", "granted").await;
+    fences.push(old.fence("b").await);
+    old.check("release b", "released").await;
+    assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
+}
+
+async fn ignore_a_record(old: &mut Peer, new: &mut Peer) {
+    old.check("try job", "granted").await;
+    new.check("try job once", "busy").await;
+    old.check("release job", "released").await;
+    new.check("try job once", "granted").await;
+    old.check("try job", "busy").await;
+    new.check("succeed", "released").await;
+    old.check("list job", "").await;
+    old.check("try job", "granted").await;
+    new.check("try job once", "done").await;
+    old.check("release job", "released").await;
+    new.check("try job once", "done").await;
+}
+
+/// Two members hold, the old process waits, and two more wait behind it although the group has room.
+async fn take_turns_with_a_group(old: &mut Peer, [a, b, c]: &mut [Peer; 3], limit: &str) {
+    let join = format!("wait group {limit}");
+    a.check(&join, "granted").await;
+    b.check(&join, "granted").await;
+    old.check("try group", "busy").await;
+    old.check("list group", "group").await;
+    old.send("wait group").await;
+    b.until_queued("group", 1).await;
+    c.send(&join).await;
+    b.until_queued("group", 2).await;
+    a.check("release", "released").await;
+    a.send(&join).await;
+    b.until_queued("group", 3).await;
+    b.check("outlast-ttl", "held").await;
+    old.expect_waiting().await;
+    b.check("release", "released").await;
+
+    old.expect("granted").await;
+    b.check(&format!("try group {limit}"), "busy").await;
+    a.expect_waiting().await;
+    c.expect_waiting().await;
+    old.check("release group", "released").await;
+
+    c.expect("granted").await;
+    a.expect("granted").await;
+    for member in [a, c] {
+        old.check("try group", "busy").await;
+        member.check("release", "released").await;
+    }
+    old.check("try group", "granted").await;
+    old.check("release group", "released").await;
+}
