@@ -31,4 +31,5 @@ jobs:
         with:
           fetch-depth: 0 # `.ci/compat` builds the last release
       - run: bash tests/run.sh --install --no-run
+      - uses: mamba-org/setup-micromamba@v2 # for the newest servers
       - run: bash .ci/nightly
