@@ -1,19 +1,18 @@
 //! [`Schedule`]: which lease is due when.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use super::shared::SharedLease;
 use super::state::{Action, Event};
 use crate::error::LossCause;
+use crate::sync::lock;
 
 /// The leases of a manager, in the order of their next ticks.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     leases: BTreeMap<(Instant, usize), Arc<SharedLease>>,
-    /// The tick of each lease, by its id.
-    ticks: HashMap<usize, Instant>,
 }
 
 /// The leases that need a reaction now.
@@ -27,19 +26,19 @@ impl Schedule {
     /// Adds a lease, and returns when it is due; `None` if it has ended.
     pub(super) fn add(&mut self, lease: &Arc<SharedLease>) -> Option<Instant> {
         let tick = lease.next_tick()?;
-        self.ticks.insert(lease.id, tick);
+        *lock(&lease.scheduled) = Some(tick);
         self.leases.insert((tick, lease.id), Arc::clone(lease));
         Some(tick)
     }
 
-    pub(super) fn remove(&mut self, id: usize) -> Option<Arc<SharedLease>> {
-        let tick = self.ticks.remove(&id)?;
-        self.leases.remove(&(tick, id))
+    pub(super) fn remove(&mut self, lease: &SharedLease) -> Option<Arc<SharedLease>> {
+        let tick = lock(&lease.scheduled).take()?;
+        self.leases.remove(&(tick, lease.id))
     }
 
     /// Moves a lease to its next tick, and returns that. Removes the lease if it has ended.
-    pub(super) fn advance(&mut self, id: usize) -> Option<Instant> {
-        let lease = self.remove(id)?;
+    pub(super) fn advance(&mut self, lease: &SharedLease) -> Option<Instant> {
+        let lease = self.remove(lease)?;
         self.add(&lease)
     }
 
@@ -58,7 +57,7 @@ impl Schedule {
         while let Some(first) = self.leases.first_entry().filter(|first| first.key().0 <= now) {
             let lease = Arc::clone(first.get());
             let action = lease.step(Event::Tick, now);
-            self.advance(lease.id);
+            self.advance(&lease);
             match action {
                 Action::Nothing => {}
                 Action::Renew => due.renewals.push(lease),
@@ -77,7 +76,7 @@ impl Schedule {
             self.leases.iter().take_while(is_soon).map(|(_, lease)| Arc::clone(lease)).collect();
         gathered.retain(|lease| lease.step(Event::Gather { part }, now) == Action::Renew);
         for lease in &gathered {
-            self.advance(lease.id);
+            self.advance(lease);
         }
         renewals.append(&mut gathered);
     }

@@ -63,6 +63,8 @@ pub(crate) struct SharedLease {
     /// Whether other clients were seen waiting for the lock.
     contended: AtomicBool,
     state: Mutex<LeaseState>,
+    /// The tick under which the watchdog's schedule keeps the lease.
+    pub(super) scheduled: Mutex<Option<Instant>>,
     /// Notified when the lease is lost or released.
     ended: Notify,
     /// Notified when the reply to a renewal has arrived; separate, because it need not wake the
@@ -101,6 +103,7 @@ impl SharedLease {
             span: OnceLock::new(),
             contended: contended.into(),
             state: Mutex::new(LeaseState::granted(terms, sent, clock.now(), token.seed())),
+            scheduled: Mutex::default(),
             ended: Notify::new(),
             renewed: Notify::new(),
         }

@@ -97,7 +97,7 @@ fn report_failure(error: &LockError, key: &Key, template: Option<&'static str>, 
     let key = error.key().unwrap_or(key);
     match error {
         LockError::Done { .. } => {
-            tracing::debug!(key = %key.logged(), template, ?waited, "already done")
+            tracing::debug!(key = %key.logged(), template, ?waited, "already done");
         }
         LockError::Busy { holder, retry_after, .. } => {
             let holder = holder.as_deref().map(|holder| display(printable(holder, SHOWN)));

@@ -123,21 +123,26 @@ impl<T: Transport> Sender<T> {
     ///
     /// A request that is still in the queue is withdrawn, unless it is a release; any other runs to its end.
     pub(crate) async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
-        let (shared, at) = (&self.shared, now());
-        match shared.admit(lane, request, at)? {
-            Admitted::Direct(mut direct) => {
+        match &mut self.shared.admit(lane, request)? {
+            Admitted::Direct(direct) => {
                 let reply = poll_fn(|cx| direct.poll(cx)).await?.pop();
-                Ok(Sent { at, reply: reply.ok_or(SendError::NoReply)? })
+                Ok(Sent { at: direct.at, reply: reply.ok_or(SendError::NoReply)? })
             }
-            Admitted::Queued(mut ticket, reply) => {
-                match shared.in_time(at, self.counted(), reply).await {
-                    Ok(reply) => {
-                        ticket.place = None;
-                        reply.unwrap_or(Err(SendError::Closed))
+            Admitted::Queued(ticket, reply) => {
+                let reply = match self.counted() {
+                    // The timer of its batch suffices.
+                    Counted::FromSend if ticket.leaves_next => reply.await,
+                    counted => {
+                        let at = now();
+                        self.shared.progress.note_queued(at);
+                        let reply = Box::pin(self.shared.in_time(at, counted, reply)).await;
+                        reply.map_err(
+                            |error| if ticket.withdraw() { error.unsent() } else { error },
+                        )?
                     }
-                    Err(error) if ticket.withdraw() => Err(error.unsent()),
-                    Err(error) => Err(error),
-                }
+                };
+                ticket.place = None;
+                reply.unwrap_or(Err(SendError::Closed))
             }
         }
     }
@@ -171,7 +176,6 @@ impl<T: Transport> Shared<T> {
         self: &'a Arc<Self>,
         lane: Lane<'a>,
         request: T::Request,
-        at: Instant,
     ) -> Result<Admitted<'a, T>, SendError> {
         let mut state = lock(&self.state);
         if state.is_closed {
@@ -184,20 +188,23 @@ impl<T: Transport> Shared<T> {
         if !state.has_direct && state.in_flight == [0, 0] && state.queue.len() == 0 {
             state.has_direct = true;
             drop(state);
+            let at = now();
             self.progress.resume(at);
             let flight = Some(self.fly(vec![request], at));
-            return Ok(Admitted::Direct(Direct { shared: self, flight }));
+            return Ok(Admitted::Direct(Direct { shared: self, at, flight }));
         }
         let (caller, reply) = oneshot::channel();
         let is_first = !state.queue.has(lane.track());
         let place = state.queue.push(lane, request, caller);
         let place = (!matches!(lane, Lane::Release)).then_some(place);
+        // With a wide margin, because releases may still pass the request.
+        let batches_ahead = state.in_flight[lane.track() as usize] + state.queue.len() / T::BATCH;
+        let leaves_next = batches_ahead < T::IN_FLIGHT / 10;
         drop(state);
-        self.progress.note_queued(at);
         if is_first {
             self.wake.notify_one();
         }
-        Ok(Admitted::Queued(Ticket { shared: self, lane, place }, reply))
+        Ok(Admitted::Queued(Ticket { shared: self, lane, place, leaves_next }, reply))
     }
 
     fn fly(self: &Arc<Self>, batch: Vec<T::Request>, at: Instant) -> Flight<T> {
@@ -225,6 +232,7 @@ impl<T: Transport> Shared<T> {
 /// A request that its caller sends. If the caller goes, the sender's task takes it over.
 struct Direct<'a, T: Transport> {
     shared: &'a Shared<T>,
+    at: Instant,
     flight: Option<Flight<T>>,
 }
 
@@ -254,6 +262,8 @@ struct Ticket<'a, T: Transport> {
     shared: &'a Shared<T>,
     lane: Lane<'a>,
     place: Option<Place>,
+    /// Whether there is room in flight for the request when the task runs next.
+    leaves_next: bool,
 }
 
 impl<T: Transport> Ticket<'_, T> {

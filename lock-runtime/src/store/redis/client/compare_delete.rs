@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use redis::{Cmd, Value};
 
 use super::connection::Connection;
-use super::error::Reply;
+use super::error::{Kind, Reply};
 use super::script::{Call, Script};
-use super::wire::Request;
+use super::wire::{Deletion, Request};
 use crate::store::remote::sender::Lane;
 
 /// A server's own command for this.
@@ -68,7 +68,12 @@ impl CompareDelete {
 impl Connection {
     /// Deletes `key` if it holds `value`; the reply is 1 if it did, else 0. `script` does the same where the server
     /// has no command for this, or refuses it.
-    pub(crate) async fn delete_if_equal(&self, key: &str, value: &[u8], script: &Script) -> Reply {
+    pub(crate) async fn delete_if_equal(
+        &self,
+        key: &str,
+        value: &[u8],
+        script: &'static Script,
+    ) -> Reply {
         let known = &self.state().compare_delete;
         if let Some(command) = known.command(key, value) {
             match self.request(Lane::Release, command).await {
@@ -79,7 +84,16 @@ impl Connection {
                 sent => return Ok(sent?.reply),
             }
         }
-        let call = Call { keys: &[key], args: &[value] };
-        Ok(script.call_as(self, Lane::Release, Request::Delete, call).await?.reply)
+        if !self.is_asking() {
+            match self
+                .submit(Lane::Release, Request::Delete(Deletion::new(key, value, script)))
+                .await
+            {
+                Err(error) if error.kind == Kind::NoScript => {}
+                sent => return Ok(sent?.reply),
+            }
+        }
+        let command = script.in_full(Call { keys: &[key], args: &[value] });
+        Ok(self.request(Lane::Release, command).await?.reply)
     }
 }

@@ -65,16 +65,22 @@ impl Connection {
         lane: Lane<'_>,
         command: Cmd,
     ) -> impl Future<Output = Result<Sent<Value>, ClientError>> {
-        self.request_as(lane, Request::Command, command)
+        self.submit(
+            lane,
+            if self.asking { Request::Asking(command) } else { Request::Command(command) },
+        )
     }
 
-    pub(super) async fn request_as(
+    /// Whether commands are for a slot that is still being moved to this server.
+    pub(super) fn is_asking(&self) -> bool {
+        self.asking
+    }
+
+    pub(super) async fn submit(
         &self,
         lane: Lane<'_>,
-        kind: fn(Cmd) -> Request,
-        command: Cmd,
+        request: Request,
     ) -> Result<Sent<Value>, ClientError> {
-        let request = if self.asking { Request::Asking(command) } else { kind(command) };
         let Sent { at, reply } = self.shared.sender.send(lane, request).await?;
         Ok(Sent { at, reply: self.check(reply?)? })
     }

@@ -9,7 +9,6 @@ use super::connection::Connection;
 use super::error::{ClientError, Kind, Reply};
 use super::replication::Written;
 use super::state::State;
-use super::wire::Request;
 use crate::store::remote::sender::{Lane, Sent};
 
 /// A script. Each call passes all keys that it uses.
@@ -32,23 +31,13 @@ impl Script {
     }
 
     /// Runs the script.
-    pub(crate) fn call(
+    pub(crate) async fn call(
         &self,
         connection: &Connection,
         lane: Lane<'_>,
-        call: Call<'_>,
-    ) -> impl Future<Output = Result<Sent<Value>, ClientError>> {
-        self.call_as(connection, lane, Request::Command, call)
-    }
-
-    pub(super) async fn call_as(
-        &self,
-        connection: &Connection,
-        lane: Lane<'_>,
-        kind: fn(Cmd) -> Request,
         call: Call<'_>,
     ) -> Result<Sent<Value>, ClientError> {
-        match connection.request_as(lane, kind, self.command(connection, call)).await {
+        match connection.request(lane, self.command(connection, call)).await {
             Err(error) if error.kind == Kind::NoScript => {
                 Box::pin(connection.request(lane, self.in_full(call))).await
             }
@@ -116,7 +105,8 @@ impl Script {
 }
 
 fn command(head: [&str; 2], Call { keys, args }: Call<'_>) -> Cmd {
-    let mut command = Cmd::with_capacity(3 + keys.len() + args.len(), 256);
+    let mut command =
+        Cmd::with_capacity(3 + keys.len() + args.len(), 256 + 64 * keys.len().saturating_sub(1));
     command.arg(&head).arg(keys.len()).arg(keys).arg(args);
     command
 }

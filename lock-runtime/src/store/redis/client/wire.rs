@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Arg, Cmd, Pipeline, RedisResult, Value};
+use redis::{Cmd, Pipeline, RedisResult, Value};
 
 use super::error::{ClientError, Kind, Reply};
 use super::script::Script;
@@ -19,9 +19,37 @@ pub(super) enum Request {
     Asking(Cmd),
     /// Commands that stay together; their replies form an array.
     Commands(Vec<Cmd>),
-    /// A script that compares and deletes, with the key and the value as its last arguments. On a server without
-    /// shards, one script replaces all of these in a batch.
-    Delete(Cmd),
+    /// On a server without shards, one script does all deletions of a batch.
+    Delete(Deletion),
+}
+
+/// The deletion of a key if it holds a value.
+pub(super) struct Deletion {
+    key_and_value: Box<[u8]>,
+    key_length: usize,
+    /// Does this deletion alone.
+    script: &'static Script,
+}
+
+impl Deletion {
+    pub(super) fn new(key: &str, value: &[u8], script: &'static Script) -> Self {
+        Self {
+            key_and_value: [key.as_bytes(), value].concat().into(),
+            key_length: key.len(),
+            script,
+        }
+    }
+
+    fn parts(&self) -> (&[u8], &[u8]) {
+        self.key_and_value.split_at(self.key_length)
+    }
+
+    fn command(&self, state: &State) -> Cmd {
+        let ((key, value), [name, script]) = (self.parts(), self.script.head(state));
+        let mut command = Cmd::with_capacity(5, 64 + self.key_and_value.len());
+        command.arg(name).arg(script).arg("1").arg(key).arg(value);
+        command
+    }
 }
 
 /// Where the reply to a request is among those of its pipeline.
@@ -49,10 +77,12 @@ impl Transport for Wire {
 
     async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
         let mut multiplexed = self.multiplexed.clone();
-        if let [Request::Command(command) | Request::Delete(command)] = &batch[..] {
-            return vec![self.note(multiplexed.send_packed_command(command).await)];
-        }
-        Box::pin(self.send_pipeline(multiplexed, batch)).await
+        let command = match &batch[..] {
+            [Request::Command(command)] => command,
+            [Request::Delete(deletion)] => &deletion.command(&self.state),
+            _ => return Box::pin(self.send_pipeline(multiplexed, batch)).await,
+        };
+        vec![self.note(multiplexed.send_packed_command(command).await)]
     }
 }
 
@@ -64,15 +94,18 @@ impl Wire {
     ) -> Vec<Reply> {
         let mut pipeline = Pipeline::with_capacity(batch.len());
         let is_merged = self.delete_all(&batch).map(|all| pipeline.add_command(all)).is_some();
-        let sources: Vec<_> =
-            batch.into_iter().map(|request| request.add_to(&mut pipeline, is_merged)).collect();
+        let sources: Vec<_> = batch
+            .into_iter()
+            .map(|request| request.add_to(&mut pipeline, &self.state, is_merged))
+            .collect();
         let replies = multiplexed.send_packed_commands(&pipeline, 0, pipeline.len()).await;
         let mut replies = match self.note(replies) {
             Ok(replies) => replies.into_iter(),
             Err(error) => return vec![Err(error); sources.len()],
         };
         let deleted = if is_merged { self.deleted(replies.next()) } else { Ok(Vec::new()) };
-        let mut deleted = deleted.map(Vec::into_iter);
+        let mut deleted = deleted
+            .map(|digits| digits.into_iter().map(|digit| Value::Int((digit == b'1').into())));
         let reply = |source| {
             let reply = match source {
                 Source::Next => replies.next(),
@@ -103,9 +136,9 @@ impl Wire {
     }
 
     /// Reads the reply to [`delete_all`](Self::delete_all).
-    fn deleted(&self, reply: Option<Value>) -> Result<Vec<Value>, ClientError> {
+    fn deleted(&self, reply: Option<Value>) -> Result<Vec<u8>, ClientError> {
         let error = match reply.unwrap_or(Value::Nil).extract_error() {
-            Ok(Value::Array(replies)) => return Ok(replies),
+            Ok(Value::BulkString(digits)) => return Ok(digits),
             Ok(other) => ClientError::unexpected(&other),
             Err(error) => self.state.note_error(&error),
         };
@@ -126,19 +159,19 @@ impl Wire {
 impl Request {
     /// The key and the value, if this compares and deletes.
     fn deletion(&self) -> Option<(&[u8], &[u8])> {
-        let Self::Delete(command) = self else { return None };
-        let mut args = command.args_iter();
-        match (args.nth(args.len().checked_sub(2)?)?, args.next()?) {
-            (Arg::Simple(key), Arg::Simple(value)) => Some((key, value)),
-            _ => None,
-        }
+        let Self::Delete(deletion) = self else { return None };
+        Some(deletion.parts())
     }
 
     /// Adds the commands to a pipeline, except a deletion that `is_merged` with others.
-    fn add_to(self, pipeline: &mut Pipeline, is_merged: bool) -> Source {
+    fn add_to(self, pipeline: &mut Pipeline, state: &State, is_merged: bool) -> Source {
         match self {
             Self::Delete(_) if is_merged => Source::DeleteAll,
-            Self::Command(command) | Self::Delete(command) => {
+            Self::Delete(deletion) => {
+                pipeline.add_command(deletion.command(state));
+                Source::Next
+            }
+            Self::Command(command) => {
                 pipeline.add_command(command);
                 Source::Next
             }

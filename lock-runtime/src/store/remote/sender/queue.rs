@@ -1,6 +1,7 @@
 //! [`Queue`]: the requests that wait for a connection, by [`Lane`] and then by arrival.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::ops::Range;
 
 use crate::store::footprint::Footprint;
 
@@ -46,43 +47,67 @@ impl Lane<'_> {
     }
 }
 
-/// Where a request is in the queue.
+/// Where a request is in the queue: its line, and the number of its arrival there.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place(Track, Rank);
-
-/// Whether a request lets releases pass, and the number of its arrival.
-type Rank = (bool, u64);
+pub(super) struct Place(usize, u64);
 
 /// Requests `R`, each with its caller `C`.
 pub(super) struct Queue<R, C> {
-    tracks: [BTreeMap<Rank, (R, C)>; 2],
+    /// Renewals, releases, and all others. A withdrawn request leaves a gap, but never at the front.
+    lines: [VecDeque<Entry<R, C>>; 3],
+    len: usize,
     arrivals: u64,
+}
+
+type Entry<R, C> = (u64, Option<(R, C)>);
+
+impl Track {
+    /// Its lines, in the order of their priority.
+    fn lines(self) -> Range<usize> {
+        match self {
+            Self::Renewals => 0..1,
+            Self::Common => 1..3,
+        }
+    }
 }
 
 impl<R, C> Default for Queue<R, C> {
     fn default() -> Self {
-        Self { tracks: Default::default(), arrivals: 0 }
+        Self { lines: Default::default(), len: 0, arrivals: 0 }
     }
 }
 
 impl<R, C> Queue<R, C> {
     pub(super) fn len(&self) -> usize {
-        self.tracks.iter().map(BTreeMap::len).sum()
+        self.len
     }
 
     pub(super) fn has(&self, track: Track) -> bool {
-        !self.tracks[track as usize].is_empty()
+        self.lines[track.lines()].iter().any(|line| !line.is_empty())
     }
 
     pub(super) fn push(&mut self, lane: Lane<'_>, request: R, caller: C) -> Place {
+        let line = match lane {
+            Lane::Renewal => 0,
+            Lane::Release => 1,
+            Lane::Acquire(_) | Lane::Other => 2,
+        };
+        self.len += 1;
         self.arrivals += 1;
-        let rank = (!matches!(lane, Lane::Release), self.arrivals);
-        self.tracks[lane.track() as usize].insert(rank, (request, caller));
-        Place(lane.track(), rank)
+        self.lines[line].push_back((self.arrivals, Some((request, caller))));
+        Place(line, self.arrivals)
     }
 
-    pub(super) fn remove(&mut self, Place(track, rank): Place) -> Option<(R, C)> {
-        self.tracks[track as usize].remove(&rank)
+    pub(super) fn remove(&mut self, Place(line, arrival): Place) -> Option<(R, C)> {
+        let line = &mut self.lines[line];
+        let index = line.binary_search_by_key(&arrival, |(arrival, _)| *arrival).ok()?;
+        let entry = line[index].1.take()?;
+        self.len -= 1;
+        if line.len() > 2 * self.len {
+            line.retain(|(_, entry)| entry.is_some());
+        }
+        trim(line);
+        Some(entry)
     }
 
     /// Takes the first request of a track, and those behind it that may join it, up to `most`.
@@ -92,17 +117,29 @@ impl<R, C> Queue<R, C> {
         most: usize,
         joins: impl Fn(&[R], &R) -> bool,
     ) -> (Vec<R>, Vec<C>) {
-        let waiting = &mut self.tracks[track as usize];
-        let size = most.min(waiting.len());
+        let size = most.min(self.len);
         let (mut batch, mut callers) = (Vec::with_capacity(size), Vec::with_capacity(size));
+        let lines = &mut self.lines[track.lines()];
         while batch.len() < most
-            && let Some(next) = waiting.first_entry()
-            && (batch.is_empty() || joins(&batch, &next.get().0))
+            && let Some(line) = lines.iter_mut().find(|line| !line.is_empty())
+            && let Some((request, caller)) =
+                line[0].1.take_if(|(next, _)| batch.is_empty() || joins(&batch, next))
         {
-            let (request, caller) = next.remove();
             batch.push(request);
             callers.push(caller);
+            trim(line);
         }
+        self.len -= batch.len();
         (batch, callers)
+    }
+}
+
+/// Removes the gaps at the front of a line, and returns the memory of a burst.
+fn trim<R, C>(line: &mut VecDeque<Entry<R, C>>) {
+    while line.front().is_some_and(|(_, entry)| entry.is_none()) {
+        line.pop_front();
+    }
+    if line.is_empty() {
+        line.shrink_to(256);
     }
 }
