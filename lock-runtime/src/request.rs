@@ -4,6 +4,8 @@ mod attempts;
 mod keys;
 mod once;
 mod options;
+#[cfg(all(test, feature = "test-util"))]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -31,11 +31,16 @@ impl Token {
     ///
     /// [`StoreError::Refused`] when the operating system cannot provide random bits.
     pub fn random() -> Result<Self, StoreError> {
+        Self::random_in(process::id())
+    }
+
+    /// The same for a caller that knows the process id, which saves a system call.
+    pub(crate) fn random_in(pid: u32) -> Result<Self, StoreError> {
         let mut bits = [0; RANDOM];
         getrandom::fill(&mut bits).map_err(|error| StoreError::Refused(error.into()))?;
         // `Uuid::new_v4` would panic where this returns an error.
         let uuid = uuid::Builder::from_random_bytes(bits).into_uuid();
-        Ok(Self::from_bits(process(), uuid.into_bytes()))
+        Ok(Self::from_bits(process(pid), uuid.into_bytes()))
     }
 
     fn from_bits(process: [u8; PROCESS], bits: [u8; RANDOM]) -> Self {
@@ -64,7 +69,8 @@ impl Token {
 
     /// A number that differs from token to token, as a seed for jitter.
     pub(crate) fn seed(&self) -> u64 {
-        self.0.iter().fold(0, |seed, &digit| seed.rotate_left(5) ^ u64::from(digit))
+        let (_, words) = self.0.as_rchunks();
+        words.iter().fold(0, |seed, &word| seed.rotate_left(5) ^ u64::from_le_bytes(word))
     }
 
     /// The token as the store keeps it.
@@ -103,7 +109,7 @@ pub(crate) fn connection_name_of(token: &str) -> Option<String> {
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) fn connection_name() -> String {
     let mut digits = [0; 2 * PROCESS];
-    write_hex(&mut digits, &process());
+    write_hex(&mut digits, &process(process::id()));
     format!("lock-runtime:{}", String::from_utf8_lossy(&digits))
 }
 
@@ -123,14 +129,14 @@ pub(crate) fn process_label() -> String {
 /// The name of this process: random, because many containers have the same process ids, and combined with
 /// the process id, because a forked child has the same random part. It is neither secret nor unique, so
 /// zeros suffice without randomness: each token has its own bits.
-fn process() -> [u8; PROCESS] {
+fn process(pid: u32) -> [u8; PROCESS] {
     static RANDOM_PART: OnceLock<[u8; PROCESS]> = OnceLock::new();
     let mut name = *RANDOM_PART.get_or_init(|| {
         let mut bits = [0; PROCESS];
         let _ = getrandom::fill(&mut bits);
         bits
     });
-    name.iter_mut().zip(process::id().to_be_bytes()).for_each(|(byte, id)| *byte ^= id);
+    name.iter_mut().zip(pid.to_be_bytes()).for_each(|(byte, id)| *byte ^= id);
     name
 }
 

@@ -45,6 +45,11 @@ impl Watchdog {
         self.0.is_inherited()
     }
 
+    /// The id of the process that created the manager.
+    pub(crate) fn process(&self) -> u32 {
+        self.0.process
+    }
+
     /// The clock of the leases.
     pub(crate) fn clock(&self) -> Clock {
         self.0.clock

@@ -202,7 +202,8 @@ impl Attempts<'_> {
     async fn attempt(&self, earlier: u32) -> Result<Attempted, LockError> {
         let Self { manager, key, spec, started, wait_until } = *self;
         // Each attempt has its own token, because an abandoned request may still arrive.
-        let token = Token::random().map_err(|error| self.failed(error))?;
+        let token =
+            Token::random_in(manager.watchdog().process()).map_err(|error| self.failed(error))?;
         let mut claim =
             Claim::new(key.clone(), token, spec.terms.ttl, wait_until, self.max_outage());
         (claim.attempt, claim.fenced, claim.limit) = (earlier, spec.fenced, spec.limit);

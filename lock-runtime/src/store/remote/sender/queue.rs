@@ -119,9 +119,9 @@ impl<R, C> Queue<R, C> {
     ) -> (Vec<R>, Vec<C>) {
         let size = most.min(self.len);
         let (mut batch, mut callers) = (Vec::with_capacity(size), Vec::with_capacity(size));
-        let lines = &mut self.lines[track.lines()];
+        let waiting = &mut self.lines[track.lines()];
         while batch.len() < most
-            && let Some(line) = lines.iter_mut().find(|line| !line.is_empty())
+            && let Some(line) = waiting.iter_mut().find(|line| !line.is_empty())
             && let Some((request, caller)) =
                 line[0].1.take_if(|(next, _)| batch.is_empty() || joins(&batch, next))
         {

@@ -111,7 +111,7 @@ async fn limits_the_time_in_the_queue() {
 #[tokio::test(start_paused = true)]
 async fn refuses_acquires_but_no_releases_when_full() {
     let sender = sender(SLOW);
-    let admit = |lane| sender.shared.admit(lane, 0, now());
+    let admit = |lane| sender.shared.admit(lane, 0);
     let _waiting: Vec<_> = (0..=MAX_QUEUED).map(|_| admit(Lane::Other).ok().unwrap()).collect();
     assert_eq!(admit(Lane::Other).err(), Some(SendError::QueueFull(MAX_QUEUED)));
     assert!(admit(Lane::Release).is_ok() && admit(Lane::Renewal).is_ok());
@@ -136,4 +136,16 @@ async fn sends_a_dropped_release_behind_its_acquire() {
     assert!(sender.send(Lane::Release, 2).now_or_never().is_none());
     sender.send(Lane::Other, 3).await.unwrap();
     assert_eq!(batches(&sender).concat(), [1, 2, 3]);
+}
+
+#[test]
+fn keeps_the_order_around_withdrawn_requests() {
+    let mut queue = Queue::default();
+    let places: Vec<_> = (0..10).map(|n| queue.push(Lane::Other, n, ())).collect();
+    for n in [4, 0, 1, 9, 5, 6, 7] {
+        assert_eq!(queue.remove(places[n]), Some((n, ())));
+        assert_eq!(queue.remove(places[n]), None);
+    }
+    assert_eq!(queue.take(Track::Common, 10, |_, _| true).0, [2, 3, 8]);
+    assert!(queue.len() == 0 && !queue.has(Track::Common));
 }

@@ -1,0 +1,122 @@
+//! Several keys and `once` over time, on a made-up clock.
+
+use std::future::pending;
+
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::error::{LossCause, Step};
+use crate::testing::TestStore;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Awaits a request while another client holds `b` for ten seconds. Runs `meanwhile` after five.
+async fn behind_b(store: &TestStore, request: LockRequest, meanwhile: impl FnOnce()) -> LockGuard {
+    let rival = store.peer().manager().lock("b").await.unwrap();
+    let release = async {
+        sleep(SECOND * 5).await;
+        meanwhile();
+        sleep(SECOND * 5).await;
+        rival.release().await.unwrap();
+    };
+    tokio::join!(request.ttl(SECOND).wait(SECOND * 20), release).0.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn counts_max_hold_from_the_last_key() {
+    let store = TestStore::new();
+    let request = store.manager().lock_all(["b", "a"]).max_hold(SECOND / 10);
+    let guard = behind_b(&store, request, || store.assert_locked("a")).await;
+    let began = Instant::now();
+    assert_eq!(guard.lost().await, LossCause::MaxHold);
+    assert_eq!(began.elapsed(), SECOND / 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn counts_an_unrenewed_ttl_from_the_last_key() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    let guard = behind_b(&store, locks.lock_all(["a", "b"]).renew(false), || {}).await;
+    assert_eq!(locks.stats().lost, 0);
+    let began = Instant::now();
+    let lost = guard.run(pending::<()>()).await;
+    assert!(matches!(lost, Err(LockError::Lost { cause: LossCause::Expired, .. })));
+    assert!((SECOND * 9 / 10..SECOND).contains(&began.elapsed()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn begins_again_after_a_loss_during_the_wait() {
+    let store = TestStore::new();
+    let request = store.manager().lock_all(["a", "b"]);
+    let guard = behind_b(&store, request, || store.take_away("a")).await;
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn applies_min_hold_only_if_the_hold_began() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    let both = || locks.lock_all(["a", "b"]).min_hold(SECOND);
+    let rival = locks.lock("b").await.unwrap();
+    assert!(both().await.unwrap_err().is_busy());
+    store.assert_free("a");
+    rival.release().await.unwrap();
+    both().await.unwrap().release().await.unwrap();
+    store.assert_locked("a");
+    store.assert_locked("b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn checks_re_entry_for_each_key() {
+    let locks = LockManager::in_memory();
+    let guard = locks.lock_all(["b", "c"]).await.unwrap();
+    let inner = guard.run(locks.lock_all(["a", "c"]).into_future()).await.unwrap();
+    assert!(matches!(inner, Err(LockError::AlreadyHeld { key }) if key.as_str() == "c"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn finds_fences_by_keys_without_the_prefix() {
+    let locks = LockManager::builder().key_prefix("shop:").store(TestStore::new());
+    let guard = locks.lock_all(["a", "b"]).fenced().await.unwrap();
+    assert!(guard.fence_of("b").is_some());
+    assert_eq!((guard.fence_of("c"), guard.fence(), guard.lease().try_fence()), (None, None, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn keeps_the_lock_until_the_record_is_written() {
+    let store = TestStore::new();
+    let guard = store.manager().lock("a").once(SECOND * 60).await.unwrap();
+    guard.mark_done();
+    store.disconnect();
+    assert!(matches!(
+        guard.release().await,
+        Err(LockError::Unavailable { step: Step::Record, .. })
+    ));
+    let duplicate = store.peer().manager().lock("a").once(SECOND * 60).wait(SECOND * 20);
+    let recover = async {
+        sleep(SECOND * 5).await;
+        store.reconnect();
+    };
+    assert!(tokio::join!(duplicate, recover).0.unwrap_err().is_done());
+    store.assert_free("a");
+}
+
+#[tokio::test]
+async fn refuses_options_that_contradict_each_other() {
+    let locks = LockManager::in_memory();
+    for (request, expected) in [
+        (locks.lock("a").permits(0), "between 1 and 1000000"),
+        (locks.lock("a").permits(2).fenced(), "`fenced` needs a single holder"),
+        (locks.lock("a").shared().min_hold(SECOND), "`min_hold` needs a single holder"),
+        (locks.lock("a").shared().once(SECOND), "`once` needs a single holder"),
+        (locks.lock_all(["a"]).once(SECOND), "`once` needs a single key"),
+        (locks.lock("a").once(Duration::ZERO), "records nothing"),
+        (locks.lock("a").once(Duration::MAX), "longer than 400 days"),
+    ] {
+        let error = request.await.unwrap_err();
+        assert!(
+            matches!(&error, LockError::InvalidOption { reason, .. } if reason.contains(expected)),
+            "{error}"
+        );
+    }
+}
