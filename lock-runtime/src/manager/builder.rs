@@ -181,7 +181,7 @@ impl Builder {
     /// ```
     #[cfg(feature = "postgres")]
     pub fn notifications(mut self, url: impl Into<String>) -> Self {
-        self.options.postgres.notifications = Some(url.into());
+        self.options.postgres.notifications = Some(url::trim(&url.into()).to_owned());
         self
     }
 

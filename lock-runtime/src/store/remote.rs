@@ -1,7 +1,6 @@
 //! What all stores with servers share: one connection for each runtime, and work that does not depend on
 //! one caller.
 
-#[cfg(any(feature = "redis", feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;

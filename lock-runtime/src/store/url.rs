@@ -75,7 +75,7 @@ const SCHEMES: &[Scheme] = &[
 ///
 /// [`LockError::NotConfigured`] for a URL that cannot be used.
 pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    let (name, rest) = url.trim().split_once(':').unwrap_or_default();
+    let (name, rest) = trim(url).split_once(':').unwrap_or_default();
     let name = name.to_ascii_lowercase();
     let is_word = name.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '+' | '-'));
     let has_host = rest.starts_with("//") || name == "memory";
@@ -84,9 +84,9 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
         return Err(LockError::not_configured(format!("the URL has no scheme; {help}")));
     }
     let Some(scheme) = SCHEMES.iter().find(|scheme| scheme.name == name) else {
-        let help = "use redis://, redis-sentinel://, redis-cluster://, redlock:// (with TLS: \
-                    rediss://, rediss-sentinel://, rediss-cluster://, redlocks://), \
-                    redis+unix://, postgres://, etcd://, zookeeper:// or memory://";
+        let help = "use redis://, redis-sentinel://, redis-cluster://, redlock://, etcd:// (with TLS: \
+                    rediss://, rediss-sentinel://, rediss-cluster://, redlocks://, etcds://), \
+                    redis+unix://, postgres://, zookeeper:// or memory://";
         return Err(LockError::not_configured(format!("unknown URL scheme {name}://; {help}")));
     };
     let Some(open) = scheme.open else {
@@ -104,6 +104,13 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
     let store = open(&format!("{name}:{rest}"), options)?;
     options.warn_about_ignored(scheme.family());
     Ok(store)
+}
+
+/// Removes white space around a URL, and the quotes that some readers of `.env` files leave.
+pub(crate) fn trim(url: &str) -> &str {
+    let url = url.trim();
+    let inside = |quote| url.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or(inside('\'')).unwrap_or(url)
 }
 
 #[cfg_attr(
@@ -139,7 +146,7 @@ mod tests {
             assert!(error.contains(problem), "{url}: {error}");
             assert!(!error.contains("hunter2"), "{error}");
         }
-        for url in ["memory://", "MEMORY://", " memory://\n"] {
+        for url in ["memory://", "MEMORY://", " memory://\n", "'memory://'", "\"memory://\"\n"] {
             assert!(open(url, &options).is_ok(), "{url:?}");
         }
     }

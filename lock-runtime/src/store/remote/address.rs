@@ -1,33 +1,106 @@
 //! The parts of URLs that name servers.
 
-use std::net::{IpAddr, Ipv6Addr};
+#[cfg(any(feature = "redis", feature = "etcd", feature = "zookeeper"))]
+use std::net::IpAddr;
 
 use percent_encoding::percent_decode_str;
 
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use super::authority;
 
-/// Parses a host, with or without a port.
-pub(crate) fn host_and_port(text: &str, default_port: u16) -> Result<(String, u16), &'static str> {
-    let (host, port) = match text.strip_prefix('[').and_then(|text| text.split_once(']')) {
-        Some((host, port)) if host.parse::<Ipv6Addr>().is_ok() => (host, port),
-        _ => text.split_at(text.find(':').unwrap_or(text.len())),
-    };
-    let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-    let is_valid = match host.parse::<IpAddr>() {
-        Ok(address) => !address.is_unspecified(),
-        Err(_) => host.chars().all(is_in_name),
-    };
-    if host.is_empty() || !is_valid {
-        return Err(if host.is_empty() { "it has an empty host" } else { "invalid host" });
+/// The parts of `scheme://user:password@host:port,host:port/path?query`, still encoded. Missing ones are empty.
+///
+/// Errors quote none of them: after an unencoded delimiter in a password, any part may be the rest of it.
+pub(crate) struct UrlParts<'a> {
+    pub(crate) user: &'a str,
+    pub(crate) password: Option<&'a str>,
+    pub(crate) hosts: &'a str,
+    /// With its leading slash.
+    pub(crate) path: &'a str,
+    pub(crate) query: &'a str,
+}
+
+impl<'a> UrlParts<'a> {
+    pub(crate) fn split(url: &'a str) -> Result<Self, &'static str> {
+        let (_, rest) = url.split_once("://").ok_or("it has no scheme")?;
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        // The path of a socket may contain an `@`.
+        let is_login = |text: &str| !authority.is_empty() || text.contains(':');
+        if path.rsplit_once('@').is_some_and(|(before, _)| is_login(before)) {
+            return Err("`/` comes before the `@`");
+        }
+        let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (user, password) = login.split_once(':').unzip();
+        Ok(Self { user: user.unwrap_or(login), password, hosts, path, query })
     }
-    let port = match port.strip_prefix(':') {
-        None if !port.is_empty() => None,
-        None | Some("") => Some(default_port),
-        Some(port) if port.starts_with('+') => None,
-        Some(port) => port.parse().ok(),
-    };
-    Ok((host.to_owned(), port.ok_or("invalid port")?))
+
+    /// Returns each host, without brackets, and its port.
+    pub(crate) fn hosts(&self) -> Result<Vec<(&'a str, Option<u16>)>, &'static str> {
+        let split = |text: &'a str| {
+            let bracketed = text.strip_prefix('[').and_then(|text| text.split_once(']'));
+            let (host, rest) =
+                bracketed.unwrap_or_else(|| text.split_at(text.find(':').unwrap_or(text.len())));
+            match rest.strip_prefix(':') {
+                None if !rest.is_empty() => Err("invalid port"),
+                text => Ok((host, port(text.unwrap_or_default())?)),
+            }
+        };
+        self.hosts.split(',').map(str::trim).map(split).collect()
+    }
+
+    /// Returns the hosts and their ports, if each is a name or an IP address.
+    #[cfg(any(feature = "redis", feature = "etcd", feature = "zookeeper"))]
+    pub(crate) fn servers(&self, default_port: u16) -> Result<Vec<(String, u16)>, &'static str> {
+        let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
+        let server = |(host, port): (&str, Option<u16>)| match host.parse::<IpAddr>() {
+            _ if host.is_empty() => Err("it has an empty host"),
+            Ok(address) if address.is_unspecified() => Err("invalid host"),
+            Err(_) if !host.chars().all(is_in_name) => Err("invalid host"),
+            _ => Ok((host.to_owned(), port.unwrap_or(default_port))),
+        };
+        self.hosts()?.into_iter().map(server).collect()
+    }
+
+    /// Returns the decoded options in their order. `help` follows the error about one that is not `known`.
+    #[cfg(any(feature = "redis", feature = "postgres"))]
+    pub(crate) fn options(
+        &self,
+        known: &[&'static str],
+        help: &str,
+    ) -> Result<Vec<(&'static str, String)>, String> {
+        let mut options: Vec<(&str, _)> = Vec::new();
+        for option in self.query.split('&').filter(|option| !option.is_empty()) {
+            let (name, value) = option.split_once('=').unwrap_or((option, ""));
+            let name = decode(name)?;
+            if let Some(known) = known.iter().find(|known| **known == name) {
+                options.push((*known, decode(value)?));
+            } else if self.query.contains('@') {
+                return Err("`?` comes before the `@`, or an option is unknown".into());
+            } else {
+                let is_word = name.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
+                let may_be_secret = options.iter().any(|(earlier, _)| earlier.contains("pass"));
+                let name = if is_word && !may_be_secret { &format!(" `{name}`") } else { "" };
+                return Err(format!("unknown option{name}: {help}"));
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// Describes the problem of a URL, and the form that should follow its `://`.
+pub(crate) fn explain(url: &str, problem: &str, form: &str) -> String {
+    let scheme = url.split(':').next().unwrap_or_default();
+    let encode = ", with special characters of user and password percent-encoded (`%23` for `#`)";
+    let encode = if url.contains('@') { encode } else { "" };
+    format!(
+        "the {scheme}:// URL cannot be used ({problem}); use the form {scheme}://{form}{encode}"
+    )
+}
+
+/// Parses a port, which may be empty.
+pub(crate) fn port(text: &str) -> Result<Option<u16>, &'static str> {
+    (!text.is_empty()).then(|| text.parse().map_err(|_| "invalid port")).transpose()
 }
 
 /// Decodes `%41`. A `%` without two hexadecimal digits stands for itself.
@@ -50,34 +123,22 @@ pub(crate) struct Group {
 impl Group {
     /// Parses a URL, or describes what is wrong with it, without any part of a login.
     pub(crate) fn parse(url: &str, default_port: u16) -> Result<Self, String> {
-        let (scheme, rest) = url.split_once("://").unwrap_or_default();
-        Self::parts(rest, default_port).map_err(|problem| {
-            format!(
-                "the {scheme}:// URL cannot be used ({problem}); use the form \
-                 {scheme}://user:password@host:{default_port},host:{default_port}/prefix, with special \
-                 characters of user and password percent-encoded (`%23` for `#`)"
-            )
-        })
+        let form = format!("user:password@host:{default_port},host:{default_port}/prefix");
+        Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))
     }
 
-    fn parts(text: &str, default_port: u16) -> Result<Self, String> {
-        let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
-        if path.contains('@') {
-            return Err("`/` comes before the `@`".to_owned());
-        }
-        if text.contains(['?', '#']) {
+    fn read(url: &str, default_port: u16) -> Result<Self, String> {
+        let parts = UrlParts::split(url)?;
+        if !parts.query.is_empty() || url.contains('#') {
             return Err("it contains a `?` or a `#`".to_owned());
         }
-        let (login, hosts) = match authority.rsplit_once('@') {
-            None => (None, authority),
-            Some((login, hosts)) => {
-                let (user, password) = login.split_once(':').ok_or("there is no password")?;
-                (Some((decode(user)?, decode(password)?)), hosts)
-            }
+        let login = match (parts.user, parts.password) {
+            ("", None) => None,
+            (_, None) => return Err("there is no password".to_owned()),
+            (user, Some(password)) => Some((decode(user)?, decode(password)?)),
         };
-        let hosts = hosts.split(',').map(|host| host_and_port(host, default_port));
-        let hosts = hosts.collect::<Result<_, _>>()?;
-        Ok(Self { login, hosts, path: decode(path.trim_matches('/'))? })
+        let path = decode(parts.path.trim_matches('/'))?;
+        Ok(Self { login, hosts: parts.servers(default_port)?, path })
     }
 
     /// The hosts and their ports.
@@ -100,7 +161,7 @@ mod tests {
 
     #[test]
     fn reads_the_members_of_a_group() {
-        let group = Group::parse("etcd://app:a%2Fb@a,[::1]:2/locks/", 2379).unwrap();
+        let group = Group::parse("etcd://app:a%2Fb@a, [::1]:2/locks/", 2379).unwrap();
         assert_eq!(group.name("etcd"), "etcd://a:2379,[::1]:2/locks");
         assert_eq!(group.login, Some(("app".to_owned(), "a/b".to_owned())));
         for (url, problem) in [

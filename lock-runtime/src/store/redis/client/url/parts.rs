@@ -6,27 +6,17 @@ use redis::{
     ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, ProtocolVersion, RedisConnectionInfo,
 };
 
-use crate::store::remote::address::{decode, host_and_port};
+use crate::store::remote::address::{UrlParts, decode, explain};
 
 const PORT: u16 = 6_379;
 const SENTINEL_PORT: u16 = 26_379;
 
 /// Parses a URL and reads what is needed. An error describes the URL as it should be.
 pub(super) fn read<T>(url: &str, read: impl Fn(&Url) -> Result<T, String>) -> Result<T, String> {
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let (scheme, _) = url.split_once("://").unwrap_or_default();
     let kind = Kind::of(scheme);
-    Url::parse(scheme, kind, rest).and_then(|url| read(&url)).map_err(|problem| {
-        let encode = if rest.contains('@') {
-            ", with special characters of user and password percent-encoded (`%23` for `#`)"
-        } else {
-            ""
-        };
-        let example = kind.example();
-        format!(
-            "the {scheme}:// URL cannot be used ({problem}); \
-             use the form {scheme}://{example}{encode}"
-        )
-    })
+    let read = Url::parse(scheme, kind, url).and_then(|url| read(&url));
+    read.map_err(|problem| explain(url, &problem, kind.example()))
 }
 
 /// What a URL leads to.
@@ -82,39 +72,35 @@ pub(super) struct Url {
 }
 
 impl Url {
-    /// Parses what follows the `://`, or describes what is wrong.
+    /// Parses a URL, or describes what is wrong.
     fn parse(scheme: &str, kind: Kind, text: &str) -> Result<Self, String> {
         let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
-        let (text, query) = text.split_once('?').unwrap_or((text, ""));
-        let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+        if fragment.contains('@') {
+            return Err("`#` comes before the `@`".into());
+        }
+        let parts = UrlParts::split(text)?;
+        let (user, password, path) = (parts.user, parts.password.unwrap_or_default(), parts.path);
         let is_socket = kind == Kind::Socket;
         // The path is shown in errors and logs.
         if path.contains("pass=") || path.contains("password=") {
             return Err("there is no `?` before the options".into());
-        }
-        let has_login =
-            path.rsplit_once('@').is_some_and(|(login, _)| !is_socket || login.contains(':'));
-        if fragment.contains('@') || has_login {
-            // What is taken for a path is the rest of a password.
-            return Err("`/`, `?` or `#` comes before the `@`".into());
         }
         let is_encrypted = matches!(scheme, "redlocks" | "valkeys") || scheme.starts_with("rediss");
         let insecure = is_encrypted && fragment == "insecure";
         if !insecure && !fragment.is_empty() {
             return Err("it contains a `#`".into());
         }
-        let (user, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let whole_login = [user, password].concat();
         let addresses = match kind {
-            Kind::Socket if authority.is_empty() && path.len() > 1 => {
+            Kind::Socket if whole_login.is_empty() && parts.hosts.is_empty() && path.len() > 1 => {
                 vec![ConnectionAddr::Unix(decode(path)?.into())]
             }
             Kind::Socket => return Err("it names no socket".into()),
-            _ if user.split_once('@').is_some_and(|(_, more)| more.contains(',')) => {
+            _ if whole_login.split_once('@').is_some_and(|(_, more)| more.contains(',')) => {
                 return Err("the login belongs before the first host only".into());
             }
             _ => {
                 let port = if kind == Kind::Sentinels { SENTINEL_PORT } else { PORT };
-                let hosts = hosts.split(',').map(|text| host_and_port(text, port));
                 let address = |(host, port)| {
                     if is_encrypted {
                         ConnectionAddr::TcpTls { host, port, insecure, tls_params: None }
@@ -122,10 +108,10 @@ impl Url {
                         ConnectionAddr::Tcp(host, port)
                     }
                 };
-                hosts.map(|host| host.map(address)).collect::<Result<_, _>>()?
+                parts.servers(port)?.into_iter().map(address).collect()
             }
         };
-        let options = Options::parse(kind, query)?;
+        let options = Options::parse(kind, &parts)?;
         let (service, database) = match (kind, path.trim_matches('/')) {
             (Kind::Socket, _) => ("", ""),
             (Kind::Sentinels, path) => path.split_once('/').unwrap_or((path, "")),
@@ -134,7 +120,6 @@ impl Url {
         let login = if is_socket {
             login(options.get("user"), options.get("pass"))
         } else {
-            let (user, password) = user.split_once(':').unwrap_or((user, ""));
             login(&decode(user)?, &decode(password)?)
         };
         let settings = login.set_db(options.database(database)?).set_protocol(options.protocol()?);
@@ -178,15 +163,15 @@ pub(super) fn login(user: &str, password: &str) -> RedisConnectionInfo {
 struct Options(BTreeMap<&'static str, String>);
 
 impl Options {
-    fn parse(kind: Kind, query: &str) -> Result<Self, String> {
+    fn parse(kind: Kind, parts: &UrlParts<'_>) -> Result<Self, String> {
+        let help = format!(
+            "a URL can set `{}`; `LockManager::builder()` sets the rest, such as the timeout",
+            kind.options().join("`, `")
+        );
         let mut options = BTreeMap::new();
-        for option in query.split('&').filter(|option| !option.is_empty()) {
-            let (name, value) = option.split_once('=').unwrap_or((option, ""));
-            let Some(known) = kind.options().iter().find(|known| **known == name) else {
-                return Err(unknown(kind, query, name));
-            };
-            if options.insert(*known, decode(value)?).is_some() {
-                return Err(format!("option `{known}` is given twice"));
+        for (name, value) in parts.options(kind.options(), &help)? {
+            if options.insert(name, value).is_some() {
+                return Err(format!("option `{name}` is given twice"));
             }
         }
         Ok(Self(options))
@@ -215,21 +200,4 @@ impl Options {
             _ => Err("`protocol` is neither `resp2` nor `resp3`".into()),
         }
     }
-}
-
-/// Describes an unknown option. Before an `@` or behind a password, its name may be the rest of a password.
-fn unknown(kind: Kind, query: &str, name: &str) -> String {
-    if query.contains('@') {
-        return "`?` comes before the `@`, or an option is unknown".into();
-    }
-    let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    let mut earlier = query.split('&').take_while(|option| option.split('=').next() != Some(name));
-    let is_secret = earlier.any(|option| option.contains("pass"));
-    let name = if is_name && !is_secret { format!(" `{name}`") } else { String::new() };
-    let known: Vec<_> = kind.options().iter().map(|known| format!("`{known}`")).collect();
-    format!(
-        "unknown option{name}: a URL can set {}; `LockManager::builder()` sets the rest, such as \
-         the timeout",
-        known.join(", ")
-    )
 }
