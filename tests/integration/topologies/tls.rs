@@ -150,14 +150,14 @@ async fn leaves_the_crypto_provider_to_the_application() {
     let server = Server::start().await;
     let locks = LockManager::connect(server.url()).await.unwrap();
     locks.lock("k").await.unwrap().release().await.unwrap();
-    rustls::crypto::ring::default_provider().install_default().expect("none is installed");
+    assert!(rustls::crypto::CryptoProvider::get_default().is_none());
 }
 
 #[tokio::test]
 async fn reports_a_silent_server_as_unavailable() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("rediss://localhost:{}", silent.local_addr().unwrap().port());
-    let connecting = LockManager::builder().timeout(ms(200)).connect(url);
+    let connecting = LockManager::builder().timeout(ms(200)).connect_timeout(ms(200)).connect(url);
     let error = tokio::time::timeout(ms(1_500), connecting).await.expect("in time").unwrap_err();
     assert!(error.is_unavailable(), "{error}");
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore, crypto};
+use rustls::{ClientConfig, RootCertStore};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::store::remote::certificates::Certificates;
+use crate::store::remote::certificates::{Certificates, provider};
 
 /// Returns what makes TLS connections with these certificates, or explains why it cannot.
 pub(super) fn connector(certificates: &Certificates) -> Result<MakeRustlsConnect, String> {
@@ -24,7 +24,7 @@ pub(super) fn connector(certificates: &Certificates) -> Result<MakeRustlsConnect
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
     }
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = Arc::new(provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| invalid(&error))?

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -35,4 +36,10 @@ impl Certificates {
         }
         Ok(())
     }
+}
+
+/// Returns the algorithms of TLS connections.
+#[allow(deprecated, reason = "`ring` lacks post-quantum algorithms, but is a much smaller build")]
+pub(crate) fn provider() -> CryptoProvider {
+    ring::default_provider()
 }

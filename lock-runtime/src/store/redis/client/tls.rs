@@ -2,7 +2,7 @@
 
 use redis::{Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, TlsCertificates};
 
-use crate::store::remote::certificates::Certificates;
+use crate::store::remote::certificates::{Certificates, provider};
 
 /// Adds certificates to the settings of a server, or explains why they cannot be used.
 pub(crate) fn apply(
@@ -31,6 +31,6 @@ pub(crate) fn install_provider(address: &ConnectionAddr) {
     let is_encrypted = matches!(address, ConnectionAddr::TcpTls { .. });
     if is_encrypted && rustls::crypto::CryptoProvider::get_default().is_none() {
         // An error means that another thread has just installed one, which is as good.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = provider().install_default();
     }
 }
