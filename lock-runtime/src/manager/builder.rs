@@ -97,7 +97,8 @@ impl Builder {
     /// How long connecting may take, such as to a database that has to wake up: ten times the
     /// [timeout](Self::timeout) by default, at least one timeout, at most ten minutes.
     ///
-    /// [`connect`](Self::connect) waits this long for a silent store, rounded up to whole timeouts.
+    /// [`connect`](Self::connect) waits this long for a silent store, rounded up to whole timeouts. Other calls
+    /// fail after one timeout of silence, while connecting goes on for the next ones.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.options.connect_timeout = Some(timeout);
         self

@@ -52,6 +52,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<u64>) -> Config {
     let Options { timeout, redis, .. } = options;
     Config {
         timeout: *timeout,
+        connect_limit: options.connect_limit(),
         replication: Replication::to(redis.replicas, *timeout),
         credentials: options.credentials.clone(),
         client_name: token::connection_name(),

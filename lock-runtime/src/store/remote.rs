@@ -7,6 +7,7 @@ pub(crate) mod certificates;
 pub(crate) mod credentials;
 #[cfg(any(feature = "postgres", feature = "etcd", feature = "zookeeper", test))]
 pub(crate) mod error;
+pub(crate) mod patience;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd"))]
 pub(crate) mod pool;
 pub(crate) mod sender;

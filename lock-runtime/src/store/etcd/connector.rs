@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use tonic::Status;
 use tonic::transport::Endpoint;
 
 use super::client::Client;
 use super::error::{deepest, explain};
 use super::grpc::{Grpc, RANGE};
 use super::messages::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse};
-use crate::clock::timed_out;
+use crate::clock::{now, timed_out};
 use crate::jitter::Jitter;
 use crate::store::options::Options;
 use crate::store::remote::address::Group;
 use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::{Kind, RemoteError};
+use crate::store::remote::patience::Patience;
 use crate::store::remote::pool::Connect;
 use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority};
 
@@ -29,6 +29,7 @@ pub(super) struct Connector {
     login: Option<(String, String)>,
     credentials: Option<Credentials>,
     timeout: Duration,
+    limit: Duration,
     /// How often a connection has failed.
     failures: Arc<AtomicU64>,
 }
@@ -61,54 +62,51 @@ impl Connector {
             login: group.login.clone(),
             credentials: options.credentials.clone(),
             timeout: options.timeout,
+            limit: options.connect_limit(),
             failures: Arc::default(),
         })
     }
 
-    async fn connect_to(&self, member: &Endpoint) -> Result<Arc<Client>, RemoteError> {
-        let connecting = tokio::time::timeout(self.timeout, member.connect()).await;
-        let unreachable = |error| RemoteError::not_executed(deepest(&error));
-        let channel = connecting
-            .map_err(|_| RemoteError::not_executed(timed_out("no connection")))?
-            .map_err(unreachable)?;
-        let grpc = self.log_in(Grpc::new(channel)).await?;
+    async fn connect_to(
+        &self,
+        member: &Endpoint,
+        login: Option<&(String, String)>,
+        patience: &Patience,
+    ) -> Result<Arc<Client>, RemoteError> {
+        let began = now();
+        let mut grpc = Grpc::new(member.connect().await.map_err(|error| {
+            let silence =
+                (now() - began >= self.timeout).then(|| timed_out("no connection") + ": ");
+            RemoteError::not_executed(silence.unwrap_or_default() + &deepest(&error))
+        })?);
+        patience.restart();
+        if let Some(login) = login {
+            grpc = log_in(grpc, login.clone()).await?;
+            patience.restart();
+        }
         // Only a member with a leader can reply to this.
         let read = grpc.unary::<_, RangeResponse>(RANGE, RangeRequest::one("lock-runtime"));
-        match self.in_time(read).await {
+        match read.await.map_err(|status| explain(&status)) {
             Err(error) if error.kind != Kind::Refused => return Err(error),
             _ => {} // the user may read the prefix only
         }
         let watches = grpc.on(member.connect_lazy());
         Ok(Arc::new(Client::new(grpc, watches, Arc::clone(&self.failures), self.timeout)))
     }
+}
 
-    async fn log_in(&self, grpc: Grpc) -> Result<Grpc, RemoteError> {
-        let login = match &self.credentials {
-            Some(credentials) => Some(credentials.provide::<RemoteError>(self.timeout).await?),
-            None => self.login.clone(),
-        };
-        let Some((name, password)) = login else { return Ok(grpc) };
-        let request = AuthenticateRequest { name, password };
-        let response = self.in_time(grpc.unary("/etcdserverpb.Auth/Authenticate", request)).await;
-        let AuthenticateResponse { token } = match response {
-            Err(error) if error.kind == Kind::Refused => {
-                let advice = "check the user and the password of the URL";
-                return Err(RemoteError::new(Kind::Refused, format!("{error}; {advice}")));
-            }
-            response => response?,
-        };
-        let token = token.parse().map_err(|_| RemoteError::new(Kind::Unknown, "invalid token"))?;
-        Ok(grpc.with_token(token))
-    }
-
-    /// Awaits a reply of the handshake.
-    async fn in_time<T>(
-        &self,
-        reply: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, RemoteError> {
-        let reply = tokio::time::timeout(self.timeout, reply).await;
-        reply.map_err(|_| RemoteError::no_reply())?.map_err(|status| explain(&status))
-    }
+async fn log_in(grpc: Grpc, (name, password): (String, String)) -> Result<Grpc, RemoteError> {
+    let request = AuthenticateRequest { name, password };
+    let response = grpc.unary("/etcdserverpb.Auth/Authenticate", request).await;
+    let AuthenticateResponse { token } = match response.map_err(|status| explain(&status)) {
+        Err(error) if error.kind == Kind::Refused => {
+            let advice = "check the user and the password of the URL";
+            return Err(RemoteError::new(Kind::Refused, format!("{error}; {advice}")));
+        }
+        response => response?,
+    };
+    let token = token.parse().map_err(|_| RemoteError::new(Kind::Unknown, "invalid token"))?;
+    Ok(grpc.with_token(token))
 }
 
 #[cfg(feature = "etcd-tls")]
@@ -140,12 +138,22 @@ impl Connect for Connector {
     type Connection = Arc<Client>;
     type Error = RemoteError;
 
+    fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     fn limit(&self) -> Duration {
-        self.timeout * 3
+        self.limit
     }
 
     /// Tries all members at once, in random order, and takes the first connection that works.
-    async fn connect(&self) -> Result<Arc<Client>, RemoteError> {
+    async fn connect(&self, patience: &Patience) -> Result<Arc<Client>, RemoteError> {
+        let login = &match &self.credentials {
+            Some(provider) => {
+                Some(patience.suspend(provider.provide::<RemoteError>(self.timeout)).await?)
+            }
+            None => self.login.clone(),
+        };
         let random = Jitter::random().up_to(Duration::from_secs(1)).as_millis();
         let (first, count) = (usize::try_from(random).unwrap_or(0), self.members.len());
         let attempts = (0..count).map(|place| {
@@ -154,7 +162,7 @@ impl Connect for Connector {
                 // The first member has an advantage, so that clients spread over all of them.
                 tokio::time::sleep(Duration::from_millis(20) * u32::try_from(place).unwrap_or(0))
                     .await;
-                self.connect_to(member).await
+                self.connect_to(member, login.as_ref(), patience).await
             })
         });
         futures_util::future::select_ok(attempts).await.map(|(client, _)| client)

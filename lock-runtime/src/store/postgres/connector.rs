@@ -11,12 +11,13 @@ use tokio_postgres::{Client, Config};
 
 use super::connection::Connection;
 use super::error::{explain, text};
-use super::schema::{HANDSHAKE, Migrator};
+use super::schema::Migrator;
 use super::session::{Driver, Session, Tls};
 use crate::clock::timed_out;
 use crate::store::options::Options;
 use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::RemoteError;
+use crate::store::remote::patience::Patience;
 use crate::store::remote::pool::Connect;
 use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority};
 use crate::token::connection_name;
@@ -34,6 +35,7 @@ pub(super) struct Connector {
     tls: Tls,
     credentials: Option<Credentials>,
     timeout: Duration,
+    limit: Duration,
     migrator: Arc<Migrator>,
 }
 
@@ -81,31 +83,51 @@ impl Connector {
         let (credentials, timeout) = (options.credentials.clone(), options.timeout);
         let name = name(&config);
         let migrator = Arc::new(Migrator::new(name.clone(), timeout));
-        Ok(Self { name, hosts, tls, credentials, timeout, migrator })
+        Ok(Self {
+            name,
+            hosts,
+            tls,
+            credentials,
+            timeout,
+            limit: options.connect_limit(),
+            migrator,
+        })
     }
 
     pub(super) fn name(&self) -> &str {
         &self.name
     }
 
-    pub(super) fn timeout(&self) -> Duration {
-        self.timeout
+    /// Connects without a pool. As there, a slow attempt goes on while new ones are made.
+    pub(super) async fn open(&self) -> Result<Opened, RemoteError> {
+        let patience = Patience::new(self.limit);
+        let attempt = |limit| timeout(limit, Box::pin(self.log_in(&patience)));
+        let further = async {
+            sleep(self.timeout).await;
+            loop {
+                if let Ok(opened) = attempt(self.timeout).await {
+                    return opened;
+                }
+            }
+        };
+        tokio::select! {
+            opened = attempt(self.limit) => {
+                opened.map_err(|_| RemoteError::not_executed(timed_out("no connection")))?
+            }
+            opened = further => opened,
+        }
     }
 
-    /// Connects to the first host that replies.
-    pub(super) async fn open(&self) -> Result<Opened, RemoteError> {
+    async fn log_in(&self, patience: &Patience) -> Result<Opened, RemoteError> {
         let mut hosts = self.hosts.clone();
         if let Some(credentials) = &self.credentials {
-            let (user, password) = credentials.provide::<RemoteError>(self.timeout).await?;
+            let login = credentials.provide::<RemoteError>(self.timeout);
+            let (user, password) = patience.suspend(login).await?;
             for host in &mut hosts {
                 host.user(&user).password(&password);
             }
         }
-        match timeout(self.timeout, self.open_first(&hosts)).await {
-            Ok(Ok(opened)) => Ok(opened),
-            Ok(Err(error)) => Err(not_sent(explain(&error))),
-            Err(_) => Err(RemoteError::not_executed(timed_out("no connection"))),
-        }
+        self.open_first(&hosts).await.map_err(|error| not_sent(explain(&error)))
     }
 
     /// Connects to the hosts in order: to the next one when the last one has failed, or takes its time.
@@ -139,15 +161,19 @@ impl Connect for Connector {
     type Connection = Connection;
     type Error = RemoteError;
 
-    /// The application may provide the login.
-    fn limit(&self) -> Duration {
-        self.timeout * (2 + HANDSHAKE)
+    fn timeout(&self) -> Duration {
+        self.timeout
     }
 
-    async fn connect(&self) -> Result<Connection, RemoteError> {
-        let (client, driver) = self.open().await?;
+    fn limit(&self) -> Duration {
+        self.limit
+    }
+
+    async fn connect(&self, patience: &Patience) -> Result<Connection, RemoteError> {
+        let (client, driver) = self.log_in(patience).await?;
         let mut session = Session::new(client, driver, Tls::clone(&self.tls));
-        let database = self.migrator.handshake(&session.client).await.map_err(not_sent)?;
+        let database =
+            patience.suspend(self.migrator.handshake(&session.client)).await.map_err(not_sent)?;
         session.reads_committed = database.reads_committed;
         Ok(Connection::new(session, database.dialect, self.timeout))
     }

@@ -16,7 +16,7 @@ use super::error::explain;
 use super::statement::{Statement, only_row, read};
 use crate::fence::Fence;
 use crate::store::remote::error::RemoteError;
-use crate::store::remote::pool::Pool;
+use crate::store::remote::pool::{Connect as _, Pool};
 use crate::store::remote::sender::Lane;
 use crate::store::waiter::Message;
 use crate::sync::lock;

@@ -13,6 +13,7 @@ use super::connector::Connector;
 use super::error::Failure;
 use super::statement::{Statement, millis, only_row, read, unexpected};
 use crate::store::remote::error::RemoteError;
+use crate::store::remote::patience::Patience;
 use crate::store::remote::pool::{Connect as _, Pool};
 use crate::store::remote::sender::Lane;
 use crate::store::{Limit, Owned, Renewal, Report};
@@ -89,7 +90,7 @@ impl Renewer {
         sleep(ttl / SPARE_AFTER).await;
         let renew = async {
             let connector = self.spare.lock().await;
-            send(&connector.connect().await?, leases, false).await
+            send(&connector.connect(&Patience::new(ttl)).await?, leases, false).await
         };
         timeout(ttl / SPARE_LIMIT, Box::pin(renew)).await.ok()
     }

@@ -6,13 +6,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::timeout;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use super::error::{explain, is_missing, text};
 use super::statement::{only_row, read, unexpected};
 use crate::store::remote::error::{Kind, RemoteError};
+use crate::store::remote::patience::timeout;
 
 /// The SQL that applies the migrations that a database lacks.
 pub(crate) const SCHEMA: &str = concat!(
@@ -40,8 +40,6 @@ pub(super) const CURRENT: i32 = 5;
 
 /// How long a migration may take, in timeouts.
 const MIGRATION: u32 = 5;
-/// How long a [handshake](Migrator::handshake) may take, in timeouts.
-pub(super) const HANDSHAKE: u32 = MIGRATION + 2;
 
 /// The statements of plain locks for one version. Those of all versions have the same parameters and columns.
 #[derive(Debug)]

@@ -7,9 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
-
 use super::SharedError;
+use super::patience::timeout;
 
 /// Provides a user and a password that may expire.
 #[derive(Clone)]

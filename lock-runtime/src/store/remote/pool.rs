@@ -1,37 +1,18 @@
 //! [`Pool`]: the connections to one server, one for each runtime, replaced when they are dead.
 
-use std::fmt;
-use std::future::Future;
+mod dialer;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::runtime;
 use tokio::task::AbortHandle;
-use tokio::time::sleep_until;
 
-use super::single_flight::SingleFlight;
-use super::{SharedError, current_runtime};
-use crate::jitter::Jitter;
+pub(crate) use self::dialer::Connect;
+use self::dialer::Dialer;
+use super::current_runtime;
 use crate::sync::lock;
-
-/// The shortest time between two connections of one runtime; jitter adds up to half of it. A server that
-/// drops connections, or refuses writes, would otherwise get a new one with each request.
-const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Connects to one server.
-pub(crate) trait Connect: fmt::Debug + Send + Sync + 'static {
-    type Connection: Clone + fmt::Debug + Send + Sync + 'static;
-    type Error: SharedError + fmt::Debug;
-
-    /// How long [`connect`](Self::connect) may take.
-    fn limit(&self) -> Duration;
-
-    fn connect(&self) -> impl Future<Output = Result<Self::Connection, Self::Error>> + Send;
-
-    /// Whether a connection can be used for further requests.
-    fn is_healthy(connection: &Self::Connection) -> bool;
-}
 
 /// The connections to one server.
 #[derive(Debug)]
@@ -48,7 +29,7 @@ impl<C: Connect> Pool<C> {
 
     /// Returns a healthy connection for the current runtime, connecting if necessary.
     pub(crate) async fn connection(&self) -> Result<C::Connection, C::Error> {
-        self.of_current_runtime()?.connection(Duration::MAX).await
+        self.of_current_runtime()?.dialer.connection(Duration::MAX).await
     }
 
     /// The same for a renewal, which joins no attempt to connect that has taken longer than `patience`. That
@@ -57,7 +38,7 @@ impl<C: Connect> Pool<C> {
         &self,
         patience: Duration,
     ) -> Result<C::Connection, C::Error> {
-        self.of_current_runtime()?.connection(patience).await
+        self.of_current_runtime()?.dialer.connection(patience).await
     }
 
     fn of_current_runtime(&self) -> Result<Arc<RuntimeConnection<C>>, C::Error> {
@@ -74,13 +55,10 @@ impl<C: Connect> Pool<C> {
     }
 }
 
-/// The connection of one runtime. A broken connection is replaced when it is needed next.
+/// The connection of one runtime.
 #[derive(Debug)]
 struct RuntimeConnection<C: Connect> {
-    connector: Arc<C>,
-    current: SingleFlight<C::Connection, C::Error>,
-    /// When the last attempt to connect began.
-    connecting_since: Mutex<Option<Instant>>,
+    dialer: Arc<Dialer<C>>,
     runtime_ended: Arc<AtomicBool>,
     runtime_watch: AbortHandle,
 }
@@ -101,40 +79,13 @@ impl<C: Connect> RuntimeConnection<C> {
             let _end = end;
             std::future::pending::<()>().await;
         });
-        let (current, connecting_since) = Default::default();
         let runtime_watch = watch.abort_handle();
-        Self { connector, current, connecting_since, runtime_ended, runtime_watch }
+        Self { dialer: Arc::new(Dialer::new(connector)), runtime_ended, runtime_watch }
     }
 
     /// Whether the runtime has ended, and the connection with it.
     fn has_ended(&self) -> bool {
         self.runtime_ended.load(Ordering::Acquire)
-    }
-
-    async fn connection(&self, patience: Duration) -> Result<C::Connection, C::Error> {
-        if let Some(connection) = self.current.value().filter(C::is_healthy) {
-            return Ok(connection);
-        }
-        if lock(&self.connecting_since).is_some_and(|since| since.elapsed() > patience) {
-            self.current.detach();
-        }
-        let connect = || {
-            let connector = Arc::clone(&self.connector);
-            let now = Instant::now();
-            let mut last = lock(&self.connecting_since);
-            let earliest = last.map_or(now, |last| {
-                let jitter = Jitter::random().up_to(RECONNECT_INTERVAL / 2);
-                now.max(last + RECONNECT_INTERVAL + jitter)
-            });
-            *last = Some(earliest);
-            async move {
-                sleep_until(earliest.into()).await;
-                connector.connect().await
-            }
-        };
-        // Boxed, because most calls find a connection, and this would be part of their future.
-        let limit = self.connector.limit() + RECONNECT_INTERVAL * 2;
-        Box::pin(self.current.run(limit, connect)).await
     }
 }
 

@@ -4,9 +4,11 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::runtime;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
+use super::patience::timeout;
 use super::{SharedError, current_runtime};
 use crate::clock::timed_out;
 use crate::sync::lock;
@@ -27,7 +29,8 @@ struct State<T, E> {
 #[derive(Debug, Clone)]
 struct Attempt<T, E> {
     outcome: watch::Receiver<Option<Result<T, E>>>,
-    /// When it ends at the latest, unless its runtime is blocked.
+    runtime: runtime::Id,
+    /// When callers on other runtimes give up, because its own may be blocked.
     until: Instant,
 }
 
@@ -53,15 +56,20 @@ impl<T: Clone + Send + Sync + 'static, E: SharedError> SingleFlight<T, E> {
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let Attempt { mut outcome, until } = self.join_or_start(limit, attempt)?;
+        let mut attempt = self.join_or_start(limit, attempt)?;
+        let is_local = attempt.is_local();
         let interrupted = || {
             let why = "its runtime has ended, or was built without `enable_all()`";
             E::not_executed(format!("the attempt was interrupted: {why}"))
         };
-        match timeout_at(until, outcome.wait_for(Option::is_some)).await {
-            Ok(Ok(outcome)) => outcome.clone().unwrap_or_else(|| Err(interrupted())),
-            Ok(Err(_)) => Err(interrupted()),
-            Err(_) => Err(E::not_executed(timed_out("no connection"))),
+        tokio::select! {
+            biased;
+            outcome = attempt.outcome.wait_for(Option::is_some) => {
+                outcome.ok().and_then(|outcome| outcome.clone()).ok_or_else(interrupted)?
+            }
+            () = sleep_until(attempt.until), if !is_local => {
+                Err(E::not_executed(timed_out("no connection")))
+            }
         }
     }
 
@@ -72,6 +80,12 @@ impl<T: Clone + Send + Sync + 'static, E: SharedError> SingleFlight<T, E> {
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let _ = self.join_or_start(limit, attempt);
+    }
+
+    /// Replaces the value by one that was made elsewhere.
+    #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd"))]
+    pub(super) fn set(&self, value: T) {
+        lock(&self.0).value = Some(value);
     }
 
     /// Lets the next caller start a new attempt. The one in progress goes on for its callers.
@@ -95,9 +109,9 @@ impl<T: Clone + Send + Sync + 'static, E: SharedError> SingleFlight<T, E> {
             return Ok(attempt.clone());
         }
         let (sender, outcome) = watch::channel(None);
-        let begun = Attempt { outcome, until: Instant::now() + limit };
+        let begun = Attempt { outcome, runtime: runtime.id(), until: Instant::now() + limit };
         state.attempt = Some(begun.clone());
-        let (shared, attempt) = (Arc::clone(&self.0), attempt());
+        let (shared, attempt) = (Arc::clone(&self.0), Box::pin(attempt()));
         runtime.spawn(async move {
             let made = timeout(limit, attempt).await;
             let made = made.unwrap_or_else(|_| Err(E::not_executed(timed_out("no connection"))));
@@ -114,7 +128,12 @@ impl<T, E> Attempt<T, E> {
     /// Whether the outcome is still to come. It never comes if the runtime has ended, or is blocked.
     fn is_in_progress(&self) -> bool {
         let is_running = self.outcome.has_changed().is_ok();
-        is_running && self.outcome.borrow().is_none() && Instant::now() < self.until
+        let has_time = self.is_local() || Instant::now() < self.until;
+        is_running && self.outcome.borrow().is_none() && has_time
+    }
+
+    fn is_local(&self) -> bool {
+        runtime::Handle::try_current().is_ok_and(|current| current.id() == self.runtime)
     }
 }
 

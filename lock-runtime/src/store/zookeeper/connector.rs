@@ -14,7 +14,7 @@ use super::connection::Connection;
 use super::driver;
 use super::error::explain;
 use super::tree::Tree;
-use crate::clock::timed_out;
+use crate::clock::{now, timed_out};
 use crate::jitter::Jitter;
 use crate::store::options::Options;
 use crate::store::remote::address::Group;
@@ -37,6 +37,10 @@ pub(super) struct Connector {
     login: Option<(String, String)>,
     credentials: Option<Credentials>,
     pub(super) timeout: Duration,
+    /// How long the first connection may take.
+    pub(super) limit: Duration,
+    /// How long it took to connect the last time.
+    pace: Mutex<Duration>,
     pub(super) tree: Arc<Tree>,
 }
 
@@ -59,6 +63,8 @@ impl Connector {
             login,
             credentials,
             timeout: options.timeout,
+            limit: options.connect_limit(),
+            pace: Mutex::default(),
         }
     }
 
@@ -71,9 +77,18 @@ impl Connector {
         Ok(login.map(|(user, password)| format!("{user}:{password}")))
     }
 
-    /// Begins a session of this length, or of the nearest one that the server allows. Tries the servers side by
-    /// side, each a little later, so that a silent one does not use up the time.
+    /// Begins a session of this length, or of the nearest one that the server allows. Distant servers get more time.
     pub(super) async fn begin(&self, length: Duration) -> Result<Connection, RemoteError> {
+        let patience = self.timeout + *lock(&self.pace);
+        self.begin_within(patience.min(self.timeout * ROUND_TRIPS), length).await
+    }
+
+    /// Tries the servers side by side, each a little later, so that a silent one does not use up the time.
+    pub(super) async fn begin_within(
+        &self,
+        patience: Duration,
+        length: Duration,
+    ) -> Result<Connection, RemoteError> {
         let logins = &Vec::from_iter(self.login().await?);
         let first = self.preferred.load(Ordering::Relaxed);
         let attempts = (first..first + self.hosts.len()).zip(0..).map(|(host, place)| {
@@ -90,16 +105,17 @@ impl Connector {
                 }
             })
         });
+        let limit = patience.max(self.timeout * ROUND_TRIPS);
         tokio::select! {
             biased;
             connected = select_ok(attempts) => Ok(connected.map_err(|error| explain(&error))?.0),
-            _ = timeout(self.timeout * ROUND_TRIPS, self.silence()) => Err(no_connection()),
+            _ = timeout(limit, self.silence(patience)) => Err(no_connection()),
         }
     }
 
-    /// Waits for one timeout, and then for as long as another session shows that the servers are only busy.
-    async fn silence(&self) {
-        sleep(self.timeout).await;
+    /// Waits for `patience`, and then for as long as another session shows that the servers are only busy.
+    async fn silence(&self, patience: Duration) {
+        sleep(patience).await;
         let latest = lock(&self.latest).clone();
         if let Some(latest) = latest {
             latest.cancelled().await;
@@ -136,8 +152,9 @@ impl Connector {
         for login in logins {
             settings = settings.with_auth("digest", login.as_bytes());
         }
-        let host = host % self.hosts.len();
+        let (host, began) = (host % self.hosts.len(), now());
         let connected = driver::connect(settings, &self.hosts[host]).await?;
+        *lock(&self.pace) = now() - began;
         self.preferred.store(host, Ordering::Relaxed);
         *lock(&self.latest) = Some(connected.1.stop.clone());
         Ok(Connection::new(connected, host, logins.to_vec(), Arc::clone(&self.tree), self.timeout))

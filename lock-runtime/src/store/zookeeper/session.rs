@@ -48,7 +48,8 @@ impl ZooKeeper {
     /// Checks that a session can create nodes below the root.
     pub(super) async fn verify(&self) -> Result<(), RemoteError> {
         current_runtime::<RemoteError>()?;
-        self.connector.begin(self.timeout() * 3).await?.set_up().await.map(drop)
+        let limit = self.connector.limit;
+        self.connector.begin_within(limit, limit * 3).await?.set_up().await.map(drop)
     }
 
     /// How long the node of another library lasts at most after its client has died.

@@ -13,8 +13,9 @@ use crate::store::remote::credentials::Credentials;
 
 /// The configuration that all connections of a manager share.
 pub(crate) struct Config {
-    /// How long connecting, or waiting for a reply, may take.
+    /// How long a caller waits for a silent server.
     pub(crate) timeout: Duration,
+    pub(crate) connect_limit: Duration,
     pub(crate) replication: Replication,
     /// The login of each new connection, in place of that of the URL.
     pub(crate) credentials: Option<Credentials>,

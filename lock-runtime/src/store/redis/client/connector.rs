@@ -23,6 +23,7 @@ use super::pubsub::{self, PushHandler};
 use super::state::State;
 use super::tls_mismatch;
 use crate::store::remote::KEEP_ALIVE;
+use crate::store::remote::patience::Patience;
 use crate::store::remote::pool::Connect;
 
 /// Finds the server anew for each connection.
@@ -65,19 +66,21 @@ impl Connect for Connector {
     type Connection = Connection;
     type Error = ClientError;
 
-    /// The server may have to be found first, and may not know RESP3, and the application may provide the
-    /// login.
-    fn limit(&self) -> Duration {
-        self.config.timeout * if self.config.credentials.is_some() { 4 } else { 3 }
+    fn timeout(&self) -> Duration {
+        self.config.timeout
     }
 
-    async fn connect(&self) -> Result<Connection, ClientError> {
+    fn limit(&self) -> Duration {
+        self.config.connect_limit
+    }
+
+    async fn connect(&self, patience: &Patience) -> Result<Connection, ClientError> {
         match &self.target {
-            Target::Fixed(info) => self.connect_to(info, 0).await,
+            Target::Fixed(info) => self.connect_to(info, 0, patience).await,
             Target::Resolved(resolver) => {
-                let (info, epoch) = resolver.resolve().await?;
-                let connection = self.connect_to(&info, epoch).await?;
-                handshake::require_master(&connection).await.map(|()| connection)
+                let (info, epoch) = patience.suspend(resolver.resolve()).await?;
+                let connection = self.connect_to(&info, epoch, patience).await?;
+                patience.suspend(handshake::require_master(&connection)).await.map(|()| connection)
             }
         }
     }
@@ -106,11 +109,13 @@ impl Connector {
         &self,
         info: &ConnectionInfo,
         epoch: u64,
+        patience: &Patience,
     ) -> Result<Connection, ClientError> {
         let Config { timeout, credentials, .. } = &*self.config;
         let info = &match credentials {
             Some(credentials) => {
-                let (user, password) = credentials.provide::<ClientError>(*timeout).await?;
+                let (user, password) =
+                    patience.suspend(credentials.provide::<ClientError>(*timeout)).await?;
                 let user = if user.is_empty() { "default" } else { &user };
                 let settings =
                     info.redis_settings().clone().set_username(user).set_password(password);
@@ -118,23 +123,29 @@ impl Connector {
             }
             None => info.clone(),
         };
-        let connecting = self.negotiate(info, epoch);
+        let connecting = self.negotiate(info, epoch, patience);
         let connected = tls_mismatch::explain(info.addr(), *timeout, connecting).await;
         connected.map_err(|error| ClientError::connecting(&error, info))
     }
 
     /// Connects with RESP3, or with RESP2 if the server does not know it.
-    async fn negotiate(&self, info: &ConnectionInfo, epoch: u64) -> Result<Connection, RedisError> {
+    async fn negotiate(
+        &self,
+        info: &ConnectionInfo,
+        epoch: u64,
+        patience: &Patience,
+    ) -> Result<Connection, RedisError> {
         if self.resp3.load(Ordering::Relaxed) {
-            match self.connect_with(ProtocolVersion::RESP3, info, epoch).await {
+            match self.connect_with(ProtocolVersion::RESP3, info, epoch, patience).await {
                 Err(error) if error::is_resp3_unknown(&error) => {
                     tracing::info!("the server does not support RESP3, using RESP2");
                     self.resp3.store(false, Ordering::Relaxed);
+                    patience.restart();
                 }
                 connected => return connected,
             }
         }
-        self.connect_with(ProtocolVersion::RESP2, info, epoch).await
+        self.connect_with(ProtocolVersion::RESP2, info, epoch, patience).await
     }
 
     async fn connect_with(
@@ -142,19 +153,19 @@ impl Connector {
         protocol: ProtocolVersion,
         info: &ConnectionInfo,
         epoch: u64,
+        patience: &Patience,
     ) -> Result<Connection, RedisError> {
-        let Config { timeout, on_push, .. } = &*self.config;
         let resp3 = protocol.supports_resp3();
         let address = info.addr().to_string();
         let state = Arc::new(State::new(Arc::clone(&self.config), address, epoch, resp3));
         let mut config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(*timeout))
+            .set_connection_timeout(None)
             .set_response_timeout(None)
             // When the buffer is full, the next place in it belongs to a request whose future may not be polled,
             // and all others wait. Its memory is allocated when it is used.
             .set_pipeline_buffer_size(1 << 20);
         if resp3 {
-            let receiver = push_receiver(Arc::clone(&state), Arc::clone(on_push));
+            let receiver = push_receiver(Arc::clone(&state), Arc::clone(&self.config.on_push));
             config = config.set_push_sender(receiver);
         }
         // The first command goes alone: a server that accepts no further clients replies once and closes
@@ -167,7 +178,8 @@ impl Connector {
         super::tls::install_provider(info.addr());
         let client = Client::open(with_tcp_settings(info).set_redis_settings(redis))?;
         let multiplexed = client.get_multiplexed_async_connection_with_config(&config).await?;
-        introduce(multiplexed.clone(), settings, &state).await?;
+        patience.restart();
+        introduce(multiplexed.clone(), settings, &state, patience).await?;
         Ok(Connection::new(multiplexed, state))
     }
 }

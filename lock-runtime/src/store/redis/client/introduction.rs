@@ -8,6 +8,7 @@ use redis::{Pipeline, RedisConnectionInfo, RedisError, Value, from_redis_value_r
 use super::compare_delete::CompareDelete;
 use super::error;
 use super::state::State;
+use crate::store::remote::patience::Patience;
 use crate::sync::lock;
 use crate::token::process_label;
 
@@ -16,9 +17,10 @@ pub(super) async fn introduce(
     mut connection: MultiplexedConnection,
     settings: &RedisConnectionInfo,
     state: &State,
+    patience: &Patience,
 ) -> Result<(), RedisError> {
-    connection.set_response_timeout(state.config.timeout);
     let refused = if state.is_resp3 { None } else { greet(&connection, settings).await? };
+    patience.restart();
     let database = settings.db();
     let mut introduction = Pipeline::new();
     if database != 0 {

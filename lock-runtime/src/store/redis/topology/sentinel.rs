@@ -2,9 +2,9 @@
 //! predecessors: connections to a demoted master become stale.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use redis::aio::MultiplexedConnection;
 use redis::{
@@ -14,6 +14,7 @@ use redis::{
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::clock::timed_out;
 use crate::store::redis::client::connector::{Resolver, Resolving, with_tcp_settings};
 use crate::store::redis::client::error::{self, ClientError};
 use crate::store::redis::client::fan_out;
@@ -21,6 +22,7 @@ use crate::store::redis::client::fan_out;
 use crate::store::redis::client::tls;
 use crate::store::redis::client::tls_mismatch;
 use crate::store::redis::client::url::{self, SentinelSettings};
+use crate::store::remote::patience;
 use crate::sync::lock;
 
 /// The channel on which a sentinel announces a new master.
@@ -100,8 +102,9 @@ impl Sentinels {
         let query = |sentinel: &ConnectionInfo| {
             let (sentinel, service, timeout) = (sentinel.clone(), service.clone(), self.timeout);
             async move {
-                let connection = connect(&sentinel, AsyncConnectionConfig::new(), timeout).await;
-                let master = query(connection.map_err(Some)?, &service).await.map_err(Some)?;
+                let config = AsyncConnectionConfig::new().set_response_timeout(None);
+                let connection = connect(&sentinel, config, timeout).await.map_err(Some)?;
+                let master = in_time(timeout, query(connection, &service)).await.map_err(Some)?;
                 master.ok_or(None) // others may know the service
             }
         };
@@ -243,7 +246,7 @@ async fn listen(
         };
         sender.send(announcement).map_err(|_| redis::aio::SendError)
     });
-    let mut connection = connect(sentinel, config, limit).await?;
+    let mut connection = connect(sentinel, config.set_response_timeout(Some(limit)), limit).await?;
     connection.subscribe(SWITCH).await?;
     // The announcement may have preceded the subscription.
     record_master(&connection, service, sentinels).await?;
@@ -279,7 +282,7 @@ async fn connect(
     config: AsyncConnectionConfig,
     timeout: Duration,
 ) -> Result<MultiplexedConnection, RedisError> {
-    let config = config.set_connection_timeout(Some(timeout)).set_response_timeout(Some(timeout));
+    let config = config.set_connection_timeout(None);
     // Without the name of the client, the login is the only command, and its reply is reported even if the
     // sentinel closes the connection after it.
     let settings = sentinel.redis_settings().clone().set_skip_set_lib_name();
@@ -288,5 +291,13 @@ async fn connect(
     tls::install_provider(sentinel.addr());
     let client = Client::open(with_tcp_settings(sentinel).set_redis_settings(settings))?;
     let connecting = client.get_multiplexed_async_connection_with_config(&config);
-    tls_mismatch::explain(sentinel.addr(), timeout, connecting).await
+    tls_mismatch::explain(sentinel.addr(), timeout, in_time(timeout, Box::pin(connecting))).await
+}
+
+async fn in_time<T>(
+    limit: Duration,
+    reply: impl Future<Output = Result<T, RedisError>>,
+) -> Result<T, RedisError> {
+    let reply = patience::timeout(limit, reply).await;
+    reply.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, timed_out("no reply")))?
 }
