@@ -4,6 +4,7 @@
 
 mod clocks;
 mod cluster;
+mod connecting;
 mod etcd;
 mod network;
 mod overload;

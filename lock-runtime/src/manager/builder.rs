@@ -95,7 +95,8 @@ impl Builder {
     }
 
     /// How long connecting may take, such as to a database that has to wake up: ten times the
-    /// [timeout](Self::timeout) by default, at least one timeout, at most ten minutes.
+    /// [timeout](Self::timeout) by default, at least one timeout, at most ten minutes. It overrides
+    /// `connect_timeout` in a PostgreSQL URL.
     ///
     /// [`connect`](Self::connect) waits this long for a silent store, rounded up to whole timeouts. Other calls
     /// fail after one timeout of silence, while connecting goes on for the next ones.
@@ -187,7 +188,8 @@ impl Builder {
     }
 
     /// Trusts these certificate authorities (in PEM) instead of the system's. For URLs with TLS;
-    /// applies to sentinels as well as to servers.
+    /// applies to sentinels as well as to servers. For PostgreSQL, it overrides `sslrootcert`, and only
+    /// `sslmode=verify-full` checks the name of the host.
     ///
     /// ```no_run
     /// # use std::{error::Error, fs};
@@ -226,9 +228,12 @@ impl Builder {
     /// # Cancel safety
     ///
     /// Cancel safe: nothing is left open.
-    pub async fn connect(self, endpoint: impl Into<Endpoint>) -> Result<LockManager, LockError> {
+    pub async fn connect(
+        mut self,
+        endpoint: impl Into<Endpoint>,
+    ) -> Result<LockManager, LockError> {
+        let manager = self.open(endpoint.into())?;
         let deadline = now() + self.options.connect_limit();
-        let manager = self.connect_lazy(endpoint)?;
         let failed = |source| manager.unavailable(None, Step::Connect, source);
         while let Err(error) = manager.store().verify().await {
             if !is_silence(&error) || now() >= deadline {
@@ -255,16 +260,20 @@ impl Builder {
     /// # Errors
     ///
     /// [`LockError::NotConfigured`] when the URL cannot be used.
-    pub fn connect_lazy(self, endpoint: impl Into<Endpoint>) -> Result<LockManager, LockError> {
-        let store = match endpoint.into().0 {
-            Location::Url(url) => url::open(&url, &self.options)?,
+    pub fn connect_lazy(mut self, endpoint: impl Into<Endpoint>) -> Result<LockManager, LockError> {
+        self.open(endpoint.into())
+    }
+
+    fn open(&mut self, endpoint: Endpoint) -> Result<LockManager, LockError> {
+        let store = match endpoint.0 {
+            Location::Url(url) => url::open(&url, &mut self.options)?,
             #[cfg(feature = "redis")]
             Location::Client(client) => {
                 self.options.warn_about_ignored("redis");
                 redis::open_client(&client, &self.options)?
             }
         };
-        Ok(LockManager::new(store, self.options.timeout, self.key_prefix))
+        Ok(LockManager::new(store, self.options.timeout, self.key_prefix.clone()))
     }
 
     /// Creates a manager that keeps its locks in a custom store.

@@ -19,6 +19,7 @@ mod sweeper;
 #[cfg(feature = "postgres-tls")]
 mod tls;
 mod unanswered;
+mod url;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -33,6 +34,7 @@ pub(crate) use self::schema::SCHEMA;
 use self::statement::Statement;
 use self::sweeper::Sweeper;
 use self::unanswered::Unanswered;
+pub(crate) use self::url::connect_timeout;
 use super::options::Options;
 use super::remote::pool::Pool;
 use super::remote::sender::Lane;

@@ -69,12 +69,12 @@ const SCHEMES: &[Scheme] = &[
 ];
 
 /// Opens the store of a URL, without connecting. Errors quote no more of the URL than its scheme, because
-/// the rest may be a password.
+/// the rest may be a password. A limit for connecting in the URL completes the `options`.
 ///
 /// # Errors
 ///
 /// [`LockError::NotConfigured`] for a URL that cannot be used.
-pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, LockError> {
     let (name, rest) = trim(url).split_once(':').unwrap_or_default();
     let name = name.to_ascii_lowercase();
     let is_word = name.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '+' | '-'));
@@ -101,7 +101,12 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
         );
         return Err(LockError::not_configured(what));
     }
-    let store = open(&format!("{name}:{rest}"), options)?;
+    let url = format!("{name}:{rest}");
+    #[cfg(feature = "postgres")]
+    if options.connect_timeout.is_none() {
+        options.connect_timeout = super::postgres::connect_timeout(&url);
+    }
+    let store = open(&url, options)?;
     options.warn_about_ignored(scheme.family());
     Ok(store)
 }
@@ -133,7 +138,7 @@ mod tests {
 
     #[test]
     fn names_the_problem_without_the_password() {
-        let options = Options::new(Duration::from_secs(1));
+        let mut options = Options::new(Duration::from_secs(1));
         for (url, problem) in [
             ("", "has no scheme"),
             ("localhost:6379", "has no scheme"),
@@ -142,22 +147,22 @@ mod tests {
             ("redis-clusters://:hunter2@a", "unknown URL scheme redis-clusters://"),
             ("HTTP://:hunter2@a", "unknown URL scheme http://"),
         ] {
-            let error = open(url, &options).err().unwrap().to_string();
+            let error = open(url, &mut options).err().unwrap().to_string();
             assert!(error.contains(problem), "{url}: {error}");
             assert!(!error.contains("hunter2"), "{error}");
         }
         for url in ["memory://", "MEMORY://", " memory://\n", "'memory://'", "\"memory://\"\n"] {
-            assert!(open(url, &options).is_ok(), "{url:?}");
+            assert!(open(url, &mut options).is_ok(), "{url:?}");
         }
     }
 
     #[cfg(not(feature = "redis"))]
     #[test]
     fn names_the_missing_feature() {
-        let options = Options::new(Duration::from_secs(1));
-        let error = open("redlocks://a,b,c", &options).err().unwrap().to_string();
+        let mut options = Options::new(Duration::from_secs(1));
+        let error = open("redlocks://a,b,c", &mut options).err().unwrap().to_string();
         assert!(error.contains("needs the feature `tls`"), "{error}");
-        let error = open("redis://a", &options).err().unwrap().to_string();
+        let error = open("redis://a", &mut options).err().unwrap().to_string();
         assert!(error.contains("needs the feature `redis`"), "{error}");
     }
 }

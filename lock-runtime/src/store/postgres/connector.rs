@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{Host, SslMode as Encryption};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config};
 
 use super::connection::Connection;
-use super::error::{explain, text};
+use super::error::explain;
 use super::schema::Migrator;
 use super::session::{Driver, Session, Tls};
+use super::url::{SslMode, Url};
 use crate::clock::timed_out;
 use crate::store::options::Options;
 use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::patience::Patience;
 use crate::store::remote::pool::Connect;
-use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority};
+use crate::store::remote::{KEEP_ALIVE, SharedError as _};
 use crate::token::connection_name;
 
 /// A client, and the connection that its caller has to drive.
@@ -32,6 +34,7 @@ pub(super) struct Connector {
     name: String,
     /// The settings for each host.
     hosts: Vec<Config>,
+    ssl_mode: SslMode,
     tls: Tls,
     credentials: Option<Credentials>,
     timeout: Duration,
@@ -49,19 +52,9 @@ impl fmt::Debug for Connector {
 impl Connector {
     /// Reads a URL, or describes what is wrong with it, without any part of a login.
     pub(super) fn new(url: &str, options: &Options) -> Result<Self, String> {
-        let explain = |problem| {
-            format!(
-                "the postgres:// URL cannot be used ({problem}); use the form \
-                 postgres://user:password@host:5432/database, with special characters of user and \
-                 password percent-encoded (`%23` for `#`)"
-            )
-        };
-        let config = parse(url).map_err(explain)?;
-        // `hostaddr` has a value for each host.
-        let urls =
-            if config.get_hostaddrs().is_empty() { each_host(url) } else { vec![url.to_owned()] };
-        let hosts = urls.iter().map(|url| parse(url)).collect::<Result<_, _>>();
-        let mut hosts: Vec<Config> = hosts.map_err(explain)?;
+        let url = Url::parse(url)?;
+        let tls = tls(&url, options)?;
+        let Url { name, mut hosts, ssl_mode, .. } = url;
         for host in &mut hosts {
             // A host may have several addresses, which are tried in order.
             host.connect_timeout(options.timeout / 2);
@@ -72,26 +65,10 @@ impl Connector {
                 host.application_name(connection_name());
             }
         }
-        #[cfg(feature = "postgres-tls")]
-        let tls = super::tls::connector(&options.certificates)?;
-        #[cfg(not(feature = "postgres-tls"))]
-        let tls = tokio_postgres::NoTls;
-        if cfg!(not(feature = "postgres-tls")) && config.get_ssl_mode() == SslMode::Require {
-            let what = "`sslmode` needs the feature `postgres-tls` of lock-runtime";
-            return Err(what.to_owned());
-        }
         let (credentials, timeout) = (options.credentials.clone(), options.timeout);
-        let name = name(&config);
+        let limit = options.connect_limit();
         let migrator = Arc::new(Migrator::new(name.clone(), timeout));
-        Ok(Self {
-            name,
-            hosts,
-            tls,
-            credentials,
-            timeout,
-            limit: options.connect_limit(),
-            migrator,
-        })
+        Ok(Self { name, hosts, ssl_mode, tls, credentials, timeout, limit, migrator })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -127,7 +104,7 @@ impl Connector {
                 host.user(&user).password(&password);
             }
         }
-        self.open_first(&hosts).await.map_err(|error| not_sent(explain(&error)))
+        self.open_first(&hosts).await.map_err(|error| not_connected(&error))
     }
 
     /// Connects to the hosts in order: to the next one when the last one has failed, or takes its time.
@@ -137,7 +114,7 @@ impl Connector {
         let mut attempts = FuturesUnordered::new();
         let mut failure: Option<tokio_postgres::Error> = None;
         loop {
-            attempts.extend(left.next().map(|host| host.connect(Tls::clone(&self.tls))));
+            attempts.extend(left.next().map(|host| self.open_host(host.clone())));
             tokio::select! {
                 Some(opened) = attempts.next() => {
                     let error = match opened {
@@ -154,6 +131,29 @@ impl Connector {
                 () = sleep(patience), if left.len() > 0 => {}
             }
         }
+    }
+
+    /// Connects to one host. Where TLS is optional and the server rejects the first choice, tries the other.
+    async fn open_host(&self, mut host: Config) -> Result<Opened, tokio_postgres::Error> {
+        const NO_RULE: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
+        let has_tls = cfg!(feature = "postgres-tls") && is_tcp(&host);
+        let mode = if has_tls { self.ssl_mode } else { SslMode::Disable };
+        host.ssl_mode(match mode {
+            SslMode::Disable | SslMode::Allow => Encryption::Disable,
+            SslMode::Prefer => Encryption::Prefer,
+            SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => Encryption::Require,
+        });
+        let first = match host.connect(Tls::clone(&self.tls)).await {
+            Ok(opened) => return Ok(opened),
+            Err(error) => error,
+        };
+        host.ssl_mode(match (mode, first.code()) {
+            (SslMode::Allow, Some(_)) => Encryption::Prefer,
+            (SslMode::Prefer, Some(&NO_RULE)) => Encryption::Disable,
+            _ => return Err(first),
+        });
+        let second = host.connect(Tls::clone(&self.tls)).await;
+        second.map_err(|second| if second.code() == Some(&NO_RULE) { first } else { second })
     }
 }
 
@@ -188,50 +188,41 @@ fn not_sent(error: RemoteError) -> RemoteError {
     if error.may_have_run() { error.not_sent() } else { error }
 }
 
-/// Returns the address of a database without user, password and options.
-fn name(config: &Config) -> String {
-    let (hosts, ports) = (config.get_hosts(), config.get_ports());
-    let address = |(index, host): (usize, &Host)| {
-        let port = ports.get(index).or(ports.first()).copied().unwrap_or(5_432);
-        match host {
-            Host::Tcp(host) => authority(host, port),
-            #[cfg(unix)]
-            Host::Unix(path) => format!("{}:{port}", path.display()),
-        }
+/// Explains why there is no connection.
+fn not_connected(error: &tokio_postgres::Error) -> RemoteError {
+    const UNTRUSTED: [&str; 3] = ["UnknownIssuer", "BadSignature", "CaUsedAsEndEntity"];
+    let error = not_sent(explain(error));
+    let text = error.to_string();
+    let advice = if text == "connection timed out" {
+        return RemoteError::not_executed(timed_out("no connection"));
+    } else if text.contains("not valid for name") {
+        "; with `sslrootcert`, the mode `verify-ca` does not check the name"
+    } else if UNTRUSTED.iter().any(|cause| text.contains(cause)) {
+        "; set `sslrootcert` to the file of the authority that signed it"
+    } else {
+        ""
     };
-    let addresses: Vec<_> = hosts.iter().enumerate().map(address).collect();
-    let database = config.get_dbname().or(config.get_user()).unwrap_or_default();
-    format!("postgres://{}/{database}", addresses.join(","))
+    RemoteError::new(error.kind, text + advice)
 }
 
-/// Returns the URL for each of its hosts.
-fn each_host(url: &str) -> Vec<String> {
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let begin = rest.rfind('@').map_or(0, |at| at + 1);
-    let end = rest[begin..].find(['/', '?']).map_or(rest.len(), |length| begin + length);
-    let (login, path) = (&rest[..begin], &rest[end..]);
-    rest[begin..end].split(',').map(|host| format!("{scheme}://{login}{host}{path}")).collect()
+/// Whether a host is reached over TCP. A Unix socket has no TLS, whatever `sslmode` says.
+fn is_tcp(host: &Config) -> bool {
+    matches!(host.get_hosts(), [Host::Tcp(_)]) || !host.get_hostaddrs().is_empty()
 }
 
-fn parse(url: &str) -> Result<Config, String> {
-    let (_, rest) = url.split_once("://").unwrap_or_default();
-    if let Some((login, _)) = rest.rsplit_once('@')
-        && login.contains(['/', '?', '#'])
-    {
-        return Err("`/`, `?` or `#` comes before the `@`".to_owned());
+#[cfg(feature = "postgres-tls")]
+fn tls(url: &Url, options: &Options) -> Result<Tls, String> {
+    super::tls::connector(url, &options.certificates)
+}
+
+#[cfg(not(feature = "postgres-tls"))]
+fn tls(url: &Url, _options: &Options) -> Result<Tls, String> {
+    if url.ssl_mode >= SslMode::Require && url.hosts.iter().any(is_tcp) {
+        let option = if url.options.get("sslmode").is_some() { "sslmode" } else { "sslrootcert" };
+        let option = super::url::UrlOptions::label(option);
+        return Err(format!("{option} needs the feature `postgres-tls` of lock-runtime"));
     }
-    // The login ends at the last `@`. The parser would take the rest of a password for the host, which errors show.
-    let url = url.replacen('@', "%40", url.matches('@').count().saturating_sub(1));
-    // TLS always verifies the server, as these two modes of libpq do.
-    let url = url.replace("sslmode=verify-full", "sslmode=require");
-    let config: Config = url
-        .replace("sslmode=verify-ca", "sslmode=require")
-        .parse()
-        .map_err(|error: tokio_postgres::Error| text(&error))?;
-    if config.get_hosts().is_empty() {
-        return Err("it names no host".to_owned());
-    }
-    Ok(config)
+    Ok(tokio_postgres::NoTls)
 }
 
 #[cfg(test)]
@@ -249,6 +240,7 @@ mod tests {
             ("postgresql://app@a:1,[::1]:2/shop?connect_timeout=3", "postgres://a:1,[::1]:2/shop"),
             ("postgres://app@srv:p@s3cret@db/shop", "postgres://db:5432/shop"),
             ("postgres://app@db", "postgres://db:5432/app"),
+            ("postgres://a:1/shop?host=b&port=2&host=c&port=3", "postgres://a:1,b:2,c:3/shop"),
         ] {
             assert_eq!(open(url).unwrap().name(), name);
         }
@@ -263,10 +255,9 @@ mod tests {
 
     #[test]
     fn splits_a_url_with_several_hosts() {
-        let urls = each_host("postgres://app:s3cret@a:1,[::1]:2/shop?connect_timeout=3");
-        assert_eq!(urls[0], "postgres://app:s3cret@a:1/shop?connect_timeout=3");
-        assert_eq!(urls[1], "postgres://app:s3cret@[::1]:2/shop?connect_timeout=3");
-        assert_eq!(each_host("postgres://db"), ["postgres://db"]);
+        let hosts = open("postgres://app:s3%FF@a:1,[::1]:2/shop").unwrap().hosts;
+        assert_eq!(hosts.iter().map(Config::get_ports).collect::<Vec<_>>(), [[1], [2]]);
+        assert!(hosts.iter().all(|host| host.get_password() == Some(b"s3\xFF")));
     }
 
     #[test]
@@ -277,6 +268,9 @@ mod tests {
             ("postgres://app:s3cret@db/shop?sslmod=require", "unknown option `sslmod`"),
             ("postgres://app:s3cret@db:port/shop", "port"),
             ("postgres://app:s3cret@/shop", "names no host"),
+            ("postgres://db?password=a&s3cret", "unknown option"),
+            ("postgres://db?sslmode", "has no `=`"),
+            ("postgres://a,b?port=1,2,3", "one for each host"),
         ] {
             let error = open(url).unwrap_err();
             assert!(error.contains(problem) && !error.contains("s3cret"), "{error}");

@@ -1,0 +1,96 @@
+//! [`Verifier`]: checks as much of a server's certificate as `sslmode` requires.
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{
+    verify_server_cert_signed_by_trust_anchor as verify_chain, verify_server_name,
+};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+#[derive(Debug)]
+pub(super) struct Verifier {
+    /// One of them has to accept the certificate. Without any, the connection is only encrypted.
+    pub(super) roots: Vec<Roots>,
+    /// Whether the login has to prove that the certificate is that of the server.
+    pub(super) binds_channel: bool,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// Trusted certificates.
+#[derive(Debug)]
+pub(super) struct Roots {
+    certificates: Vec<CertificateDer<'static>>,
+    store: RootCertStore,
+    checks_name: bool,
+}
+
+impl Roots {
+    pub(super) fn new(certificates: Vec<CertificateDer<'static>>, checks_name: bool) -> Self {
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(certificates.iter().cloned());
+        Self { certificates, store, checks_name }
+    }
+}
+
+impl Verifier {
+    /// Accepts a certificate that rustls cannot read, if nothing relies on it. `openssl x509 -req` makes those of
+    /// X.509 version 1.
+    fn accept_unreadable(
+        &self,
+        certificate: &CertificateDer<'_>,
+    ) -> Option<HandshakeSignatureValid> {
+        let is_unused = self.roots.is_empty() && !self.binds_channel;
+        (is_unused && ParsedCertificate::try_from(certificate).is_err())
+            .then(HandshakeSignatureValid::assertion)
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verify = |roots: &Roots| {
+            let parsed = ParsedCertificate::try_from(certificate)?;
+            match verify_chain(&parsed, &roots.store, intermediates, now, self.algorithms.all) {
+                // The server shows a root itself, which rustls refuses after it has checked the dates.
+                Err(Error::InvalidCertificate(CertificateError::Other(_)))
+                    if roots.certificates.contains(certificate) => {}
+                verified => verified?,
+            }
+            if roots.checks_name { verify_server_name(&parsed, name) } else { Ok(()) }
+        };
+        let verified = self.roots.iter().map(verify).reduce(|first, next| next.or(first));
+        verified.unwrap_or(Ok(())).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+            .or_else(|error| self.accept_unreadable(certificate).ok_or(error))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
+            .or_else(|error| self.accept_unreadable(certificate).ok_or(error))
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

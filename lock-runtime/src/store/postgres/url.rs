@@ -1,0 +1,119 @@
+//! [`Url`]: a URL as libpq reads it, completed by the environment.
+
+mod hosts;
+mod options;
+mod passfile;
+
+use std::env;
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use tokio_postgres::Config;
+use tokio_postgres::config::TargetSessionAttrs;
+
+use self::hosts::Host;
+pub(super) use self::options::{SslMode, UrlOptions};
+use crate::store::remote::address::{UrlParts, decode, explain};
+use crate::store::remote::authority;
+
+/// Where and how to connect.
+pub(super) struct Url {
+    /// The address without user, password and options.
+    pub(super) name: String,
+    /// The settings for each host, in the order in which they are tried.
+    pub(super) hosts: Vec<Config>,
+    pub(super) ssl_mode: SslMode,
+    pub(super) options: UrlOptions,
+}
+
+/// Returns the limit for connecting, if this is a URL of PostgreSQL that has one.
+pub(crate) fn connect_timeout(url: &str) -> Option<Duration> {
+    let options = UrlOptions::read(&UrlParts::split(url).ok()?).ok()?;
+    options.config().ok()?.get_connect_timeout().copied()
+}
+
+impl Url {
+    /// Reads a URL, or describes what is wrong with it, without any part of a login.
+    pub(super) fn parse(url: &str) -> Result<Self, String> {
+        const FORM: &str = "user:password@host:5432/database";
+        if !matches!(url.split_once("://"), Some(("postgres" | "postgresql", _))) {
+            return Err(format!("a URL of PostgreSQL has the form postgres://{FORM}"));
+        }
+        Self::read(url).map_err(|problem| explain(url, &problem, FORM))
+    }
+
+    fn read(url: &str) -> Result<Self, String> {
+        let parts = UrlParts::split(url)?;
+        let options = UrlOptions::read(&parts)?;
+        let (common, hosts) = (common(&parts, &options)?, hosts::read(&parts, &options)?);
+        let passwords =
+            common.get_password().is_none().then(|| passfile::read(options.get("passfile")));
+        let passwords = passwords.flatten().unwrap_or_default();
+        let mut configs = Vec::new();
+        for role in roles(&options)? {
+            for host in &hosts {
+                let mut config = at(&common, host, &passwords);
+                config.target_session_attrs(*role);
+                configs.push(config);
+            }
+        }
+        let addresses: Vec<_> = hosts.iter().map(|host| authority(&host.name, host.port)).collect();
+        let database = common.get_dbname().or(common.get_user()).unwrap_or_default();
+        let name = format!("postgres://{}/{database}", addresses.join(","));
+        Ok(Self { name, hosts: configs, ssl_mode: options.ssl_mode()?, options })
+    }
+}
+
+/// Returns the settings that all hosts share. An option overrides the other parts of the URL.
+fn common(parts: &UrlParts<'_>, options: &UrlOptions) -> Result<Config, String> {
+    let mut config = options.config()?;
+    let database = parts.path.strip_prefix('/').unwrap_or_default();
+    if config.get_dbname().is_none() && !database.is_empty() {
+        config.dbname(decode(database)?);
+    }
+    if config.get_user().is_none() && !parts.user.is_empty() {
+        config.user(decode(parts.user)?);
+    }
+    let passwords = [
+        options.get("password").unwrap_or_default().into(),
+        percent_decode_str(parts.password.unwrap_or_default()).collect(),
+        env::var_os("PGPASSWORD").unwrap_or_default().into_encoded_bytes(),
+    ];
+    if let Some(password) = passwords.iter().find(|password| !password.is_empty()) {
+        config.password(password);
+    }
+    Ok(config)
+}
+
+/// Returns the settings of one host, with its password if the text of the password file has one.
+fn at(common: &Config, host: &Host, passwords: &str) -> Config {
+    let mut config = common.clone();
+    config.host(&host.name).port(host.port);
+    if let Some(address) = host.address {
+        config.hostaddr(address);
+    }
+    let own_name = env::var("USER").unwrap_or_default();
+    let user = common.get_user().unwrap_or(&own_name);
+    let database = common.get_dbname().unwrap_or(user);
+    if let Some(password) =
+        passfile::find(passwords, [&host.name, &host.port.to_string(), database, user])
+    {
+        config.password(password);
+    }
+    config
+}
+
+/// Returns what a server has to be, for each pass over the hosts. A read-only primary counts as a standby: it
+/// cannot keep locks either.
+fn roles(options: &UrlOptions) -> Result<&'static [TargetSessionAttrs], String> {
+    use TargetSessionAttrs::{Any, ReadOnly, ReadWrite};
+    let roles: [(_, &[_]); 6] = [
+        ("any", &[Any]),
+        ("read-write", &[ReadWrite]),
+        ("primary", &[ReadWrite]),
+        ("read-only", &[ReadOnly]),
+        ("standby", &[ReadOnly]),
+        ("prefer-standby", &[ReadOnly, Any]),
+    ];
+    Ok(options.choice("target_session_attrs", &roles)?.unwrap_or(&[Any]))
+}

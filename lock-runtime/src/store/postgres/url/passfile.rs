@@ -1,0 +1,39 @@
+//! The password file of libpq, whose lines are `host:port:database:user:password`.
+
+use std::path::PathBuf;
+use std::{env, fs, mem};
+
+/// Returns the text of this file, or else of `~/.pgpass`, unless other users have access to it.
+pub(super) fn read(path: Option<&str>) -> Option<String> {
+    let path = path.map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".pgpass")))?;
+    if !path.is_file() {
+        return None;
+    }
+    #[cfg(unix)]
+    if std::os::unix::fs::MetadataExt::mode(&path.metadata().ok()?) & 0o077 != 0 {
+        tracing::warn!(?path, "the password file is ignored until its permissions are 0600");
+        return None;
+    }
+    Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())
+}
+
+/// Returns the password of the first line that matches host, port, database and user. A comment matches no host.
+pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
+    let matches = |fields: &Vec<String>| {
+        fields.iter().zip(wanted).all(|(field, wanted)| field == "*" || field == wanted)
+    };
+    text.lines().map(fields).filter(matches).find_map(|fields| fields.into_iter().nth(wanted.len()))
+}
+
+fn fields(line: &str) -> Vec<String> {
+    let (mut fields, mut field, mut chars) = (Vec::new(), String::new(), line.chars());
+    while let Some(c) = chars.next() {
+        match c {
+            ':' => fields.push(mem::take(&mut field)),
+            '\\' => field.push(chars.next().unwrap_or(c)),
+            _ => field.push(c),
+        }
+    }
+    fields.push(field);
+    fields
+}

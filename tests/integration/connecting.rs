@@ -1,0 +1,4 @@
+//! From a URL to a connection.
+
+mod libpq;
+mod limits;

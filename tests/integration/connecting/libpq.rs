@@ -1,0 +1,301 @@
+//! The URLs of libpq's manual, given to `psql` and to a holder. Each names a port, because the default one may
+//! belong to another server.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use harness::{Certificates, Child, Postgres, Proxy, eventually};
+use tokio_postgres::{Client, NoTls};
+
+use crate::support::SOON;
+
+/// Server, database, user, encryption and client certificate of connections.
+const CONNECTIONS: &str = "SELECT DISTINCT concat_ws(' ', current_setting('port'), datname, usename, \
+    version, client_dn) FROM pg_stat_activity JOIN pg_stat_ssl USING (pid) \
+    WHERE backend_type = 'client backend'";
+const USERS: &str = "CREATE USER app SUPERUSER PASSWORD 's3cret:#+'; CREATE USER \"a@b\" SUPERUSER; \
+    CREATE USER client SUPERUSER; CREATE USER tls SUPERUSER; CREATE USER plain SUPERUSER";
+const RULES: &str = "local all all trust
+host all app all scram-sha-256
+hostssl all client all cert
+hostssl all plain all reject
+hostnossl all tls,client all reject
+host all,replication all all trust";
+
+/// Servers, and the values of the placeholders in a case.
+struct Setup {
+    servers: Vec<(Postgres, Client)>,
+    certificates: Certificates,
+    values: Vec<(&'static str, String)>,
+}
+
+impl Setup {
+    /// Starts a server with TLS, after running these `openssl` commands on its certificates.
+    async fn start(commands: &[&str]) -> Self {
+        let (mut server, certificates) = (Postgres::start().await, Certificates::generate());
+        let files = certificates.authority().with_file_name("");
+        for command in commands {
+            let made =
+                Command::new("openssl").args(command.split(' ')).current_dir(&files).output();
+            assert!(made.unwrap().status.success(), "{command}");
+        }
+        let (data, read) = (server.dir().join("data"), |name| fs::read(files.join(name)).unwrap());
+        write(&data.join("server.crt"), read("server.pem"));
+        write(&data.join("server.key"), read("server.key"));
+        write(&data.join("ca.pem"), read("ca.pem"));
+        write(&data.join("pg_hba.conf"), RULES);
+        write(&data.join("postgresql.auto.conf"), "ssl = on\nssl_ca_file = 'ca.pem'\n");
+        server.restart().await;
+        let socket = server.dir().display().to_string();
+        let values = vec![
+            ("{port}", server.addr().port().to_string()),
+            ("{files}/", files.display().to_string()),
+            ("{encoded_socket}", socket.replace('/', "%2F")),
+            ("{socket}", socket),
+        ];
+        let mut setup = Self { servers: Vec::new(), certificates, values };
+        setup.add("{db}", server).await;
+        setup.servers[0].1.batch_execute(USERS).await.unwrap();
+        setup
+    }
+
+    async fn add(&mut self, name: &'static str, server: Postgres) {
+        let (observer, connection) = tokio_postgres::connect(&server.url(), NoTls).await.unwrap();
+        tokio::spawn(connection);
+        self.values.push((name, server.addr().to_string()));
+        self.servers.push((server, observer));
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.certificates.authority().with_file_name(name)
+    }
+
+    /// Runs the cases, one in a line: variables, a URL, and then nothing if both make the same connection,
+    /// `! cause` if both fail, or `~ cause` if only the holder fails.
+    async fn compare(&self, cases: &str) {
+        let fill = |text: String, (name, value): &(&str, String)| text.replace(name, value);
+        let mut differences = Vec::new();
+        for line in self.values.iter().fold(cases.to_owned(), fill).lines().map(str::trim) {
+            let (case, cause) = line.split_once(['!', '~']).unwrap_or((line, ""));
+            let (theirs, ours) = (self.psql(case), self.holder(case).await);
+            let is_expected = match &ours {
+                Ok(_) => cause.is_empty() && ours == theirs,
+                Err(error) => {
+                    let is_named = !cause.is_empty() && error.contains(cause.trim());
+                    is_named && !error.contains("s3cret") && theirs.is_ok() == line.contains('~')
+                }
+            };
+            if !is_expected {
+                differences.push(format!("{line}\n  psql: {theirs:?}\n  ours: {ours:?}"));
+            }
+        }
+        assert!(differences.is_empty(), "{}", differences.join("\n"));
+    }
+
+    /// Returns a command with the URL of a case, and no other settings than its variables.
+    fn command(&self, program: &[&str], case: &str) -> Command {
+        let mut words = case.split_whitespace();
+        let url = words.next_back().unwrap();
+        let mut command = Command::new("env");
+        command.arg("-i").arg(format!("PATH={}", std::env::var("PATH").unwrap()));
+        command.arg(format!("HOME={}", self.file("").display())).args(words).args(program).arg(url);
+        command
+    }
+
+    fn psql(&self, case: &str) -> Result<String, String> {
+        let query = format!("{CONNECTIONS} AND pid = pg_backend_pid()");
+        let output = self.command(&["psql", "-XAtwc", &query], case).output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap().trim().to_owned();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
+    async fn holder(&self, case: &str) -> Result<String, String> {
+        eventually("earlier clients have left", SOON, async || self.clients().await.is_empty())
+            .await;
+        let mut command = self.command(&[env!("CARGO_BIN_EXE_holder")], case);
+        let key = fastrand::u64(..).to_string();
+        let holder = Child::spawn(command.args([&key, "hold=60000", "wait=5000"]));
+        if holder.line_matching("", SOON * 4).await != "ready" {
+            holder.exited(SOON).await;
+            return Err(holder.lines().join(" "));
+        }
+        holder.line_matching("held", SOON * 2).await;
+        // A host that is only being tried has a connection for a moment.
+        let mut clients = Vec::new();
+        let are_alike = async || {
+            clients = self.clients().await;
+            clients.len() == 1
+        };
+        eventually("all connections are alike", SOON, are_alike).await;
+        Ok(clients.remove(0))
+    }
+
+    async fn clients(&self) -> Vec<String> {
+        let (query, mut clients) =
+            (format!("{CONNECTIONS} AND pid <> pg_backend_pid()"), Vec::new());
+        for (_, observer) in &self.servers {
+            let rows = observer.query(&query, &[]).await.unwrap();
+            clients.extend(rows.iter().map(|row| row.get::<_, String>(0)));
+        }
+        clients
+    }
+}
+
+/// Writes a file that only the owner of its folder may read.
+fn write(path: &Path, content: impl AsRef<[u8]>) {
+    let folder = path.parent().unwrap();
+    fs::create_dir_all(folder).unwrap();
+    fs::write(path, content).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
+    chown(path, Some(folder.metadata().unwrap().uid()), None).unwrap();
+}
+
+#[tokio::test]
+async fn reads_the_parts_of_a_url_as_psql() {
+    let setup = Setup::start(&[]).await;
+    let owner = &setup.servers[0].1;
+    owner.batch_execute("CREATE DATABASE \"my db#1\"").await.unwrap();
+    let me = String::from_utf8(Command::new("whoami").output().unwrap().stdout).unwrap();
+    if me.trim() != "postgres" {
+        owner.batch_execute(&format!("CREATE USER \"{}\" SUPERUSER", me.trim())).await.unwrap();
+    }
+    let cases = "postgresql://localhost:{port}/postgres
+        postgresql://postgres@{db}
+        postgres://postgres@{db}/my%20db#1
+        postgres://postgres@[::ffff:127.0.0.1]:{port}/?
+        postgres://app:s3cret%3A%23%2B@{db}/postgres
+        postgres://app:s3cret:#+@{db}/postgres
+        postgres://other:wrong@{db}/other?user=app&password=s3cret:#+&dbname=postgres
+        postgres://{db}/postgres?user=a@b
+        postgres:///postgres?host=localhost&port={port}&%75ser=postgres
+        postgres://postgres@localhost/?port={port}
+        postgres://postgres@:{port}/?host=localhost
+        postgres://postgres@/?hostaddr=127.0.0.1&port={port}
+        postgres://postgres@/?host={socket}&port={port}&sslmode=require
+        postgres://postgres@{encoded_socket}:{port}/postgres
+        postgres://postgres@{db}?connect_timeout=10&application_name=it%27s%5C
+        postgres://postgres@{db}?options=-c%20synchronous_commit%3Doff
+        postgres://postgres@{db}?gssencmode=disable&client_encoding=UTF8&sslcompression=0&sslsni=0
+        postgres://postgres@{db}?keepalives=1&keepalives_count=3&fallback_application_name=a
+        PGHOST={socket} postgresql://postgres@?port={port} ~ names no host
+        postgres://postgres@{db}?sslmod=require ! unknown option `sslmod`
+        postgres://postgres@{db}?sslmode=required ! `sslmode`
+        postgres://postgres@{db}?connect_timeout=soon ! `connect_timeout`
+        postgres://postgres@{db}?gssencmode=require ! `gssencmode`
+        postgres://postgres@{db}?service=shop ! `service`";
+    setup.compare(cases).await;
+}
+
+#[tokio::test]
+async fn chooses_a_host_as_psql() {
+    let mut setup = Setup::start(&[]).await;
+    setup.servers[0].1.batch_execute("CHECKPOINT").await.unwrap();
+    let standby = setup.servers[0].0.start_standby().await;
+    let down = Proxy::start(standby.addr());
+    down.refuse();
+    setup.values.push(("{closed}", down.addr().port().to_string()));
+    setup.add("{standby}", standby).await;
+    setup.add("{no_tls}", Postgres::start().await).await;
+    let cases = "postgres://postgres@{standby}?target_session_attrs=standby ~ is a standby
+        postgres://postgres@{db},{standby}?target_session_attrs=read-only ~ is a standby
+        postgres://postgres@{db}?target_session_attrs=prefer-standby
+        postgres://postgres@{standby},{db}?target_session_attrs=primary
+        postgres://postgres@{standby},{db}?target_session_attrs=read-write
+        postgres://postgres@{standby}?target_session_attrs=primary ! does not allow writes
+        postgres://postgres@127.0.0.1:{closed},{no_tls}?target_session_attrs=any
+        postgres://postgres@?host=127.0.0.1,localhost&port={closed},{port}
+        postgres://postgres@127.0.0.1:{closed}?host={socket}&port={port}
+        postgres://postgres@{no_tls}?ssl=true ! does not support TLS
+        PGSSLMODE=require postgres://postgres@{no_tls} ! does not support TLS";
+    setup.compare(cases).await;
+}
+
+#[tokio::test]
+async fn encrypts_and_verifies_as_psql() {
+    let mut setup = Setup::start(&[]).await;
+    write(&setup.file("other.pem"), Certificates::generate().root());
+    write(&setup.file("home/.postgresql/root.crt"), setup.certificates.root());
+    let port = setup.servers[0].0.addr().port();
+    setup.values.push(("{alias}", format!("alias.invalid:{port}?hostaddr=127.0.0.1")));
+    let cases = "postgres://postgres@{db}?sslmode=disable
+        postgres://postgres@{db}?sslmode=allow
+        postgres://tls@{db}/postgres?sslmode=allow
+        postgres://postgres@{db}?sslmode=prefer
+        postgres://plain@{db}/postgres?sslmode=prefer
+        postgres://plain@{db}/postgres?sslmode=require ! pg_hba.conf
+        postgres://postgres@{db}?sslmode=require&ssl_max_protocol_version=TLSv1.2
+        postgres://app:s3cret:#+@{db}/postgres?sslmode=require&channel_binding=require
+        postgres://postgres@{alias}&sslmode=require&sslrootcert={files}/ca.pem
+        postgres://postgres@{db}?sslmode=require&sslrootcert={files}/other.pem ! `sslrootcert`
+        postgres://postgres@{db}?sslrootcert={files}/other.pem ~ `sslrootcert`
+        postgres://postgres@{db}?sslmode=require&sslrootcert={files}/missing ~ cannot be read
+        postgres://postgres@{db}?sslmode=verify-ca ! `sslrootcert`
+        postgres://postgres@{alias}&sslmode=verify-ca&sslrootcert={files}/ca.pem
+        postgres://postgres@{alias}&sslmode=verify-full&sslrootcert={files}/ca.pem ! `verify-ca`
+        postgres://postgres@{db}?sslmode=verify-full&sslrootcert={files}/ca.pem
+        postgres://postgres@{db}?sslmode=verify-full&sslrootcert=system ! UnknownIssuer
+        postgres://client@{db}/postgres?sslcert={files}/client.pem&sslkey={files}/client.key
+        postgres://client@{db}/postgres ! client certificate
+        PGSSLCERT={files}/client.pem PGSSLKEY={files}/client.key postgres://client@{db}/postgres
+        PGSSLMODE=verify-full PGSSLROOTCERT={files}/ca.pem postgres://postgres@{db}
+        PGSSLMODE=require postgres://postgres@{db}?sslmode=disable
+        HOME={files}/home postgres://postgres@{alias}&sslmode=verify-ca";
+    setup.compare(cases).await;
+}
+
+#[tokio::test]
+async fn accepts_the_certificates_of_the_manual_as_psql() {
+    let self_signed = "req -x509 -subj /CN=localhost -key server.key -out server.pem";
+    let cases = "postgres://postgres@{db}?sslmode=verify-ca&sslrootcert={files}/server.pem
+        postgres://postgres@{db}?sslmode=verify-full&sslrootcert={files}/server.pem ! `verify-ca`
+        postgres://postgres@{db}?sslmode=verify-ca&sslrootcert={files}/ca.pem ! `sslrootcert`";
+    Setup::start(&[self_signed]).await.compare(cases).await;
+    let version_1 = "x509 -req -in server.csr -CA ca.pem -CAkey ca.key -out server.pem";
+    Setup::start(&[version_1]).await.compare("postgres://postgres@{db}").await;
+}
+
+#[tokio::test]
+async fn finds_the_password_as_psql() {
+    let setup = Setup::start(&[]).await;
+    let lines = "# comment\n*:*:*:other:wrong\n127.0.0.1:*:postgres:app:s3cret\\:#+\n*:*:*:*:wrong";
+    write(&setup.file("home/.pgpass"), lines);
+    write(&setup.file("public"), lines);
+    fs::set_permissions(setup.file("public"), Permissions::from_mode(0o644)).unwrap();
+    let cases = "postgres://app@{db}/postgres ! password missing
+        PGPASSWORD=s3cret:#+ postgres://app@{db}/postgres
+        PGPASSWORD=wrong postgres://app:s3cret:#+@{db}/postgres
+        HOME={files}/home postgres://app@{db}/postgres
+        HOME={files}/home postgres://app@localhost:{port}/postgres ! authentication failed
+        HOME={files}/home PGPASSWORD=wrong postgres://app@{db}/postgres ! authentication failed
+        PGPASSFILE={files}/home/.pgpass postgres://app@{db}/postgres
+        postgres://app@{db}/postgres?passfile={files}/home/.pgpass
+        postgres://app@{db}/postgres?passfile={files}/public ! password missing";
+    setup.compare(cases).await;
+}
+
+#[tokio::test]
+async fn goes_beyond_psql_with_roots_and_options() {
+    let setup = Setup::start(&[]).await;
+    let (url, port) = (setup.servers[0].0.url(), setup.servers[0].0.addr().port());
+    let with_root = |root| {
+        let builder = lock_runtime::LockManager::builder().root_certificates(root);
+        builder.connect(format!("{url}?sslmode=require"))
+    };
+    let error = with_root(Certificates::generate().root()).await.unwrap_err();
+    assert!(error.to_string().contains("invalid peer certificate"), "{error}");
+    let system = format!("SSL_CERT_FILE={}", setup.file("ca.pem").display());
+    for case in [
+        format!("{system} {url}?sslrootcert=system"),
+        format!("{system} {url}?sslmode=verify-full"),
+        format!("'{url}?supa=base-pooler.x&pgbouncer=true&schema=a&statement-cache-capacity=0'"),
+        format!("PGDATABASE=template1 postgres://postgres@localhost:{port}"),
+    ] {
+        assert_eq!(setup.holder(&case).await, setup.psql(&url), "{case}");
+    }
+    let alias = format!("postgres://postgres@alias.invalid:{port}?hostaddr=127.0.0.1");
+    let error = setup.holder(&format!("{system} {alias}&sslmode=verify-ca")).await.unwrap_err();
+    assert!(error.contains("not valid for name"), "{error}");
+    with_root(setup.certificates.root()).await.unwrap();
+}

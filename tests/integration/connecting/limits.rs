@@ -1,0 +1,146 @@
+//! How long connecting may take, and how long calls wait for it.
+
+use std::net::SocketAddr;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use harness::{Etcd, Mode, Postgres, Proxy, Sentinels, Server, ZooKeeper, eventually};
+use lock_runtime::{Builder, LockManager};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::support::{SOON, ms};
+
+const TIMEOUT: Duration = ms(500);
+/// A limit that a test does not outlast.
+const LONG: Duration = ms(600_000);
+
+fn builder() -> Builder {
+    LockManager::builder().timeout(TIMEOUT).connect_timeout(LONG)
+}
+
+async fn until_it_locks(locks: &LockManager) {
+    let take = async || locks.lock(fastrand::u64(..).to_string()).await.is_ok();
+    eventually("a lock is granted", SOON * 4, take).await;
+}
+
+/// Connects to a server that is silent for four timeouts.
+async fn wake_up(scheme: &str, server: SocketAddr) {
+    let proxy = Proxy::start(server);
+    proxy.both_ways(Mode::Hold);
+    let mut connecting = Box::pin(builder().connect(format!("{scheme}{}", proxy.addr())));
+    let early = timeout(TIMEOUT * 4, &mut connecting).await;
+    assert!(early.is_err(), "{early:?}");
+    proxy.both_ways(Mode::Pass);
+    until_it_locks(&connecting.await.unwrap()).await;
+}
+
+/// Calls neither wait for the limit of connecting, nor for an attempt from the time of an outage.
+async fn recover(scheme: &str, server: SocketAddr) {
+    let proxy = Proxy::start(server);
+    proxy.both_ways(Mode::Hold);
+    let locks = builder().connect_lazy(format!("{scheme}{}", proxy.addr())).unwrap();
+    let error = timeout(SOON, locks.lock("k")).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("no connection in time"), "{error}");
+    proxy.forget_connections();
+    proxy.both_ways(Mode::Pass);
+    until_it_locks(&locks).await;
+}
+
+/// The look-up of a name ends behind all tasks that wait.
+async fn burst(scheme: &str, server: SocketAddr) {
+    burst_at(format!("{scheme}localhost:{}", server.port())).await;
+}
+
+/// Makes the first calls in tasks that keep the runtime busy for longer than a timeout.
+async fn burst_at(url: String) {
+    until_it_locks(&LockManager::connect(&url).await.unwrap()).await; // a cold server is slow
+    let locks = LockManager::builder().connect_lazy(url).unwrap();
+    let first = tokio::spawn(locks.lock("first").into_future());
+    let mut calls = JoinSet::new();
+    for n in 0..10_000 {
+        let request = (n % 100 == 0).then(|| locks.lock(format!("k{n}")));
+        calls.spawn(async move {
+            thread::sleep(Duration::from_micros(300));
+            let Some(request) = request else { return Ok(()) };
+            request.await.map(drop)
+        });
+    }
+    drop(first.await.unwrap().unwrap());
+    calls.join_all().await.into_iter().for_each(Result::unwrap);
+}
+
+macro_rules! on_each_store {
+    ($($name:ident: $test:ident($($runtime:tt)*);)*) => {$(
+        mod $name {
+            use super::*;
+
+            #[tokio::test($($runtime)*)]
+            async fn redis() {
+                $test("redis://", Server::start().await.addr()).await;
+            }
+
+            #[tokio::test($($runtime)*)]
+            async fn postgres() {
+                $test("postgres://postgres@", Postgres::start().await.addr()).await;
+            }
+
+            #[tokio::test($($runtime)*)]
+            async fn etcd() {
+                $test("etcd://", Etcd::start_alone(&[]).await.addr(0)).await;
+            }
+
+            #[tokio::test($($runtime)*)]
+            async fn zookeeper() {
+                $test("zookeeper://", ZooKeeper::start(1).await.addr(0)).await;
+            }
+        }
+    )*};
+}
+
+on_each_store! {
+    waits_for_a_server_that_wakes_up: wake_up();
+    fails_and_recovers_within_the_limit: recover();
+    connects_behind_a_burst: burst(flavor = "multi_thread", worker_threads = 2);
+}
+
+#[tokio::test]
+async fn connects_behind_a_burst_on_one_thread() {
+    burst("redis://", Server::start().await.addr()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finds_the_master_behind_a_burst() {
+    let sentinels = Sentinels::start("orders").await;
+    burst_at(sentinels.url().replace("127.0.0.1", "localhost")).await;
+}
+
+#[tokio::test]
+async fn connects_when_each_login_outlasts_the_timeout() {
+    let server = Postgres::start_with(&["pre_auth_delay=1"]).await;
+    let locks = timeout(SOON * 4, builder().connect(server.url())).await.unwrap().unwrap();
+    until_it_locks(&locks).await;
+    // The manager's own thread connects as well.
+    let guard = locks.lock("k").ttl(ms(4_000)).await.unwrap();
+    assert!(timeout(ms(4_100), guard.lost()).await.is_err());
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn names_a_refusal_that_outlasts_the_timeout() {
+    let server = Postgres::start_with(&["pre_auth_delay=1"]).await;
+    let locks = builder().connect_lazy(server.url() + "_missing").unwrap();
+    let is_named =
+        async || locks.lock("k").await.unwrap_err().to_string().contains("does not exist");
+    eventually("the error names the cause", SOON * 2, is_named).await;
+}
+
+#[tokio::test]
+async fn takes_the_limit_from_a_postgres_url() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("postgres://app@{}?connect_timeout=2", silent.local_addr().unwrap());
+    let began = Instant::now();
+    let connecting = LockManager::builder().timeout(ms(50)).connect(url);
+    let error = timeout(SOON * 2, connecting).await.unwrap().unwrap_err();
+    assert!(began.elapsed() >= ms(2_000), "{error}");
+}
