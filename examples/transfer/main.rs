@@ -51,10 +51,16 @@ struct Order {
     holds: bool,
 }
 
-/// Moves money, one transfer at a time for each account.
+/// Moves money, one transfer at a time for each account. Transfers in opposite directions do not deadlock.
 ///
 /// Without renewal, the lease ends as it does for a process that is suspended.
-#[redis_lock(key = "account:<order.from>", ttl = "2s", renew = false, wait = "30s", lease = lease)]
+#[redis_lock(
+    keys = ["account:<order.from>", "account:<order.to>"],
+    ttl = "2s",
+    renew = false,
+    wait = "30s",
+    lease = lease
+)]
 async fn transfer(database: &mut Client, order: Order) -> Result<(), TransferError> {
     let transaction = database.transaction().await?;
     if order.holds {
@@ -93,7 +99,7 @@ async fn main() -> anyhow::Result<()> {
     let database = connect(&url).await?;
     database.batch_execute(ACCOUNTS).await?;
 
-    let transfers = [("first", 3), ("second", 0)].map(|(name, pause)| {
+    let transfers = [("first", 5), ("second", 0)].map(|(name, pause)| {
         let (url, pause) = (url.clone(), Duration::from_secs(pause));
         let order = Order { from: "anna", to: "ben", amount: 60, pause, holds: !no_hold };
         tokio::spawn(async move {
