@@ -27,27 +27,23 @@ struct Args {
     #[arg(long, default_value_t = u32::MAX, hide_default_value = true)]
     runs: u32,
 
+    /// Make up for the run of this time, such as 2030-01-31T03:00:00Z, and exit
+    #[arg(long)]
+    at: Option<DateTime<Utc>>,
+
     /// Redis server that stores the lock, shared by all machines
     #[arg(long, env, hide_env_values = true, default_value = "memory://")]
     redis_url: String,
 }
 
-/// Writes the report unless another machine does.
+/// Writes the report that is due at a Unix time, unless another machine does or did.
 ///
-/// `min_hold` keeps the lock after a quick run, so that a machine whose clock is slow does not find
-/// it free and run the job again. It is longer than any difference between the clocks, and shorter
-/// than the time between two runs.
-#[redis_lock(key = "nightly:report", ttl = "30s", min_hold = "10s", or_else = skipped_or_failed)]
-async fn report() -> String {
+/// The key names the scheduled time, which is the same on all machines. So a machine whose clock is slow finds the
+/// record of `once`, and the next run has a key of its own.
+#[redis_lock(key = "nightly:report:<due>", ttl = "30s", once = "2d", done = Ok("skipped: already done"))]
+async fn report(due: i64) -> Result<&'static str, LockError> {
     sleep(Duration::from_millis(20)).await; // Simulates the work.
-    "ran".to_owned()
-}
-
-fn skipped_or_failed(error: LockError) -> String {
-    match error {
-        LockError::Busy { .. } => format!("skipped: {error}"),
-        error => format!("failed: {error}"),
-    }
+    Ok("ran")
 }
 
 #[tokio::main]
@@ -62,7 +58,7 @@ async fn main() -> anyhow::Result<()> {
     }
 
     select! {
-        () = run(&args.schedule, args.runs) => {}
+        () = run(&args) => {}
         () = terminated => {}
     }
     // Waits until the lock of an interrupted report has been released.
@@ -72,15 +68,27 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Tries to run the job at each scheduled time, at most `runs` times.
-async fn run(schedule: &Schedule, runs: u32) {
+async fn run(args: &Args) {
+    if let Some(due) = args.at {
+        return run_at(due).await;
+    }
     let mut last = DateTime::UNIX_EPOCH;
-    for _ in 0..runs {
-        let Some(next) = schedule.after(&Utc::now().max(last)).next() else {
+    for _ in 0..args.runs {
+        let Some(next) = args.schedule.after(&Utc::now().max(last)).next() else {
             break;
         };
-        println!("nightly: next run at {}", next.format("%F %T"));
-        sleep((next - Utc::now()).to_std().unwrap_or_default()).await;
-        println!("nightly: {} {}", next.format("%T"), report().await);
+        run_at(next).await;
         last = next;
     }
+}
+
+async fn run_at(due: DateTime<Utc>) {
+    println!("nightly: next run at {}", due.format("%F %T"));
+    sleep((due - Utc::now()).to_std().unwrap_or_default()).await;
+    let outcome = match report(due.timestamp()).await {
+        Ok(outcome) => outcome.to_owned(),
+        Err(error) if error.is_busy() => format!("skipped: {error}"),
+        Err(error) => format!("failed: {error}"),
+    };
+    println!("nightly: {} {outcome}", due.format("%T"));
 }

@@ -7,34 +7,32 @@ use harness::{Child, Server, Signal};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-fn start(redis: &Server) -> Child {
+/// Runs the program, and returns the time and the outcome of each line such as `nightly: 03:00:00 ran`.
+async fn run(redis: &Server, options: &[&str]) -> Vec<(String, String)> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nightly"));
-    command.args(["--redis-url", &redis.url(), "--schedule", "* * * * * *", "--runs", "1"]);
-    Child::spawn(&command)
-}
-
-/// Returns the outcome of the job from a line such as `nightly: 03:00:00 ran`.
-async fn outcome(process: &Child) -> String {
+    let process = Child::spawn(command.args(["--redis-url", &redis.url()]).args(options));
     process.line_matching("nightly: closed", LIMIT).await;
-    let lines = process.lines().into_iter();
-    let mut outcomes = lines.filter_map(|line| {
-        let (_time, outcome) = line.strip_prefix("nightly: ")?.split_once(' ')?;
-        (outcome == "ran" || outcome.starts_with("skipped: ")).then(|| outcome.to_owned())
+    let outcomes = process.lines().into_iter().filter_map(|line| {
+        let (time, outcome) = line.strip_prefix("nightly: ")?.split_once(' ')?;
+        (outcome == "ran" || outcome.starts_with("skipped: "))
+            .then(|| (time.into(), outcome.into()))
     });
-    outcomes.next().unwrap()
+    outcomes.collect()
 }
 
 #[tokio::test]
 async fn runs_job_once_in_two_processes() {
     let redis = Server::start().await;
-    let machines = [start(&redis), start(&redis)];
+    let options = ["--schedule", "* * * * * *", "--runs", "3"];
 
-    let mut outcomes = [outcome(&machines[0]).await, outcome(&machines[1]).await];
+    let (first, second) = tokio::join!(run(&redis, &options), run(&redis, &options));
 
-    outcomes.sort();
-    assert_eq!(outcomes[0], "ran");
-    let skipped = r#"skipped: lock "nightly:report" is busy"#;
-    assert!(outcomes[1].starts_with(skipped), "{outcomes:?}");
+    let outcomes = [first, second].concat();
+    assert_eq!(outcomes.len(), 6);
+    for (due, _) in &outcomes {
+        let runs = outcomes.iter().filter(|(time, outcome)| time == due && outcome == "ran");
+        assert_eq!(runs.count(), 1, "{outcomes:?}");
+    }
 }
 
 #[tokio::test]
@@ -51,10 +49,10 @@ async fn ends_on_sigterm_between_two_runs() {
 #[tokio::test]
 async fn skips_job_on_machine_with_slow_clock() {
     let redis = Server::start().await;
-    let on_time = start(&redis);
-    assert_eq!(outcome(&on_time).await, "ran");
+    let at = async |due| run(&redis, &["--at", due]).await.remove(0).1;
+    assert_eq!(at("2020-01-01T03:00:00Z").await, "ran");
 
     // The job has ended when the slow clock reaches the scheduled time.
-    let slow = start(&redis);
-    assert!(outcome(&slow).await.starts_with("skipped: "));
+    assert_eq!(at("2020-01-01T03:00:00Z").await, "skipped: already done");
+    assert_eq!(at("2020-01-02T03:00:00Z").await, "ran");
 }
