@@ -25,7 +25,7 @@ use actix_web::http::StatusCode;
 use actix_web::{App, HttpResponse, HttpServer, ResponseError, post, web};
 use anyhow::Context as _;
 use clap::Parser;
-use lock_runtime::{LockError, LockManager, redis_lock};
+use lock_runtime::{LockError, LockManager, RunToEnd, redis_lock};
 use tokio::fs;
 
 /// Serves a stock of items that several instances share
@@ -138,9 +138,16 @@ async fn main() -> anyhow::Result<()> {
     fs::create_dir_all(&folder).await?;
     let inventory = web::Data::new(Inventory { folder, locks: locks.clone() });
     stock_up(1, &inventory).await?;
-    let server = HttpServer::new(move || App::new().app_data(inventory.clone()).service(deduct))
+    let app = move || {
+        App::new().app_data(inventory.clone()).service(deduct).wrap(RunToEnd::new(&inventory.locks))
+    };
+    let server = HttpServer::new(app)
         .workers(2)
-        .shutdown_signal(terminated)
+        .shutdown_signal(async move {
+            terminated.await;
+            // Before the workers stop: they would drop the requests whose clients have left.
+            locks.shutdown().await;
+        })
         .bind((Ipv4Addr::LOCALHOST, port))
         .with_context(|| format!("cannot listen on port {port}"))?;
     for address in server.addrs() {
@@ -148,7 +155,6 @@ async fn main() -> anyhow::Result<()> {
         println!("inventory: try:\n  curl -X POST http://{address}/items/1/deduct");
     }
     server.run().await?;
-    locks.shutdown().await;
     println!("inventory: closed");
     Ok(())
 }

@@ -24,6 +24,7 @@
 //!
 //! With `RUST_LOG=lock_runtime=debug`, the log shows every lock.
 
+mod cart;
 mod coupons;
 mod database;
 mod error;
@@ -31,6 +32,7 @@ mod items;
 mod orders;
 mod race;
 mod stats;
+mod webhook;
 
 use std::env;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -40,17 +42,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::Router;
-use axum::extract::Request;
-use axum::middleware::{self, Next};
-use axum::response::Response;
 use axum::routing::{get, post};
 use clap::Parser;
-use lock_runtime::LockManager;
+use lock_runtime::{LockManager, RunToEnd};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::net::TcpListener;
 
 use crate::database::Database;
-use crate::error::AppError;
 
 /// Runs a shop that never sells more than it has in stock
 #[derive(Debug, Parser)]
@@ -100,7 +98,8 @@ async fn main() -> anyhow::Result<()> {
         .with_state(database)
         .merge(race::routes(&args.redis_url))
         .route("/metrics", get(async move || metrics.render()))
-        .layer(middleware::from_fn(run_to_the_end));
+        // Otherwise, a second click on "pay" would drop the first request after the card was charged.
+        .layer(RunToEnd::new(&locks));
     axum::serve(listener, shop).with_graceful_shutdown(terminated).await?;
     locks.shutdown().await;
     println!("shop: closed");
@@ -113,17 +112,19 @@ fn routes(no_lock: bool) -> Router<Database> {
     } else {
         (post(coupons::grab), post(orders::pay), post(items::deduct))
     };
+    let (check_out, receive) = if no_lock {
+        (post(cart::check_out_unlocked), post(webhook::receive_unlocked))
+    } else {
+        (post(cart::check_out), post(webhook::receive))
+    };
     Router::new()
         .route("/coupons/{id}/grab", grab)
         .route("/orders/{id}/pay", pay)
         .route("/items/{id}/deduct", deduct)
+        .route("/cart/checkout", check_out)
+        .route("/webhooks/supplier", receive)
+        .route("/products", get(cart::products))
         .route("/stats", get(stats::stats))
-}
-
-/// Serves a request to its end, even if the client disconnects. Otherwise, a second click on "pay" would drop the
-/// first request after the card was charged, and free its lock.
-async fn run_to_the_end(request: Request, next: Next) -> Result<Response, AppError> {
-    Ok(tokio::spawn(next.run(request)).await?)
 }
 
 fn print_usage(args: &Args, address: SocketAddr) {
@@ -140,7 +141,9 @@ fn print_usage(args: &Args, address: SocketAddr) {
     println!("shop: open that address in a browser, or try:");
     println!("  curl -X POST {url}/coupons/1/grab");
     println!("  seq 300 | xargs -P 50 -I{{}} curl -s -o /dev/null -X POST {url}/coupons/1/grab");
-    println!("  curl {url}/stats {url}/metrics");
+    println!(r#"  curl --json '{{"tea": 2, "cup": 1}}' {url}/cart/checkout"#);
+    println!(r#"  curl --json '{{"id": "e1", "sku": "tea", "count": 5}}' {url}/webhooks/supplier"#);
+    println!("  curl {url}/products {url}/stats {url}/metrics");
 }
 
 /// How long a call to another service takes.

@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::process::Command;
 
-use harness::{Child, Server, Signal};
-use reqwest::StatusCode;
+use harness::{Child, Server, Signal, eventually};
+use lock_runtime::LockManager;
+use reqwest::{Client, StatusCode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::task::JoinSet;
 
-use crate::support::{end, post, served, start};
+use crate::support::{LIMIT, end, post, served, start};
 
 /// A running shop.
 struct Shop {
@@ -28,7 +30,11 @@ impl Shop {
     }
 
     async fn stats(&self) -> Value {
-        let response = reqwest::get(format!("{}/stats", self.url)).await.unwrap();
+        self.get("/stats").await
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        let response = reqwest::get(format!("{}{path}", self.url)).await.unwrap();
         response.json().await.unwrap()
     }
 }
@@ -37,6 +43,16 @@ impl Shop {
 async fn rush(shops: &[Shop], path: &str, count: usize) -> Vec<StatusCode> {
     let urls: Vec<&str> = shops.iter().map(|shop| &*shop.url).collect();
     post(&urls, path, count).await
+}
+
+/// As [`rush`], with a body.
+async fn send(shops: &[Shop], path: &str, body: Value, count: usize) -> Vec<StatusCode> {
+    let client = Client::new();
+    let requests = shops.iter().cycle().take(count).map(|shop| {
+        let request = client.post(format!("{}{path}", shop.url)).json(&body).send();
+        async { request.await.unwrap().status() }
+    });
+    requests.collect::<JoinSet<_>>().join_all().await
 }
 
 #[tokio::test]
@@ -118,4 +134,79 @@ async fn shuts_down_cleanly_on_signals() {
         end(&shop.process, signal).await;
         assert!(shop.process.lines().contains(&"shop: closed".to_owned()));
     }
+}
+
+#[tokio::test]
+async fn sells_whole_carts_until_a_product_is_sold_out() {
+    let redis = Server::start().await;
+    let folder = TempDir::new().unwrap();
+    let shops = [
+        Shop::open(folder.path(), &redis.url(), &[]).await,
+        Shop::open(folder.path(), &redis.url(), &[]).await,
+    ];
+    let check_out = |cart, count| send(&shops, "/cart/checkout", cart, count);
+
+    let (cups, pots) = tokio::join!(
+        check_out(json!({ "tea": 2, "cup": 1 }), 15),
+        check_out(json!({ "pot": 1, "tea": 2 }), 15),
+    );
+
+    assert_eq!(served(&cups) + served(&pots), 10);
+    assert_eq!(check_out(json!({ "cup": 1, "tea": 1 }), 1).await, [StatusCode::GONE]);
+    assert_eq!(check_out(json!({ "cup": 1, "jam": 1 }), 1).await, [StatusCode::NOT_FOUND]);
+    assert_eq!(check_out(json!({}), 1).await, [StatusCode::BAD_REQUEST]);
+    let stock = json!({ "cup": 20 - served(&cups), "pot": 20 - served(&pots), "tea": 0 });
+    assert_eq!(shops[0].get("/products").await, stock);
+}
+
+#[tokio::test]
+async fn books_a_webhook_once_after_a_failed_delivery() {
+    let redis = Server::start().await;
+    let folder = TempDir::new().unwrap();
+    let shops = [
+        Shop::open(folder.path(), &redis.url(), &[]).await,
+        Shop::open(folder.path(), &redis.url(), &[]).await,
+    ];
+    let deliver = |sku, count| {
+        send(&shops, "/webhooks/supplier", json!({ "id": "e1", "sku": sku, "count": 5 }), count)
+    };
+
+    assert_eq!(deliver("jam", 1).await, [StatusCode::NOT_FOUND]);
+    assert_eq!(deliver("tea", 30).await, [StatusCode::OK; 30]);
+    assert_eq!(deliver("tea", 2).await, [StatusCode::OK; 2]);
+
+    assert_eq!(shops[0].get("/products").await["tea"], 25);
+}
+
+#[tokio::test]
+async fn adds_products_to_a_database_without_them() {
+    let folder = TempDir::new().unwrap();
+    let shops = [Shop::open(folder.path(), "memory://", &[]).await];
+    rush(&shops, "/orders/1/pay", 1).await;
+    end(&shops[0].process, Signal::TERM).await;
+    let database = rusqlite::Connection::open(folder.path().join("shop.db")).unwrap();
+    database.execute_batch("DROP TABLE products").unwrap();
+
+    let shop = Shop::open(folder.path(), "memory://", &[]).await;
+
+    assert_eq!(shop.stats().await["orders"]["paid"], 1);
+    assert_eq!(shop.get("/products").await["tea"], 20);
+}
+
+#[tokio::test]
+async fn finishes_an_abandoned_payment_before_it_closes() {
+    let redis = Server::start().await;
+    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let folder = TempDir::new().unwrap();
+    let shops = [Shop::open(folder.path(), &redis.url(), &["--latency", "3000"]).await];
+    let has_begun = async || locks.holder("order:1").await.unwrap().is_some();
+
+    tokio::select! {
+        status = rush(&shops, "/orders/1/pay", 1) => panic!("not abandoned: {status:?}"),
+        () = eventually("the payment has begun", LIMIT, has_begun) => {}
+    }
+    end(&shops[0].process, Signal::TERM).await;
+
+    let shop = Shop::open(folder.path(), &redis.url(), &[]).await;
+    assert_eq!(shop.stats().await["orders"]["paid"], 1);
 }
