@@ -10,7 +10,7 @@ use super::error::Failure;
 use super::statement::{read, read_keeper, unexpected};
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::Lane;
-use crate::store::{Owned, Release, Standing};
+use crate::store::{Limit, Owned, Release, Standing};
 
 /// The longest delay of a release that waits for a rollback.
 const LONGEST_ROLLBACK: Duration = Duration::from_millis(64);
@@ -21,6 +21,9 @@ pub(super) async fn release_on(
     connection: &Connection,
     release: &Release,
 ) -> Result<Owned, RemoteError> {
+    if release.limit != Limit::ONE && !connection.has_current_schema().await? {
+        return Ok(Owned::No);
+    }
     // The replies of a batch go by token, and the holder may release the same one.
     let may_share = release.standing != Standing::Revoked;
     let mut delay = Duration::from_millis(1);
