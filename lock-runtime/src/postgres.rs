@@ -37,8 +37,10 @@
 //!
 //! # Other drivers
 //!
-//! [`HOLD`] is the same as a statement. Its parameters are `lease.key().as_str()` and the text of
-//! `lease.token()`. It raises an exception with the code `LK001` if the lock is no longer held.
+//! [`hold_sqlx!`] does the same in a transaction of sqlx.
+//!
+//! For any other driver, [`HOLD`] is the statement for one key. Its parameters are `lease.key().as_str()` and the
+//! text of `lease.token()`. It raises an exception with the code `LK001` if the lock is no longer held.
 //!
 //! # In the database
 //!
@@ -46,12 +48,15 @@
 //! may not do that, an owner of the database runs [`SCHEMA`], and
 //! `GRANT USAGE ON SCHEMA lock_runtime TO app`.
 
+use std::error::Error;
+
 use tokio_postgres::Transaction;
 use tokio_postgres::types::Type;
 
 use crate::error::{LockError, LossCause, Step};
+use crate::key::Key;
 use crate::lease::Lease;
-use crate::store::StoreError;
+use crate::store::{Limit, StoreError};
 
 /// The SQL that creates or upgrades the schema `lock_runtime`, with the tables and functions that keep the locks. It
 /// can run at any time, also while locks are held, and leaves a later version alone.
@@ -64,30 +69,93 @@ pub const HOLD: &str = "SELECT lock_runtime.hold($1, $2)";
 const LOST: &str = "LK001";
 
 /// Makes a transaction fail unless the lock is held, and keeps the next holder from starting until the
-/// transaction has ended. Call it before all other statements.
+/// transaction has ended. Call it before all other statements. It covers all keys of the lease, with a round trip for each.
 ///
 /// # Errors
 ///
 /// [`LockError::Lost`] when the lock is no longer held, [`LockError::Unavailable`] when the database did
-/// not reply. Roll the transaction back in both cases; dropping it does that.
+/// not reply, [`LockError::InvalidOption`] for a lease with `permits` or `shared`, which does not exclude other
+/// holders. Roll the transaction back in each case; dropping it does that.
 ///
 /// # Cancel safety
 ///
 /// The transaction may be locked when the future is dropped.
 pub async fn hold(transaction: &Transaction<'_>, lease: &Lease) -> Result<(), LockError> {
-    let (key, lost) = (lease.key(), |cause| LockError::Lost { key: lease.key().clone(), cause });
-    let Some(token) = lease.token() else { return Err(lost(LossCause::Released)) };
-    let parameters = [(&key.as_str() as _, Type::TEXT), (&token.to_string() as _, Type::TEXT)];
-    match transaction.query_typed(HOLD, &parameters).await {
-        Ok(_) => Ok(()),
-        Err(error) if error.code().is_some_and(|code| code.code() == LOST) => {
-            Err(lost(LossCause::Taken))
+    for hold in Hold::all(lease)? {
+        let parameters = [(&hold.key.as_str() as _, Type::TEXT), (&hold.token as _, Type::TEXT)];
+        if let Err(error) = transaction.query_typed(HOLD, &parameters).await {
+            return Err(hold.failed(error.code().map(|code| code.code().to_owned()), error));
         }
-        Err(error) => Err(LockError::Unavailable {
-            key: Some(key.clone()),
-            step: Step::Hold,
-            store: "postgres://".into(),
-            source: StoreError::Unknown(error.into()),
-        }),
+    }
+    Ok(())
+}
+
+/// Does what [`hold`] does, in a `&mut sqlx::Transaction<'_, Postgres>`. As a macro, it uses the application's own
+/// version of sqlx, 0.8 or 0.9.
+///
+/// ```ignore
+/// let mut transaction = pool.begin().await?;
+/// postgres::hold_sqlx!(&mut transaction, &lease).await?;
+/// ```
+#[doc(inline)]
+pub use crate::__hold_sqlx as hold_sqlx;
+
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __hold_sqlx {
+    ($transaction:expr, $lease:expr $(,)?) => {{
+        let transaction: &mut ::sqlx::Transaction<'_, ::sqlx::Postgres> = $transaction;
+        let holds = $crate::postgres::Hold::all($lease);
+        async move {
+            for hold in holds? {
+                let query = ::sqlx::query($crate::postgres::HOLD);
+                let query = query.bind(hold.key.as_str()).bind(&hold.token);
+                query.execute(&mut **transaction).await.map_err(|error| {
+                    let code = error.as_database_error().and_then(|error| error.code());
+                    hold.failed(code.map(::std::borrow::Cow::into_owned), error)
+                })?;
+            }
+            ::core::result::Result::<(), $crate::LockError>::Ok(())
+        }
+    }};
+}
+
+/// The parameters of [`HOLD`] for one key. Public only for [`hold_sqlx!`].
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Hold {
+    pub key: Key,
+    pub token: String,
+}
+
+impl Hold {
+    /// Returns one for each key of a lease, in their order.
+    pub fn all(lease: &Lease) -> Result<Vec<Self>, LockError> {
+        let key = lease.key().clone();
+        match lease.grants().next().map(|grant| grant.limit) {
+            Some(Limit::ONE) => Ok(lease
+                .grants()
+                .map(|grant| Self { key: grant.key.clone(), token: grant.token.to_string() })
+                .collect()),
+            Some(_) => {
+                let reason = "`postgres::hold` needs a single holder; remove `permits` or `shared`";
+                Err(LockError::invalid_option(key, reason))
+            }
+            None => Err(LockError::Lost { key, cause: LossCause::Released }),
+        }
+    }
+
+    /// Converts the error of a driver, which has this SQLSTATE.
+    pub fn failed(
+        &self,
+        code: Option<String>,
+        error: impl Error + Send + Sync + 'static,
+    ) -> LockError {
+        let key = self.key.clone();
+        if code.is_some_and(|code| code == LOST) {
+            return LockError::Lost { key, cause: LossCause::Taken };
+        }
+        let (store, source) = ("postgres://".into(), StoreError::Unknown(error.into()));
+        LockError::Unavailable { key: Some(key), step: Step::Hold, store, source }
     }
 }

@@ -6,6 +6,7 @@ mod frameworks;
 mod metrics;
 mod once;
 mod servers;
+mod sqlx;
 mod streams;
 mod support;
 mod traces;

@@ -119,3 +119,34 @@ async fn names_the_transaction_that_keeps_a_lock() {
     transaction.commit().await.unwrap();
     assert_eq!(locks.holder("k").await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn keeps_all_keys_and_then_reports_the_lost_one() {
+    let (server, locks) = setup().await;
+    let (mut database, owner) = (client(&server.url()).await, client(&server.url()).await);
+    let guard = locks.lock_all(["a", "b", "c"]).await.unwrap();
+    let transaction = database.transaction().await.unwrap();
+    postgres::hold(&transaction, &guard.lease()).await.unwrap();
+    let expire = "UPDATE lock_runtime.lease SET expires_at = now() WHERE key <> 'a'";
+    owner.batch_execute(expire).await.unwrap();
+    for request in [locks.lock("b"), locks.lock("c").shared()] {
+        let error = request.await.unwrap_err();
+        assert!(error.is_busy() && error.to_string().contains("(backend "), "{error}");
+    }
+    transaction.commit().await.unwrap();
+
+    let late = database.transaction().await.unwrap();
+    let error = postgres::hold(&late, &guard.lease()).await.unwrap_err();
+    assert!(matches!(&error, LockError::Lost { key, .. } if key.as_str() == "b"), "{error}");
+}
+
+#[tokio::test]
+async fn refuses_a_lease_that_allows_other_holders() {
+    let (server, locks) = setup().await;
+    let mut database = client(&server.url()).await;
+    for request in [locks.lock("a").shared(), locks.lock("b").permits(2)] {
+        let (guard, transaction) = (request.await.unwrap(), database.transaction().await.unwrap());
+        let error = postgres::hold(&transaction, &guard.lease()).await.unwrap_err();
+        assert!(matches!(error, LockError::InvalidOption { .. }), "{error}");
+    }
+}

@@ -1,0 +1,60 @@
+//! Transactions of sqlx that rely on a lease.
+
+use harness::Postgres;
+use lock_runtime::{LockError, LockManager, postgres, redis_lock};
+use sqlx::PgPool;
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+async fn setup() -> (Postgres, LockManager, PgPool) {
+    let server = Postgres::start().await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    let pool = PgPool::connect(&server.url()).await.unwrap();
+    sqlx::query("CREATE TABLE account AS SELECT 100 AS balance").execute(&pool).await.unwrap();
+    (server, locks, pool)
+}
+
+#[redis_lock(key = "account", ttl = "30s", lease = lease, manager = locks)]
+async fn withdraw(locks: &LockManager, pool: &PgPool, amount: i32) -> Result<i32, Error> {
+    let mut transaction = pool.begin().await?;
+    postgres::hold_sqlx!(&mut transaction, &lease).await?;
+    let change = sqlx::query_scalar("UPDATE account SET balance = balance - $1 RETURNING balance");
+    let balance = change.bind(amount).fetch_one(&mut *transaction).await?;
+    transaction.commit().await?;
+    Ok(balance)
+}
+
+#[tokio::test]
+async fn commits_in_a_locked_function_on_another_task() {
+    let (_server, locks, pool) = setup().await;
+    let balance = tokio::spawn(async move { withdraw(&locks, &pool, 60).await });
+    assert_eq!(balance.await.unwrap().unwrap(), 40);
+}
+
+#[tokio::test]
+async fn keeps_all_keys_and_then_reports_the_lost_one() {
+    let (_server, locks, pool) = setup().await;
+    let guard = locks.lock_all(["a", "b"]).await.unwrap();
+    let mut transaction = pool.begin().await.unwrap();
+    postgres::hold_sqlx!(&mut transaction, &guard.lease()).await.unwrap();
+    let expire = "UPDATE lock_runtime.lease SET expires_at = now() WHERE key = 'b'";
+    sqlx::query(expire).execute(&pool).await.unwrap();
+    assert!(locks.lock("b").await.unwrap_err().is_busy());
+    transaction.commit().await.unwrap();
+
+    let mut late = pool.begin().await.unwrap();
+    let error = postgres::hold_sqlx!(&mut late, &guard.lease()).await.unwrap_err();
+    assert!(matches!(&error, LockError::Lost { key, .. } if key.as_str() == "b"), "{error}");
+    let change = sqlx::query("UPDATE account SET balance = 0");
+    change.execute(&mut *late).await.expect_err("the transaction has failed");
+}
+
+#[tokio::test]
+async fn reports_other_errors_as_unavailable() {
+    let (_server, locks, pool) = setup().await;
+    let guard = locks.lock("k").await.unwrap();
+    let mut transaction = pool.begin().await.unwrap();
+    sqlx::query("SELECT 1 / 0").execute(&mut *transaction).await.unwrap_err();
+    let error = postgres::hold_sqlx!(&mut transaction, &guard.lease()).await.unwrap_err();
+    assert!(error.is_unavailable(), "{error}");
+}
