@@ -4,8 +4,10 @@ mod bursts;
 mod durability;
 mod failover;
 mod faults;
+mod groups;
 mod idle;
 mod load;
+mod records;
 mod row_locks;
 mod settings;
 mod setup;
@@ -14,7 +16,7 @@ mod upgrades;
 
 use futures_util::future::join_all;
 use harness::{Postgres, Proxy, eventually};
-use lock_runtime::{LockGuard, LockManager, LockRequest};
+use lock_runtime::{Key, LockError, LockGuard, LockManager, LockRequest};
 use tokio_postgres::{Client, NoTls};
 
 use crate::support::SOON;
@@ -23,7 +25,22 @@ use crate::support::SOON;
 const VERSION_3: &str = include_str!("postgres/version_3.sql");
 const APP: &str = "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA lock_runtime TO app";
 const LEASES: &str = "SELECT count(*) FROM lock_runtime.lease";
+const MEMBERS: &str = "SELECT count(*) FROM lock_runtime.member";
+const RECORDS: &str = "SELECT count(*) FROM lock_runtime.done";
 const WAITERS: &str = "SELECT count(*) FROM lock_runtime.waiter";
+
+/// Returns `postgres::SCHEMA` without the migrations after version 4.
+fn version_4() -> String {
+    let (released, _) = lock_runtime::postgres::SCHEMA.split_once("IF installed < 5").unwrap();
+    format!("{released} END $migrations$")
+}
+
+/// Takes a lock with `once`, and records a success.
+async fn run_once(locks: &LockManager, key: impl Into<Key>) -> Result<(), LockError> {
+    let guard = locks.lock(key).once(SOON * 100).await?;
+    guard.mark_done();
+    guard.release().await
+}
 
 /// Starts a server and returns it with a manager that has used it.
 async fn setup() -> (Postgres, LockManager) {

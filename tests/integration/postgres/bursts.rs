@@ -5,7 +5,10 @@ use harness::{PgBouncer, Postgres};
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
-use super::{LEASES, client, count, end_backends, prepare, release_all, setup, take_all, until};
+use super::{
+    LEASES, MEMBERS, RECORDS, client, count, end_backends, prepare, release_all, run_once, setup,
+    take_all, until,
+};
 use crate::support::{SOON, ms};
 
 const SLOW_COMMITS: &[&str] = &["fsync=on", "commit_delay=5000", "commit_siblings=0"];
@@ -83,4 +86,37 @@ async fn scans_no_table_whose_statistics_say_it_is_empty() {
     let read = "SELECT sum(seq_tup_read + idx_tup_fetch)::bigint FROM pg_stat_user_tables";
     let read = count(&owner, read).await;
     assert!((1_000..20_000).contains(&read), "{read} rows");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serves_a_burst_of_mixed_calls_with_few_commits() {
+    let server = Postgres::start_with(SLOW_COMMITS).await;
+    let (pooler, owner) = (PgBouncer::start(&server).await, client(&server.url()).await);
+    for url in [server.url(), pooler.url()] {
+        let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+        let transactions = "SELECT txid_current()";
+        let before = count(&owner, transactions).await;
+        let call = async |n| match n % 3 {
+            0 => run_once(&locks, format!("k{n}")).await,
+            1 => locks.lock(format!("k{n}")).permits(2).await?.release().await,
+            _ => locks.lock("catalogue").shared().await?.release().await,
+        };
+        try_join_all((0..900).map(call)).await.unwrap();
+        assert!(count(&owner, transactions).await - before < 150);
+        assert_eq!(count(&owner, RECORDS).await, 300);
+        assert_eq!(count(&owner, LEASES).await + count(&owner, MEMBERS).await, 0);
+        owner.batch_execute("DELETE FROM lock_runtime.done").await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn admits_bursts_of_many_managers_to_one_group() {
+    let server = Postgres::start_with(SLOW_COMMITS).await;
+    let connect = |_| LockManager::builder().timeout(SOON).connect(server.url());
+    let managers = try_join_all((0..12).map(connect)).await.unwrap();
+    let requests = managers.iter().cycle().take(1_200).map(|locks| locks.lock("k").permits(1_200));
+    let guards = take_all(requests).await;
+    assert!(managers[0].lock("k").shared().await.unwrap_err().is_busy());
+    release_all(guards).await;
+    assert_eq!(count(&client(&server.url()).await, LEASES).await, 0);
 }

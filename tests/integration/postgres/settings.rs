@@ -24,6 +24,13 @@ async fn read_only_role_sees_locks_and_changes_none() {
         "hand_over(key, NULL)",
         "next_fence(key)",
         "sweep('')",
+        "acquire_members('{new}', '{a}', '{f}', '{1}', '{2}', '{1}', '')",
+        "renew_members('{k}', '{a}', '{1}', false)",
+        "release_members('{k}', '{a}', '{f}')",
+        "put_member(key, 'a', 2, token, 1)",
+        "write_records('{k}', '{1}')",
+        "purge()",
+        "flush()",
     ] {
         let statement = format!("SELECT lock_runtime.{call} FROM lock_runtime.lease");
         let error = reader.batch_execute(&statement).await.expect_err(call);
@@ -31,6 +38,8 @@ async fn read_only_role_sees_locks_and_changes_none() {
     }
     let reader = LockManager::connect(url_as(&server, "reader")).await.unwrap();
     assert_eq!(reader.list("").await.unwrap().len(), 1);
+    assert_eq!(reader.inspect("k").await.unwrap().unwrap().members, []);
+    assert_eq!(reader.record("k").await.unwrap(), None);
 
     let grant = "CREATE ROLE apps ROLE reader; GRANT USAGE ON SCHEMA lock_runtime TO apps";
     owner.batch_execute(grant).await.unwrap();

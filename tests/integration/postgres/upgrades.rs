@@ -4,7 +4,8 @@ use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
 use super::{
-    APP, VERSION_3, WAITERS, client, count, prepare, release_all, take_all, until, url_as,
+    APP, VERSION_3, WAITERS, client, count, prepare, release_all, run_once, take_all, until,
+    url_as, version_4,
 };
 use crate::support::{Capture, SOON, in_own_process, ms};
 
@@ -95,6 +96,8 @@ async fn keeps_the_owner_and_the_privileges_of_functions() {
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
     locks.lock("k").fenced().await.unwrap().release().await.unwrap();
+    locks.lock("k").shared().await.unwrap().release().await.unwrap();
+    run_once(&locks, "k").await.unwrap();
     let kinds = "SELECT count(DISTINCT (proowner, proacl::text)) FROM pg_proc \
                  WHERE pronamespace = 'lock_runtime'::regnamespace";
     assert_eq!(count(&owner, kinds).await, 1);
@@ -122,4 +125,41 @@ async fn goes_on_with_version_3_and_warns_once() {
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn migrates_version_4_while_its_tables_are_in_use() {
+    let take = "SELECT lock_runtime.acquire('k', 'old', 60000, true, NULL, '')";
+    let open = "BEGIN; SELECT lock_runtime.hold('k', 'old'); \
+                LOCK lock_runtime.lease, lock_runtime.waiter, lock_runtime.fence IN ROW EXCLUSIVE MODE";
+    let (server, old) = prepare(&[&version_4(), take, open]).await;
+    assert_eq!(count(&old, VERSION).await, 4);
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    let reader = tokio::spawn(locks.lock("k").shared().wait(SOON * 4).into_future());
+    until(&old, WAITERS, 1).await;
+    old.batch_execute("COMMIT; SELECT lock_runtime.release('k', 'old', NULL, false)")
+        .await
+        .unwrap();
+    reader.await.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn refuses_groups_and_records_until_the_owner_upgrades() {
+    for schema in [VERSION_3, &version_4()] {
+        let (server, owner) = prepare(&[schema, APP]).await;
+        let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
+        let plain = locks.lock("plain").await.unwrap();
+        for request in
+            [locks.lock("a").shared(), locks.lock("b").permits(2), locks.lock("c").once(SOON)]
+        {
+            let error = request.wait(SOON).await.unwrap_err();
+            assert!(error.to_string().contains("need version 5 of the schema"), "{error}");
+        }
+        assert_eq!(locks.inspect("plain").await.unwrap().unwrap().members, []);
+
+        owner.batch_execute(postgres::SCHEMA).await.unwrap();
+        locks.lock("a").shared().await.unwrap().release().await.unwrap();
+        run_once(&locks, "d").await.unwrap();
+        plain.release().await.unwrap();
+    }
 }

@@ -1,0 +1,110 @@
+//! Groups of holders: `permits` and `shared`.
+
+use harness::{Postgres, eventually};
+use lock_runtime::store::StoreError;
+use lock_runtime::{LockError, LockManager, postgres};
+
+use super::{
+    LEASES, MEMBERS, WAITERS, client, count, end_backends, prepare, release_all, setup, take_all,
+    until,
+};
+use crate::support::{SOON, ms};
+
+#[tokio::test]
+async fn serves_an_older_client_in_its_turn() {
+    let take = "SELECT granted::int::bigint FROM lock_runtime.acquire('k', 'old', 60000, true, 5000, 'inbox')";
+    let (server, locks) = setup().await;
+    let old = client(&server.url()).await;
+    let readers = |n| take_all((0..n).map(|_| locks.lock("k").shared().wait(SOON * 4)));
+    let mut early = readers(2).await;
+    assert_eq!(count(&old, take).await, 0);
+    let (late, ()) = tokio::join!(readers(3), async {
+        until(&old, WAITERS, 4).await;
+        early.remove(0).release().await.unwrap();
+        assert_eq!(count(&old, take).await, 0);
+        release_all(early).await;
+        assert_eq!((count(&old, take).await, count(&old, WAITERS).await), (1, 3));
+        old.batch_execute("SELECT lock_runtime.release('k', 'old', NULL, false)").await.unwrap();
+    });
+    release_all(late).await;
+    assert_eq!(count(&old, LEASES).await + count(&old, MEMBERS).await, 0);
+}
+
+#[tokio::test]
+async fn members_outlive_a_crash() {
+    const END: &str =
+        "SELECT coalesce(max(extract(epoch FROM expires_at)), 0)::bigint FROM lock_runtime.member";
+    let mut server =
+        Postgres::start_with(&["wal_writer_delay=10s", "synchronous_commit=off"]).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    let guard = locks.lock("granted").shared().await.unwrap();
+    server.restart().await;
+    let owner = client(&server.url()).await;
+    assert_eq!(count(&owner, MEMBERS).await, 1, "the grant is lost");
+    guard.release().await.unwrap();
+
+    let guard = locks.lock("renewed").shared().ttl(ms(3_000)).await.unwrap();
+    let end = count(&owner, END).await;
+    let is_confirmed = async || count(&owner, END).await > end && guard.remaining() > ms(2_000);
+    eventually("it is renewed", SOON, is_confirmed).await;
+    server.restart().await;
+    assert!(count(&client(&server.url()).await, END).await > end, "the renewal is lost");
+}
+
+/// The absent standby stands for a slow commit.
+#[tokio::test]
+async fn locks_no_row_while_a_grant_waits_for_the_standby() {
+    let absent = "ALTER SYSTEM SET synchronous_standby_names = 'absent'";
+    let (mut server, _) = prepare(&[postgres::SCHEMA, absent]).await;
+    server.restart().await;
+    let (owner, mut requests) = (client(&server.url()).await, Vec::new());
+    for _ in 0..2 {
+        let locks = LockManager::builder().timeout(SOON * 4).connect(server.url()).await.unwrap();
+        requests.push(tokio::spawn(locks.lock("k").shared().into_future()));
+    }
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    until(&owner, waiting, 2).await;
+    assert_eq!(count(&owner, MEMBERS).await, 2);
+
+    count(&owner, &waiting.replace('*', "pg_cancel_backend(pid)")).await;
+    for request in requests {
+        let error = request.await.unwrap().unwrap_err();
+        assert!(matches!(error, LockError::Unavailable { source: StoreError::Unknown(_), .. }));
+    }
+}
+
+#[tokio::test]
+async fn releases_a_member_whose_flush_fails() {
+    let (server, owner) =
+        prepare(&[postgres::SCHEMA, "DROP SEQUENCE lock_runtime.flush_mark"]).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    assert!(locks.lock("k").shared().ttl(SOON * 100).await.unwrap_err().is_unavailable());
+    until(&owner, LEASES, 0).await;
+}
+
+#[tokio::test]
+async fn sweeps_only_expired_members() {
+    let (server, locks) = setup().await;
+    let (guard, owner) = (locks.lock("k").shared().await.unwrap(), client(&server.url()).await);
+    let dead =
+        "INSERT INTO lock_runtime.member SELECT n, n, 2, n, now() FROM generate_series(1, 2500) n";
+    owner.batch_execute(dead).await.unwrap();
+    let _sweeping = LockManager::connect(server.url()).await.unwrap();
+    until(&owner, MEMBERS, 1).await;
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn reads_few_rows_of_a_large_group() {
+    let (server, owner) = prepare(&[postgres::SCHEMA, "VACUUM ANALYZE lock_runtime.member"]).await;
+    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let _readers = take_all((0..1_000).map(|_| locks.lock("k").shared().ttl(SOON * 100))).await;
+    for _ in 0..50 {
+        locks.lock("k").shared().await.unwrap().release().await.unwrap();
+    }
+    end_backends(&owner).await;
+    let read = "SELECT (SELECT sum(seq_tup_read) FROM pg_stat_user_tables)::bigint + sum(idx_tup_read)::bigint \
+                FROM pg_stat_user_indexes";
+    let read = count(&owner, read).await;
+    assert!((100..25_000).contains(&read), "{read} rows");
+}
