@@ -28,7 +28,8 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark)
 
   -- The caller takes a place, or keeps its own. Places are in order of arrival even if the clock goes back.
   local place, rank = last and math.max(now_us, tail[2] + 1) or now_us, 0
-  if redis.call('ZADD', queue, 'NX', string.format('%.0f', place), token) == 0 then
+  -- Large numbers are formatted in two parts: `%.0f` costs as much as a command, and `%d` may have 32 bits.
+  if redis.call('ZADD', queue, 'NX', string.format('%d%06d', place / 1e6, place % 1e6), token) == 0 then
     place, rank = redis.call('ZSCORE', queue, token) + 0, redis.call('ZRANK', queue, token)
   elseif last then
     rank = redis.call('ZCARD', queue) - 1
@@ -37,7 +38,8 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark)
     poll_in = POLL_UNNOTIFIED
   end
   poll_in = math.min(poll_in + SLOWER * rank, SLOWEST)
-  local entry = string.format('%.0f %s %s %s', now + 3 * poll_in, ttl, fenced, inbox)
+  local alive_until = now + 3 * poll_in
+  local entry = string.format('%d%06d ', alive_until / 1e6, alive_until % 1e6) .. ttl .. ' ' .. fenced .. ' ' .. inbox
   local written = redis.pcall('HSET', waiting, token, entry)
   if type(written) == 'table' then
     redis.call('ZREM', queue, token)
