@@ -187,7 +187,6 @@ impl QueueStore {
         waiter: &mut Waiter,
         connection: &Connection,
     ) -> HandOver {
-        let mut hand_over = HandOver::None;
         while let Some(message) =
             self.pending.next_message(claim.token, connection, waiter.poll_at()).await
         {
@@ -196,7 +195,8 @@ impl QueueStore {
                 return HandOver::Proved { sent, fence };
             }
             match message {
-                Message::Held { .. } => hand_over = HandOver::Announced,
+                // Without the timer, which would delay the poll to its next millisecond.
+                Message::Held { .. } => return HandOver::Announced,
                 Message::Free(_) => {}
                 Message::Disconnected => {
                     sleep_until(waiter.poll_at().into()).await;
@@ -204,7 +204,7 @@ impl QueueStore {
                 }
             }
         }
-        hand_over
+        HandOver::None
     }
 
     /// Sends one request for the lock. A request with a poll interval may join the queue. If a grant is

@@ -113,12 +113,14 @@ impl Pending {
     /// other payload, and what arrives on an earlier connection of the waiter: it may come from a server
     /// that is no longer the master.
     pub(super) fn deliver(&self, channel: &[u8], payload: &[u8]) {
-        if let Some((token, message)) = parse(payload)
-            && let Some(acquire) = lock(&self.0).get_mut(&token)
+        let Some((token, message)) = parse(payload) else { return };
+        let mut all = lock(&self.0);
+        if let Some(acquire) = all.get_mut(&token)
             && acquire.connection.inbox_name().as_bytes() == channel
         {
             acquire.message = Some(message);
             if let Some(waiter) = acquire.waiter.take() {
+                drop(all); // the waiter needs it at once, possibly on another thread
                 waiter.wake();
             }
         }
