@@ -12,7 +12,7 @@ mod time;
 pub(crate) use capture::{Capture, Event};
 pub(crate) use commands::{
     grants_in_order, hold_times, is_acquire, is_grant, is_native_release, is_release, is_renewal,
-    is_script, words,
+    is_script, requests, words,
 };
 pub(crate) use group::Group;
 pub(crate) use keys::{
@@ -20,5 +20,7 @@ pub(crate) use keys::{
     wait_until_absent, wait_until_renewed, wait_until_renewed_early,
 };
 pub(crate) use process::{in_own_process, process_status, spawn_holder};
-pub(crate) use setup::{acquire_after_failover, clients, setup, warm_up};
+pub(crate) use setup::{
+    acquire_after_failover, clients, connect_restricted, permissions, setup, warm_up,
+};
 pub(crate) use time::{AT_ONCE, SOON, millis, ms, poll_once};

@@ -136,3 +136,12 @@ pub(crate) fn hold_times(log: &CommandLog, grants: &[Entry]) -> Vec<Duration> {
     holds.sort_unstable();
     holds
 }
+
+/// Counts the commands that clients have sent about `key` or its record.
+pub(crate) async fn requests(log: &CommandLog, key: &str) -> usize {
+    log.settle().await;
+    let helper = format!("}}:{key}");
+    log.count(|entry| {
+        !entry.from_script() && entry.args.iter().any(|arg| arg == key || arg.ends_with(&helper))
+    })
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::Server;
+use harness::{Server, run};
 use lock_runtime::{LockGuard, LockManager};
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
@@ -46,4 +46,20 @@ pub(crate) async fn clients(redis: &mut MultiplexedConnection) -> Vec<String> {
     let list: String = redis::cmd("CLIENT").arg("LIST").query_async(redis).await.unwrap();
     let others = list.lines().filter(|c| !c.contains("cmd=client|list") && !c.contains("flags=O"));
     others.map(str::to_owned).collect()
+}
+
+/// Returns the permissions in the guide after `what`.
+pub(crate) fn permissions(what: &str) -> String {
+    let guide = include_str!("../../../docs/redis.md");
+    let (_, rest) = guide.split_once(what).expect("the guide contains the text");
+    let permissions = rest.split('`').nth(1).expect("permissions follow");
+    permissions.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Connects as a user with the guide's permissions for plain locks, and `further` ones.
+pub(crate) async fn connect_restricted(server: &Server, further: &str) -> LockManager {
+    let plain = permissions("may do no more than needed:");
+    let user = format!("ACL SETUSER app reset on >secret resetchannels {plain} {further}");
+    run(&mut server.connection().await, user.trim_end()).await;
+    LockManager::connect(server.url_as("app", "secret")).await.unwrap()
 }

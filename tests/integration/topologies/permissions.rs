@@ -3,15 +3,7 @@
 use harness::{Cluster, Sentinels, Server, redlock_url, run};
 use lock_runtime::{Builder, LockManager, LossCause};
 
-use crate::support::{SOON, ms};
-
-/// Returns the permissions in the guide after `what`.
-fn permissions(what: &str) -> String {
-    let guide = include_str!("../../../docs/redis.md");
-    let (_, rest) = guide.split_once(what).expect("the guide contains the text");
-    let permissions = rest.split('`').nth(1).expect("permissions follow");
-    permissions.split_whitespace().collect::<Vec<_>>().join(" ")
-}
+use crate::support::{SOON, ms, permissions};
 
 const ALL: &str = "may do no more than needed:";
 
