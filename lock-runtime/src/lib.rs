@@ -49,6 +49,8 @@ pub use attribute::private as __private;
 pub mod internals {
     pub use crate::jitter::Jitter;
     pub use crate::store::redis::reply::{Acquisition, NodeEpoch};
+    #[cfg(any(feature = "etcd", feature = "zookeeper"))]
+    pub use crate::store::sessions::blockers::Blockers;
 
     /// Reads the reply of a script that acquires a lock.
     pub fn read_acquisition(reply: &redis::Value) -> Result<Acquisition, crate::store::StoreError> {

@@ -18,7 +18,7 @@ mod release;
 pub(crate) mod remote;
 pub(crate) mod retry;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-mod sessions;
+pub(crate) mod sessions;
 pub(crate) mod url;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) mod waiter;

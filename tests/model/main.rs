@@ -1,12 +1,16 @@
-//! The protocol for one server, and the one for a majority of independent servers: what the servers do, and
-//! what follows from it for their clients.
+//! The protocols for one server, for a majority of servers, for several holders and for `once`: what the servers do,
+//! and what follows from it for their clients.
 
 mod bugs;
 mod client;
+mod groups;
+mod once;
 mod protocol;
 mod random;
 mod redlock;
 mod reference;
 mod scripts;
+mod search;
 mod steps;
+mod watches;
 mod world;

@@ -6,7 +6,7 @@
 //! from before its creation until its deletion is confirmed, and the [upkeep] deletes those that have run out.
 
 pub(super) mod backend;
-pub(super) mod blockers;
+pub(crate) mod blockers;
 pub(super) mod creation;
 pub(super) mod entry;
 pub(super) mod group;

@@ -5,20 +5,22 @@
 //! the nearest entry with that limit and the nearest predecessors, m in all. It watches m - 1 more, so that it does not
 //! poll each time that it moves up.
 
+#![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
+
 use std::collections::BTreeMap;
 
 use crate::store::Limit;
 
 /// Entries ahead of a waiter, by their names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::store) struct Blockers<N> {
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Blockers<N> {
     own: Limit,
     entries: BTreeMap<N, Limit>,
 }
 
 impl<N: Ord + Clone> Blockers<N> {
     /// Selects among the entries ahead of a claim, the oldest first; `None` if the claim holds the lock.
-    pub(in crate::store) fn among(
+    pub fn among(
         ahead: impl DoubleEndedIterator<Item = (impl Into<N>, Limit)> + Clone,
         own: Limit,
     ) -> Option<Self> {
@@ -36,12 +38,13 @@ impl<N: Ord + Clone> Blockers<N> {
         blockers.block().then_some(blockers)
     }
 
-    pub(in crate::store) fn names(&self) -> Vec<N> {
+    /// The entries to watch.
+    pub fn names(&self) -> Vec<N> {
         self.entries.keys().cloned().collect()
     }
 
     /// Records that an entry may be gone, and returns whether the others still keep the claim waiting.
-    pub(in crate::store) fn block_without(&mut self, name: &N) -> bool {
+    pub fn block_without(&mut self, name: &N) -> bool {
         self.entries.remove(name);
         self.block()
     }
