@@ -3,36 +3,36 @@
 mod table;
 
 mod memory {
-    stores::suite!(stores::backends::Memory);
+    stores::suite!(stores::backends::Memory; once groups);
 }
 mod redis {
-    stores::suite!(stores::backends::Redis);
+    stores::suite!(stores::backends::Redis; once groups);
     mod restricted {
-        stores::suite!(restricted: stores::backends::Redis);
+        stores::suite!(restricted: stores::backends::Redis; once groups);
     }
 }
 mod sentinel {
-    stores::suite!(stores::backends::Sentinel);
+    stores::suite!(stores::backends::Sentinel; once groups);
     mod restricted {
-        stores::suite!(restricted: stores::backends::Sentinel);
+        stores::suite!(restricted: stores::backends::Sentinel; once groups);
     }
 }
 mod cluster {
-    stores::suite!(stores::backends::Cluster);
+    stores::suite!(stores::backends::Cluster; once groups);
     mod restricted {
-        stores::suite!(restricted: stores::backends::Cluster);
+        stores::suite!(restricted: stores::backends::Cluster; once groups);
     }
 }
 mod etcd {
-    stores::suite!(stores::backends::Etcd);
+    stores::suite!(stores::backends::Etcd; once groups);
     mod restricted {
-        stores::suite!(restricted: stores::backends::Etcd);
+        stores::suite!(restricted: stores::backends::Etcd; once groups);
     }
 }
 mod postgres {
-    stores::suite!(stores::backends::Postgres);
+    stores::suite!(stores::backends::Postgres; once groups);
     mod restricted {
-        stores::suite!(restricted: stores::backends::Postgres);
+        stores::suite!(restricted: stores::backends::Postgres; once groups);
     }
 }
 mod redlock {
@@ -42,8 +42,8 @@ mod redlock {
     }
 }
 mod zookeeper {
-    stores::suite!(stores::backends::ZooKeeper);
+    stores::suite!(stores::backends::ZooKeeper; groups);
     mod restricted {
-        stores::suite!(restricted: stores::backends::ZooKeeper);
+        stores::suite!(restricted: stores::backends::ZooKeeper; groups);
     }
 }

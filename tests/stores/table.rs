@@ -1,42 +1,39 @@
-//! The table in `docs/which-one.md`: what every store does, and the exceptions.
+//! The table in `docs/which-one.md`: where stores differ in the suite.
 
 use std::path::Path;
 use std::{env, fs};
 
+use stores::Backend;
 use stores::backends::{Cluster, Etcd, Memory, Postgres, Redis, Redlock, Sentinel, ZooKeeper};
-use stores::{BEHAVIOUR, Backend};
 
 const BEGIN: &str = "<!-- written by `UPDATE=1 cargo test -p stores table` -->\n";
 const END: &str = "<!-- end -->";
 
-/// The column of a store.
-fn column<B: Backend>() -> (&'static str, &'static [(&'static str, &'static str)]) {
-    (B::SCHEME, B::EXCEPTIONS)
+/// The row of a store, if it differs from the others.
+fn row<B: Backend>() -> Option<String> {
+    let mut differences: Vec<_> = B::EXCEPTIONS.iter().map(|(_, instead)| *instead).collect();
+    differences.dedup();
+    let refusal = format!("refuses `{}`", B::REFUSED.join("`, `"));
+    differences.extend((!B::REFUSED.is_empty()).then_some(&*refusal));
+    (!differences.is_empty())
+        .then(|| format!("| `{}://` | {} |\n", B::SCHEME, differences.join("; ")))
 }
 
 fn table() -> String {
-    let columns = [
-        column::<Memory>(),
-        column::<Redis>(),
-        column::<Sentinel>(),
-        column::<Cluster>(),
-        column::<Redlock>(),
-        column::<Postgres>(),
-        column::<Etcd>(),
-        column::<ZooKeeper>(),
+    let rows = [
+        row::<Memory>(),
+        row::<Redis>(),
+        row::<Sentinel>(),
+        row::<Cluster>(),
+        row::<Redlock>(),
+        row::<Postgres>(),
+        row::<Etcd>(),
+        row::<ZooKeeper>(),
     ];
-    let row = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
-    let head = columns.iter().map(|(scheme, _)| format!("`{scheme}://`"));
-    let mut text = row([String::new()].into_iter().chain(head).collect());
-    text += &row(vec!["---".to_owned(); columns.len() + 1]);
-    for (test, what) in BEHAVIOUR {
-        let cells = columns.iter().map(|(_, exceptions)| {
-            let exception = exceptions.iter().find(|(name, _)| name == test);
-            exception.map_or("yes", |(_, instead)| instead).to_owned()
-        });
-        text += &row([(*what).to_owned()].into_iter().chain(cells).collect());
-    }
-    text
+    format!(
+        "| store | difference |\n| --- | --- |\n{}",
+        rows.into_iter().flatten().collect::<String>()
+    )
 }
 
 #[test]

@@ -13,6 +13,8 @@ pub use self::redis::{Cluster, Redis, Redlock, Sentinel};
 pub use self::zookeeper::ZooKeeper;
 use crate::Backend;
 
+const NO_SERVER: &str = "there is no server, and other processes do not see the locks";
+
 /// Locks of this process.
 #[derive(Debug)]
 pub struct Memory(String);
@@ -20,10 +22,12 @@ pub struct Memory(String);
 impl Backend for Memory {
     const SCHEME: &'static str = "memory";
     const EXCEPTIONS: &'static [(&'static str, &'static str)] = &[
-        ("survives_an_outage", "there is no server"),
-        ("replaces_a_forgotten_connection", "there is no server"),
-        ("renews_the_first_lease_after_a_black_hole", "there is no server"),
-        ("reports_a_loss_over_a_broken_connection", "there is no server"),
+        ("survives_an_outage", NO_SERVER),
+        ("replaces_a_forgotten_connection", NO_SERVER),
+        ("renews_the_first_lease_after_a_black_hole", NO_SERVER),
+        ("reports_a_loss_over_a_broken_connection", NO_SERVER),
+        ("runs_again_after_a_killed_delivery", NO_SERVER),
+        ("serves_a_group_after_a_kill", NO_SERVER),
     ];
 
     async fn start() -> Self {

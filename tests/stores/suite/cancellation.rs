@@ -4,10 +4,11 @@ use std::future::{Future, IntoFuture as _, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
 
-use lock_runtime::LockError;
+use lock_runtime::{LockError, LockManager, LockRequest};
 use tokio::time::sleep;
 
-use crate::{SOON, Store, ms};
+use crate::steps::pair;
+use crate::{DAY, SOON, Store, ms};
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -53,6 +54,76 @@ pub async fn leaves_nothing_of_a_dropped_call(store: &dyn Store) {
             // Within a small part of the ttl.
             others.lock(&key).wait(SOON).await.unwrap().release().await.unwrap();
             if is_done {
+                break;
+            }
+        }
+    }
+}
+
+/// Drops calls for three keys at every poll, also while they wait for the last one.
+pub async fn leaves_no_key_of_a_dropped_call(store: &dyn Store) {
+    let (locks, others) = (store.connect().await, store.connect().await);
+    let keys = ["dropped:a", "dropped:b", "dropped:c"];
+    let is_free = async || others.lock_all(keys).wait(SOON).await.unwrap().release().await.unwrap();
+    sweep(|| locks.lock_all(keys), || others.lock(keys[2]), is_free).await;
+}
+
+/// Drops members at every poll: alone, behind a writer, and beside a member that stays.
+pub async fn leaves_nothing_of_a_dropped_member(store: &dyn Store) {
+    let (key, (locks, others)) = ("dropped:member", pair(store).await);
+    let is_free = async || others.lock(key).wait(SOON).await.unwrap().release().await.unwrap();
+    sweep(|| locks.lock(key).shared(), || others.lock(key), is_free).await;
+    let permit = || others.lock(key).permits(2).wait(SOON);
+    let staying = permit().await.unwrap();
+    let has_room = async || permit().await.unwrap().release().await.unwrap();
+    sweep(|| locks.lock(key).permits(2), permit, has_room).await;
+    staying.release().await.unwrap();
+}
+
+/// Drops deliveries at every poll. Only a success leaves a record, and does so before the next delivery begins.
+pub async fn records_a_dropped_call_only_after_a_success(store: &dyn Store) {
+    let (key, (locks, others)) = ("dropped:once", pair(store).await);
+    let deliver = |locks: &LockManager| locks.lock(key).ttl(SOON * 6).once(DAY).wait(SOON);
+    let runs = async || deliver(&others).await.unwrap().release().await.unwrap();
+    sweep(|| deliver(&locks), || others.lock(key), runs).await;
+    for polls in 0.. {
+        assert!(polls < 100, "the work never ends");
+        others.forget(key).await.unwrap();
+        let (guard, duplicate) = (deliver(&locks).await.unwrap(), deliver(&others));
+        guard.mark_done();
+        let is_released =
+            drop_after(Box::pin(async { guard.release().await.unwrap() }), polls).await;
+        let refusal = async { assert!(duplicate.await.unwrap_err().is_done()) };
+        let is_refused = drop_after(Box::pin(refusal), polls).await;
+        assert!(deliver(&others).await.unwrap_err().is_done());
+        if is_released && is_refused {
+            break;
+        }
+    }
+}
+
+/// Drops a call at every poll from its request to its release, with and without a `rival` ahead, and checks the lock.
+async fn sweep(
+    request: impl Fn() -> LockRequest,
+    rival: impl Fn() -> LockRequest,
+    check: impl AsyncFn(),
+) {
+    for has_rival in [false, true] {
+        for polls in 0.. {
+            assert!(polls < 100, "the work never ends");
+            let rival = if has_rival { Some(rival().wait(SOON).await.unwrap()) } else { None };
+            let request = request().ttl(SOON * 6).wait(SOON);
+            let call = Box::pin(async { request.await.unwrap().release().await.unwrap() });
+            let leave = async {
+                if let Some(rival) = rival {
+                    sleep(ms(20)).await; // the call usually waits by then
+                    rival.release().await.unwrap();
+                }
+            };
+            // A task of its own, so that only its own progress counts as a poll.
+            let (is_done, ()) = tokio::join!(tokio::spawn(drop_after(call, polls)), leave);
+            check().await;
+            if is_done.unwrap() {
                 break;
             }
         }

@@ -3,7 +3,7 @@
 //! To test a store, implement [`Backend`] for its servers, and call [`suite!`] in a module of its own:
 //!
 //! ```ignore
-//! stores::suite!(stores::backends::Redis);
+//! stores::suite!(stores::backends::Redis; once groups);
 //! ```
 
 #![allow(clippy::missing_panics_doc, reason = "a test that fails panics")]
@@ -12,13 +12,19 @@ pub mod backends;
 mod cancellation;
 mod connections;
 mod exclusion;
+mod groups;
 mod holding;
 mod keys;
+mod kills;
 mod load;
+mod once;
 mod outage;
+mod refusals;
 mod relay;
 mod restricted;
+mod several;
 mod sharing;
+mod steps;
 mod store;
 mod waiting;
 
@@ -32,18 +38,24 @@ use tokio::runtime::Builder;
 pub use cancellation::*;
 pub use connections::*;
 pub use exclusion::*;
+pub use groups::*;
 pub use holding::*;
 pub use keys::*;
+pub use kills::*;
 pub use load::*;
+pub use once::*;
 pub use outage::*;
+pub use refusals::*;
 pub use relay::Relay;
 pub use restricted::{Restrict, Restricted};
+pub use several::*;
 pub use sharing::*;
 pub use store::Store;
 pub use waiting::*;
 
 /// The limit for what should happen soon, on a busy machine.
 const SOON: Duration = Duration::from_secs(10);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -61,6 +73,9 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// What the store does not do: the name of a test, and what is true instead.
     const EXCEPTIONS: &'static [(&'static str, &'static str)] = &[];
 
+    /// The options that the store refuses.
+    const REFUSED: &'static [&'static str] = &[];
+
     /// Starts the servers.
     fn start() -> impl Future<Output = Self>;
 
@@ -70,6 +85,11 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// Returns a manager with connections of its own, as another process would have it.
     fn connect(&self) -> impl Future<Output = LockManager> {
         async { LockManager::connect(self.url()).await.unwrap() }
+    }
+
+    /// Returns a manager that also has the permissions for records and groups.
+    fn connect_extended(&self) -> impl Future<Output = LockManager> {
+        Backend::connect(self)
     }
 
     /// Returns the names of all keys, rows or nodes that the servers store for locks.
@@ -92,53 +112,13 @@ pub trait Backend: Send + Sync + Sized + 'static {
     fn resume(&self) {}
 }
 
-/// What every store does, and the test that shows it.
-pub const BEHAVIOUR: &[(&str, &str)] = &[
-    ("excludes_other_holders", "one holder at a time"),
-    ("names_the_holder_of_a_busy_lock", "a busy lock names its holder and the end of the lease"),
-    ("lists_held_locks", "held locks can be listed"),
-    ("gives_each_grant_a_token_of_its_own", "each grant has a token of its own"),
-    ("grows_fences", "fences grow with each grant that has one"),
-    ("counts_a_lease_from_before_the_request", "a lease counts from before the request"),
-    ("renews_a_held_lock", "a held lock is renewed"),
-    ("expires_without_renewal", "without renewal, the lock is free after its ttl"),
-    ("reports_the_loss_of_a_lock", "a lost lock stops its holder before the lease ends"),
-    ("stops_the_holder_at_max_hold", "`max_hold` stops the holder"),
-    ("keeps_the_lock_for_min_hold", "`min_hold` keeps the lock after a quick body"),
-    ("waits_as_long_as_requested", "a call waits not at all, up to a limit, or for ever"),
-    ("serves_waiters_alike", "waiters take turns"),
-    ("serves_waiters_in_order", "waiters are served in order of arrival"),
-    ("hands_over_without_polling", "a release wakes the next waiter at once"),
-    (
-        "leaves_nothing_of_a_dropped_call",
-        "a call that is dropped at any point leaves no lock behind",
-    ),
-    ("releases_all_locks_at_shutdown", "`shutdown` releases all locks"),
-    ("survives_an_outage", "an outage ends in an error, stops holders, and needs no restart"),
-    (
-        "replaces_a_forgotten_connection",
-        "calls succeed after a balancer has forgotten their connection",
-    ),
-    ("renews_the_first_lease_after_a_black_hole", "the first lease after an outage is renewed"),
-    ("reports_a_loss_at_the_release", "the release of a lost lock is an error"),
-    ("reports_a_loss_over_a_broken_connection", "… also if the connection breaks"),
-    ("hands_over_a_kept_lock_by_force", "`force_release` passes a kept lock to the first waiter"),
-    ("ends_min_hold_after_a_shutdown", "`min_hold` ends on time after `shutdown`"),
-    ("takes_or_refuses_odd_keys", "any text is a key, or is `InvalidKey` at once"),
-    ("stores_nothing_of_past_locks", "nothing stays in the store for a key that is no longer used"),
-    ("serves_a_burst", "a burst fails no call and costs no lease"),
-    (
-        "survives_a_storm_of_dropped_calls",
-        "a storm of dropped calls leaves the lock free and costs no lease",
-    ),
-];
-
-/// Defines the tests of a [`Backend`], which share its servers.
+/// Defines the tests of a [`Backend`], which share its servers. `once` and `groups` add the tests of those options.
 ///
 /// `suite!(restricted: Backend)` defines those of its [second profile](Restricted).
 #[macro_export]
 macro_rules! suite {
-    (restricted: $backend:ty) => {
+    (restricted: $backend:ty $(; $($option:ident)+)?) => {
+        $($($crate::suite!(@$option $crate::Restricted<$backend>);)+)?
         $crate::suite!(@common $crate::Restricted<$backend>);
         $crate::suite! { $crate::Restricted<$backend>, shared().await =>
             leaves_neighbouring_data_alone
@@ -174,14 +154,59 @@ macro_rules! suite {
             hands_over_a_kept_lock_by_force
             ends_min_hold_after_a_shutdown
             stores_nothing_of_past_locks
+            takes_all_keys_or_none
             serves_a_burst
             #[ignore = "nightly: 10,000 calls"]
             nightly_serves_a_large_burst
         }
     };
-    ($backend:ty) => {
+    (@once $backend:ty) => {
+        $crate::suite! { $backend, shared().await =>
+            records_only_a_success
+            shows_and_forgets_a_record
+            records_a_success_after_a_loss
+        }
+    };
+    (@groups $backend:ty) => {
+        $crate::suite! { $backend, shared().await =>
+            hands_over_the_permit_of_any_holder
+            obeys_the_smallest_limit
+            alternates_readers_and_writers
+            admits_a_reader_when_the_writer_gives_up
+            gives_each_member_a_lease_of_its_own
+            shows_and_revokes_a_group
+        }
+    };
+    (@all once $backend:ty) => {
+        $crate::suite!(@once $backend);
+        $crate::suite! { $backend, shared().await =>
+            runs_one_of_many_deliveries
+            #[ignore = "nightly: 100 calls"]
+            nightly_runs_one_of_a_hundred_deliveries
+            expires_a_record
+            records_a_dropped_call_only_after_a_success
+            runs_again_after_a_killed_delivery(env!("CARGO_BIN_EXE_victim"))
+        }
+    };
+    (@all groups $backend:ty) => {
+        $crate::suite!(@groups $backend);
+        $crate::suite! { $backend, shared().await =>
+            gives_no_holder_more_company_than_allowed
+            admits_readers_after_min_hold
+            leaves_nothing_of_a_dropped_member
+            serves_a_group_after_a_kill(env!("CARGO_BIN_EXE_victim"))
+        }
+    };
+    ($backend:ty $(; $($option:ident)+)?) => {
+        $($($crate::suite!(@all $option $backend);)+)?
         $crate::suite!(@common $backend);
         $crate::suite! { $backend, shared().await =>
+            refuses_only_what_it_cannot_do(<$backend as $crate::Backend>::REFUSED)
+            transfers_without_a_deadlock
+            keeps_and_loses_keys_together
+            leaves_no_key_of_a_dropped_call
+            #[ignore = "nightly: 10,000 calls"]
+            nightly_transfers_in_a_large_burst
             takes_or_refuses_odd_keys
             replaces_a_forgotten_connection
             renews_the_first_lease_after_a_black_hole
@@ -195,14 +220,14 @@ macro_rules! suite {
             survives_an_outage
         }
     };
-    ($backend:ty, $start:expr => $($(#[$attribute:meta])* $test:ident)*) => {$(
+    ($backend:ty, $start:expr => $($(#[$attribute:meta])* $test:ident $(($argument:expr))?)*) => {$(
         $(#[$attribute])*
         #[test]
         fn $test() {
             if !$crate::is_exception::<$backend>(stringify!($test)) {
                 $crate::block_on(Box::pin(async {
                     let store: &dyn $crate::Store = $start;
-                    $crate::$test(store).await;
+                    $crate::$test(store $(, $argument)?).await;
                     store.check().await;
                 }));
             }

@@ -112,7 +112,7 @@ async fn release_after_renewal(held: Vec<LockGuard>) {
 }
 
 /// Waits until no stored name contains `text`. Another lock is in use, since an idle manager does not clean up.
-async fn wait_until_gone(store: &dyn Store, locks: &LockManager, text: &str) {
+pub(crate) async fn wait_until_gone(store: &dyn Store, locks: &LockManager, text: &str) {
     let began = Instant::now();
     loop {
         let mut left = store.stored().await;

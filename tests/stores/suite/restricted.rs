@@ -6,6 +6,9 @@ use crate::Backend;
 
 /// A store whose servers have users and settings.
 pub trait Restrict: Backend {
+    /// The user that may also use records and groups. [`restrict`](Self::restrict) adds it beside `app`.
+    const EXTENDED_USER: &'static str = "app";
+
     /// Starts servers with unfriendly defaults, and with data of an application.
     ///
     /// The names of that data are close to those of the locks `order:mail` and `order:sms`, or contain `app-`. Its
@@ -44,6 +47,11 @@ impl<B: Restrict> Backend for Restricted<B> {
 
     async fn connect(&self) -> LockManager {
         LockManager::builder().key_prefix("order:").connect(&self.url).await.unwrap()
+    }
+
+    async fn connect_extended(&self) -> LockManager {
+        let url = self.url.replacen("://app", &format!("://{}", B::EXTENDED_USER), 1);
+        LockManager::builder().key_prefix("order:").connect(url).await.unwrap()
     }
 
     async fn stored(&self) -> Vec<String> {

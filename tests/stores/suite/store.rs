@@ -10,6 +10,7 @@ use crate::{Backend, Relay};
 pub trait Store {
     fn url(&self) -> String;
     fn connect(&self) -> LocalBoxFuture<'_, LockManager>;
+    fn connect_extended(&self) -> LocalBoxFuture<'_, LockManager>;
     fn stored(&self) -> LocalBoxFuture<'_, Vec<String>>;
     fn relay(&self) -> LocalBoxFuture<'_, Relay>;
     fn check(&self) -> LocalBoxFuture<'_, ()>;
@@ -24,6 +25,10 @@ impl<B: Backend> Store for B {
 
     fn connect(&self) -> LocalBoxFuture<'_, LockManager> {
         Box::pin(Backend::connect(self))
+    }
+
+    fn connect_extended(&self) -> LocalBoxFuture<'_, LockManager> {
+        Box::pin(Backend::connect_extended(self))
     }
 
     fn stored(&self) -> LocalBoxFuture<'_, Vec<String>> {

@@ -66,8 +66,11 @@ impl Backend for Postgres {
     }
 
     async fn stored(&self) -> Vec<String> {
-        self.query("SELECT key FROM lock_runtime.lease UNION SELECT key FROM lock_runtime.waiter")
-            .await
+        self.query(
+            "SELECT key FROM lock_runtime.lease UNION SELECT key FROM lock_runtime.waiter
+             UNION SELECT key FROM lock_runtime.member",
+        )
+        .await
     }
 
     fn pause(&self) {

@@ -19,6 +19,9 @@ const WITH_REDLOCK: &str = "+info +config|get +unsubscribe";
 const AT_SENTINELS: &str =
     "+sentinel|get-master-addr-by-name +sentinel|master +subscribe +ping &+switch-master";
 
+/// What records and groups need in addition.
+const EXTENSION: &str = "~lock-runtime:done:* ~lock-runtime:members:* ~lock-runtime:limits:*";
+
 const UNFRIENDLY: &str =
     "CONFIG SET timeout 2 notify-keyspace-events KEA maxmemory 1gb maxmemory-policy allkeys-lru";
 
@@ -75,6 +78,8 @@ impl Backend for Redis {
 }
 
 impl Restrict for Redis {
+    const EXTENDED_USER: &'static str = "extended";
+
     async fn start_unfriendly() -> Self {
         let store = Self::start().await;
         make_unfriendly(slice::from_ref(&store.0)).await;
@@ -126,6 +131,8 @@ impl Backend for Sentinel {
 }
 
 impl Restrict for Sentinel {
+    const EXTENDED_USER: &'static str = "extended";
+
     async fn start_unfriendly() -> Self {
         let store = Self::start().await;
         make_unfriendly(store.0.servers()).await;
@@ -186,6 +193,8 @@ impl Backend for Cluster {
 }
 
 impl Restrict for Cluster {
+    const EXTENDED_USER: &'static str = "extended";
+
     async fn start_unfriendly() -> Self {
         let store = Self::start().await;
         make_unfriendly(store.0.nodes()).await;
@@ -205,10 +214,11 @@ impl Restrict for Cluster {
 impl Backend for Redlock {
     const SCHEME: &'static str = "redlock";
     const EXCEPTIONS: &'static [(&'static str, &'static str)] = &[
-        ("serves_waiters_alike", "at random"),
-        ("serves_waiters_in_order", "in no particular order"),
-        ("hands_over_a_kept_lock_by_force", "to any caller"),
+        ("serves_waiters_alike", "waiters are served in no particular order"),
+        ("serves_waiters_in_order", "waiters are served in no particular order"),
+        ("hands_over_a_kept_lock_by_force", "`force_release` frees a kept lock for any caller"),
     ];
+    const REFUSED: &'static [&'static str] = &["once", "permits", "shared"];
 
     async fn start() -> Self {
         let start = || Server::builder().durable().start();
@@ -257,7 +267,10 @@ async fn run_on_all(servers: &[Server], command: &str) {
 
 async fn add_user(servers: &[Server], permissions: &[&str]) {
     let permissions = permissions.join(" ");
-    run_on_all(servers, &format!("ACL SETUSER app on >pw resetchannels -@all {permissions}")).await;
+    for user in ["app", &format!("extended {EXTENSION}")] {
+        let command = format!("ACL SETUSER {user} on >pw resetchannels -@all {permissions}");
+        run_on_all(servers, &command).await;
+    }
 }
 
 async fn keys(servers: &[Server]) -> Vec<String> {

@@ -31,6 +31,7 @@ impl ZooKeeper {
 
 impl Backend for ZooKeeper {
     const SCHEME: &'static str = "zookeeper";
+    const REFUSED: &'static [&'static str] = &["once"];
 
     async fn start() -> Self {
         Self(harness::ZooKeeper::start(1).await)

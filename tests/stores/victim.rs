@@ -1,0 +1,27 @@
+//! A process for the suite to kill: `victim URL KIND=KEY…` holds or waits for each lock.
+
+use std::env;
+use std::future::pending;
+use std::time::Duration;
+
+use lock_runtime::LockManager;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let locks = LockManager::connect(env::args().nth(1).unwrap()).await.unwrap();
+    for argument in env::args().skip(2) {
+        let (kind, key) = argument.split_once('=').unwrap();
+        let request = locks.lock(key).ttl(Duration::from_secs(2)).wait_forever();
+        let request = match kind {
+            "plain" => request,
+            "once" => request.once(Duration::from_secs(3_600)),
+            "shared" => request.shared(),
+            permits => request.permits(permits.parse().unwrap()),
+        };
+        tokio::spawn(async move {
+            let _guard = request.await.unwrap();
+            pending::<()>().await;
+        });
+    }
+    pending::<()>().await;
+}
