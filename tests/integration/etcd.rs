@@ -1,6 +1,7 @@
 //! Locks in etcd: what operators and broken members do.
 
 mod batches;
+mod records;
 mod setups;
 
 use std::collections::BTreeSet;

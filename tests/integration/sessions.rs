@@ -2,6 +2,7 @@
 //! waiters cost.
 
 mod bursts;
+mod groups;
 mod keys;
 mod server;
 mod stale;

@@ -97,3 +97,33 @@ async fn reports_a_lock_that_is_held() {
     let _held = store.manager().lock("k").await.unwrap();
     store.assert_free("k");
 }
+
+#[tokio::test(start_paused = true)]
+async fn takes_a_lock_away_from_a_whole_group() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    let readers =
+        [locks.lock("k").shared().await.unwrap(), locks.lock("k").shared().await.unwrap()];
+    store.assert_holders("k", 2);
+    store.take_away("k");
+    store.assert_holders("k", 0);
+    for reader in readers {
+        assert_eq!(reader.lost().await, LossCause::Taken);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_a_record_only_after_an_outage() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    let held = locks.lock("k").once(SECOND * 60).await.unwrap();
+    store.disconnect();
+    held.mark_done();
+    assert!(held.release().await.unwrap_err().is_unavailable());
+    store.assert_not_done("k");
+    store.reconnect();
+    sleep(SECOND * 20).await;
+    store.assert_done("k");
+    sleep(SECOND * 60).await;
+    store.assert_not_done("k");
+}

@@ -1,0 +1,41 @@
+//! The leases of records.
+
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt as _};
+use harness::Etcd;
+use lock_runtime::LockManager;
+
+use super::revoke_lease_of;
+use crate::support::SOON;
+
+async fn setup() -> (Etcd, LockManager) {
+    let etcd = Etcd::start_alone(&[]).await;
+    let locks = LockManager::builder().timeout(SOON).connect(etcd.url()).await.unwrap();
+    (etcd, locks)
+}
+
+async fn succeed(locks: &LockManager, key: String) {
+    let guard = locks.lock(key).once(Duration::from_secs(86_400)).await.unwrap();
+    guard.mark_done();
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn shares_leases_and_lists_the_locks_around_records() {
+    let (etcd, locks) = setup().await;
+    stream::iter(0..1_001).for_each_concurrent(64, |key| succeed(&locks, key.to_string())).await;
+    let leases = etcd.ctl(&["lease", "list"]);
+    assert!(leases.starts_with("found 3 leases"), "one for locks, two for records: {leases}");
+    let _held = locks.lock_all(["-", ".done", "0"]).await.unwrap();
+    assert_eq!(locks.list("").await.unwrap().len(), 3);
+}
+
+#[tokio::test]
+async fn replaces_a_revoked_lease() {
+    let (etcd, locks) = setup().await;
+    succeed(&locks, "first".into()).await;
+    revoke_lease_of(&etcd, "lock-runtime/.done/first");
+    succeed(&locks, "second".into()).await;
+    assert!(locks.record("second").await.unwrap().is_some());
+}

@@ -1,0 +1,55 @@
+//! Groups beside the entries of other libraries, and large groups.
+
+use futures_util::future::{join_all, try_join_all};
+use harness::eventually;
+use tokio::time::timeout;
+use zookeeper_client::{Acls, Client, CreateMode};
+
+use super::server::{Server, on_both};
+use crate::support::SOON;
+
+on_both!(gives_a_foreign_entry_the_limit_one, hands_over_one_of_many_permits);
+
+/// Its name even looks like that of a reader.
+async fn gives_a_foreign_entry_the_limit_one(server: &Server) {
+    let locks = server.connect_patiently().await;
+    let first = locks.lock("k").shared().await.unwrap();
+    let mut session = None;
+    match server {
+        Server::Etcd(etcd) => drop(etcd.ctl(&["put", "lock-runtime/k/other-shared", "x"])),
+        Server::ZooKeeper(zookeeper) => {
+            let client = Client::connect(&zookeeper.addr(0).to_string()).await.unwrap();
+            let mode = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
+            client.create("/lock-runtime/k/_c_other-shared-lock-", b"", &mode).await.unwrap();
+            session = Some(client);
+        }
+    }
+    assert!(locks.lock("k").shared().await.unwrap_err().is_busy());
+    first.release().await.unwrap();
+    assert!(locks.lock("k").permits(5).await.unwrap_err().is_busy());
+    let second = tokio::spawn(locks.lock("k").shared().wait_forever().into_future());
+    let waits = async || locks.inspect("k").await.unwrap().unwrap().waiters.len() == 1;
+    eventually("the reader waits", SOON * 4, waits).await;
+    match server {
+        Server::Etcd(etcd) => drop(etcd.ctl(&["del", "lock-runtime/k/other-shared"])),
+        Server::ZooKeeper(_) => drop(session),
+    }
+    timeout(SOON * 3, second).await.unwrap().unwrap().unwrap().release().await.unwrap();
+}
+
+/// Each waiter has more watches than a connection has requests in flight.
+async fn hands_over_one_of_many_permits(server: &Server) {
+    let locks = server.connect_patiently().await;
+    let take = || locks.lock("k").permits(150).wait_forever().into_future();
+    let mut holders = try_join_all((0..150).map(|_| take())).await.unwrap();
+    let waiters = [(); 2].map(|()| tokio::spawn(take()));
+    let wait = async || locks.inspect("k").await.unwrap().unwrap().waiters.len() == 2;
+    eventually("both wait", SOON * 4, wait).await;
+    for place in [100, 0] {
+        holders.remove(place).release().await.unwrap();
+    }
+    for admitted in timeout(SOON * 3, join_all(waiters)).await.unwrap() {
+        holders.push(admitted.unwrap().unwrap());
+    }
+    assert_eq!(locks.inspect("k").await.unwrap().unwrap().members.len(), 150);
+}
