@@ -130,6 +130,10 @@ pub struct Hold {
 
 impl Hold {
     /// Returns one for each key of a lease, in their order.
+    ///
+    /// # Errors
+    ///
+    /// If the lease has not begun, or allows other holders.
     pub fn all(lease: &Lease) -> Result<Vec<Self>, LockError> {
         let key = lease.key().clone();
         match lease.grants().next().map(|grant| grant.limit) {
