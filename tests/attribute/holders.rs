@@ -23,9 +23,9 @@ where
     server().await;
     let mut calls = JoinSet::new();
     while calls.len() < 10 {
-        let (begin, begun) = oneshot::channel();
+        let (begin, running) = oneshot::channel();
         calls.spawn(call(Box::pin(stay(begin))));
-        if begun.await.is_err() {
+        if running.await.is_err() {
             let error = calls.join_next().await.unwrap().unwrap().unwrap_err();
             assert!(error.is_busy(), "{error}");
             break;

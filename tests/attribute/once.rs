@@ -38,14 +38,14 @@ async fn runs_again_after_an_error_a_panic_and_a_cancellation() {
     server().await;
     assert!(matches!(deliver(2, ready(Err(AppError::Empty))).await, Err(AppError::Empty)));
     assert!(tokio::spawn(deliver(2, async { panic!("boom") })).await.unwrap_err().is_panic());
-    let (begin, begun) = oneshot::channel();
+    let (begin, running) = oneshot::channel();
     let endless = async {
         begin.send(()).unwrap();
         pending().await
     };
     select! {
         reply = deliver(2, endless) => panic!("{reply:?}"),
-        _ = begun => {}
+        _ = running => {}
     }
     assert_eq!([succeed(2).await, succeed(2).await], ["ran", "duplicate"]);
 }
