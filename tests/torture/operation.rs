@@ -94,10 +94,15 @@ impl Operation {
         let limit = if has_groups { limits[random.usize(..limits.len())] } else { 1 };
         let usage = if limit == 1 && random.u8(..3) > 0 { Usage::Guard } else { Usage::Unfenced };
         let (first, takes_both) = (random.usize(..2), random.u8(..4) == 0);
-        // A blocking body would delay the other one until after a loss.
-        let mut part =
-            |key| Self { key, usage, limit, blocks: false, ..Self::plain(client, random) };
-        Self { second: takes_both.then(|| part(PAIR[1 - first]).into()), ..part(PAIR[first]) }
+        let operation = Self { key: PAIR[first], usage, limit, ..Self::plain(client, random) };
+        if !takes_both {
+            return operation;
+        }
+        // The two bodies run side by side for the same time, so neither may block the other.
+        let operation = Self { blocks: false, ..operation };
+        let (client, attempt) = (Arc::clone(client), client.next_attempt());
+        let second = Self { client, attempt, key: PAIR[1 - first], second: None, ..operation };
+        Self { second: Some(second.into()), ..operation }
     }
 
     /// Returns one operation for each key of the request.
@@ -115,16 +120,10 @@ impl Operation {
         let request = request.ttl(TTL).wait(self.wait);
         match self.usage {
             Usage::Attribute => self.locked().await,
-            Usage::Guard => {
-                let guard = request.fenced().await?;
-                let lease = guard.lease();
-                guard.run(join_all(self.parts().map(|part| part.increment(&lease)))).await?;
-                guard.release().await
-            }
-            Usage::Unfenced => {
+            Usage::Guard | Usage::Unfenced => {
+                let request = if self.usage == Usage::Guard { request.fenced() } else { request };
                 let guard = request.await?;
-                let lease = guard.lease();
-                guard.run(join_all(self.parts().map(|part| part.hold_unfenced(&lease)))).await?;
+                guard.run(self.body(&guard.lease())).await?;
                 guard.release().await
             }
             Usage::Forget => {
@@ -145,19 +144,28 @@ impl Operation {
         lease = lease
     )]
     async fn locked(&self) -> Result<(), LockError> {
-        self.increment(&lease).await;
+        self.body(&lease).await;
         Ok(())
     }
 
+    /// Records a hold of each key, and works on all of them.
+    async fn body(&self, lease: &Lease) {
+        let holds: Vec<_> = self.parts().map(|part| Hold::begin(part, lease)).collect();
+        if self.usage == Usage::Unfenced {
+            join_all(holds.iter().map(|hold| hold.operation.hold(hold))).await;
+        } else {
+            join_all(holds.iter().map(|hold| hold.operation.increment(hold))).await;
+        }
+    }
+
     /// Reads the counter and, after the length of the operation, writes its successor.
-    async fn increment(&self, lease: &Lease) {
-        let hold = Hold::begin(self, lease);
+    async fn increment(&self, hold: &Hold<'_>) {
         let mut resource = Connection::open(&self.client.options.dir);
-        let fence = self.fence(lease);
+        let fence = self.fence(hold.lease);
         assert_ne!(fence, 0, "a fenced grant has no fence");
         let read = Request { attempt: self.attempt, key: self.key, fence, write: None };
         let Some(count) = resource.send(&read) else { return };
-        self.hold(&hold).await;
+        self.hold(hold).await;
         let write = Request { write: Some(count + 1), ..read };
         if let Some(value) = resource.send(&write) {
             let Self { attempt, key, .. } = *self;
@@ -176,10 +184,6 @@ impl Operation {
             // Skips the panic hook, so that no message is printed.
             panic::resume_unwind(Box::new(PlannedPanic));
         }
-    }
-
-    async fn hold_unfenced(&self, lease: &Lease) {
-        self.hold(&Hold::begin(self, lease)).await;
     }
 
     /// Returns the fence of this key, or 0 without one.
