@@ -27,7 +27,7 @@ pub(crate) struct Store {
     #[arg(long, global = true, env = "LOCKCTL_TIMEOUT", value_parser = parse_duration)]
     timeout: Option<Duration>,
 
-    /// How long connecting may take
+    /// How long connecting may take [default: ten timeouts]
     #[arg(long, global = true, env = "LOCKCTL_CONNECT_TIMEOUT", value_parser = parse_duration)]
     connect_timeout: Option<Duration>,
 

@@ -41,7 +41,7 @@ async fn runs_the_first_example_on_each_store() {
 async fn connects_with_certificates() {
     let certificates = harness::Certificates::generate();
     let redis = Server::builder().tls(&certificates).start().await;
-    let etcd = harness::Etcd::start_with_tls(&certificates).await;
+    let etcd = harness::Etcd::start_with_client_certificates(&certificates).await;
     let [ca, cert, key] =
         [("ca", "ca.pem"), ("cert", "client.pem"), ("key", "client.key")].map(|(option, file)| {
             format!("--tls-{option}={}", certificates.authority().with_file_name(file).display())
@@ -72,14 +72,21 @@ async fn demands_replicas() {
 }
 
 #[tokio::test]
-async fn applies_both_timeouts() {
+async fn applies_the_timeout() {
     let redis = Server::start().await;
     let slow = Proxy::start(redis.addr());
     slow.to_client(Mode::Delay(Duration::from_millis(200)));
-    for (code, reply, connect) in [(0, "20s", "20s"), (69, "50ms", "20s"), (69, "20s", "50ms")] {
-        exits_with(code, &slow.url(), &["list", "--timeout", reply, "--connect-timeout", connect])
-            .await;
-    }
+    exits_with(0, &slow.url(), &["list", "--timeout", "20s"]).await;
+    exits_with(69, &slow.url(), &["list", "--timeout", "50ms"]).await;
+}
+
+#[tokio::test]
+async fn applies_the_timeout_for_connecting() {
+    let redis = Server::start().await;
+    redis.pause();
+    let patient = lockctl(&redis, &["list", "--timeout", "50ms", "--connect-timeout", "5m"]);
+    exits_with(69, &redis.url(), &["list", "--timeout", "200ms"]).await;
+    assert_eq!(patient.lines(), [""; 0]);
 }
 
 #[tokio::test]

@@ -58,6 +58,16 @@ impl Etcd {
         Self::create(3, Some(certificates.clone()), &[]).await
     }
 
+    /// Starts one member whose clients have to present a certificate.
+    ///
+    /// # Panics
+    ///
+    /// If etcd is not installed or does not start.
+    pub async fn start_with_client_certificates(certificates: &Certificates) -> Self {
+        let authority = format!("--trusted-ca-file={}", certificates.authority().display());
+        Self::create(1, Some(certificates.clone()), &["--client-cert-auth", &authority]).await
+    }
+
     /// Starts a cluster of one member, with further settings.
     ///
     /// # Panics
