@@ -1,5 +1,7 @@
 //! The clock of Tokio's timers, which a runtime may lack and a test may pause.
 
+pub(crate) mod lease;
+
 use std::cell::Cell;
 use std::panic;
 use std::time::{Duration, Instant};

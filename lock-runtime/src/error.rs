@@ -1,5 +1,7 @@
 //! [`LockError`]: why a lock could not be taken or kept.
 
+pub(crate) mod store;
+
 use std::borrow::Cow;
 use std::error::Error;
 use std::fmt;
@@ -7,8 +9,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::store::StoreError;
 use crate::key::Key;
-use crate::store::error::StoreError;
 use crate::text::{SHOWN, printable, quoted};
 
 /// Why a lock could not be taken or kept.

@@ -1,7 +1,6 @@
 //! [`Lease`]: the view of a held lock that can be cloned and shared.
 
 mod backlog;
-pub(crate) mod clock;
 pub(crate) mod reentry;
 pub(crate) mod release;
 mod schedule;

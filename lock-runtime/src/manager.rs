@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use self::activity::Activity;
 use self::turns::Turns;
+use crate::clock::lease::Clock;
 use crate::error::{LockError, Step};
 use crate::key::Key;
-use crate::lease::clock::Clock;
 use crate::lease::watchdog::Watchdog;
 use crate::meter::{Meter, Stats};
 use crate::store::{Store, StoreError};

@@ -1,7 +1,6 @@
 //! [`Store`]: the trait of the backends that keep locks.
 
 mod claim;
-pub(crate) mod error;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
 pub(crate) mod footprint;
@@ -33,10 +32,10 @@ use std::time::Duration;
 
 pub use self::claim::{Acquired, Claim};
 pub(crate) use self::claim::{RETRY_DELAY, retry_delay};
-pub use self::error::StoreError;
 pub use self::holder::Holder;
 pub use self::limit::Limit;
 pub use self::release::{Release, Standing};
+pub use crate::error::store::StoreError;
 use crate::key::Key;
 use crate::token::Token;
 

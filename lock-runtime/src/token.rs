@@ -4,7 +4,7 @@ use std::fmt;
 use std::process;
 use std::sync::OnceLock;
 
-use crate::store::error::StoreError;
+use crate::error::store::StoreError;
 
 /// Bytes of the process name in a [`Token`].
 const PROCESS: usize = 6;

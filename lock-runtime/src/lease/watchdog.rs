@@ -17,10 +17,10 @@ use tokio::sync::Notify;
 
 use self::shared::Shared;
 use super::backlog::Backlog;
-use super::clock::Clock;
 use super::release::ReleaseJob;
 use super::shared::SharedLease;
 use super::state::{Action, Event};
+use crate::clock::lease::Clock;
 use crate::store::{BoxFuture, Store};
 
 /// The handle of the thread, which ends when this is dropped and no release is pending.

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::time::{timeout, timeout_at};
 
+use crate::clock::lease::Moment;
 use crate::clock::{now, runtime_with_timers};
 use crate::error::{LockError, Step};
 use crate::guard::LockGuard;
 use crate::key::Key;
-use crate::lease::clock::Moment;
 use crate::lease::release::ReleaseJob;
 use crate::lease::shared::{Grant, SharedLease};
 use crate::lease::spec::Spec;

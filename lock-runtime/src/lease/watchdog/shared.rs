@@ -9,8 +9,8 @@ use std::{mem, process};
 
 use tokio::sync::Notify;
 
+use crate::clock::lease::Clock;
 use crate::lease::backlog::Backlog;
-use crate::lease::clock::Clock;
 use crate::lease::schedule::{Due, Schedule};
 use crate::lease::shared::SharedLease;
 use crate::lease::state::{Action, Event};

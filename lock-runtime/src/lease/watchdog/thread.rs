@@ -10,7 +10,7 @@ use std::{io, thread};
 use tokio::runtime;
 
 use super::shared::Shared;
-use crate::lease::clock::Clock;
+use crate::clock::lease::Clock;
 use crate::store::Alarm;
 
 /// How often the store is probed while locks are held.

@@ -11,7 +11,7 @@ use super::connector::Connector;
 use super::keys::{Assigned, Keys};
 use super::messages::{PutRequest, RangeRequest};
 use super::txn::Request;
-use crate::lease::clock::Clock;
+use crate::clock::lease::Clock;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::pool::Pool;
 use crate::store::remote::sender::Lane;

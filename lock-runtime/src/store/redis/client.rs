@@ -5,6 +5,7 @@ pub(super) mod config;
 pub(super) mod connection;
 pub(super) mod connector;
 pub(super) mod error;
+mod eval;
 pub(super) mod fan_out;
 pub(super) mod handshake;
 mod introduction;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
+use crate::clock::lease::Clock;
 use crate::clock::now;
-use crate::lease::clock::Clock;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::sync::lock;
 

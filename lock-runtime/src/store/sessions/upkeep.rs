@@ -113,7 +113,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::lease::clock::Clock;
+    use crate::clock::lease::Clock;
     use crate::token::Token;
 
     const SECOND: Duration = Duration::from_secs(1);

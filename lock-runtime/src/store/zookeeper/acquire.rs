@@ -15,7 +15,7 @@ use super::link::Link;
 use super::node::{self, Ahead, Content};
 use super::pipeline::{Created, Request};
 use super::session::{ZooKeeper, connection};
-use crate::lease::clock::{Clock, Moment};
+use crate::clock::lease::{Clock, Moment};
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::Lane;
 use crate::store::sessions::entry::Entry;

@@ -13,7 +13,7 @@ use super::error::{Found, disconnected, found};
 use super::node::{self, Queue};
 use super::pipeline::{Caller, Pipeline, Request};
 use super::tree::{SIGNATURE, Tree};
-use crate::lease::clock::Clock;
+use crate::clock::lease::Clock;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::{Lane, Sender};
 

@@ -4,12 +4,6 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use redis::{Cmd, Value};
 
-use super::connection::Connection;
-use super::error::{Kind, Reply};
-use super::script::{Call, Script};
-use super::wire::{Deletion, Request};
-use crate::store::remote::sender::Lane;
-
 /// A server's own command for this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dialect {
@@ -50,7 +44,11 @@ impl CompareDelete {
         self.0.store(dialect as u8, Ordering::Relaxed);
     }
 
-    fn command(&self, key: &str, value: &[u8]) -> Option<Cmd> {
+    pub(super) fn note_refusal(&self) {
+        self.0.store(Dialect::None as u8, Ordering::Relaxed);
+    }
+
+    pub(super) fn command(&self, key: &str, value: &[u8]) -> Option<Cmd> {
         let new = || Cmd::with_capacity(4, 16 + key.len() + value.len());
         match self.dialect() {
             Dialect::None => None,
@@ -62,38 +60,5 @@ impl CompareDelete {
     fn dialect(&self) -> Dialect {
         let index = usize::from(self.0.load(Ordering::Relaxed));
         Self::DIALECTS.get(index).copied().unwrap_or(Dialect::None)
-    }
-}
-
-impl Connection {
-    /// Deletes `key` if it holds `value`; the reply is 1 if it did, else 0. `script` does the same where the server
-    /// has no command for this, or refuses it.
-    pub(crate) async fn delete_if_equal(
-        &self,
-        key: &str,
-        value: &[u8],
-        script: &'static Script,
-    ) -> Reply {
-        let known = &self.state().compare_delete;
-        if let Some(command) = known.command(key, value) {
-            match self.request(Lane::Release, command).await {
-                Err(error) if error.is_wrong_type() => return Ok(Value::Int(0)),
-                Err(error) if error.is_rejection() => {
-                    known.0.store(Dialect::None as u8, Ordering::Relaxed);
-                }
-                sent => return Ok(sent?.reply),
-            }
-        }
-        if !self.is_asking() {
-            match self
-                .submit(Lane::Release, Request::Delete(Deletion::new(key, value, script)))
-                .await
-            {
-                Err(error) if error.kind == Kind::NoScript => {}
-                sent => return Ok(sent?.reply),
-            }
-        }
-        let command = script.in_full(Call { keys: &[key], args: &[value] });
-        Ok(self.request(Lane::Release, command).await?.reply)
     }
 }

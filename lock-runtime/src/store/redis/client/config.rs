@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::pubsub::PushHandler;
 use super::replication::Replication;
 use crate::store::remote::credentials::Credentials;
 
@@ -35,3 +34,6 @@ impl fmt::Debug for Config {
         f.debug_struct("Config").field("timeout", &self.timeout).finish_non_exhaustive()
     }
 }
+
+/// Receives the push messages of all connections: channel and payload.
+pub(crate) type PushHandler = dyn Fn(&[u8], &[u8]) + Send + Sync;

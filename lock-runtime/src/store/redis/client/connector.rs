@@ -14,12 +14,12 @@ use redis::{
     RedisConnectionInfo, RedisError,
 };
 
-use super::config::Config;
+use super::config::{Config, PushHandler};
 use super::connection::Connection;
 use super::error::{self, ClientError};
 use super::handshake;
 use super::introduction::introduce;
-use super::pubsub::{self, PushHandler};
+use super::pubsub;
 use super::state::State;
 use super::tls_mismatch;
 use crate::store::remote::KEEP_ALIVE;

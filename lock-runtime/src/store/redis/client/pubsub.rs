@@ -6,9 +6,6 @@ use super::connection::Connection;
 use super::error::ClientError;
 use crate::store::remote::sender::Lane;
 
-/// Receives the push messages of all connections: channel and payload.
-pub(crate) type PushHandler = dyn Fn(&[u8], &[u8]) + Send + Sync;
-
 /// The channel and the payload of a push message, if it is a message of a channel.
 pub(super) fn message(push: &PushInfo) -> Option<(&[u8], &[u8])> {
     match (&push.kind, &push.data[..]) {
