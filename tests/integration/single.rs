@@ -15,6 +15,7 @@ mod growth;
 mod holding;
 mod hot_key;
 mod independence;
+mod late_record;
 mod lease;
 mod look_ups;
 mod loss;

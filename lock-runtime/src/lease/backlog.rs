@@ -30,6 +30,8 @@ struct State {
     shards: BTreeMap<u64, Shard>,
     /// How many releases are queued, in flight, or waiting for a retry.
     pending: usize,
+    /// How many of those came with a record.
+    records: usize,
     /// How many releases have had a reply.
     confirmed: u64,
 }
@@ -51,6 +53,7 @@ impl Backlog {
     pub(super) fn add(&self, shard: u64, job: ReleaseJob) {
         let mut state = lock(&self.state);
         state.pending += 1;
+        state.records += usize::from(job.record.is_some());
         let queued = &mut state.shards.entry(shard).or_default().queued;
         match job.first {
             Some(_) => queued.push_front(job),
@@ -64,6 +67,11 @@ impl Backlog {
     /// How many releases are not done.
     pub(crate) fn pending(&self) -> usize {
         lock(&self.state).pending
+    }
+
+    /// How many of them came with a record.
+    pub(crate) fn pending_records(&self) -> usize {
+        lock(&self.state).records
     }
 
     /// Waits until all releases are done, or the store has confirmed none for `patience`.
@@ -93,7 +101,8 @@ impl Backlog {
     pub(super) async fn run(self: &Arc<Self>, store: &Arc<dyn Store>) {
         loop {
             for (shard, mut job) in self.take_startable() {
-                let (pending, store) = (Pending(Arc::clone(self)), Arc::clone(store));
+                let (pending, store) =
+                    (Pending(Arc::clone(self), job.record.is_some()), Arc::clone(store));
                 let first_try = FirstTry(Arc::clone(self), shard);
                 tokio::spawn(async move {
                     let has_replied = job.attempt(&*store).await;
@@ -137,13 +146,14 @@ impl Drop for FirstTry {
     }
 }
 
-/// Counts a release as pending until it is dropped.
-struct Pending(Arc<Backlog>);
+/// Counts a release, and its record if it has one, as pending until it is dropped.
+struct Pending(Arc<Backlog>, bool);
 
 impl Drop for Pending {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
         state.pending -= 1;
+        state.records -= usize::from(self.1);
         if state.pending == 0 {
             self.0.emptied.notify_waiters();
         }

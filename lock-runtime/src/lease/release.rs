@@ -13,6 +13,9 @@ use crate::store::{Owned, Release, Store, StoreError};
 /// The backoff between two tries: the first delay and the longest.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
+/// For how long after the end of a lease its record is still retried.
+const RECORD_PATIENCE: Duration = Duration::from_secs(600);
+
 /// A release that the watchdog carries out.
 #[derive(Debug)]
 pub(crate) struct ReleaseJob {
@@ -64,21 +67,18 @@ impl ReleaseJob {
         result.is_ok()
     }
 
-    /// Until the record is written, the lock keeps duplicates out, for as long as its lease would.
+    /// Until the record is written, the lock keeps duplicates out.
     async fn send(&mut self, store: &dyn Store) -> Result<Owned, StoreError> {
-        let key = &self.release.key;
+        self.write_record(store).await?;
+        once_more(|| store.release(&self.release)).await
+    }
+
+    async fn write_record(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         if let Some(keep) = self.record {
-            match once_more(|| store.set_record(key, keep)).await {
-                Ok(()) => {}
-                Err(error) if now() < self.until => return Err(error),
-                Err(error) => tracing::error!(
-                    key = %key.logged(), template = self.template, store = store.name(), %error,
-                    "the work is done but not recorded, and may run again"
-                ),
-            }
+            once_more(|| store.set_record(&self.release.key, keep)).await?;
             self.record = None;
         }
-        once_more(|| store.release(&self.release)).await
+        Ok(())
     }
 
     /// Retries until the lease has run out, each time in one of `places`. Returns whether the store has replied.
@@ -91,6 +91,27 @@ impl ReleaseJob {
                 return true;
             }
             delay = (delay * 2).min(longest);
+        }
+        self.record.is_some() && self.retry_record(store, places).await
+    }
+
+    /// Gives up the lock, whose lease is over, but not yet its record.
+    async fn retry_record(&mut self, store: &dyn Store, places: &Semaphore) -> bool {
+        tracing::error!(
+            key = %self.release.key.logged(), template = self.template, store = store.name(),
+            "the work is done but not recorded, and may run again"
+        );
+        let mut is_released = false;
+        while now() < self.until + RECORD_PATIENCE {
+            let place = places.acquire().await;
+            let is_recorded = self.write_record(store).await.is_ok();
+            // A lock under a shared session does not expire by itself.
+            is_released = is_released || store.release(&self.release).await.is_ok();
+            if is_recorded {
+                return true;
+            }
+            drop(place);
+            sleep(BACKOFF.1).await;
         }
         false
     }

@@ -98,12 +98,20 @@ impl LeaseState {
     }
 
     /// Begins the hold of a lease that was kept alive while its holder waited for other keys. The limits of `terms`
-    /// count from `now`. Renewals go on even without `renew`, because the lease has to last for one more ttl.
+    /// count from `now`. Without `renew`, the lease is renewed one last time, to last for a ttl from now.
     pub(crate) fn begin_hold(&mut self, terms: Terms, now: Instant) {
         let unrenewed = (!terms.renew).then(|| validity(terms.ttl));
         let limit = terms.max_hold.into_iter().chain(unrenewed).min();
         self.terms.max_hold = terms.max_hold.filter(|max_hold| Some(*max_hold) == limit);
         self.limit = limit.map(|limit| now + limit);
+        if self.end_of_last_ttl().is_some() {
+            self.renew_at = now;
+        }
+    }
+
+    /// The limit that [`begin_hold`](Self::begin_hold) has set for a lease without renewal.
+    fn end_of_last_ttl(&self) -> Option<Instant> {
+        self.limit.filter(|_| self.terms.max_hold.is_none())
     }
 
     /// Whether the lease has run out, even if it was released before.
@@ -190,6 +198,7 @@ impl LeaseState {
                 let expires_at = sent + validity(self.terms.ttl);
                 if expires_at > self.expires_at {
                     self.expires_at = expires_at;
+                    self.terms.renew &= self.end_of_last_ttl().is_none_or(|end| expires_at < end);
                     self.round_trip = now - sent;
                     self.renew_at =
                         renewal_due(&self.terms, sent, self.round_trip, &mut self.jitter);

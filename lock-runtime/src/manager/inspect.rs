@@ -210,6 +210,7 @@ impl LockManager {
     /// Takes a lock away from the holder with this token, as [`holder`](Self::holder) returned it, and returns
     /// whether it still held the lock. The first waiter gets the lock. This also ends the time for which
     /// `min_hold` keeps a released lock. The token of a group revokes all its [members](Inspection::members).
+    /// In etcd and ZooKeeper, that token changes when the oldest member leaves: after `false`, look it up again.
     ///
     /// The holder goes on until its next renewal shows the loss, so for a while two bodies may run at the
     /// same time. Make sure first that the holder is dead or harmless.

@@ -78,5 +78,8 @@ impl LockManager {
         if left > 0 {
             tracing::warn!(left, %store, "shut down with pending releases, their locks will expire");
         }
+        if let left @ 1.. = watchdog.backlog().pending_records() {
+            tracing::error!(left, %store, "shut down with unconfirmed records, their work may run again");
+        }
     }
 }

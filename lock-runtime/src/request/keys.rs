@@ -2,13 +2,14 @@
 //!
 //! All clients take their keys in the order of the bytes, and keep the earlier ones while they wait, so they never
 //! deadlock each other. If a key is lost before the last one is granted, all are released, and the request begins again.
+//! The single key of `once` is taken in the same way, because it may be lost while its record is read.
 
 use std::future::pending;
 
 use futures_util::future::{join_all, select_all};
 
 use super::attempts::Attempts;
-use crate::clock::now;
+use super::once;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::key::Key;
@@ -34,7 +35,7 @@ pub(super) async fn acquire(attempts: &Attempts<'_>, keys: &[Key]) -> Result<Loc
         let LockError::Lost { key, cause } = &error else { return Err(error) };
         if !attempts.can_wait() {
             // `Lost` would say that the body may have run.
-            let what = format!("the lock was lost before all keys were taken: {cause}");
+            let what = format!("the lock was lost before the work could begin: {cause}");
             return Err(Attempts { key, ..*attempts }.failed(StoreError::NotExecuted(what.into())));
         }
         retry_delay().await;
@@ -50,7 +51,7 @@ async fn take_in_order(
         let attempts = Attempts { key, ..attempts };
         let guard = tokio::select! {
             biased;
-            guard = attempts.run(now()) => guard?,
+            guard = once::acquire(&attempts) => guard?,
             error = first_loss(held) => return Err(error),
         };
         held.push(guard);

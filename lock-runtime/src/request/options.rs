@@ -7,7 +7,7 @@ use tracing::Instrument as _;
 use tracing::field::display;
 
 use super::attempts::Attempts;
-use super::{keys, once};
+use super::keys;
 use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
@@ -62,20 +62,22 @@ impl Options {
         Ok(guard)
     }
 
-    /// The rare ways are boxed, because they would be part of the future of each request.
+    /// The rare way is boxed, because it would be part of the future of each request.
     async fn take(&self, attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
-        if self.keys.len() > 1 {
-            Box::pin(keys::acquire(attempts, &self.keys)).await
-        } else if self.spec.once.is_some() {
-            Box::pin(once::acquire(attempts)).await
+        if self.keys.len() > 1 || self.spec.once.is_some() {
+            Box::pin(keys::acquire(attempts, self.keys())).await
         } else {
             attempts.run(attempts.started).await
         }
     }
 
+    fn keys(&self) -> &[Key] {
+        if self.keys.is_empty() { slice::from_ref(&self.key) } else { &self.keys }
+    }
+
     /// Fails if the request can never succeed.
     fn check(&self, manager: &LockManager) -> Result<(), LockError> {
-        let keys = if self.keys.is_empty() { slice::from_ref(&self.key) } else { &self.keys };
+        let keys = self.keys();
         for key in keys {
             if let Some(reason) = key.error().or_else(|| manager.store().key_error(key)) {
                 return Err(LockError::invalid_key(key.clone(), reason));

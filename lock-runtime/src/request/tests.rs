@@ -42,6 +42,8 @@ async fn counts_an_unrenewed_ttl_from_the_last_key() {
     let lost = guard.run(pending::<()>()).await;
     assert!(matches!(lost, Err(LockError::Lost { cause: LossCause::Expired, .. })));
     assert!((SECOND * 9 / 10..SECOND).contains(&began.elapsed()));
+    sleep(SECOND / 10).await;
+    store.assert_free("a");
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,6 +101,19 @@ async fn keeps_the_lock_until_the_record_is_written() {
     };
     assert!(tokio::join!(duplicate, recover).0.unwrap_err().is_done());
     store.assert_free("a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_the_record_after_an_outage_beyond_the_ttl() {
+    let store = TestStore::new();
+    let guard = store.manager().lock("a").ttl(SECOND).once(SECOND * 600).await.unwrap();
+    guard.mark_done();
+    store.disconnect();
+    drop(guard);
+    sleep(SECOND * 60).await;
+    store.reconnect();
+    sleep(SECOND * 2).await;
+    store.assert_done("a");
 }
 
 #[tokio::test]

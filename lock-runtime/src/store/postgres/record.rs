@@ -16,7 +16,7 @@ pub(super) async fn get(
     key: &Key,
 ) -> Result<Option<Duration>, RemoteError> {
     connection.require_current_schema().await?;
-    match connection.call(Lane::Other, true, Call::ReadRecord(key.clone())).await {
+    match connection.call(Lane::Release, true, Call::ReadRecord(key.clone())).await {
         Err(Failure::InvalidKey(_)) => Ok(None),
         sent => Ok(read::<Option<_>>(&sent?.reply, "left_ms")?.map(duration)),
     }

@@ -87,15 +87,15 @@ impl<R, C> Queue<R, C> {
     }
 
     pub(super) fn push(&mut self, lane: Lane<'_>, request: R, caller: C) -> Place {
-        let line = match lane {
+        let index = match lane {
             Lane::Renewal => 0,
             Lane::Release => 1,
             Lane::Acquire(_) | Lane::Other => 2,
         };
         self.len += 1;
         self.arrivals += 1;
-        self.lines[line].push_back((self.arrivals, Some((request, caller))));
-        Place(line, self.arrivals)
+        self.lines[index].push_back((self.arrivals, Some((request, caller))));
+        Place(index, self.arrivals)
     }
 
     pub(super) fn remove(&mut self, Place(line, arrival): Place) -> Option<(R, C)> {

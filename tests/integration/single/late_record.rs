@@ -1,0 +1,28 @@
+//! The record of `once`, when its reply arrives after the lease has ended.
+
+use harness::{Mode, Proxy, Server};
+use lock_runtime::LockManager;
+
+use crate::support::{SOON, ms, warm_up};
+
+#[tokio::test]
+async fn distrusts_a_record_read_under_a_lost_lease() {
+    let server = Server::start().await;
+    let (proxy, log) = (Proxy::start(server.addr()), server.log());
+    let slow = LockManager::builder().timeout(SOON * 4).connect(proxy.url()).await.unwrap();
+    let rival = LockManager::connect(server.url()).await.unwrap();
+    let request =
+        |locks: &LockManager| locks.lock("k").ttl(ms(2_000)).once(ms(60_000)).wait(SOON * 4);
+    warm_up(&slow).await;
+
+    proxy.to_client(Mode::Delay(ms(300)));
+    let overtake = async {
+        log.wait_for(|entry| entry.args.iter().any(|arg| arg.contains(":done:")), SOON).await;
+        proxy.both_ways(Mode::Hold);
+        let guard = request(&rival).await.unwrap();
+        guard.mark_done();
+        guard.release().await.unwrap();
+        proxy.both_ways(Mode::Pass);
+    };
+    assert!(tokio::join!(request(&slow), overtake).0.unwrap_err().is_done());
+}
