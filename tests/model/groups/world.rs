@@ -142,7 +142,7 @@ impl World {
             Fault::Kill(at) | Fault::Trust(at) if state.phases[at] != Phase::Waits => return None,
             Fault::Kill(at) => state.phases[at] = Phase::Dead,
             Fault::Trust(at) => {
-                state.phases[at] = state.keys.admits(&token(at)).then_some(Phase::Holds(1))?
+                state.phases[at] = state.keys.admits(&token(at)).then_some(Phase::Holds(1))?;
             }
         }
         Some(())
@@ -207,10 +207,10 @@ impl Model for World {
             match phase {
                 Phase::Idle => actions.extend([Action::Poll(at), Action::Try(at)]),
                 Phase::Waits => {
-                    actions.extend([Action::Poll(at), Action::Try(at), Action::Release(at)])
+                    actions.extend([Action::Poll(at), Action::Try(at), Action::Release(at)]);
                 }
                 Phase::Holds(_) | Phase::Lost => {
-                    actions.extend([Action::Renew(at), Action::Release(at)])
+                    actions.extend([Action::Renew(at), Action::Release(at)]);
                 }
                 Phase::Dead => {}
             }
