@@ -76,6 +76,6 @@ impl<S: Subscriber> Layer<S> for LastMessage {
             "error" => is_new &= self.replace(&format!("{value:?}")),
             _ => {}
         });
-        is_new
+        is_new || *event.metadata().level() == Level::ERROR
     }
 }

@@ -39,8 +39,15 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
     }
     let (url, builder) = (store.url()?, store.builder()?);
     let (wait, mut signals) = (Wait::start(options.wait), Signals::new()?);
+    let connect = async || {
+        let mut builder = builder.clone();
+        if !options.wait.is_zero() && wait.left() < store.connect_timeout() {
+            builder = builder.connect_timeout(wait.left());
+        }
+        builder.connect(url).await
+    };
     let locks = select! {
-        locks = wait.retry(async || builder.clone().connect(url).await) => locks?,
+        locks = wait.retry(connect) => locks?,
         signal = signals.next() => return Ok(code_of_signal(signal.as_raw())),
     };
     let code = select! {
@@ -70,10 +77,13 @@ async fn run_holding(guard: LockGuard, options: &Run, signals: &mut Signals) -> 
     let started = Instant::now();
     let processes = start(options, &guard)?;
     let Some(status) = supervise(processes, &guard, signals, options.grace()).await? else {
-        let cause = match (options.max_hold, timeout(Duration::ZERO, guard.lost()).await) {
+        let cause = match (options.max_hold, guard.run(async {}).await) {
             (Some(limit), _) if started.elapsed() >= limit => "`--max-hold` was reached".to_owned(),
-            (_, Ok(loss)) => loss.to_string(),
-            (_, Err(_)) => format!("the lock {:?} could not be kept", guard.key()),
+            (_, Err(loss)) => loss.to_string(),
+            (_, Ok(())) => {
+                let keys: Vec<_> = guard.keys().map(|key| format!("{key:?}")).collect();
+                format!("the lock {} could not be kept", keys.join(" or "))
+            }
         };
         report(&format!("{cause}, and the command was stopped"));
         return Ok(LOST);
@@ -109,8 +119,8 @@ fn start(options: &Run, guard: &LockGuard) -> io::Result<Processes> {
     command.args(["exec", &process::id().to_string(), "--"]).args(&options.command);
     // Those of an outer `lockctl run` describe another lock.
     command.env_remove("LOCK_KEY").env_remove("LOCK_TOKEN").env_remove("LOCK_FENCE");
-    if options.keys.len() == 1 {
-        command.env("LOCK_KEY", guard.key().as_str());
+    if let [key] = &options.keys[..] {
+        command.env("LOCK_KEY", key);
         command.envs(guard.lease().token().map(|token| ("LOCK_TOKEN", token.to_string())));
         command.envs(guard.fence().map(|fence| ("LOCK_FENCE", fence.to_string())));
     }

@@ -52,6 +52,13 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    /// How long connecting may take, unless the URL sets a limit.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        let timeout = self.timeout.unwrap_or(Duration::from_secs(1));
+        self.connect_timeout.unwrap_or(timeout.saturating_mul(10))
+    }
+
     pub(crate) fn url(&self) -> Result<&str, Usage> {
         match &self.url {
             None => Err(Usage::new("there is no store; set `--url` or LOCK_URL")),

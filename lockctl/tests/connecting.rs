@@ -124,3 +124,17 @@ async fn prints_each_error_once() {
     let lines = exits_with(69, &closed.url(), &run).await;
     assert_eq!(lines.concat().matches("os error").count(), 1, "{lines:?}");
 }
+
+#[tokio::test]
+async fn passes_the_key_without_its_prefix() {
+    let run = ["run", "--prefix", "staging:", "--key", "k", "--", "printenv", "LOCK_KEY"];
+    assert_eq!(output(&Server::start().await, &run).await.1, ["k"]);
+}
+
+#[tokio::test]
+async fn limits_connecting_by_the_wait() {
+    let redis = Server::start().await;
+    redis.pause();
+    let run = ["run", "--connect-timeout", "5m", "--key", "k", "--wait", "1s", "--", "true"];
+    exits_with(69, &redis.url(), &run).await;
+}

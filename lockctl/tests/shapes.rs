@@ -2,7 +2,7 @@
 
 mod support;
 
-use harness::{Child, Server, Signal};
+use harness::{Child, Server, Signal, run};
 use lock_runtime::{Fence, LockManager};
 use serde_json::Value;
 use support::{LIMIT, lockctl, output};
@@ -13,9 +13,9 @@ async fn words(redis: &Server, words: &str) -> (i32, String) {
     (code.unwrap(), lines.join("\n"))
 }
 
-/// Starts a command that exits with 0 at SIGTERM.
+/// Starts a command that exits with 0 at SIGHUP and SIGTERM.
 async fn hold(redis: &Server, options: &str) -> Child {
-    let script = "trap 'exit 0' TERM; echo started; while :; do sleep 0.05; done";
+    let script = "trap 'exit 0' HUP TERM; echo started; while :; do sleep 0.05; done";
     let args = ["run"].into_iter().chain(options.split(' ')).chain(["--", "sh", "-c", script]);
     let holder = lockctl(redis, &args.collect::<Vec<_>>());
     holder.line_matching("started", LIMIT).await;
@@ -73,9 +73,11 @@ async fn skips_a_success_until_it_is_forgotten() {
 #[tokio::test]
 async fn records_no_interrupted_command() {
     let redis = Server::start().await;
-    let holder = hold(&redis, "--key k --once 1h").await;
-    holder.send(Signal::TERM);
-    assert!(holder.exited(LIMIT).await.success());
+    for signal in [Signal::TERM, Signal::HUP] {
+        let holder = hold(&redis, "--key k --once 1h").await;
+        holder.send(signal);
+        assert!(holder.exited(LIMIT).await.success());
+    }
     assert_eq!(words(&redis, "run --key k --once 1h -- echo ran").await, (0, "ran".into()));
 }
 
@@ -116,4 +118,21 @@ async fn refuses_options_that_contradict_each_other() {
         let (code, text) = words(&redis, &format!("run --key a {options} -- true")).await;
         assert!(code == 64 && text.contains(named), "{options}: {text}");
     }
+}
+
+#[tokio::test]
+async fn names_the_lost_key_of_several() {
+    let redis = Server::start().await;
+    let holder = hold(&redis, "--key a --key b --ttl 6s --grace 100ms").await;
+    run(&mut redis.connection().await, "DEL b").await;
+    let line = holder.line_matching("the command was stopped", LIMIT).await;
+    assert!(line.contains(r#"lock "b" was lost"#), "{line}");
+}
+
+#[tokio::test]
+async fn reports_a_success_that_is_not_recorded() {
+    let redis = Server::start().await;
+    let deny = format!("redis-cli -u {} ACL SETUSER default resetkeys ~k", redis.url());
+    let (code, text) = words(&redis, &format!("run --key k --ttl 3s --once 1h -- {deny}")).await;
+    assert!(code == 0 && text.contains("not recorded"), "{text}");
 }

@@ -39,8 +39,7 @@ impl Signals {
         poll_fn(|cx| {
             for (number, signals) in &mut self.received {
                 if signals.poll_recv(cx).is_ready() {
-                    self.is_interrupted |=
-                        [Signal::INT, Signal::QUIT, Signal::TERM].contains(number);
+                    self.is_interrupted |= ![Signal::USR1, Signal::USR2].contains(number);
                     return Poll::Ready(*number);
                 }
             }
@@ -49,7 +48,7 @@ impl Signals {
         .await
     }
 
-    /// Whether SIGINT, SIGQUIT or SIGTERM has arrived.
+    /// Whether SIGHUP, SIGINT, SIGQUIT or SIGTERM has arrived.
     pub(crate) async fn was_interrupted(&mut self) -> bool {
         // A signal to all processes may have ended the command first.
         while timeout(Duration::ZERO, self.next()).await.is_ok() {}
