@@ -1,6 +1,7 @@
 //! [`Sender`]: the way of all requests onto one connection.
 //!
-//! - A request on an idle connection goes out directly, from the caller's task.
+//! - A request on an idle connection goes out directly, from the caller's task. So does a hand-over while nothing
+//!   is queued.
 //! - Any other request joins a queue. The sender's task yields once, so that more can arrive, and sends what it
 //!   finds in batches, of which a bounded number are in flight.
 //! - Releases go before acquires, so that a burst does not keep finished locks. A release never passes its own
@@ -185,18 +186,24 @@ impl<T: Transport> Shared<T> {
             return Err(SendError::QueueFull(MAX_QUEUED));
         }
         lane.note_submitted();
-        if !state.has_direct && state.in_flight == [0, 0] && state.queue.len() == 0 {
+        let is_idle = state.in_flight == [0, 0];
+        if !state.has_direct
+            && (is_idle || matches!(lane, Lane::HandOver))
+            && state.queue.len() == 0
+        {
             state.has_direct = true;
             drop(state);
             let at = now();
-            self.progress.resume(at);
+            if is_idle {
+                self.progress.resume(at);
+            }
             let flight = Some(self.fly(vec![request], at));
             return Ok(Admitted::Direct(Direct { shared: self, at, flight }));
         }
         let (caller, reply) = oneshot::channel();
         let is_first = !state.queue.has(lane.track());
         let place = state.queue.push(lane, request, caller);
-        let place = (!matches!(lane, Lane::Release)).then_some(place);
+        let place = (!matches!(lane, Lane::Release | Lane::HandOver)).then_some(place);
         // With a wide margin, because releases may still pass the request.
         let batches_ahead = state.in_flight[lane.track() as usize] + state.queue.len() / T::BATCH;
         let leaves_next = batches_ahead < T::IN_FLIGHT / 10;

@@ -48,14 +48,21 @@ impl QueueStore {
     ) -> Result<Owned, ClientError> {
         let key = release.key.as_str();
         let script = if release.limit == Limit::ONE { &RELEASE } else { &group::RELEASE };
+        let hands_over = release.standing == Standing::Contended && carrier.is_none();
+        let lane = if hands_over { Lane::HandOver } else { Lane::Release };
         let request = async |connection: Connection| {
             let keys = Keys::with_limit(&release.key, release.limit);
             let args = self.release_args(&connection, release);
             let call = Call { keys: &keys.all(), args: &args.each_ref().map(Vec::as_slice) };
-            owned(&script.call(&connection, Lane::Release, call).await?.reply)
+            owned(&script.call(&connection, lane, call).await?.reply)
         };
         let release_on = |connection| self.router.send(key, connection, request);
-        release_after(carrier, || self.router.connection(key), release_on).await
+        let released = release_after(carrier, || self.router.connection(key), release_on).await;
+        if hands_over {
+            // The next holder may be in this process, and all waiters depend on it. It runs before this caller does.
+            tokio::task::yield_now().await;
+        }
+        released
     }
 }
 

@@ -13,8 +13,9 @@ use crate::sync::lock;
 
 /// How long a request may take while others get replies, in timeouts.
 pub(super) const MAX_TIMEOUTS: u32 = 30;
-/// How often one silence is excused: a request and its reply pass this many tasks of a busy runtime.
-const MAX_EXCUSES: u8 = 3;
+/// How often one silence is excused: a request and its reply pass several tasks, and each may wait for a
+/// busy runtime.
+const MAX_EXCUSES: u8 = 10;
 /// How many tasks in the global queue of a runtime are a backlog.
 const BACKLOG: usize = 64;
 

@@ -12,6 +12,12 @@ pub(crate) enum Lane<'a> {
     Renewal,
     /// Frees a lock.
     Release,
+    /// Frees a lock for the next waiter. All requests of its claim have their replies, so it may pass any batch.
+    #[cfg_attr(
+        not(any(feature = "redis", test)),
+        expect(dead_code, reason = "only Redis gains by it")
+    )]
+    HandOver,
     /// May take a lock, or a place in its queue. All such requests of a claim have to name its footprint.
     Acquire(&'a Footprint),
     /// Anything else, in turn with the acquires.
@@ -89,7 +95,7 @@ impl<R, C> Queue<R, C> {
     pub(super) fn push(&mut self, lane: Lane<'_>, request: R, caller: C) -> Place {
         let index = match lane {
             Lane::Renewal => 0,
-            Lane::Release => 1,
+            Lane::Release | Lane::HandOver => 1,
             Lane::Acquire(_) | Lane::Other => 2,
         };
         self.len += 1;

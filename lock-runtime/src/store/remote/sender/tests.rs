@@ -149,3 +149,10 @@ fn keeps_the_order_around_withdrawn_requests() {
     assert_eq!(queue.take(Track::Common, 10, |_, _| true).0, [2, 3, 8]);
     assert!(queue.len() == 0 && !queue.has(Track::Common));
 }
+
+#[tokio::test(start_paused = true)]
+async fn sends_a_hand_over_beside_a_batch() {
+    let (sender, began) = (sender(SLOW), now());
+    assert!(sender.send(Lane::Other, 1).now_or_never().is_none());
+    assert_eq!(sender.send(Lane::HandOver, 2).await.unwrap().at, began);
+}
