@@ -29,7 +29,8 @@ use crate::manager::LockManager;
 ///
 /// # actix-web drops its tasks when it stops
 ///
-/// Call [`LockManager::shutdown`] before the server stops, at the end of its `shutdown_signal`.
+/// Call [`LockManager::shutdown`] before the server stops, at the end of its `shutdown_signal`. From then on, new
+/// requests get a 503 before their handlers begin.
 #[derive(Debug, Clone)]
 pub struct RunToEnd {
     manager: LockManager,
@@ -113,10 +114,11 @@ mod actix_web {
     use futures_util::future::LocalBoxFuture;
 
     use super::{RunToEnd, RunToEndService, join};
+    use crate::error::LockError;
 
     impl<S, R> Transform<S, R> for RunToEnd
     where
-        S: Service<R, Future: 'static, Response: 'static, Error: 'static>,
+        S: Service<R, Future: 'static, Response: 'static, Error: From<LockError> + 'static>,
     {
         type Response = S::Response;
         type Error = S::Error;
@@ -131,7 +133,7 @@ mod actix_web {
 
     impl<S, R> Service<R> for RunToEndService<S>
     where
-        S: Service<R, Future: 'static, Response: 'static, Error: 'static>,
+        S: Service<R, Future: 'static, Response: 'static, Error: From<LockError> + 'static>,
     {
         type Response = S::Response;
         type Error = S::Error;
@@ -140,6 +142,10 @@ mod actix_web {
         forward_ready!(inner);
 
         fn call(&self, request: R) -> Self::Future {
+            // The server still accepts requests during a shutdown, which would never run out of handlers.
+            if let Err(error) = self.layer.manager.activity().check_serving() {
+                return Box::pin(ready(Err(error.into())));
+            }
             let (handler, layer) = (self.inner.call(request), self.layer.clone());
             Box::pin(async move { join(spawn(layer.detach(handler))).await })
         }

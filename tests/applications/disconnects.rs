@@ -148,6 +148,17 @@ async fn shutdown_waits_for_a_handler_that_needs_another_lock() {
     }
 }
 
+#[tokio::test]
+async fn shutdown_refuses_new_requests_in_actix() {
+    let (shop, address) = Shop::open(Framework::Actix, true).await;
+    let mut running = request(address).await;
+    eventually("the card is charged", SOON, async || shop.charges.load(SeqCst) == 1).await;
+    assert!(shop.locks.shutdown().now_or_never().is_none());
+    assert!(receives(&mut request(address).await, "503 Service Unavailable").await);
+    shop.bank_replies.set(()).unwrap();
+    assert!(receives(&mut running, "paid").await);
+}
+
 #[tokio::test(start_paused = true)]
 async fn shutdown_gives_up_on_a_handler_that_hangs() {
     let locks = LockManager::in_memory();

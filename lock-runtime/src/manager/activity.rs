@@ -27,6 +27,12 @@ impl Activity {
         self.handlers.track_future(handler)
     }
 
+    /// Fails once a shutdown has begun.
+    #[cfg(feature = "actix-web")]
+    pub(crate) fn check_serving(&self) -> Result<(), LockError> {
+        if self.handlers.is_closed() { Err(shut_down()) } else { Ok(()) }
+    }
+
     /// Adds a request, until the token is dropped.
     pub(crate) fn add_request(&self) -> TaskTrackerToken {
         self.requests.token()

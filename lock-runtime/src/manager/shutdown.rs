@@ -35,6 +35,7 @@ impl LockManager {
     /// Cancel safe; the releases go on.
     pub async fn shutdown(&self) {
         let activity = self.activity();
+        activity.handlers.close();
         let has_handlers = !activity.handlers.is_empty();
         if !has_handlers {
             activity.close();
@@ -57,7 +58,6 @@ impl LockManager {
     async fn release_all(&self) {
         let (Activity { handlers, requests, guards, .. }, watchdog) =
             (self.activity(), self.watchdog());
-        handlers.close();
         if timeout(FOR_HANDLERS, handlers.wait()).await.is_err() {
             tracing::warn!(left = handlers.len(), "shutting down while handlers are still running");
         }
