@@ -115,3 +115,13 @@ async fn drops_the_stream_before_the_release() {
         assert_eq!(guard.stream(rows).take(read).count().await, read.min(1));
     }
 }
+
+#[tokio::test]
+async fn records_only_a_stream_that_ends_without_an_error() {
+    let locks = LockManager::in_memory();
+    let export = || locks.lock("export").once(ms(600_000)).wait(SOON);
+    for (first, read) in [(Err(io::Error::other("no row")), 3), (Ok(()), 1), (Ok(()), 3)] {
+        export().await.unwrap().stream(stream::iter([first, Ok(())])).take(read).count().await;
+    }
+    assert!(export().await.unwrap_err().is_done());
+}

@@ -14,6 +14,8 @@ impl LockGuard {
     /// the response, so that the client does not take it for complete. `E` can be `io::Error` or a boxed error; for
     /// items that cannot fail, pass `items.map(Ok::<_, LockError>)`.
     ///
+    /// With [`once`](crate::LockRequest::once), a stream that is read to its end without an `Err` is recorded as done.
+    ///
     /// ```
     /// # use futures_util::{TryStreamExt as _, stream};
     /// # use lock_runtime::{LockError, LockManager};
@@ -29,15 +31,17 @@ impl LockGuard {
     ///
     /// # A client that stops reading keeps the lock
     ///
-    /// Limit that with [`max_hold`](crate::LockRequest::max_hold).
+    /// Limit that with [`max_hold`](crate::LockRequest::max_hold). The stream sees a loss only when it is polled:
+    /// until then, `items` stays alive with all that it owns, even beside the next holder.
     pub fn stream<T, E: From<LockError>>(
         self,
         items: impl Stream<Item = Result<T, E>>,
     ) -> impl Stream<Item = Result<T, E>> + Unpin {
-        let held = Some(Held { items: Box::pin(items), guard: self });
+        let records = self.lease.once.is_some();
+        let held = Some(Held { items: Box::pin(items), guard: self, records });
         let items = unfold(held, |held| async {
             let mut held = held?;
-            let ended = match held.guard.run(held.items.next()).await {
+            let ended = match held.next().await {
                 Ok(Some(item)) => return Some((item, Some(held))),
                 Ok(None) => held.release(),
                 Err(lost) => return Some((Err(lost.into()), None)),
@@ -56,9 +60,24 @@ impl LockGuard {
 struct Held<S> {
     items: S,
     guard: LockGuard,
+    /// Whether the end of the stream is a success that `once` records.
+    records: bool,
 }
 
-impl<S> Held<S> {
+impl<T, E, S: Stream<Item = Result<T, E>> + Unpin> Held<S> {
+    async fn next(&mut self) -> Result<Option<S::Item>, LockError> {
+        let next = async {
+            let item = self.items.next().await;
+            match item {
+                Some(Err(_)) => self.records = false,
+                None if self.records => self.guard.mark_done(),
+                _ => {}
+            }
+            item
+        };
+        self.guard.run(next).await
+    }
+
     async fn release(self) -> Result<(), LockError> {
         drop(self.items);
         self.guard.release().await
