@@ -56,10 +56,10 @@ impl LockManager {
             store_name: store.name().into(),
             meter: Arc::new(Meter::new(store.name())),
             watchdog: Watchdog::new(Arc::clone(&store), Clock::of_runtime()),
+            turns: Turns::new(if store.has_queue() { store.max_waiters() } else { 1 }),
             store,
             timeout,
             key_prefix,
-            turns: Turns::default(),
             activity: Activity::default(),
         }))
     }

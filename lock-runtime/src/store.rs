@@ -71,6 +71,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         true
     }
 
+    /// About how many of a manager's requests may wait for one lock in the store, if a long queue slows it down.
+    /// Further ones wait in the process, in order.
+    fn max_waiters(&self) -> usize {
+        usize::MAX
+    }
+
     /// Whether claims may have a [`Limit`] other than one. Otherwise, `permits` and `shared` are refused.
     fn has_groups(&self) -> bool {
         false

@@ -1,4 +1,4 @@
-//! [`Turns`]: the order of the requests of one process, for stores that have no queue.
+//! [`Turns`]: the order of the requests of one process, for stores that have no queue, or only a short one.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -17,8 +17,12 @@ const MAX_PARKED: Duration = Duration::from_secs(2);
 
 /// One fair queue for each lock that requests wait for. Without it, all requests of a process would compete
 /// with each other for a lock that only one of them can get.
-#[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<HashMap<Key, Queue>>);
+#[derive(Debug)]
+pub(crate) struct Turns {
+    queues: Mutex<HashMap<Key, Queue>>,
+    /// How many requests for one lock have their turn at a time, unless some are not polled.
+    width: usize,
+}
 
 #[derive(Debug)]
 struct Queue {
@@ -32,8 +36,8 @@ struct Queue {
 }
 
 impl Queue {
-    fn new(places: usize) -> Self {
-        Self { gate: Arc::new(Semaphore::new(1)), width: 1, polled: now(), places }
+    fn new(width: usize, places: usize) -> Self {
+        Self { gate: Arc::new(Semaphore::new(width)), width, polled: now(), places }
     }
 
     /// Lets twice as many requests in if those whose turn it is are not polled. Returns when to check again.
@@ -62,6 +66,16 @@ struct Place<'a> {
 }
 
 impl Turns {
+    pub(crate) fn new(width: usize) -> Self {
+        Self { queues: Mutex::default(), width: width.max(1) }
+    }
+
+    /// Whether a request needs a turn while this many are under way, itself included. Among fewer than have their
+    /// turn at a time, it can pass none.
+    pub(crate) fn are_needed(&self, requests: u64) -> bool {
+        requests >= self.width as u64
+    }
+
     /// Waits for the turn of a request; `None` at `limit`, or if the request was dismissed.
     ///
     /// # Cancel safety
@@ -73,8 +87,8 @@ impl Turns {
         limit: Option<Instant>,
     ) -> Option<Turn<'a>> {
         let mut permit = pin!({
-            let mut queues = lock(&self.0);
-            let queue = queues.entry(key.clone()).or_insert_with(|| Queue::new(0));
+            let mut queues = lock(&self.queues);
+            let queue = queues.entry(key.clone()).or_insert_with(|| Queue::new(self.width, 0));
             queue.places += 1;
             Arc::clone(&queue.gate).acquire_owned()
         });
@@ -106,20 +120,20 @@ impl Turn<'_> {
     pub(crate) fn dismiss_others(self) {
         self.place.change(|queue| {
             queue.gate.close();
-            *queue = Queue::new(queue.places);
+            *queue = Queue::new(self.place.turns.width, queue.places);
         });
     }
 }
 
 impl Place<'_> {
     fn change<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> Option<T> {
-        lock(&self.turns.0).get_mut(self.key).map(change)
+        lock(&self.turns.queues).get_mut(self.key).map(change)
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut queues = lock(&self.turns.0);
+        let mut queues = lock(&self.turns.queues);
         if let Some(queue) = queues.get_mut(self.key) {
             queue.places -= 1;
             if queue.places == 0 {
@@ -135,7 +149,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn gives_turns_in_order_and_forgets_them() {
-        let (turns, key) = (Turns::default(), Key::from("k"));
+        let (turns, key) = (Turns::new(1), Key::from("k"));
         let soon = || Some(now() + Duration::from_secs(1));
         let first = turns.wait(&key, soon()).await;
         assert!(first.is_some());
@@ -143,12 +157,12 @@ mod tests {
         assert!(turns.wait(&Key::from("other"), soon()).await.is_some());
         let (second, ()) = tokio::join!(turns.wait(&key, soon()), async { drop(first) });
         drop(second.unwrap());
-        assert!(lock(&turns.0).is_empty());
+        assert!(lock(&turns.queues).is_empty());
     }
 
     #[tokio::test(start_paused = true)]
     async fn passes_a_turn_only_if_it_is_not_polled() {
-        let (turns, key) = (Turns::default(), Key::from("k"));
+        let (turns, key) = (Turns::new(1), Key::from("k"));
         let first = turns.wait(&key, None).await.unwrap();
         let limit = || Some(now() + MAX_PARKED * 10);
         assert!(first.run(turns.wait(&key, limit())).await.is_none());
@@ -157,13 +171,13 @@ mod tests {
 
     #[tokio::test]
     async fn forgets_a_request_dropped_at_its_turn() {
-        let (turns, key) = (Turns::default(), Key::from("k"));
+        let (turns, key) = (Turns::new(1), Key::from("k"));
         let soon = Some(now() + Duration::from_secs(1));
         let first = turns.wait(&key, soon).await;
         let mut second = Box::pin(turns.wait(&key, soon));
         assert!(timeout(Duration::ZERO, second.as_mut()).await.is_err());
         drop(first);
         drop(second);
-        assert!(lock(&turns.0).is_empty());
+        assert!(lock(&turns.queues).is_empty());
     }
 }

@@ -83,6 +83,11 @@ impl Store for EtcdStore {
         &self.name
     }
 
+    /// Each request reads the whole queue.
+    fn max_waiters(&self) -> usize {
+        64
+    }
+
     fn has_groups(&self) -> bool {
         true
     }

@@ -85,6 +85,11 @@ impl Store for PostgresStore {
             .then(|| "keys in PostgreSQL are limited to text without NUL".to_owned())
     }
 
+    /// Each poll of a waiter locks the holder's row.
+    fn max_waiters(&self) -> usize {
+        64
+    }
+
     fn has_groups(&self) -> bool {
         true
     }

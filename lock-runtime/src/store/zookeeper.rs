@@ -68,6 +68,11 @@ impl Store for ZooKeeperStore {
         &self.name
     }
 
+    /// Each request lists the whole queue.
+    fn max_waiters(&self) -> usize {
+        64
+    }
+
     fn has_groups(&self) -> bool {
         true
     }

@@ -12,6 +12,7 @@ on_both!(
     sends_calls_together,
     grants_only_the_free_keys_of_a_batch,
     serves_waiters_with_growing_fences,
+    keeps_the_queue_of_a_rush_short,
     #[ignore = "nightly: keeps two cores busy"]
     nightly_serves_many_waiters,
 );
@@ -46,6 +47,20 @@ async fn grants_only_the_free_keys_of_a_batch(server: &Server) {
 
 async fn serves_waiters_with_growing_fences(server: &Server) {
     serve_waiters(server, 40).await;
+}
+
+async fn keeps_the_queue_of_a_rush_short(server: &Server) {
+    let locks = server.connect_patiently().await;
+    let guard = locks.lock("k").await.unwrap();
+    let rush = join_all((0..300).map(async |_| {
+        let guard = locks.lock("k").wait_forever().await.unwrap();
+        let waiters = locks.inspect("k").await.unwrap().unwrap().waiters.len();
+        guard.release().await.unwrap();
+        waiters
+    }));
+    let (waiters, released) = tokio::join!(rush, guard.release());
+    released.unwrap();
+    assert!((32..=128).contains(waiters.iter().max().unwrap()), "{waiters:?}");
 }
 
 async fn nightly_serves_many_waiters(server: &Server) {
