@@ -52,7 +52,8 @@ fn lines_of(held: &Inspection, processes: &Processes) -> Vec<(&'static str, Stri
     lines.extend(address.as_deref().map(|address| ("address", address.into())));
     lines.extend(processes.of(holder).map(|process| ("process", process.into())));
     lines.extend(holder.fence.map(|fence| ("fence", fence.to_string())));
-    for member in members {
+    lines.extend(members.is_none().then(|| ("members", "unknown (no permission)".into())));
+    for member in members.iter().flatten() {
         let limit = member.limit.permits().map_or("shared".into(), |n| format!("permits={n}"));
         let process = processes.of(member).unwrap_or_default();
         let line = format!("{} {} {limit} {process}", member.token, ends_in(member));
@@ -74,7 +75,8 @@ fn fields_of(key: &Key, held: &Inspection, processes: &Processes) -> Value {
     let mut fields = object(key, &held.holder);
     fields["address"] = json!(held.address);
     fields["process"] = json!(processes.of(&held.holder));
-    fields["members"] = held.members.iter().map(member).collect();
+    fields["members"] =
+        held.members.as_ref().map_or(Value::Null, |all| all.iter().map(member).collect());
     fields["waiters"] = json!(held.waiters);
     fields
 }
@@ -85,8 +87,9 @@ struct Processes(BTreeMap<Box<str>, Box<str>>);
 impl Processes {
     async fn look_up(locks: &LockManager, key: &Key, held: &Inspection) -> Self {
         let (mut by_prefix, mut by_token) = (BTreeMap::new(), BTreeMap::new());
-        let alone = held.members.is_empty().then_some(&held.holder);
-        for Holder { token, .. } in held.members.iter().chain(alone) {
+        let members = held.members.as_deref().unwrap_or_default();
+        let alone = members.is_empty().then_some(&held.holder);
+        for Holder { token, .. } in members.iter().chain(alone) {
             let prefix = token.split('-').next(); // the same for all tokens of a process
             if by_prefix.len() < MAX_PROCESSES && !by_prefix.contains_key(&prefix) {
                 by_prefix.insert(prefix, locks.process_of(key, token).await);

@@ -32,7 +32,7 @@ async fn enqueue(locks: &LockManager, request: LockRequest) -> JoinHandle<LockGu
 }
 
 async fn members(locks: &LockManager) -> usize {
-    locks.inspect("k").await.unwrap().map_or(0, |lock| lock.members.len())
+    locks.inspect("k").await.unwrap().map_or(0, |lock| lock.members.unwrap().len())
 }
 
 /// Waits until a lease is renewed.

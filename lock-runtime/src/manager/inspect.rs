@@ -23,8 +23,8 @@ const AT_ONCE: usize = 64;
 pub struct Inspection {
     /// The holder, and the end of its lease. With several holders, it stands for their group.
     pub holder: Holder,
-    /// The holders of permits and the shared holders; none for a plain lock.
-    pub members: Vec<Holder>,
+    /// The holders of permits and the shared holders; empty for a plain lock. `None` if the user may not look at them.
+    pub members: Option<Vec<Holder>>,
     /// The network address of the holder's process. Redis and PostgreSQL know it, if the user may look at other
     /// clients.
     pub address: Option<Box<str>>,
@@ -90,7 +90,10 @@ impl LockManager {
         };
         let waiters = once_more(|| self.store().waiters(&key)).await.map_err(failed)?;
         let address = self.store().address(&key, &holder.token).await;
-        let members = self.members(&key).await.map_err(failed)?;
+        let members = match self.members(&key).await {
+            Err(StoreError::Refused(_)) => None,
+            members => Some(members.map_err(failed)?),
+        };
         Ok(Some(Inspection { holder, members, address, waiters }))
     }
 

@@ -31,7 +31,7 @@ async fn token_of_a_group_revokes_no_later_group() {
     let (_server, locks, _) = setup().await;
     let first = reader(&locks).await.unwrap();
     let group = locks.inspect("k").await.unwrap().unwrap();
-    assert_ne!(group.holder.token, group.members[0].token);
+    assert_ne!(group.holder.token, group.members.unwrap()[0].token);
     assert!(locks.force_release("k", &group.holder.token).await.unwrap());
 
     let _second = reader(&locks).await.unwrap();
@@ -95,6 +95,7 @@ async fn plain_locks_need_no_access_to_a_group() {
     assert!(error.to_string().contains("NOPERM"), "{error}");
 
     let first = reader(&locks).await.unwrap();
+    assert_eq!(plain.inspect("k").await.unwrap().unwrap().members, None);
     let writer = enqueue(&locks, plain.lock("k").ttl(LONG)).await;
     let second = enqueue(&locks, reader(&locks)).await;
     first.release().await.unwrap();

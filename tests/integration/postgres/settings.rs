@@ -38,7 +38,7 @@ async fn read_only_role_sees_locks_and_changes_none() {
     }
     let reader = LockManager::connect(url_as(&server, "reader")).await.unwrap();
     assert_eq!(reader.list("").await.unwrap().len(), 1);
-    assert_eq!(reader.inspect("k").await.unwrap().unwrap().members, []);
+    assert_eq!(reader.inspect("k").await.unwrap().unwrap().members.unwrap(), []);
     assert_eq!(reader.record("k").await.unwrap(), None);
 
     let grant = "CREATE ROLE apps ROLE reader; GRANT USAGE ON SCHEMA lock_runtime TO apps";

@@ -155,7 +155,7 @@ async fn refuses_groups_and_records_until_the_owner_upgrades() {
             let error = request.wait(SOON).await.unwrap_err();
             assert!(error.to_string().contains("need version 5 of the schema"), "{error}");
         }
-        assert_eq!(locks.inspect("plain").await.unwrap().unwrap().members, []);
+        assert_eq!(locks.inspect("plain").await.unwrap().unwrap().members.unwrap(), []);
 
         owner.batch_execute(postgres::SCHEMA).await.unwrap();
         locks.lock("a").shared().await.unwrap().release().await.unwrap();

@@ -51,5 +51,5 @@ async fn hands_over_one_of_many_permits(server: &Server) {
     for admitted in timeout(SOON * 3, join_all(waiters)).await.unwrap() {
         holders.push(admitted.unwrap().unwrap());
     }
-    assert_eq!(locks.inspect("k").await.unwrap().unwrap().members.len(), 150);
+    assert_eq!(locks.inspect("k").await.unwrap().unwrap().members.unwrap().len(), 150);
 }

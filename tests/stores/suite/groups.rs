@@ -137,7 +137,7 @@ pub async fn shows_and_revokes_a_group(store: &dyn Store) {
     let second = locks.lock(key).permits(1_000_000).await.unwrap();
     let third = locks.lock(key).shared().await.unwrap();
     let writer = enqueue(&others, key, identity).await;
-    let members = others.inspect(key).await.unwrap().expect("it is held").members;
+    let members = others.inspect(key).await.unwrap().expect("it is held").members.unwrap();
     assert!(members.iter().all(|it| it.expires_in.is_some() && it.fence.is_none()), "{members:?}");
     let shown = members.iter().map(|member| (member.token.to_string(), member.limit.permits()));
     let held = [(token(&first), Some(3)), (token(&second), Some(1_000_000)), (token(&third), None)];
@@ -151,7 +151,7 @@ pub async fn shows_and_revokes_a_group(store: &dyn Store) {
     assert!(others.force_release(key, &group.token).await.unwrap());
     let writer = granted(writer).await;
     assert!(!others.force_release(key, &group.token).await.unwrap());
-    assert_eq!(others.inspect(key).await.unwrap().expect("it is held").members, []);
+    assert_eq!(others.inspect(key).await.unwrap().expect("it is held").members.unwrap(), []);
     for member in [first, second, third] {
         assert_lost(&locks, member).await;
     }

@@ -17,7 +17,7 @@ pub(crate) async fn pair(store: &dyn Store) -> (LockManager, LockManager) {
 /// Counts the holders and the waiters of a lock.
 pub(crate) async fn census(locks: &LockManager, key: &str) -> (usize, usize) {
     let lock = locks.inspect(key).await.unwrap();
-    lock.map_or((0, 0), |lock| (lock.members.len().max(1), lock.waiters.len()))
+    lock.map_or((0, 0), |lock| (lock.members.unwrap().len().max(1), lock.waiters.len()))
 }
 
 pub(crate) async fn await_census(locks: &LockManager, key: &str, expected: (usize, usize)) {
