@@ -1,10 +1,11 @@
 //! Several keys in one call.
 
-use std::cell::Cell;
 use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 
 use futures_util::future::join_all;
-use tokio::task::yield_now;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use crate::steps::{assert_busy, await_census, granted};
@@ -22,21 +23,24 @@ pub async fn nightly_transfers_in_a_large_burst(store: &dyn Store, calls: usize)
 
 async fn transfer(store: &dyn Store, accounts: [&str; 2], calls: usize) {
     let managers = join_all((0..4).map(|_| store.connect())).await;
-    let balances = [Cell::new(0), Cell::new(0)];
-    let call = async |number: usize| {
+    let balances = Arc::new([0, 0].map(AtomicI32::new));
+    let call = |number: usize| {
         let (from, to) = [(0, 1), (1, 0), (0, 0), (1, 1)][number % 4];
         let request = managers[number / 4 % 4].lock_all([accounts[from], accounts[to]]);
-        let guard = request.wait(SOON * 2 + ms(200 * calls as u64)).await.unwrap();
-        assert_eq!(guard.keys().count(), if from == to { 1 } else { 2 });
-        for (account, amount) in [(from, -1), (to, 1)] {
-            let before = balances[account].get();
-            yield_now().await;
-            assert_eq!(balances[account].replace(before + amount), before);
+        let balances = Arc::clone(&balances);
+        async move {
+            let guard = request.wait(SOON * 2 + ms(200 * calls as u64)).await.unwrap();
+            assert_eq!(guard.keys().count(), if from == to { 1 } else { 2 });
+            for (account, amount) in [(from, -1), (to, 1)] {
+                let before = balances[account].load(SeqCst);
+                yield_now().await;
+                assert_eq!(balances[account].swap(before + amount, SeqCst), before);
+            }
+            guard.release().await.unwrap();
         }
-        guard.release().await.unwrap();
     };
-    join_all((0..calls).map(call)).await;
-    assert_eq!(balances.map(Cell::into_inner), [0, 0]);
+    (0..calls).map(call).collect::<JoinSet<_>>().join_all().await;
+    assert_eq!(balances.each_ref().map(|balance| balance.load(SeqCst)), [0, 0]);
     for account in accounts {
         await_census(&managers[0], account, (0, 0)).await;
     }
