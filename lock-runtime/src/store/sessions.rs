@@ -12,7 +12,7 @@ pub(super) mod entry;
 pub(super) mod group;
 pub(super) mod path;
 pub(super) mod queue;
-mod seats;
+pub(super) mod seats;
 pub(super) mod session;
 mod upkeep;
 
@@ -25,8 +25,7 @@ use futures_util::future::join_all;
 use self::backend::Backend;
 use self::creation::Stage;
 use self::entry::Entry;
-use self::seats::Seats;
-pub(super) use self::seats::{CAPACITY, Seat};
+use self::seats::{Seat, Seats};
 use super::remote::error::RemoteError;
 use super::{Acquired, Batching, Claim, Limit, Renewal, Report};
 use crate::clock::now;
@@ -58,7 +57,7 @@ impl<B: Backend> Sessions<B> {
         Self { backend: Arc::new(backend), seats: Seats::default(), entries: Mutex::default() }
     }
 
-    /// Reserves `size` of the [`CAPACITY`] of a session for locks with this ttl.
+    /// Reserves `size` of the [capacity](seats::CAPACITY) of a session for locks with this ttl.
     pub(super) async fn seat(&self, ttl: Duration, size: usize) -> Result<Seat<B>, RemoteError> {
         self.seats.reserve(&self.backend, ttl, size).await
     }

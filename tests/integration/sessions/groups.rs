@@ -37,7 +37,7 @@ async fn gives_a_foreign_entry_the_limit_one(server: &Server) {
     timeout(SOON * 3, second).await.unwrap().unwrap().unwrap().release().await.unwrap();
 }
 
-/// Each waiter has more watches than a connection has requests in flight.
+/// Each waiter has one watch, not one for each holder.
 async fn hands_over_one_of_many_permits(server: &Server) {
     let locks = server.connect_patiently().await;
     let take = || locks.lock("k").permits(150).wait_forever().into_future();
@@ -45,6 +45,13 @@ async fn hands_over_one_of_many_permits(server: &Server) {
     let waiters = [(); 2].map(|()| tokio::spawn(take()));
     let wait = async || locks.inspect("k").await.unwrap().unwrap().waiters.len() == 2;
     eventually("both wait", SOON * 4, wait).await;
+    if let Server::Etcd(etcd) = server {
+        let watchers = async || etcd.metric("etcd_debugging_mvcc_watcher_total").await;
+        eventually("the waiters and their leases have a watch each", SOON, async || {
+            (3..10).contains(&watchers().await)
+        })
+        .await;
+    }
     for place in [100, 0] {
         holders.remove(place).release().await.unwrap();
     }

@@ -7,14 +7,15 @@ use super::batches::Write;
 use super::error::NO_LEASE;
 use super::inspect;
 use super::lease::{Etcd, MAX_KEYS};
-use super::messages::{KeyValue, PutRequest, RangeRequest};
+use super::messages::{KeyValue, PutRequest, RangeRequest, end};
 use super::txn::{Request, TxnRequest, TxnResponse};
 use crate::store::remote::error::RemoteError;
 use crate::store::remote::sender::Lane;
 use crate::store::sessions::blockers::Blockers;
 use crate::store::sessions::entry::Entry;
 use crate::store::sessions::queue::{self, Queued, Rank};
-use crate::store::sessions::{CAPACITY, Sessions, session};
+use crate::store::sessions::seats::CAPACITY;
+use crate::store::sessions::{Sessions, session};
 use crate::store::{Acquired, Claim, Limit};
 
 pub(super) async fn take(
@@ -113,9 +114,13 @@ impl Queued for Place<'_> {
     }
 
     async fn watch(&self, (mut ahead, revision): Ahead) -> Result<(), RemoteError> {
-        let (own, mut keys) = (self.entry.name.as_ref().as_bytes(), ahead.names());
-        keys.push(own.to_vec());
+        let (own, directory) = (self.entry.name.as_ref().as_bytes(), self.entry.name.directory());
+        let ranges = if ahead.are_many() {
+            vec![(directory.into(), end(directory))]
+        } else {
+            ahead.names().into_iter().chain([own.to_vec()]).map(|key| (key, Vec::new())).collect()
+        };
         let is_last = |key| key == own || !ahead.block_without(&key);
-        self.etcd.client().await?.deleted(keys, revision, is_last).await
+        self.etcd.client().await?.deleted(ranges, revision, is_last).await
     }
 }

@@ -144,26 +144,32 @@ impl Client {
     }
 
     /// Returns how long a lease lasts without renewal.
-    pub(super) async fn time_left(&self, id: i64) -> Result<Duration, RemoteError> {
+    pub(super) async fn time_left(&self, lane: Lane<'_>, id: i64) -> Result<Duration, RemoteError> {
         let request = TimeToLiveRequest { id, keys: false };
-        let TimeToLiveResponse { ttl, .. } = self.unary(Lane::Other, TIME_TO_LIVE, request).await?;
+        let TimeToLiveResponse { ttl, .. } = self.unary(lane, TIME_TO_LIVE, request).await?;
         Ok(Duration::from_secs(ttl.try_into().unwrap_or(0)))
     }
 
-    /// Reports the deletions of these keys after `revision` to `is_last`, until it returns true.
+    /// Reports the deletions in these ranges after `revision` to `is_last`, until it returns true. A range with
+    /// an empty end is one key.
     pub(super) async fn deleted(
         &self,
-        keys: Vec<Vec<u8>>,
+        ranges: Vec<(Vec<u8>, Vec<u8>)>,
         revision: i64,
         mut is_last: impl FnMut(Vec<u8>) -> bool,
     ) -> Result<(), RemoteError> {
-        let watch = |key| {
+        let watch = |(key, range_end)| {
             let start_revision = revision + 1;
             WatchRequest {
-                create: Some(WatchCreateRequest { key, start_revision, filters: vec![0] }),
+                create: Some(WatchCreateRequest {
+                    key,
+                    range_end,
+                    start_revision,
+                    filters: vec![0],
+                }),
             }
         };
-        let requests = keys.into_iter().map(watch).collect();
+        let requests = ranges.into_iter().map(watch).collect();
         let deletion = async {
             let mut replies = self.watches.stream("/etcdserverpb.Watch/Watch", requests).await?;
             loop {

@@ -89,7 +89,7 @@ async fn queue(etcd: &Etcd, key: &Key) -> Result<Vec<KeyValue>, RemoteError> {
 async fn owner(etcd: &Etcd, place: &KeyValue) -> Result<Holder, RemoteError> {
     let expires_in = match place.lease {
         0 => None,
-        lease => Some(etcd.client().await?.time_left(lease).await?),
+        lease => Some(etcd.client().await?.time_left(Lane::Other, lease).await?),
     };
     let holder = Holder::new(label(place), expires_in).with_limit(place.limit());
     Ok(holder.with_fence(fence(place.create_revision, place.limit())))

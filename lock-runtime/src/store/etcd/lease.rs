@@ -105,7 +105,7 @@ impl Etcd {
                 return Ok(());
             }
             let revision = found.header.unwrap_or_default().revision;
-            client.deleted(vec![key.into()], revision, |_| true).await?;
+            client.deleted(vec![(key.into(), Vec::new())], revision, |_| true).await?;
         }
     }
 }

@@ -47,11 +47,12 @@ impl Records {
         Self { etcd, buckets: Mutex::default() }
     }
 
+    /// Passes waiting acquires, because the caller usually holds the lock.
     pub(super) async fn read(&self, key: &Key) -> Result<Option<Duration>, RemoteError> {
         let (client, key) = (self.etcd.client().await?, self.etcd.record(key.as_str()));
-        let found = client.first(Lane::Other, RangeRequest::one(&key)).await?;
+        let found = client.first(Lane::Release, RangeRequest::one(&key)).await?;
         let Some(record) = found else { return Ok(None) };
-        Ok(Some(client.time_left(record.lease).await?.max(SECOND)))
+        Ok(Some(client.time_left(Lane::Release, record.lease).await?.max(SECOND)))
     }
 
     pub(super) async fn write(&self, key: &Key, keep: Duration) -> Result<(), RemoteError> {

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 
 use crate::store::Limit;
 
+/// How many entries a waiter watches one by one.
+const MAX_WATCHES: usize = 16;
+
 /// Entries ahead of a waiter, by their names.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Blockers<N> {
@@ -41,6 +44,11 @@ impl<N: Ord + Clone> Blockers<N> {
     /// The entries to watch.
     pub fn names(&self) -> Vec<N> {
         self.entries.keys().cloned().collect()
+    }
+
+    /// Whether one watch on the whole directory is to replace those on the entries.
+    pub(in crate::store) fn are_many(&self) -> bool {
+        self.entries.len() > MAX_WATCHES
     }
 
     /// Records that an entry may be gone, and returns whether the others still keep the claim waiting.

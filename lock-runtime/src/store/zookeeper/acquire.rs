@@ -2,11 +2,12 @@
 //!
 //! A lease counts from a write of its session, because only writes are confirmed by the leader, which ends sessions.
 
+use std::collections::HashSet;
 use std::time::Instant;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
-use zookeeper_client::Client;
+use zookeeper_client::{AddWatchMode, Client, EventType};
 
 use super::connection::Connection;
 use super::error::disconnected;
@@ -18,6 +19,7 @@ use super::session::{ZooKeeper, connection};
 use crate::clock::lease::{Clock, Moment};
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::Lane;
+use crate::store::sessions::blockers::Blockers;
 use crate::store::sessions::entry::Entry;
 use crate::store::sessions::queue::{self, Queued, Rank};
 use crate::store::sessions::session::{Session, ended};
@@ -153,6 +155,33 @@ impl Place<'_> {
         }
         Ok(name)
     }
+
+    /// Follows the deletions in the directory. A watch on its children would cost each waiter a list for each change.
+    async fn watch_directory(&self, mut blockers: Blockers<String>) -> Result<(), RemoteError> {
+        let (connection, directory) =
+            (connection(self.session).await?, node::directory(&self.path));
+        let path = directory.to_owned();
+        let watch = async move |client: Client| {
+            client.watch(&path, AddWatchMode::PersistentRecursive).await
+        };
+        let Some(mut watcher) = connection.call(Lane::Other, watch).await? else { return Ok(()) };
+        let mut gone: HashSet<_> = blockers.names().into_iter().collect();
+        for name in connection.queue(directory.to_owned()).await?.names() {
+            gone.remove(name);
+        }
+        let mut is_blocked = gone.into_iter().all(|name| blockers.block_without(&name));
+        while is_blocked {
+            let event = tokio::select! {
+                event = watcher.changed() => event,
+                () = connection.driver.stop.cancelled() => break,
+            };
+            is_blocked = match event.event_type {
+                EventType::NodeDeleted => blockers.block_without(&node::name(&event.path).into()),
+                other => other != EventType::Session,
+            };
+        }
+        Ok(())
+    }
 }
 
 impl Queued for Place<'_> {
@@ -169,6 +198,9 @@ impl Queued for Place<'_> {
     }
 
     async fn watch(&self, Ahead { mut blockers, .. }: Ahead) -> Result<(), RemoteError> {
+        if blockers.are_many() {
+            return self.watch_directory(blockers).await;
+        }
         let mut changes: FuturesUnordered<_> =
             blockers.names().into_iter().map(|name| self.changed(name)).collect();
         while let Some(name) = changes.next().await {
