@@ -173,12 +173,13 @@ async fn names_the_limit_of_clients_as_a_likely_cause() {
 }
 
 #[tokio::test]
-async fn rejects_insecure_urls_without_their_feature() {
-    let error =
-        LockManager::connect("rediss://:sw0rdf1sh@localhost:1/#insecure").await.unwrap_err();
-    let typed = matches!(error, LockError::Unavailable { .. } | LockError::NotConfigured { .. });
-    assert!(typed, "{error}");
-    assert!(!format!("{error} {error:?}").contains("sw0rdf1sh"), "{error:?}");
+async fn skips_verification_for_an_insecure_url() {
+    let certificates = Certificates::generate();
+    let server = secure(&certificates).await;
+    let error = LockManager::connect(at_localhost(&server)).await.unwrap_err();
+    assert!(error.to_string().contains("certificate"), "{error}");
+    let locks = LockManager::connect(at_localhost(&server) + "#insecure").await.unwrap();
+    exercise(&locks, &server).await;
 }
 
 #[tokio::test]
