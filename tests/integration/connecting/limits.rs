@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use harness::{Etcd, Mode, Postgres, Proxy, Sentinels, Server, ZooKeeper, eventually};
 use lock_runtime::{Builder, LockManager};
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -56,17 +57,19 @@ async fn burst(scheme: &str, server: SocketAddr) {
 async fn burst_at(url: String) {
     until_it_locks(&LockManager::connect(&url).await.unwrap()).await; // a cold server is slow
     let locks = LockManager::builder().connect_lazy(url).unwrap();
-    let first = tokio::spawn(locks.lock("first").into_future());
+    let workers = Handle::current().metrics().num_workers().try_into().unwrap();
+    let (began, step) = (Instant::now(), Duration::from_micros(400).checked_div(workers).unwrap());
     let mut calls = JoinSet::new();
     for n in 0..10_000 {
-        let request = (n % 100 == 0).then(|| locks.lock(format!("k{n}")));
+        // The first call comes when all tasks are queued.
+        let request = (n >= 1_000 && n % 100 == 0).then(|| locks.lock(format!("k{n}")));
         calls.spawn(async move {
-            thread::sleep(Duration::from_micros(300));
+            // By the clock, so that the burst is as long on a busy machine.
+            thread::sleep((step * n).saturating_sub(began.elapsed()));
             let Some(request) = request else { return Ok(()) };
             request.await.map(drop)
         });
     }
-    drop(first.await.unwrap().unwrap());
     calls.join_all().await.into_iter().for_each(Result::unwrap);
 }
 
