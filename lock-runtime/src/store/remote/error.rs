@@ -2,7 +2,6 @@
 
 pub(crate) use super::Kind;
 use super::SharedError;
-use crate::clock::timed_out;
 use crate::store::StoreError;
 
 /// Why a server did not carry out a request: a [`StoreError`] that several callers can receive.
@@ -18,8 +17,9 @@ impl RemoteError {
         Self { kind, message: message.into() }
     }
 
+    #[cfg(any(feature = "postgres", feature = "etcd"))]
     pub(crate) fn no_reply() -> Self {
-        Self::new(Kind::Unknown, timed_out("no reply"))
+        Self::new(Kind::Unknown, crate::clock::timed_out("no reply"))
     }
 
     /// The same error of a connection that was not made, so that no request was sent.
