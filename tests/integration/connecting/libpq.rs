@@ -78,12 +78,12 @@ impl Setup {
         let fill = |text: String, (name, value): &(&str, String)| text.replace(name, value);
         let mut differences = Vec::new();
         for line in self.values.iter().fold(cases.to_owned(), fill).lines().map(str::trim) {
-            let (case, cause) = line.split_once(['!', '~']).unwrap_or((line, ""));
+            let (case, problem) = line.split_once(['!', '~']).unwrap_or((line, ""));
             let (theirs, ours) = (self.psql(case), self.holder(case).await);
             let is_expected = match &ours {
-                Ok(_) => cause.is_empty() && ours == theirs,
+                Ok(_) => problem.is_empty() && ours == theirs,
                 Err(error) => {
-                    let is_named = !cause.is_empty() && error.contains(cause.trim());
+                    let is_named = !problem.is_empty() && error.contains(problem.trim());
                     is_named && !error.contains("s3cret") && theirs.is_ok() == line.contains('~')
                 }
             };
