@@ -79,7 +79,7 @@ pub mod internals {
     pub mod scripts {
         pub use crate::store::redis::leases::RENEW;
         pub use crate::store::redis::queue::lua::{
-            ACQUIRE, GROUP_ACQUIRE, GROUP_RELEASE, GROUP_RENEW, RELEASE, UNLOCK,
+            ACQUIRE, GROUP_ACQUIRE, GROUP_RELEASE, GROUP_RENEW, GROUP_UNLOCK, RELEASE, UNLOCK,
         };
     }
     pub mod waiter {

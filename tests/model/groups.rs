@@ -93,7 +93,14 @@ async fn finds_a_claim_that_heeds_only_its_own_limit() {
 
 #[tokio::test]
 async fn finds_a_reader_that_keeps_a_plain_word() {
-    assert_breaks(ADMITS, world(readers_and_writer(), Some(Fault::Trust(0)), &[]).await);
+    let mistake = ("group = found_group(KEYS, holder, free_in, now)", "");
+    assert_breaks(ADMITS, world(readers_and_writer(), None, &[mistake]).await);
+}
+
+#[tokio::test]
+async fn finds_a_member_that_leaves_without_heeding_the_mark() {
+    let mistake = ("deadline = holder and not is_marked", "deadline = holder");
+    assert_breaks(ADMITS, world(readers_and_writer(), None, &[mistake]).await);
 }
 
 #[tokio::test]

@@ -73,6 +73,20 @@ async fn full_server_serves_holders_and_waiters_only() {
 }
 
 #[tokio::test]
+async fn full_server_queues_no_claim_behind_a_group() {
+    let (server, locks, mut redis) = setup().await;
+    let permit = || locks.lock("k").ttl(LONG).permits(2);
+    let _held = (permit().await.unwrap(), permit().await.unwrap());
+    run(&mut redis, "CONFIG SET maxmemory 1").await;
+    let log = server.log();
+
+    let error = permit().wait(SHORT / 4).await.unwrap_err();
+    assert!(error.to_string().contains("OOM"), "{error}");
+    log.settle().await;
+    assert_eq!(log.count(|entry| entry.is("HSET")), 0);
+}
+
+#[tokio::test]
 async fn works_with_the_permissions_of_the_guide() {
     let server = Server::start().await;
     let further = format!("~k ~{{k}}:* {}", permissions("for `permits` and `shared`:"));

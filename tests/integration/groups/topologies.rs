@@ -38,6 +38,32 @@ async fn follows_a_slot_to_another_node() {
 }
 
 #[tokio::test]
+async fn releases_and_forgets_while_the_slot_moves() {
+    let cluster = Cluster::start().await;
+    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let mut groups = Vec::new();
+    for key in ["{k}:at-source", "{k}:at-target"] {
+        record(&locks, key).await;
+        let member = || locks.lock(key).ttl(LONG).shared();
+        groups.push((key, [member().await.unwrap(), member().await.unwrap()]));
+    }
+    let from = cluster.owner("k").await;
+    let to = (from + 1) % 3;
+    cluster.begin_move("k", from, to).await;
+
+    for (key, guards) in groups {
+        for guard in guards {
+            assert!(locks.holder(key).await.unwrap().is_some());
+            guard.release().await.unwrap();
+        }
+        assert!(locks.holder(key).await.unwrap().is_none());
+        assert!(locks.forget(key).await.unwrap());
+        assert_eq!(locks.record(key).await.unwrap(), None);
+        cluster.move_keys("k", from, to).await;
+    }
+}
+
+#[tokio::test]
 async fn keeps_members_and_records_over_a_failover() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::builder().replicas(2).connect(sentinels.url()).await.unwrap();

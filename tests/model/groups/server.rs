@@ -47,6 +47,7 @@ impl Scripts {
             ("<RENEW>", scripts::RENEW),
             ("<GROUP_ACQUIRE>", scripts::GROUP_ACQUIRE),
             ("<GROUP_RELEASE>", scripts::GROUP_RELEASE),
+            ("<GROUP_UNLOCK>", scripts::GROUP_UNLOCK),
             ("<GROUP_RENEW>", scripts::GROUP_RENEW),
         ];
         for (text, replacement) in scripts.iter().chain(mistakes) {

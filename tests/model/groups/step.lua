@@ -41,6 +41,7 @@ do
   function steps.renew(ARGV) local KEYS = {lock} <RENEW> end
   function steps.group_acquire(ARGV) <GROUP_ACQUIRE> end
   function steps.group_release(ARGV) <GROUP_RELEASE> end
+  function steps.group_unlock(ARGV) local KEYS = {lock, members} <GROUP_UNLOCK> end
   function steps.group_renew(ARGV) local KEYS = {lock, members} <GROUP_RENEW> end
 end
 

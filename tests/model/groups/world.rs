@@ -22,8 +22,6 @@ pub(super) enum Fault {
     Revoke,
     /// This client dies while it waits. A holder that dies takes no further step.
     Kill(usize),
-    /// The mistake of this client to take a message for a grant.
-    Trust(usize),
 }
 
 pub(super) struct World {
@@ -57,6 +55,8 @@ pub(super) enum Action {
     /// A request that does not wait, or the last one of a waiter.
     Try(usize),
     Renew(usize),
+    /// The release of a member that has seen no waiter.
+    Unlock(usize),
     Release(usize),
     Tick,
     Fault(Fault),
@@ -107,7 +107,8 @@ impl World {
                 // A renewal that succeeds proves a lease, however late it is.
                 if renewed > 0 { Phase::Holds(ticks) } else { Phase::Lost }
             }
-            Action::Release(_) => {
+            Action::Unlock(_) if self.run(state, &["group_unlock", token]).0 == 1 => Phase::Idle,
+            Action::Unlock(_) | Action::Release(_) => {
                 let standing = if phase == Phase::Waits { "abandoned" } else { "" };
                 self.run(state, &[release, token, release_terms, standing, token, "0", "0"]);
                 Phase::Idle
@@ -139,11 +140,8 @@ impl World {
                     state.phases[client] = Phase::Lost;
                 }
             }
-            Fault::Kill(at) | Fault::Trust(at) if state.phases[at] != Phase::Waits => return None,
+            Fault::Kill(at) if state.phases[at] != Phase::Waits => return None,
             Fault::Kill(at) => state.phases[at] = Phase::Dead,
-            Fault::Trust(at) => {
-                state.phases[at] = state.keys.admits(&token(at)).then_some(Phase::Holds(1))?;
-            }
         }
         Some(())
     }
@@ -172,13 +170,8 @@ impl World {
         let has_to_admit = limit(&client) > Limit::ONE
             && action != Action::Renew(client)
             && !matches!(self.fault, Some(Fault::Evict(_)));
-        let is_unconfirmed = |at: &usize| {
-            after.keys.members.is_empty() && !matches!(after.phases[*at], Phase::Holds(_))
-        };
         let fits = wait.first().is_some_and(|first| {
-            admitted
-                .iter()
-                .all(|at| !is_unconfirmed(at) && limit(first).admits(admitted.len(), limit(at)))
+            admitted.iter().all(|at| limit(first).admits(admitted.len(), limit(at)))
         });
         for (is_broken, promise) in
             [(passes, ORDER), (drops, PLACE), (has_to_admit && fits, ADMITS)]
@@ -211,6 +204,7 @@ impl Model for World {
                 }
                 Phase::Holds(_) | Phase::Lost => {
                     actions.extend([Action::Renew(at), Action::Release(at)]);
+                    actions.extend((self.clients[at].0 > Limit::ONE).then_some(Action::Unlock(at)));
                 }
                 Phase::Dead => {}
             }
@@ -220,7 +214,11 @@ impl Model for World {
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
         let mut state = State { broken: Vec::new(), ..before.clone() };
         match action {
-            Action::Poll(at) | Action::Try(at) | Action::Renew(at) | Action::Release(at) => {
+            Action::Poll(at)
+            | Action::Try(at)
+            | Action::Renew(at)
+            | Action::Unlock(at)
+            | Action::Release(at) => {
                 state.phases[at] = self.request(&mut state, at, action);
                 self.judge(before, &mut state, at, action);
             }

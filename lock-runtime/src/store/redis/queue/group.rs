@@ -15,6 +15,7 @@ use crate::store::{Holder, Limit, Renewal};
 
 pub(super) static ACQUIRE: Script = Script::new(lua::GROUP_ACQUIRE);
 pub(super) static RELEASE: Script = Script::new(lua::GROUP_RELEASE);
+pub(super) static UNLOCK: Script = Script::new(lua::GROUP_UNLOCK);
 static RENEW: Script = Script::new(lua::GROUP_RENEW);
 static LIST: Script = Script::new(lua::GROUP_LIST);
 

@@ -26,6 +26,8 @@ pub const RELEASE: &str = script!(with queue: "release");
 /// Joins a group, or the queue.
 pub const GROUP_ACQUIRE: &str =
     script!(with queue: "join", "group/members", "group/admit", "group/acquire");
+/// Leaves a group that no client waits for.
+pub const GROUP_UNLOCK: &str = script!("group/members", "group/unlock");
 /// Leaves a group, or the queue.
 pub const GROUP_RELEASE: &str =
     script!(with queue: "group/members", "group/admit", "group/release");

@@ -5,7 +5,7 @@ use super::{QueueStore, RELEASE, UNLOCK, group};
 use crate::store::redis::client::connection::Connection;
 use crate::store::redis::client::error::ClientError;
 use crate::store::redis::client::script::Call;
-use crate::store::redis::keys::Keys;
+use crate::store::redis::keys::{self, Keys};
 use crate::store::redis::leases::release_after;
 use crate::store::redis::reply::owned;
 use crate::store::remote::sender::Lane;
@@ -15,10 +15,7 @@ impl QueueStore {
     /// Releases a lock that no client waits for, with one command. Returns `None` if the release script has
     /// to decide.
     pub(super) async fn unlock(&self, release: &Release) -> Option<Result<Owned, ClientError>> {
-        if release.standing != Standing::Uncontended
-            || release.keep_until.is_some()
-            || release.limit != Limit::ONE
-        {
+        if release.standing != Standing::Uncontended || release.keep_until.is_some() {
             return None;
         }
         let key = release.key.as_str();
@@ -66,8 +63,12 @@ impl QueueStore {
     }
 }
 
-/// Deletes the key if it holds the token of the release, and no client waits.
+/// Deletes the key, or the member of a group, if the token of the release holds the lock and no client waits.
 async fn delete(connection: &Connection, release: &Release) -> Result<Owned, ClientError> {
     let (key, word) = (release.key.as_str(), Word::of(release.token));
-    owned(&connection.delete_if_equal(key, word.as_ref(), &UNLOCK).await?)
+    if release.limit == Limit::ONE {
+        return owned(&connection.delete_if_equal(key, word.as_ref(), &UNLOCK).await?);
+    }
+    let call = Call { keys: &[key, &keys::members(&release.key)], args: &[word.as_ref()] };
+    owned(&Box::pin(group::UNLOCK.call(connection, Lane::Release, call)).await?.reply)
 }

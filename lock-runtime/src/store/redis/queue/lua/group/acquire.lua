@@ -19,6 +19,8 @@ end
 -- A plain holder hands over a plain word, which becomes a group here.
 if holder == token or not free_in then
   group = empty_group(members)
+elseif not group then
+  group = found_group(KEYS, holder, free_in, now)
 end
 
 local function leave_queue()

@@ -9,14 +9,31 @@ local function has_room(group, limit)
   return group.size < math.min(group.smallest, limit)
 end
 
--- Returns the limit of the first waiter, and removes the limits of the waiters that were ahead of it.
-local function limit_of(queue, limits, first)
+-- Returns the limit of `wanted`, which is the first waiter or was until a hand-over, and removes the limits of the
+-- waiters that were ahead of it. While the slot moves, reading a key that the script has emptied is an error.
+local function limit_of(queue, limits, wanted)
   while true do
-    local token, limit = string.match(redis.call('ZRANGE', limits, '0', '0')[1] or '', '^(%S+) (%d+)$')
-    if not token or redis.call('ZSCORE', queue, token) then
-      return first and token == first.token and limit + 0 or 1
+    local token, limit = string.match(redis.pcall('ZRANGE', limits, '0', '0')[1] or '', '^(%S+) (%d+)$')
+    if token and token == wanted then
+      return limit + 0
+    elseif not token or redis.pcall('ZSCORE', queue, token) then
+      return 1
     end
     redis.call('ZPOPMIN', limits)
+  end
+end
+
+-- Founds a group for a waiter that was handed a plain word, so that others need not wait until it confirms the grant.
+-- `left` is the rest of its lease. Returns nil for any other holder.
+local function found_group(keys, holder, left, now)
+  local queue, members, limits = keys[2], keys[5], keys[6]
+
+  local limit = holder and left >= 0 and limit_of(queue, limits, holder) or 1
+  if limit > 1 then
+    local group = empty_group(members)
+    redis.call('ZPOPMIN', limits)
+    add_member(group, holder, limit, now + left)
+    return group
   end
 end
 
@@ -28,7 +45,7 @@ local function admit(keys, group, now, caller, own_inbox)
 
   for admitted = 0, BATCH do
     local first = first_waiter(queue, waiting, now, caller, own_inbox)
-    local limit = limit_of(queue, limits, first)
+    local limit = limit_of(queue, limits, first and first.token)
     if limit == 1 or first.token == caller or admitted == BATCH or not has_room(group, limit) then
       return first, limit
     end

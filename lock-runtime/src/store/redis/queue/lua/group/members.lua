@@ -56,7 +56,8 @@ end
 -- Writes the word of a group that has members, and returns for how long the last of their leases lasts.
 local function write_group(lock, group, is_marked, now)
   local left = math.max(redis.call('ZRANGE', group.members, '-1', '-1', 'WITHSCORES')[2] - now, 1)
-  redis.call('PEXPIRE', group.members, string.format('%d', left + GRACE))
+  -- `SET` is first, so that a server without memory refuses a request that has changed nothing: a new waiter.
   write_word(lock, group.token, string.format('%d', left), is_marked)
+  redis.call('PEXPIRE', group.members, string.format('%d', left + GRACE))
   return left
 end

@@ -13,20 +13,22 @@ if content and content.err then
 end
 local now_us, now = clock()
 local holder, _, is_marked = parse_word(content or '')
-local is_taken = content and lease_left(lock, is_marked)
+local free_in = content and lease_left(lock, is_marked)
 
 local deadline = redis.call('ZSCORE', members, token)
 redis.call('ZREM', members, token, 'limit ' .. token)
-local group = read_group(members, is_taken and holder, now)
+local group = read_group(members, free_in and holder, now)
 local was_held = holder == token or group and deadline and deadline - now >= 0
 
 local in_turn = not content and poll_in_turn(waiting, now)
 if in_turn then
   notify(first_waiter(queue, waiting, now, nil, inbox), ' free ' .. in_turn)
   return 0
-elseif holder == token or not is_taken then
+elseif holder == token or not free_in then
   group = empty_group(members)
-elseif not group then
+end
+group = group or found_group(KEYS, holder, free_in, now)
+if not group then
   return 0
 end
 
