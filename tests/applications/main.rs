@@ -5,6 +5,7 @@ mod fence;
 mod frameworks;
 mod metrics;
 mod once;
+mod recipes;
 mod servers;
 mod sqlx;
 mod streams;

@@ -1,0 +1,85 @@
+//! The code that `docs/recipes.md` quotes.
+
+mod shop;
+mod tests;
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::routing::post;
+use lock_runtime::{LockError, LockManager, RunToEnd, key, redis_lock};
+
+use self::shop::{Error, Shop};
+
+#[redis_lock(key = "order:<id>", ttl = "30s", wait = "5s")]
+async fn pay(State(shop): State<Shop>, Path(id): Path<u64>) -> Result<(), Error> {
+    if !shop.is_paid(id).await? {
+        shop.charge(format!("order:{id}:charge")).await?; // the idempotency key
+        shop.mark_paid(id).await?;
+    }
+    Ok(())
+}
+
+fn routes(shop: Shop, locks: &LockManager) -> Router {
+    Router::new().route("/pay/{id}", post(pay)).with_state(shop).layer(RunToEnd::new(locks))
+}
+
+#[redis_lock(keys = ["account:<from>", "account:<to>"], ttl = "30s", wait = "5s")]
+async fn transfer(shop: Shop, from: u64, to: u64) -> Result<(), Error> {
+    shop.move_money(from, to).await
+}
+
+#[redis_lock(keys = cart.iter().map(|sku| key!("stock:<sku>")), ttl = "30s", wait = "5s")]
+async fn check_out(shop: Shop, cart: Vec<String>) -> Result<(), Error> {
+    shop.reserve(&cart).await
+}
+
+#[redis_lock(key = "webhook:<id>", ttl = "30s", wait = "5s", once = "3d", done = Ok(()))]
+async fn receive(shop: Shop, id: u64) -> Result<(), Error> {
+    shop.apply_event(id).await
+}
+
+#[redis_lock(key = "report:<day>", ttl = "30s", wait = "1h", once = "2d", done = Ok(()))]
+async fn nightly(shop: Shop, day: &str) -> Result<(), Error> {
+    shop.send_report(day).await
+}
+
+#[redis_lock(key = "export:<tenant>", ttl = "30s", permits = 3)]
+async fn export(shop: Shop, tenant: &str) -> Result<(), Error> {
+    shop.export(tenant).await
+}
+
+#[redis_lock(key = "catalogue", ttl = "30s", wait = "5s", shared)]
+async fn browse(shop: Shop) -> Result<(), Error> {
+    shop.read_catalogue().await
+}
+
+#[redis_lock(key = "catalogue", ttl = "30s", wait = "5s")]
+async fn rebuild(shop: Shop) -> Result<(), Error> {
+    shop.write_catalogue().await
+}
+
+#[redis_lock(key = "leader", ttl = "30s", wait = "forever")]
+async fn lead(shop: &Shop) -> Result<(), Error> {
+    shop.process_jobs().await
+}
+
+async fn worker(shop: Shop) {
+    while let Err(error) = lead(&shop).await {
+        tracing::warn!(?error, "not leading");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn download(shop: Shop, locks: LockManager, id: u64) -> Result<Body, LockError> {
+    let guard = locks.lock(key!("download:<id>")).max_hold(Duration::from_secs(600)).await?;
+    Ok(Body::from_stream(guard.stream(shop.into_rows())))
+}
+
+#[redis_lock(key = "import", ttl = "30s", lease = lease)]
+async fn import(mut next: impl FnMut() -> bool + Send + 'static) -> Result<(), Error> {
+    let lease = lease.clone();
+    Ok(tokio::task::spawn_blocking(move || while !lease.is_lost() && next() {}).await?)
+}

@@ -1,0 +1,162 @@
+//! Each recipe does what its page says.
+
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, StatusCode};
+use harness::eventually;
+use lock_runtime::testing::TestStore;
+use lock_runtime::{LockError, LockManager};
+use tokio::spawn;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tower::ServiceExt as _;
+
+use super::shop::{Error, Shop};
+use super::{
+    browse, check_out, download, export, import, nightly, rebuild, receive, routes, transfer,
+    worker,
+};
+use crate::support::{SOON, setup};
+
+async fn wait_for_waiter(locks: &LockManager, key: &str) {
+    eventually("a call waits", SOON, async || {
+        locks.inspect(key).await.unwrap().is_some_and(|lock| !lock.waiters.is_empty())
+    })
+    .await;
+}
+
+async fn finish(shop: &Shop, calls: impl IntoIterator<Item = JoinHandle<Result<(), Error>>>) {
+    shop.open();
+    for call in calls {
+        timeout(SOON, call).await.unwrap().unwrap().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn charges_once_when_a_dropped_request_is_retried() {
+    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let request = || Request::post("/pay/7").body(Body::empty()).unwrap();
+    let send = || spawn(locks.scope(routes(shop.clone(), &locks).oneshot(request())));
+    let first = send();
+    shop.wait_for_steps(1).await;
+    first.abort();
+    first.await.unwrap_err();
+
+    let retry = send();
+    wait_for_waiter(&locks, "order:7").await;
+    shop.open();
+
+    assert_eq!(retry.await.unwrap().unwrap().status(), StatusCode::OK);
+    assert_eq!(shop.steps(), ["order:7:charge", "paid 7"]);
+}
+
+#[tokio::test]
+async fn transfers_in_both_directions_and_to_the_same_account() {
+    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let calls = [(1, 2), (2, 1), (3, 3)];
+    let calls = calls.map(|(from, to)| spawn(locks.scope(transfer(shop.clone(), from, to))));
+    wait_for_waiter(&locks, "account:1").await;
+    shop.wait_for_steps(2).await;
+    finish(&shop, calls).await;
+    assert_eq!(shop.steps().len(), 3);
+}
+
+#[tokio::test]
+async fn queues_only_carts_that_share_an_item() {
+    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let carts = [["cup", "tea"], ["pot", "tea"], ["jam", "jam"]];
+    let carts = carts.map(|cart| cart.map(String::from).to_vec());
+    let calls = carts.map(|cart| spawn(locks.scope(check_out(shop.clone(), cart))));
+    wait_for_waiter(&locks, "stock:tea").await;
+    shop.wait_for_steps(2).await;
+    finish(&shop, calls).await;
+    assert_eq!(shop.steps().len(), 3);
+}
+
+#[tokio::test]
+async fn acknowledges_all_deliveries_and_applies_one() {
+    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let deliver = |id| spawn(locks.scope(receive(shop.clone(), id)));
+    let together = [1, 1].map(deliver);
+    wait_for_waiter(&locks, "webhook:1").await;
+    finish(&shop, together).await;
+    finish(&shop, [1, 2].map(deliver)).await;
+    assert_eq!(shop.steps(), ["event 1", "event 2"]);
+}
+
+#[tokio::test]
+async fn repeats_a_report_only_after_an_interrupted_run() {
+    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let run = |day: &'static str| spawn(locks.scope(nightly(shop.clone(), day)));
+    let first = run("05-01");
+    shop.wait_for_steps(1).await;
+    let second = run("05-01");
+    wait_for_waiter(&locks, "report:05-01").await;
+    first.abort();
+    first.await.unwrap_err();
+    finish(&shop, [second]).await;
+    finish(&shop, ["05-01", "05-02"].map(run)).await;
+    assert_eq!(shop.steps(), ["05-01", "05-01", "05-02"]);
+}
+
+#[tokio::test]
+async fn refuses_the_fourth_export_of_a_tenant() {
+    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let start = |tenant: &'static str| spawn(locks.scope(export(shop.clone(), tenant)));
+    let calls = ["a", "a", "a", "b"].map(start);
+    shop.wait_for_steps(4).await;
+    let fourth = timeout(SOON, start("a")).await.unwrap().unwrap();
+    assert!(matches!(fourth, Err(Error::Lock(LockError::Busy { .. }))), "{fourth:?}");
+    finish(&shop, calls).await;
+}
+
+#[tokio::test]
+async fn runs_readers_together_and_then_the_writer() {
+    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let [first, second] = [(); 2].map(|()| spawn(locks.scope(browse(shop.clone()))));
+    shop.wait_for_steps(2).await;
+    let writer = spawn(locks.scope(rebuild(shop.clone())));
+    wait_for_waiter(&locks, "catalogue").await;
+    finish(&shop, [first, second, writer]).await;
+    assert_eq!(shop.steps(), ["read", "read", "write"]);
+}
+
+#[tokio::test]
+async fn replaces_a_lost_leader_which_then_queues_again() {
+    let (store, first, second) = (TestStore::new(), Shop::default(), Shop::default());
+    let locks = store.manager();
+    spawn(locks.scope(worker(first.clone())));
+    first.wait_for_steps(1).await;
+    spawn(locks.scope(worker(second.clone())));
+    wait_for_waiter(&locks, "leader").await;
+
+    store.take_away("leader");
+
+    second.wait_for_steps(1).await;
+    wait_for_waiter(&locks, "leader").await;
+    assert_eq!(first.steps(), ["jobs"]);
+}
+
+#[tokio::test]
+async fn holds_the_lock_until_the_download_ends() {
+    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let body = spawn(to_bytes(download(shop.clone(), locks.clone(), 7).await.unwrap(), 100));
+    shop.wait_for_steps(1).await;
+    assert!(locks.lock("download:7").await.unwrap_err().is_busy());
+    shop.open();
+    assert_eq!(body.await.unwrap().unwrap(), "row");
+    locks.lock("download:7").wait(SOON).await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn stops_the_importing_thread_at_a_loss() {
+    let (store, (row, mut rows)) = (TestStore::new(), mpsc::channel(1));
+    let call = spawn(store.manager().scope(import(move || row.blocking_send(()).is_ok())));
+    rows.recv().await.unwrap();
+
+    store.take_away("import");
+
+    let result = timeout(SOON, call).await.unwrap().unwrap();
+    assert!(matches!(result, Err(Error::Lock(LockError::Lost { .. }))), "{result:?}");
+    timeout(SOON, async { while rows.recv().await.is_some() {} }).await.expect("the thread ends");
+}
