@@ -34,9 +34,6 @@ pub fn terminated() -> io::Result<impl Future<Output = ()>> {
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/first-lock.md")]
 #[doc = include_str!("../docs/keys.md")]
-#[doc = include_str!("../docs/time.md")]
-#[doc = include_str!("../docs/loss.md")]
 #[doc = include_str!("../docs/fences.md")]
-#[doc = include_str!("../docs/frameworks.md")]
 #[doc = include_str!("../docs/metrics.md")]
 struct Guide;

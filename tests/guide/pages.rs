@@ -99,3 +99,24 @@ fn examples_are_parts_of_their_files() {
     }
     assert!(examples > 0);
 }
+
+#[test]
+fn readme_lists_the_attributes_of_the_recipes() {
+    let read = |page| fs::read_to_string(root().join(page)).unwrap();
+    let (readme, recipes) = (read("README.md"), read("docs/recipes.md"));
+    let tasks: Vec<_> = readme.lines().filter(|line| line.contains("recipes.md#")).collect();
+    assert_eq!(tasks.len(), 8);
+    for task in tasks {
+        let arguments = task.split('`').nth(1).unwrap().replace("\\|", "|");
+        assert!(
+            recipes.replace(", ttl = \"30s\"", "").contains(&format!("({arguments})]")),
+            "{task}"
+        );
+    }
+}
+
+#[test]
+fn recipes_quote_only_tested_code() {
+    let recipes = fs::read_to_string(root().join("docs/recipes.md")).unwrap();
+    assert_eq!(recipes.matches("```rust").count(), recipes.matches("<!-- from tests/").count());
+}

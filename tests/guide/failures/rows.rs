@@ -109,7 +109,7 @@ pub(crate) const ROWS: &[Row] = &[
     row(73, Fence, "the master dies before a replica has the lock", "it may be granted twice, unless replicas have to acknowledge it; fences grow all the same"),
     row(74, Kept, "a replica is promoted that lacks the lock", "acknowledgements of all replicas can be required"),
     row(75, Kept, "replicas acknowledge too late, or a different write", "`WAIT` runs on the same connection; without the acknowledgements, the lock is given back"),
-    row(76, Kept, "waiting for replicas blocks a connection", "for at most half a timeout for each grant, one after the other; renewals have a connection of their own"),
+    row(76, Kept, "waiting for replicas blocks a connection", "for at most half a timeout, which grants share; renewals have a connection of their own"),
     row(77, Kept, "`WAIT` goes to another server of the cluster", "it goes to the server of the lock"),
     row(78, Kept, "a lock is acknowledged that was not written on this connection", "it is written again first"),
     row(79, Kept, "an old master accepts writes after a failover", "clients leave it at once; with replicas that acknowledge, its holders stop"),
