@@ -9,6 +9,7 @@ mod idle;
 mod load;
 mod records;
 mod row_locks;
+mod rushes;
 mod settings;
 mod setup;
 mod transactions;

@@ -1,14 +1,22 @@
 //! Groups of holders: `permits` and `shared`.
 
+use std::future::poll_fn;
+
 use harness::{Postgres, eventually};
 use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, postgres};
+use tokio::time::timeout;
+use tokio_postgres::{AsyncMessage, NoTls};
 
 use super::{
     LEASES, MEMBERS, WAITERS, client, count, end_backends, prepare, release_all, setup, take_all,
     until,
 };
 use crate::support::{SOON, ms};
+
+/// A request of a reader that waits for `k`, and polls only when the test does.
+const READER: &str = "SELECT count(*) FROM lock_runtime.acquire_members(\
+                      '{k}', '{reader}', '{t}', '{60000}', '{NULL}', '{5000}', 'inbox') WHERE outcome = 'granted'";
 
 #[tokio::test]
 async fn serves_an_older_client_in_its_turn() {
@@ -107,4 +115,38 @@ async fn reads_few_rows_of_a_large_group() {
                 FROM pg_stat_user_indexes";
     let read = count(&owner, read).await;
     assert!((100..25_000).contains(&read), "{read} rows");
+}
+
+#[tokio::test]
+async fn notifies_a_reader_when_the_writer_ahead_gives_up() {
+    let queue = "SELECT lock_runtime.acquire('k', 'writer', 60000, false, 5000, 'other')";
+    let cancel = "SELECT lock_runtime.release('k', 'writer', NULL, false)";
+    for give_up in [cancel, &queue.replace("5000", "NULL")] {
+        let (server, locks) = setup().await;
+        let _guard = locks.lock("k").shared().ttl(SOON * 100).await.unwrap();
+        let (other, mut driver) = tokio_postgres::connect(&server.url(), NoTls).await.unwrap();
+        let message = tokio::spawn(poll_fn(move |cx| driver.poll_message(cx)));
+        other.batch_execute(&format!("LISTEN inbox; {queue}")).await.unwrap();
+        assert_eq!(count(&other, READER).await, 0);
+
+        let other = client(&server.url()).await;
+        other.batch_execute(give_up).await.unwrap();
+        let message = timeout(SOON, message).await.unwrap().unwrap().unwrap().unwrap();
+        assert!(matches!(message, AsyncMessage::Notification(sent) if sent.payload() == "reader"));
+        assert_eq!(count(&other, READER).await, 1);
+    }
+}
+
+#[tokio::test]
+async fn joins_a_reader_that_has_not_confirmed_a_hand_over() {
+    let (server, locks) = setup().await;
+    let (writer, other) = (locks.lock("k").await.unwrap(), client(&server.url()).await);
+    assert_eq!(count(&other, READER).await, 0);
+    writer.release().await.unwrap();
+
+    let second = locks.lock("k").permits(2).await.unwrap();
+    assert!(locks.lock("k").permits(2).await.unwrap_err().is_busy());
+    second.release().await.unwrap();
+    assert!(locks.lock("k").await.unwrap_err().is_busy());
+    assert_eq!(count(&other, READER).await, 1);
 }

@@ -12,16 +12,29 @@ use super::error::Failure;
 use super::schema::Dialect;
 use super::session::Session;
 use super::statement::{Statement, read};
+use crate::key::Key;
 use crate::store::remote::sender::Transport;
 
 /// How many requests travel together if each needs a statement of its own. All have to fit into one timeout.
 const PIPELINE: usize = 16;
 /// The most fenced requests in a batch. The batches of all clients that share a fence slot commit one after another.
 const MAX_FENCED: usize = 32;
+/// The most waiters for one key in a batch. Its holders cannot renew or release until the batch ends.
+const MAX_WAITERS: usize = 32;
 
 pub(super) enum Request {
     Call(Call, Manner),
     Other(Statement),
+}
+
+impl Request {
+    /// The key whose queue it may join.
+    fn awaited(&self) -> Option<&Key> {
+        match self {
+            Self::Call(Call::Acquire(Acquire { key, interval: Some(_), .. }), _) => Some(key),
+            _ => None,
+        }
+    }
 }
 
 /// The rows that concern one request.
@@ -45,6 +58,11 @@ impl Transport for Batcher {
             matches!(request, Request::Call(Call::Acquire(Acquire { is_fenced: true, .. }), _))
         };
         if is_fenced(&next) && batch.iter().filter(is_fenced).count() == MAX_FENCED {
+            return false;
+        }
+        if let key @ Some(_) = next.awaited()
+            && batch.iter().filter(|other| other.awaited() == key).count() == MAX_WAITERS
+        {
             return false;
         }
         match (batch.first(), next) {

@@ -27,7 +27,7 @@ pub(super) struct Connection {
     session: Arc<Session>,
     sender: Arc<Sender<Batcher>>,
     pub(super) dialect: &'static Dialect,
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl Connection {

@@ -23,9 +23,12 @@ use crate::store::{Limit, Owned, Renewal, Report};
 const SPARE_AFTER: u32 = 12;
 /// Which part of the ttl that connection has for its reply; after that, the lease is over.
 const SPARE_LIMIT: u32 = 4;
+/// The longest wait for locked rows.
+const MAX_WAIT: Duration = Duration::from_millis(200);
 /// The most members in one statement. Each may have a group of its own, which costs much more than a plain lease.
 const MAX_MEMBERS: usize = 256;
-const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members($1, $2, $3, $4)";
+const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members(\
+                             CASE WHEN $4 THEN lock_runtime.await_leases($1, $5) ELSE $1 END, $2, $3, $4)";
 
 /// Leases that share a statement, each with its index for the report.
 type Leases<'a> = [(usize, &'a Renewal)];
@@ -97,6 +100,9 @@ impl Renewer {
 }
 
 async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> Reply {
+    // The wait delays the other renewals, and must not look like a silent connection.
+    let waits = leases.iter().map(|(_, lease)| lease.patience / 2);
+    let wait = waits.fold(MAX_WAIT.min(connection.timeout / 4), Duration::min);
     let keys = leases.iter().map(|(_, lease)| lease.key.as_str());
     let statement = match leases.first() {
         Some((_, lease)) if lease.limit != Limit::ONE => {
@@ -107,7 +113,8 @@ async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> R
     let statement = statement
         .bind_all(Type::TEXT_ARRAY, leases.iter().map(|(_, lease)| lease.token.to_string()))
         .bind_all(Type::INT8_ARRAY, leases.iter().map(|(_, lease)| millis(lease.ttl)))
-        .bind(Type::BOOL, may_wait);
+        .bind(Type::BOOL, may_wait)
+        .bind(Type::INT8, millis(wait));
     connection.query(Lane::Renewal, statement).await
 }
 

@@ -29,6 +29,8 @@ pub(crate) const SCHEMA: &str = concat!(
     "END IF;\n\nIF installed < 5 THEN\n",
     include_str!("schema/5/tables.sql"),
     include_str!("schema/5/records.sql"),
+    include_str!("schema/5/queue.sql"),
+    include_str!("schema/5/renew.sql"),
     include_str!("schema/5/group.sql"),
     include_str!("schema/5/members.sql"),
     include_str!("schema/5/privileges.sql"),
@@ -56,6 +58,8 @@ pub(super) struct Dialect {
 
 const VERSION_5: Dialect = Dialect {
     version: 5,
+    renew: "SELECT * FROM lock_runtime.renew_all(\
+            CASE WHEN $4 THEN lock_runtime.await_leases($1, $5) ELSE $1 END, $2, $3, $4)",
     // A sweep stays at its first page until the expired members and records are gone.
     sweep: Some(
         "SELECT CASE WHEN $1 = '' AND lock_runtime.purge() THEN '' ELSE lock_runtime.sweep($1) END AS sweep",

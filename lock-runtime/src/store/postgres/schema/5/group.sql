@@ -26,6 +26,36 @@ BEGIN
 END
 $$;
 
+-- Returns whether a lease admits no newcomer with one of these limits, and `update_group` would not change that. It
+-- only reads, in the snapshot of its caller.
+CREATE OR REPLACE FUNCTION lock_runtime.is_closed(held lock_runtime.lease, limits integer[]) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  deadline timestamptz := (
+    SELECT expires_at FROM lock_runtime.member WHERE group_token = held.token ORDER BY expires_at LIMIT 1
+  );
+  head lock_runtime.waiter;
+  smallest integer;
+BEGIN
+  IF least(held.expires_at, deadline) <= clock_timestamp() THEN
+    RETURN false;
+  ELSIF deadline IS NULL THEN
+    RETURN NOT EXISTS (SELECT FROM lock_runtime.member WHERE token = held.token);
+  END IF;
+  SELECT * INTO head FROM lock_runtime.waiter WHERE key = held.key AND alive_until >= clock_timestamp()
+  ORDER BY place LIMIT 1;
+  IF FOUND THEN -- no newcomer passes it
+    limits := coalesce((SELECT ARRAY[permits] FROM lock_runtime.member WHERE token = head.token), '{1}');
+  END IF;
+  smallest := least(
+    (SELECT permits FROM unnest(limits) AS permits ORDER BY permits DESC NULLS FIRST LIMIT 1),
+    (SELECT permits FROM lock_runtime.member WHERE group_token = held.token AND permits IS NOT NULL ORDER BY 1 LIMIT 1)
+  );
+  RETURN smallest IS NOT NULL
+    AND EXISTS (SELECT FROM lock_runtime.member WHERE group_token = held.token OFFSET smallest - 1);
+END
+$$;
+
 -- Records a member, or without a group, the limit of a waiter.
 CREATE OR REPLACE FUNCTION lock_runtime.put_member(
   wanted text, claimant text, own_limit integer, own_group text, ttl_ms bigint

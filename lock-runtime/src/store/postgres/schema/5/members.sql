@@ -19,10 +19,29 @@ CREATE OR REPLACE FUNCTION lock_runtime.join_group(
 ) RETURNS TABLE (claimant text, outcome text, holder text, free_in_ms bigint, seat bigint, poll_in_ms bigint)
 LANGUAGE plpgsql AS $$
 DECLARE
-  held lock_runtime.lease := lock_runtime.lock_lease(wanted, may_wait);
-  own_group text := lock_runtime.group_of(held);
+  -- The requests that write even if they are not admitted.
+  writing text[] := ARRAY(
+    SELECT token FROM unnest(tokens, intervals_ms) AS request (token, interval_ms)
+    WHERE interval_ms IS NOT NULL
+      OR (SELECT true FROM lock_runtime.member WHERE token = request.token)
+      OR (SELECT true FROM lock_runtime.waiter WHERE token = request.token)
+  );
+  held lock_runtime.lease;
+  own_group text;
   granted text[];
 BEGIN
+  IF writing = '{}' THEN
+    SELECT token, extract(epoch FROM least(expires_at, lock_runtime.first_deadline(token)) - clock_timestamp()) * 1000
+    INTO holder, free_in_ms FROM lock_runtime.lease
+    WHERE key = wanted AND token <> ALL (tokens) AND lock_runtime.is_closed(lease, limits);
+    IF FOUND THEN
+      RETURN QUERY SELECT unnest(tokens), 'busy', holder, free_in_ms, seat, poll_in_ms;
+      RETURN;
+    END IF;
+  END IF;
+
+  held := lock_runtime.lock_lease(wanted, may_wait);
+  own_group := lock_runtime.group_of(held);
   IF held.key IS NULL THEN
     INSERT INTO lock_runtime.lease (key, token, expires_at)
     SELECT wanted, lock_runtime.new_group(), clock_timestamp()
@@ -34,13 +53,20 @@ BEGIN
       SELECT unnest(tokens), * FROM lock_runtime.contend(wanted, NULL, 0, 0, inbox, may_lock => false, may_wait => false);
       RETURN;
     END IF;
+  ELSIF own_group IS NULL AND held.expires_at > clock_timestamp() AND NOT held.is_released THEN
+    -- A plain holder hands over a plain lease. If a member has it, others need not wait for its confirmation.
+    UPDATE lock_runtime.member SET group_token = lock_runtime.new_group(), expires_at = held.expires_at
+    WHERE token = held.token RETURNING group_token INTO own_group;
+    UPDATE lock_runtime.lease SET token = own_group WHERE token = held.token AND own_group IS NOT NULL;
   END IF;
 
   granted := lock_runtime.update_group(wanted, own_group, tokens, ttls_ms, limits);
   FOR n IN 1..cardinality(tokens) LOOP
     claimant := tokens[n];
-    outcome := 'granted';
-    IF claimant <> ALL (granted) THEN
+    IF claimant = ANY (granted) THEN
+      outcome := 'granted';
+    -- Any other request gets the same `busy` as the one before it.
+    ELSIF outcome IS DISTINCT FROM 'busy' OR claimant = ANY (writing) OR claimant = holder THEN
       SELECT * INTO outcome, holder, free_in_ms, seat, poll_in_ms
       FROM lock_runtime.contend(wanted, claimant, ttls_ms[n], intervals_ms[n], inbox, true, false);
       IF outcome = 'granted' THEN

@@ -10,7 +10,8 @@ BEGIN
       coalesce(old.proacl, acldefault('f', old.proowner)) AS privileges
     FROM (VALUES
       ('acquire_all', '{acquire_members, join_group, update_group, admit, put_member, new_group, flush}'::name[]),
-      ('renew_all', '{renew_members}'),
+      ('contend', '{dequeue, is_closed}'),
+      ('renew_all', '{renew_members, await_leases}'),
       ('release_all', '{release_members, write_records, purge}'),
       ('inspect', '{members, group_of, first_deadline, read_records}')
     ) AS succession (predecessor, successors)

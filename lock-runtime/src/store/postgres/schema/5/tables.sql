@@ -1,4 +1,4 @@
--- Version 5: groups of holders, and records of work that is done. Plain locks use nothing of it.
+-- Version 5: groups of holders, and records of work that is done.
 
 -- The script of version 3 resets the version, so the tables may exist and be in use.
 IF to_regclass('lock_runtime.member') IS NULL THEN
