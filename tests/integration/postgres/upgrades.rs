@@ -1,5 +1,6 @@
 //! Migrations of the schema.
 
+use harness::eventually;
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
@@ -162,4 +163,18 @@ async fn refuses_groups_and_records_until_the_owner_upgrades() {
         run_once(&locks, "d").await.unwrap();
         plain.release().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn repeats_a_migration_after_a_temporary_failure() {
+    let full = "CREATE FUNCTION fail() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END'; \
+                CREATE EVENT TRIGGER fail ON ddl_command_start EXECUTE FUNCTION fail()";
+    let (server, owner) = prepare(&[&version_4(), full]).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    let plain = locks.lock("plain").await.unwrap();
+    assert!(locks.lock("k").shared().await.unwrap_err().is_unavailable());
+
+    owner.batch_execute("DROP EVENT TRIGGER fail").await.unwrap();
+    eventually("it migrates", SOON * 4, async || locks.lock("k").shared().await.is_ok()).await;
+    plain.release().await.unwrap();
 }

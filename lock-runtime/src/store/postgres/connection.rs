@@ -1,7 +1,7 @@
 //! [`Connection`]: the requests to a database, and their repetition while another transaction is in the way.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 use tokio_postgres::Row;
@@ -9,7 +9,7 @@ use tokio_postgres::Row;
 use super::batch::{Batcher, Reply, Request};
 use super::call::{Call, Manner};
 use super::error::Failure;
-use super::schema::{CURRENT, Dialect};
+use super::schema::{CURRENT, Database, Dialect};
 use super::session::Session;
 use super::statement::{Statement, only_row, read, unexpected};
 use crate::clock::now;
@@ -28,13 +28,15 @@ pub(super) struct Connection {
     sender: Arc<Sender<Batcher>>,
     pub(super) dialect: &'static Dialect,
     pub(super) timeout: Duration,
+    retry_at: Option<Instant>,
 }
 
 impl Connection {
-    pub(super) fn new(session: Session, dialect: &'static Dialect, timeout: Duration) -> Self {
+    pub(super) fn new(session: Session, database: &Database, timeout: Duration) -> Self {
+        let Database { dialect, retry_at, .. } = *database;
         let session = Arc::new(session);
         let sender = Sender::new(Batcher { session: Arc::clone(&session), dialect }, timeout);
-        Self { session, sender: Arc::new(sender), dialect, timeout }
+        Self { session, sender: Arc::new(sender), dialect, timeout, retry_at }
     }
 
     pub(super) fn is_healthy(&self) -> bool {
@@ -61,6 +63,9 @@ impl Connection {
     pub(super) async fn require_current_schema(&self) -> Result<(), RemoteError> {
         if self.has_current_schema().await? {
             return Ok(());
+        }
+        if self.retry_at.is_some_and(|at| at <= now()) {
+            self.session.retire(); // the next handshake migrates
         }
         let what = format!(
             "`once`, `permits` and `shared` need version {CURRENT} of the schema `lock_runtime`; connect once as \

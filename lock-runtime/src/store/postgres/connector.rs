@@ -175,7 +175,7 @@ impl Connect for Connector {
         let database =
             patience.suspend(self.migrator.handshake(&session.client)).await.map_err(not_sent)?;
         session.reads_committed = database.reads_committed;
-        Ok(Connection::new(session, database.dialect, self.timeout))
+        Ok(Connection::new(session, &database, self.timeout))
     }
 
     fn is_healthy(connection: &Connection) -> bool {

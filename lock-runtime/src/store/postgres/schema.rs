@@ -4,13 +4,14 @@
 //! lock on a table: it would wait for a transaction with `hold`, and all renewals would wait behind it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use super::error::{explain, is_missing, text};
 use super::statement::{only_row, read, unexpected};
+use crate::clock::now;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::patience::timeout;
 
@@ -114,6 +115,8 @@ const VERSION_3: Dialect = Dialect {
 pub(super) struct Database {
     pub(super) dialect: &'static Dialect,
     pub(super) reads_committed: bool,
+    /// When to repeat a migration that has failed for a temporary reason.
+    pub(super) retry_at: Option<Instant>,
 }
 
 /// Keeps the schema of a manager's database up to date.
@@ -141,8 +144,11 @@ impl Migrator {
         };
         match (self.migrate(client).await, outdated) {
             (Ok(()), _) => self.look(client).await?.ok_or_else(|| unexpected("no schema")),
-            (Err(error), Some(database)) if !error.may_have_run() => {
-                if !self.has_given_up.swap(true, Ordering::Relaxed) {
+            (Err(error), Some(mut database)) if !error.may_have_run() => {
+                if error.kind != Kind::Refused {
+                    tracing::warn!(store = self.store, %error, "the upgrade of the schema `lock_runtime` is postponed");
+                    database.retry_at = now().checked_add(self.timeout * MIGRATION);
+                } else if !self.has_given_up.swap(true, Ordering::Relaxed) {
                     tracing::warn!(
                         store = self.store, %error,
                         "the schema `lock_runtime` stays at version {}, without `once`, `permits` and `shared`, \
@@ -173,7 +179,11 @@ impl Migrator {
             4 => &VERSION_4,
             5.. => &VERSION_5,
         };
-        Ok(Some(Database { dialect, reads_committed: read(row, "reads_committed")? }))
+        Ok(Some(Database {
+            dialect,
+            reads_committed: read(row, "reads_committed")?,
+            retry_at: None,
+        }))
     }
 
     async fn migrate(&self, client: &Client) -> Result<(), RemoteError> {
