@@ -108,7 +108,7 @@ macro_rules! __hold_sqlx {
         let holds = $crate::postgres::Hold::all($lease);
         async move {
             for hold in holds? {
-                let query = ::sqlx::query($crate::postgres::HOLD);
+                let query = ::sqlx::query($crate::postgres::HOLD).persistent(false);
                 let query = query.bind(hold.key.as_str()).bind(&hold.token);
                 query.execute(&mut **transaction).await.map_err(|error| {
                     let code = error.as_database_error().and_then(|error| error.code());

@@ -58,3 +58,14 @@ async fn reports_other_errors_as_unavailable() {
     let error = postgres::hold_sqlx!(&mut transaction, &guard.lease()).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
 }
+
+/// A transaction pooler would pass it on to another client.
+#[tokio::test]
+async fn leaves_no_prepared_statement() {
+    let (_server, locks, pool) = setup().await;
+    let guard = locks.lock("k").await.unwrap();
+    let mut transaction = pool.begin().await.unwrap();
+    postgres::hold_sqlx!(&mut transaction, &guard.lease()).await.unwrap();
+    let prepared = sqlx::query("SELECT FROM pg_prepared_statements WHERE statement = $1");
+    assert!(prepared.bind(postgres::HOLD).fetch_all(&mut *transaction).await.unwrap().is_empty());
+}
