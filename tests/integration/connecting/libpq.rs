@@ -182,6 +182,12 @@ async fn reads_the_parts_of_a_url_as_psql() {
         PGHOST={socket} postgresql://postgres@?port={port} ~ names no host
         postgres://postgres@{db}?sslmod=require ! unknown option `sslmod`
         postgres://postgres@{db}?sslmode=required ! `sslmode`
+        PGSSLMODE=verify-full postgres://postgres@{db}?sslmode= ! `sslmode` is empty
+        postgres://postgres@{db}?channel_binding= ! `channel_binding` is empty
+        postgres://postgres@{db}?target_session_attrs= ! `target_session_attrs` is empty
+        postgres://postgres@{db}/postgres&password=s3cret ! no `?`
+        postgres://{db}?user=app;password=s3cret ! contains `password=`
+        postgres://postgres@{db}?dbname=postgres%20Password=s3cret ! contains `password=`
         postgres://postgres@{db}?connect_timeout=soon ! `connect_timeout`
         postgres://postgres@{db}?gssencmode=require ! `gssencmode`
         postgres://postgres@{db}?service=shop ! `service`";
@@ -208,6 +214,7 @@ async fn chooses_a_host_as_psql() {
         postgres://postgres@?host=127.0.0.1,localhost&port={closed},{port}
         postgres://postgres@127.0.0.1:{closed}?host={socket}&port={port}
         postgres://postgres@{no_tls}?ssl=true ! does not support TLS
+        PGSSLCERT={files}/client.pem postgres://postgres@{no_tls}
         PGSSLMODE=require postgres://postgres@{no_tls} ! does not support TLS";
     setup.compare(cases).await;
 }
@@ -217,6 +224,7 @@ async fn encrypts_and_verifies_as_psql() {
     let mut setup = Setup::start(&[]).await;
     write(&setup.file("other.pem"), Certificates::generate().root());
     write(&setup.file("home/.postgresql/root.crt"), setup.certificates.root());
+    fs::create_dir_all(setup.file("unreadable/.postgresql/root.crt")).unwrap();
     let port = setup.servers[0].0.addr().port();
     setup.values.push(("{alias}", format!("alias.invalid:{port}?hostaddr=127.0.0.1")));
     let cases = "postgres://postgres@{db}?sslmode=disable
@@ -241,6 +249,10 @@ async fn encrypts_and_verifies_as_psql() {
         PGSSLCERT={files}/client.pem PGSSLKEY={files}/client.key postgres://client@{db}/postgres
         PGSSLMODE=verify-full PGSSLROOTCERT={files}/ca.pem postgres://postgres@{db}
         PGSSLMODE=require postgres://postgres@{db}?sslmode=disable
+        PGSSLMODE=verify-full PGSSLROOTCERT={files}/missing postgres://postgres@{encoded_socket}:{port}
+        PGSSLMODE=require PGSSLCERT={files}/client.pem postgres://postgres@{encoded_socket}:{port}
+        PGSSLMINPROTOCOLVERSION=tlsv1.2 postgres://postgres@{db}
+        HOME={files}/unreadable postgres://postgres@{db}?sslmode=require ! root.crt` cannot be read
         HOME={files}/home postgres://postgres@{alias}&sslmode=verify-ca";
     setup.compare(cases).await;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
-use tokio_postgres::config::{Host, SslMode as Encryption};
+use tokio_postgres::config::SslMode as Encryption;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config};
 
@@ -14,7 +14,7 @@ use super::connection::Connection;
 use super::error::explain;
 use super::schema::Migrator;
 use super::session::{Driver, Session, Tls};
-use super::url::{SslMode, Url};
+use super::url::{SslMode, Url, is_tcp};
 use crate::clock::timed_out;
 use crate::store::options::Options;
 use crate::store::remote::credentials::Credentials;
@@ -205,11 +205,6 @@ fn not_connected(error: &tokio_postgres::Error) -> RemoteError {
     RemoteError::new(error.kind, text + advice)
 }
 
-/// Whether a host is reached over TCP. A Unix socket has no TLS, whatever `sslmode` says.
-fn is_tcp(host: &Config) -> bool {
-    matches!(host.get_hosts(), [Host::Tcp(_)]) || !host.get_hostaddrs().is_empty()
-}
-
 #[cfg(feature = "postgres-tls")]
 fn tls(url: &Url, options: &Options) -> Result<Tls, String> {
     super::tls::connector(url, &options.certificates)
@@ -217,7 +212,7 @@ fn tls(url: &Url, options: &Options) -> Result<Tls, String> {
 
 #[cfg(not(feature = "postgres-tls"))]
 fn tls(url: &Url, _options: &Options) -> Result<Tls, String> {
-    if url.ssl_mode >= SslMode::Require && url.hosts.iter().any(is_tcp) {
+    if url.ssl_mode >= SslMode::Require {
         let option = if url.options.get("sslmode").is_some() { "sslmode" } else { "sslrootcert" };
         let option = super::url::UrlOptions::label(option);
         return Err(format!("{option} needs the feature `postgres-tls` of lock-runtime"));
@@ -269,6 +264,7 @@ mod tests {
             ("postgres://app:s3cret@db:port/shop", "port"),
             ("postgres://app:s3cret@/shop", "names no host"),
             ("postgres://db?password=a&s3cret", "unknown option"),
+            ("postgres://db&password=s3cret", "contains `password=`"),
             ("postgres://db?sslmode", "has no `=`"),
             ("postgres://a,b?port=1,2,3", "one for each host"),
         ] {

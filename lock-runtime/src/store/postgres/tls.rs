@@ -39,13 +39,15 @@ pub(super) fn connector(url: &Url, given: &Certificates) -> Result<MakeRustlsCon
     let identified = if let Some(client) = given.client.clone() {
         Some(identify(client)?)
     } else {
-        let key = file(url, "sslkey")?.or_else(|| default_file("postgresql.key"));
+        let key = file(url, "sslkey")?.or_else(|| default_file("postgresql.key").ok());
         match file(url, "sslcert")? {
+            Some(_) if key.is_none() && url.ssl_mode < SslMode::Require => None,
             Some(pem) => Some(identify((pem, key.ok_or("`sslcert` needs `sslkey`")?))?),
             // These files may be meant for another server, so they cause no error.
-            None => {
-                default_file("postgresql.crt").zip(key).and_then(|client| identify(client).ok())
-            }
+            None => default_file("postgresql.crt")
+                .ok()
+                .zip(key)
+                .and_then(|client| identify(client).ok()),
         }
     };
     let mut config = identified.unwrap_or_else(|| config.with_no_client_auth());
@@ -67,9 +69,14 @@ fn roots(url: &Url, given: &Certificates) -> Result<Vec<Roots>, String> {
         vec![system()]
     } else if let Some(pem) = file(url, "sslrootcert")? {
         vec![private(&pem)]
+    } else if url.ssl_mode < SslMode::Require {
+        Vec::new()
     } else {
         match default_file("root.crt") {
-            Some(pem) if url.ssl_mode >= SslMode::Require => vec![private(&pem), system()],
+            Ok(pem) => vec![private(&pem), system()],
+            Err(error) if !is_missing(&error) => {
+                return Err(format!("`~/.postgresql/root.crt` cannot be read ({error})"));
+            }
             _ if url.ssl_mode >= SslMode::VerifyCa => vec![system()],
             _ => Vec::new(),
         }
@@ -87,19 +94,20 @@ fn versions(options: &UrlOptions) -> Result<Vec<&'static SupportedProtocolVersio
 fn file(url: &Url, option: &'static str) -> Result<Option<Vec<u8>>, String> {
     let path = url.options.get(option).filter(|_| url.ssl_mode != SslMode::Disable);
     match path.map(fs::read).transpose() {
-        Err(error)
-            if error.kind() == io::ErrorKind::NotFound && url.ssl_mode < SslMode::Require =>
-        {
-            Ok(None)
-        }
+        Err(error) if is_missing(&error) && url.ssl_mode < SslMode::Require => Ok(None),
         read => read.map_err(|error| {
             format!("the file of {} cannot be read ({error})", UrlOptions::label(option))
         }),
     }
 }
 
-fn default_file(name: &str) -> Option<Vec<u8>> {
-    fs::read(env::home_dir()?.join(".postgresql").join(name)).ok()
+fn default_file(name: &str) -> io::Result<Vec<u8>> {
+    fs::read(env::home_dir().ok_or(io::ErrorKind::NotFound)?.join(".postgresql").join(name))
+}
+
+/// The home of a service may be `/dev/null`.
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {

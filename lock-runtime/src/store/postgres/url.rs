@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
-use tokio_postgres::config::TargetSessionAttrs;
+use tokio_postgres::config::{self, TargetSessionAttrs};
 
 use self::hosts::Host;
 pub(super) use self::options::{SslMode, UrlOptions};
-use crate::store::remote::address::{UrlParts, decode, explain};
+use crate::store::remote::address::{UrlParts, contains_password, decode, explain};
 use crate::store::remote::authority;
 
 /// Where and how to connect.
@@ -60,8 +60,18 @@ impl Url {
         let addresses: Vec<_> = hosts.iter().map(|host| authority(&host.name, host.port)).collect();
         let database = common.get_dbname().or(common.get_user()).unwrap_or_default();
         let name = format!("postgres://{}/{database}", addresses.join(","));
-        Ok(Self { name, hosts: configs, ssl_mode: options.ssl_mode()?, options })
+        if contains_password(&name) || common.get_user().is_some_and(contains_password) {
+            return Err("the host, user or database contains `password=`".to_owned());
+        }
+        let ssl_mode = options.ssl_mode()?;
+        let ssl_mode = if configs.iter().any(is_tcp) { ssl_mode } else { SslMode::Disable };
+        Ok(Self { name, hosts: configs, ssl_mode, options })
     }
+}
+
+/// Whether a host is reached over TCP. A Unix socket has no TLS, whatever `sslmode` says.
+pub(super) fn is_tcp(host: &Config) -> bool {
+    matches!(host.get_hosts(), [config::Host::Tcp(_)]) || !host.get_hostaddrs().is_empty()
 }
 
 /// Returns the settings that all hosts share. An option overrides the other parts of the URL.
@@ -92,8 +102,8 @@ fn at(common: &Config, host: &Host, passwords: &str) -> Config {
     if let Some(address) = host.address {
         config.hostaddr(address);
     }
-    let own_name = env::var("USER").unwrap_or_default();
-    let user = common.get_user().unwrap_or(&own_name);
+    let own_name = || whoami::username().unwrap_or_default(); // the driver's default
+    let user = &common.get_user().map_or_else(own_name, str::to_owned);
     let database = common.get_dbname().unwrap_or(user);
     if let Some(password) =
         passfile::find(passwords, [&host.name, &host.port.to_string(), database, user])
@@ -116,4 +126,37 @@ fn roles(options: &UrlOptions) -> Result<&'static [TargetSessionAttrs], String> 
         ("prefer-standby", &[ReadOnly, Any]),
     ];
     Ok(options.choice("target_session_attrs", &roles)?.unwrap_or(&[Any]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn has_password(host: &str, line: &str) -> bool {
+        let host = Host { name: host.to_owned(), address: None, port: 1 };
+        at(&Config::new(), &host, line).get_password().is_some()
+    }
+
+    #[test]
+    fn finds_the_password_of_the_system_user() {
+        let user = whoami::username().unwrap().replace('\\', r"\\");
+        assert!(has_password("db", &format!("db:1:{user}:{user}:s3cret")));
+    }
+
+    #[test]
+    fn matches_localhost_with_the_default_socket() {
+        assert!(has_password("/var/run/postgresql", "localhost:*:*:*:s3cret"));
+        assert!(has_password("/var/run/postgresql", "/var/run/postgresql:*:*:*:s3cret"));
+        assert!(!has_password("/srv/other", "localhost:*:*:*:s3cret"));
+    }
+
+    #[test]
+    fn reads_tcp_user_timeout_as_milliseconds() {
+        for (value, expected) in
+            [(1_500, Some(Duration::from_millis(1_500))), (0, None), (-1, None)]
+        {
+            let url = Url::parse(&format!("postgres://db?tcp_user_timeout={value}")).unwrap();
+            assert_eq!(url.hosts[0].get_tcp_user_timeout().copied(), expected);
+        }
+    }
 }

@@ -30,6 +30,9 @@ impl<'a> UrlParts<'a> {
         if path.rsplit_once('@').is_some_and(|(before, _)| is_login(before)) {
             return Err("`/` comes before the `@`");
         }
+        if contains_password(path) {
+            return Err("there is no `?` before the options");
+        }
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = login.split_once(':').unzip();
         Ok(Self { user: user.unwrap_or(login), password, hosts, path, query })
@@ -86,6 +89,12 @@ impl<'a> UrlParts<'a> {
         }
         Ok(options)
     }
+}
+
+/// Whether a wrong delimiter has put a password option into a part that errors and logs show.
+pub(crate) fn contains_password(part: &str) -> bool {
+    let part = part.to_ascii_lowercase();
+    part.contains("pass=") || part.contains("password=")
 }
 
 /// Describes the problem of a URL, and the form that should follow its `://`.
@@ -167,6 +176,7 @@ mod tests {
         for (url, problem) in [
             ("etcd://app:s3cret/1@a", "comes before the `@`"),
             ("etcd://app:s3cret@a?x=1", "contains a `?`"),
+            ("etcd://a/locks&password=s3cret", "no `?`"),
             ("etcd://app@a", "no password"),
             ("etcd://", "empty host"),
         ] {

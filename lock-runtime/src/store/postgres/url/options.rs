@@ -1,6 +1,7 @@
 //! [`UrlOptions`]: what follows the `?`, and the variables that stand in for it.
 
 use std::env;
+use std::time::Duration;
 
 use tokio_postgres::Config;
 
@@ -8,11 +9,12 @@ use crate::store::postgres::error::text;
 use crate::store::remote::address::UrlParts;
 
 /// The options that `tokio-postgres` reads.
-const PASSED_ON: &str = "user dbname options application_name connect_timeout tcp_user_timeout keepalives \
+const PASSED_ON: &str = "user dbname options application_name connect_timeout keepalives \
     keepalives_idle keepalives_interval keepalives_retries channel_binding sslnegotiation load_balance_hosts";
 /// The options that this store reads.
 const OWN: &str = "host hostaddr port password passfile target_session_attrs keepalives_count gssencmode \
-    ssl requiressl sslmode sslrootcert sslcert sslkey sslsni ssl_min_protocol_version ssl_max_protocol_version";
+    ssl requiressl sslmode sslrootcert sslcert sslkey sslsni ssl_min_protocol_version ssl_max_protocol_version \
+    tcp_user_timeout";
 /// Options without an effect on server, database, user or encryption.
 const IGNORED: [&str; 4] = [
     // libpq
@@ -76,6 +78,10 @@ impl UrlOptions {
                 ("ssl" | "requiressl", _) => {
                     return Err(format!("write `sslmode` in place of `{name}`"));
                 }
+                // The default may be weaker than what was meant.
+                ("sslmode" | "channel_binding" | "gssencmode" | "target_session_attrs", "") => {
+                    return Err(format!("`{name}` is empty"));
+                }
                 ("keepalives_count", "0") => continue, // the system's default
                 ("keepalives_count", _) => ("keepalives_retries", value),
                 _ => (name, value),
@@ -106,14 +112,16 @@ impl UrlOptions {
         self.0.iter().filter(move |(given, _)| *given == name).map(|(_, value)| value.as_str())
     }
 
-    /// Returns the meaning of an option that has one of these values.
+    /// Returns the meaning of an option that has one of these values, ignoring case.
     pub(in crate::store::postgres) fn choice<T: Copy>(
         &self,
         name: &'static str,
         choices: &[(&str, T)],
     ) -> Result<Option<T>, String> {
         let Some(given) = self.get(name) else { return Ok(None) };
-        if let Some((_, meaning)) = choices.iter().find(|(value, _)| *value == given) {
+        if let Some((_, meaning)) =
+            choices.iter().find(|(value, _)| value.eq_ignore_ascii_case(given))
+        {
             return Ok(Some(*meaning));
         }
         let values: Vec<_> = choices.iter().map(|(value, _)| *value).collect();
@@ -149,6 +157,12 @@ impl UrlOptions {
             Some(format!("{name}='{value}' "))
         };
         let settings: String = PASSED_ON.split(' ').filter_map(quoted).collect();
-        settings.parse().map_err(|error| text(&error))
+        let mut config: Config = settings.parse().map_err(|error| text(&error))?;
+        // The driver would read this as seconds.
+        let timeout = self.get("tcp_user_timeout").map_or(Ok(0), str::parse::<i64>);
+        if let ms @ 1.. = timeout.map_err(|_| "`tcp_user_timeout` is not a number")? {
+            config.tcp_user_timeout(Duration::from_millis(ms.unsigned_abs()));
+        }
+        Ok(config)
     }
 }

@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::{env, fs, mem};
 
+/// The default folders of the socket in common builds of libpq, which `localhost` matches.
+const DEFAULT_SOCKETS: [&str; 3] = ["/var/run/postgresql", "/run/postgresql", "/tmp"];
+
 /// Returns the text of this file, or else of `~/.pgpass`, unless other users have access to it.
 pub(super) fn read(path: Option<&str>) -> Option<String> {
     let path = path.map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".pgpass")))?;
@@ -20,7 +23,9 @@ pub(super) fn read(path: Option<&str>) -> Option<String> {
 /// Returns the password of the first line that matches host, port, database and user. A comment matches no host.
 pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
     let matches = |fields: &Vec<String>| {
-        fields.iter().zip(wanted).all(|(field, wanted)| field == "*" || field == wanted)
+        let is_local = fields[0] == "localhost" && DEFAULT_SOCKETS.contains(&wanted[0]);
+        let mut pairs = fields.iter().zip(wanted).skip(is_local.into());
+        pairs.all(|(field, wanted)| field == "*" || field == wanted)
     };
     text.lines().map(fields).filter(matches).find_map(|fields| fields.into_iter().nth(wanted.len()))
 }

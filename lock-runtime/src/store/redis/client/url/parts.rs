@@ -81,10 +81,6 @@ impl Url {
         let parts = UrlParts::split(text)?;
         let (user, password, path) = (parts.user, parts.password.unwrap_or_default(), parts.path);
         let is_socket = kind == Kind::Socket;
-        // The path is shown in errors and logs.
-        if path.contains("pass=") || path.contains("password=") {
-            return Err("there is no `?` before the options".into());
-        }
         let is_encrypted = matches!(scheme, "redlocks" | "valkeys") || scheme.starts_with("rediss");
         let insecure = is_encrypted && fragment == "insecure";
         if !insecure && !fragment.is_empty() {
