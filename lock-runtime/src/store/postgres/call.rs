@@ -74,9 +74,9 @@ impl Call {
         }
     }
 
-    /// Whether it is a step of a release.
+    /// Whether it travels in the lane of releases.
     pub(super) fn releases(&self) -> bool {
-        matches!(self, Self::Release(_) | Self::WriteRecord(..))
+        !matches!(self, Self::Acquire(_))
     }
 }
 
