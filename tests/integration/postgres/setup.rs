@@ -140,9 +140,10 @@ async fn works_behind_a_pooler_in_transaction_mode() {
 async fn uses_three_connections_for_hundreds_of_waiters() {
     let (server, locks) = setup().await;
     let owner = client(&server.url()).await;
-    let guard = locks.lock("k").await.unwrap();
+    let key = |n| format!("k{}", n / 60);
+    let guard = locks.lock_all((0..300).step_by(60).map(key)).await.unwrap();
     let waiting: Vec<_> =
-        (0..300).map(|_| tokio::spawn(locks.lock("k").wait(SOON * 6).into_future())).collect();
+        (0..300).map(|n| tokio::spawn(locks.lock(key(n)).wait(SOON * 6).into_future())).collect();
     harness::eventually("all wait", SOON * 2, async || {
         count(&owner, "SELECT count(*) FROM lock_runtime.waiter").await == 300
     })
