@@ -109,6 +109,7 @@ pub(crate) fn explain(url: &str, problem: &str, form: &str) -> String {
 
 /// Parses a port, which may be empty.
 pub(crate) fn port(text: &str) -> Result<Option<u16>, &'static str> {
+    let text = decode(text).map_err(|_| "invalid port")?;
     (!text.is_empty()).then(|| text.parse().map_err(|_| "invalid port")).transpose()
 }
 
@@ -167,6 +168,11 @@ impl Group {
 #[cfg(all(test, any(feature = "etcd", feature = "zookeeper")))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn decodes_a_port() {
+        assert_eq!(port("%35432"), Ok(Some(5432)));
+    }
 
     #[test]
     fn reads_the_members_of_a_group() {
