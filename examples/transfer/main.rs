@@ -99,7 +99,7 @@ async fn main() -> anyhow::Result<()> {
     let database = connect(&url).await?;
     database.batch_execute(ACCOUNTS).await?;
 
-    let transfers = [("first", 5), ("second", 0)].map(|(name, pause)| {
+    let transfers = [("first", 3), ("second", 0)].map(|(name, pause)| {
         let (url, pause) = (url.clone(), Duration::from_secs(pause));
         let order = Order { from: "anna", to: "ben", amount: 60, pause, holds: !no_hold };
         tokio::spawn(async move {
