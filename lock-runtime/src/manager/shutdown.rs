@@ -79,7 +79,7 @@ impl LockManager {
             tracing::warn!(left, %store, "shut down with pending releases, their locks will expire");
         }
         if let left @ 1.. = watchdog.backlog().pending_records() {
-            tracing::error!(left, %store, "shut down with unconfirmed records, their work may run again");
+            tracing::error!(left, %store, "shut down with work that is done but not recorded, and may run again");
         }
     }
 }
