@@ -14,8 +14,9 @@ use crate::support::SOON;
 
 /// The members of the lock `k`.
 const MEMBERS: &str = "lock-runtime:members:{25578}:k";
-/// A ttl that is not renewed during a test, and one that is.
+/// A ttl that needs no renewal during a test.
 const LONG: Duration = Duration::from_secs(300);
+/// A ttl that is renewed during a test.
 const SHORT: Duration = Duration::from_secs(2);
 
 fn reader(locks: &LockManager) -> LockRequest {

@@ -55,7 +55,7 @@ impl LockGuard {
         }
     }
 
-    /// Of several errors, a loss is the one that the caller has to see.
+    /// Releases all keys at once. A loss takes precedence over other errors.
     async fn release_together(&mut self) -> Result<(), LockError> {
         let mut others = mem::take(&mut self.others);
         let results = join_all(iter::once(self).chain(&mut others).map(Self::release_own)).await;

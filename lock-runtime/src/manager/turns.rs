@@ -70,8 +70,8 @@ impl Turns {
         Self { queues: Mutex::default(), width: width.max(1) }
     }
 
-    /// Whether a request needs a turn while this many are under way, itself included. Among fewer than have their
-    /// turn at a time, it can pass none.
+    /// Whether a request needs a turn while this many are under way, itself included. Below the width, no request
+    /// waits for a turn, so none can be overtaken.
     pub(crate) fn are_needed(&self, requests: u64) -> bool {
         requests >= self.width as u64
     }

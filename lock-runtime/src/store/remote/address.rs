@@ -65,7 +65,7 @@ impl<'a> UrlParts<'a> {
         self.hosts()?.into_iter().map(server).collect()
     }
 
-    /// Returns the decoded options in their order. `help` follows the error about one that is not `known`.
+    /// Returns the decoded options in order. The error for an unknown option ends with `help`.
     #[cfg(any(feature = "redis", feature = "postgres"))]
     pub(crate) fn options(
         &self,

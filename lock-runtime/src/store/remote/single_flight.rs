@@ -82,7 +82,7 @@ impl<T: Clone + Send + Sync + 'static, E: SharedError> SingleFlight<T, E> {
         let _ = self.join_or_start(limit, attempt);
     }
 
-    /// Replaces the value by one that was made elsewhere.
+    /// Stores a value without running an attempt.
     #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd"))]
     pub(super) fn set(&self, value: T) {
         lock(&self.0).value = Some(value);

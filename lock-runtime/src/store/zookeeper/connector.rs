@@ -77,7 +77,7 @@ impl Connector {
         Ok(login.map(|(user, password)| format!("{user}:{password}")))
     }
 
-    /// Begins a session of this length, or of the nearest one that the server allows. Distant servers get more time.
+    /// Begins a session of this length, clamped to the server's limits. Distant servers get longer to connect.
     pub(super) async fn begin(&self, length: Duration) -> Result<Connection, RemoteError> {
         let patience = self.timeout + *lock(&self.pace);
         self.begin_within(patience.min(self.timeout * ROUND_TRIPS), length).await
