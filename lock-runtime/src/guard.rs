@@ -45,7 +45,7 @@ use crate::store::BoxFuture;
 pub struct LockGuard {
     manager: LockManager,
     lease: Arc<SharedLease>,
-    /// The guards of further keys, each of which has one.
+    /// One guard for each further key.
     others: Box<[LockGuard]>,
     /// Whether dropping the guard has to release the lock.
     release_on_drop: bool,
@@ -142,7 +142,7 @@ impl LockGuard {
     ///
     /// Cancel safe.
     pub async fn lost(&self) -> LossCause {
-        self.lease().lost().await
+        if self.others.is_empty() { self.lease.ended().await } else { self.lease().lost().await }
     }
 
     /// Runs `work` while the lease lives, and drops it at its next await point when the lease is

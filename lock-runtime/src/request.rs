@@ -244,11 +244,6 @@ impl LockRequest {
     pub(crate) fn lease(&mut self) -> Lease {
         self.0.lease.insert(Lease::of(self.0.key.clone())).clone()
     }
-
-    /// Takes the lock.
-    pub(crate) fn acquire(self) -> impl Future<Output = Result<LockGuard, LockError>> {
-        self.0.acquire()
-    }
 }
 
 impl IntoFuture for LockRequest {
@@ -256,7 +251,7 @@ impl IntoFuture for LockRequest {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.acquire())
+        Box::pin(self.0.acquire())
     }
 }
 

@@ -1,7 +1,6 @@
 //! [`LockGuard::stream`]: a lock that is held for as long as a stream runs.
 
-use futures_core::Stream;
-use futures_util::stream::{StreamExt as _, unfold};
+use futures_util::stream::{Stream, StreamExt as _, unfold};
 
 use super::LockGuard;
 use crate::error::LockError;

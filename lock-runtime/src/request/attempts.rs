@@ -75,7 +75,7 @@ impl Attempts<'_> {
     /// no longer than [`MAX_OVERRUN`] beyond the wait. An outage at the first attempt counts from `since`.
     pub(crate) async fn run(&self, since: Instant) -> Result<LockGuard, LockError> {
         self.manager.start().map_err(|error| self.failed(error))?;
-        if !self.manager.turns().are_needed(self.manager.stats().waiting) || !self.can_wait() {
+        if !self.manager.turns().are_needed(self.manager.meter().waiting()) || !self.can_wait() {
             self.compete(since).await
         } else {
             Box::pin(self.compete_in_turn()).await

@@ -37,6 +37,11 @@ pub(crate) async fn timeout<F: Future>(limit: Duration, future: F) -> Result<F::
     }
 }
 
+/// Whether the current runtime is behind with its tasks.
+pub(super) fn has_backlog() -> bool {
+    Handle::current().metrics().global_queue_depth() > BACKLOG
+}
+
 impl Patience {
     pub(crate) fn new(limit: Duration) -> Self {
         Self { limit, deadline: Mutex::new(Some(Instant::now() + limit)) }
@@ -68,8 +73,7 @@ impl Patience {
                 None => began + interval,
             };
             sleep_until(due).await;
-            let has_backlog = Handle::current().metrics().global_queue_depth() > BACKLOG;
-            let lost = if has_backlog { began.elapsed() } else { due.elapsed() }.min(spare);
+            let lost = if has_backlog() { began.elapsed() } else { due.elapsed() }.min(spare);
             if let Some(deadline) = &mut *lock(&self.deadline)
                 && lost > interval / 2
             {

@@ -4,11 +4,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::runtime::Handle;
 use tokio::time::timeout_at;
 
 use super::error::SendError;
 use crate::clock::now;
+use crate::store::remote::patience::has_backlog;
 use crate::sync::lock;
 
 /// How long a request may take while others get replies, in timeouts.
@@ -16,8 +16,6 @@ pub(super) const MAX_TIMEOUTS: u32 = 30;
 /// How often one silence is excused: a request and its reply pass several tasks, and each may wait for a
 /// busy runtime.
 const MAX_EXCUSES: u8 = 10;
-/// How many tasks in the global queue of a runtime are a backlog.
-const BACKLOG: usize = 64;
 
 /// From when a request counts the silence of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,8 +76,7 @@ impl Silence {
             return deadline;
         }
         // While a burst still arrives, the task that reads the replies may wait behind it, although timers do not.
-        let is_in_burst = now - self.last_queued < timeout / 4
-            && Handle::current().metrics().global_queue_depth() > BACKLOG;
+        let is_in_burst = now - self.last_queued < timeout / 4 && has_backlog();
         let late = if is_in_burst { timeout } else { late };
         if late <= timeout / 10 {
             return deadline;
