@@ -76,9 +76,6 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// The options that the store refuses.
     const REFUSED: &'static [&'static str] = &[];
 
-    /// How many calls wait for one lock at full size. Fewer where each poll reads the whole queue.
-    const LONG_QUEUE: usize = 10_000;
-
     /// Starts the servers.
     fn start() -> impl Future<Output = Self>;
 
@@ -208,8 +205,8 @@ macro_rules! suite {
             transfers_without_a_deadlock
             keeps_and_loses_keys_together
             leaves_no_key_of_a_dropped_call
-            #[ignore = "nightly: up to 10,000 calls"]
-            nightly_transfers_in_a_large_burst(<$backend as $crate::Backend>::LONG_QUEUE)
+            #[ignore = "nightly: 10,000 calls"]
+            nightly_transfers_in_a_large_burst
             takes_or_refuses_odd_keys
             replaces_a_forgotten_connection
             renews_the_first_lease_after_a_black_hole

@@ -17,8 +17,8 @@ pub async fn transfers_without_a_deadlock(store: &dyn Store) {
 }
 
 /// The same at full size.
-pub async fn nightly_transfers_in_a_large_burst(store: &dyn Store, calls: usize) {
-    transfer(store, ["transfers:a", "transfers:b"], calls).await;
+pub async fn nightly_transfers_in_a_large_burst(store: &dyn Store) {
+    transfer(store, ["transfers:a", "transfers:b"], 10_000).await;
 }
 
 async fn transfer(store: &dyn Store, accounts: [&str; 2], calls: usize) {

@@ -34,7 +34,6 @@ impl Etcd {
 
 impl Backend for Etcd {
     const SCHEME: &'static str = "etcd";
-    const LONG_QUEUE: usize = 1_000;
 
     async fn start() -> Self {
         Self(harness::Etcd::start_with(&[CHEAP_LOGINS]).await)

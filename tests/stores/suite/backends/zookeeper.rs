@@ -31,7 +31,6 @@ impl ZooKeeper {
 
 impl Backend for ZooKeeper {
     const SCHEME: &'static str = "zookeeper";
-    const LONG_QUEUE: usize = 1_000;
     const REFUSED: &'static [&'static str] = &["once"];
 
     async fn start() -> Self {
