@@ -97,7 +97,9 @@ async fn ignores_a_vote_lost_before_its_confirmation() {
     let mut group = Group::start(3).await;
     let locks = group.connect_through_proxies().await;
     group.servers[2].kill();
-    locks.lock("other").fenced().await.unwrap().release().await.unwrap();
+    // The dead server decides this request, so the manager notices the broken connection now.
+    occupy(&mut group.redis[1], "other", SOON * 6).await;
+    locks.lock("other").fenced().await.unwrap_err();
     group.proxies[0].to_client(Mode::Hold);
     let log = group.servers[0].log();
     let (granted, ()) = tokio::join!(locks.lock("k").fenced().ttl(SOON * 6), async {
@@ -109,6 +111,31 @@ async fn ignores_a_vote_lost_before_its_confirmation() {
     assert!(error.to_string().contains("the vote was lost before it was confirmed"), "{error}");
     for redis in &mut group.redis[..2] {
         wait_until_absent(redis, "k", AT_ONCE).await;
+    }
+}
+
+#[tokio::test]
+async fn replaces_a_lost_vote_when_a_connection_breaks() {
+    let mut group = Group::start(3).await;
+    let locks = group.connect_through_proxies().await;
+    let logs = [0, 2].map(|server| {
+        group.proxies[server].to_client(Mode::Hold);
+        group.servers[server].log()
+    });
+    let (granted, lost) = tokio::join!(locks.lock("k").fenced().ttl(SOON * 6), async {
+        for log in &logs {
+            log.wait_for(|entry| entry.is("SET") && entry.has("k"), SOON).await;
+        }
+        group.servers[2].kill();
+        group.proxies[2].cut();
+        let lost = group.redis[0].get_del("k").await.unwrap().unwrap();
+        group.proxies[0].to_client(Mode::Pass);
+        lost
+    });
+    let guard = granted.unwrap();
+    assert_ne!(guard.token().to_string(), lost);
+    for redis in &mut group.redis[..2] {
+        assert_eq!(redis.get("k").await.unwrap(), Some(guard.token().to_string()));
     }
 }
 
