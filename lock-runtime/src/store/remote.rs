@@ -25,7 +25,10 @@ pub(crate) const KEEP_ALIVE: std::time::Duration = std::time::Duration::from_sec
 /// What is known about a failed request, as in [`StoreError`](super::StoreError).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    #[cfg(any(feature = "postgres", feature = "etcd", feature = "zookeeper", test))]
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "etcd", feature = "zookeeper", test)),
+        expect(dead_code, reason = "Redis has its own kinds for what a server replies")
+    )]
     Refused,
     NotExecuted,
     Disconnected,

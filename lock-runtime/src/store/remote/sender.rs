@@ -68,6 +68,10 @@ pub(crate) trait Transport: Send + Sync + 'static {
 pub(crate) struct Sent<R> {
     /// An instant after the request's time in the queue, and before it was sent.
     pub(crate) at: Instant,
+    #[cfg_attr(
+        not(any(feature = "redis", feature = "postgres", test)),
+        expect(dead_code, reason = "the requests of etcd and ZooKeeper carry their own channels")
+    )]
     pub(crate) reply: R,
 }
 
@@ -114,6 +118,7 @@ impl<T: Transport> Sender<T> {
     }
 
     /// Whether a request has waited for a timeout without any reply on the connection, and none has come since.
+    #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", test))]
     pub(crate) fn is_stalled(&self) -> bool {
         self.shared.progress.is_stalled()
     }

@@ -184,7 +184,8 @@ impl From<SendError> for ClientError {
         let kind = match error.kind() {
             remote::Kind::NotExecuted => Kind::NotExecuted,
             remote::Kind::Disconnected => Kind::Disconnected,
-            _ => Kind::Unknown,
+            remote::Kind::Unknown => Kind::Unknown,
+            remote::Kind::Refused => Kind::Refused,
         };
         Self::new(kind, error.to_string())
     }
