@@ -6,30 +6,35 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
+tree=$target/broken
+rm -rf "$tree"
+mkdir -p "$tree"
+git ls-files -z | xargs -0 cp --no-dereference --parents -t "$tree"
+cd "$tree"
+# The copy shares the built dependencies. Its own version keeps cargo from taking a broken build for the real one.
+sed -i 's/^version = "\(.*\)"/version = "\1+broken"/' Cargo.toml
+export CARGO_TARGET_DIR=$target CARGO_INCREMENTAL=1
+
 missed=()
 for patch in tests/broken/*.patch; do
     name=$(basename "$patch" .patch)
     [[ $# = 0 || " $* " == *" $name "* ]] || continue
-    tree=$target/broken/$name
-    rm -rf "$tree"
-    mkdir -p "$tree"
-    git ls-files -z | xargs -0 cp --no-dereference --parents -t "$tree"
-    patch --quiet --strip 1 --directory "$tree" <"$patch"
+    patch --quiet --strip 1 <"$patch"
     tests=$(sed -n '1s/seen by: //p' "$patch")
     if [ "$tests" = torture ]; then
         see=(cargo run --release --package torture -- --seconds 60)
     else
-        see=(cargo test --package integration "$tests")
+        see=(cargo test --workspace --all-features --test integration "$tests")
     fi
-    log=$tree/output.txt
-    if (cd "$tree" && CARGO_TARGET_DIR=$target "${see[@]}") >"$log" 2>&1; then
+    log=$name.log
+    if "${see[@]}" >"$log" 2>&1; then
         missed+=("$name")
     elif ! grep -qE "faults, |test result: FAILED" "$log"; then
         cat "$log"
         exit 1 # the build failed
     fi
     echo "$name: $(grep -E "faults, |test result: FAILED" "$log" | tail -1)"
-    rm -rf "$tree"
+    patch --quiet --strip 1 --reverse <"$patch"
 done
 if [ "${#missed[@]}" != 0 ]; then
     echo "not seen: ${missed[*]}" >&2
