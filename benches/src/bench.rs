@@ -65,14 +65,15 @@ impl Bench {
     }
 
     /// Prepares the next scenario.
-    pub(crate) fn prepare(&mut self, setup: Setup, default_rounds: usize) -> Result<()> {
+    pub(crate) fn prepare(&mut self, setup: Setup, default_rounds: usize) {
         (self.setup, self.default_rounds) = (setup, default_rounds);
         self.busy_loops.clear();
-        if setup.is_pinned() {
-            for core in [SERVER_CORE, CLIENT_CORE].into_iter().take(machine::cores()) {
-                self.busy_loops
-                    .push(Child::spawn(this_program()?.arg("spin").arg(core.to_string())));
-            }
+    }
+
+    /// Keeps the cores awake until the next scenario.
+    pub(crate) fn keep_cores_awake(&mut self) -> Result<()> {
+        for core in [SERVER_CORE, CLIENT_CORE].into_iter().take(machine::cores()) {
+            self.busy_loops.push(Child::spawn(this_program()?.arg("spin").arg(core.to_string())));
         }
         Ok(())
     }

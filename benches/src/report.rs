@@ -121,7 +121,10 @@ fn write_results(text: &mut String, section: &Section) -> Result<()> {
     }
     writeln!(text, ".")?;
     for (name, reason) in &section.excluded {
-        writeln!(text, "\n- {name} is left out: {reason}")?;
+        let note = format!("\n- {name} is left out: {reason}\n");
+        if !text.contains(&note) {
+            text.push_str(&note);
+        }
     }
     for (name, round, error) in &section.failures {
         writeln!(text, "\n- {name} failed in round {round}: {error}")?;

@@ -52,6 +52,8 @@ pub(crate) enum Scenario {
     /// 16 tasks of one process on one key
     #[value(alias = "c")]
     HotKey,
+    /// 16 tasks of one process on one key, over the link
+    HotKeyLink,
     /// 4 processes with 4 tasks each on one key
     #[value(alias = "d")]
     HotKeyProcesses,
@@ -125,7 +127,11 @@ impl Scenario {
         for setup in setups {
             let began = Instant::now();
             let arguments = format!("--scenario {} --setup {}", value.get_name(), setup.name());
-            bench.prepare(setup, rounds)?;
+            bench.prepare(setup, rounds);
+            // Beside a busy loop, a write to the disk may end only at the kernel's next tick.
+            if setup.is_pinned() && !self.uses_the_disk() {
+                bench.keep_cores_awake()?;
+            }
             for mut section in self.measure(bench).await? {
                 if !matches!(self, Self::Instructions | Self::CompileTime) {
                     section.title = format!("{}, {}", section.title, setup.name());
@@ -139,11 +145,27 @@ impl Scenario {
         Ok(sections)
     }
 
+    fn uses_the_disk(self) -> bool {
+        matches!(
+            self,
+            Self::Postgres
+                | Self::SlowCommits
+                | Self::Etcd
+                | Self::Zookeeper
+                | Self::Stores
+                | Self::Burst
+        )
+    }
+
     /// Returns the heading under which the results are published.
     fn chapter(self) -> &'static str {
         match self {
             Self::LoneCall | Self::FreeKeys | Self::Link => "Free locks",
-            Self::HotKey | Self::HotKeyProcesses | Self::HandOver | Self::ManyWaiters => "Waiting",
+            Self::HotKey
+            | Self::HotKeyLink
+            | Self::HotKeyProcesses
+            | Self::HandOver
+            | Self::ManyWaiters => "Waiting",
             Self::Leases => "Renewal",
             Self::Shapes | Self::Permits | Self::Readers => "Other kinds of locks",
             Self::Postgres | Self::SlowCommits | Self::Etcd | Self::Zookeeper | Self::Stores => {
@@ -167,8 +189,10 @@ impl Scenario {
             Self::SlowCommits | Self::Etcd | Self::Zookeeper | Self::Stores => {
                 (&[Unpinned, Pinned], 1)
             }
-            Self::Link | Self::HotKeyProcesses | Self::HandOver => (&[Unpinned], 2),
-            Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 3),
+            Self::Link | Self::HotKeyLink | Self::HotKeyProcesses | Self::HandOver => {
+                (&[Unpinned], 2)
+            }
+            Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 7),
             Self::Readers => (&[Unpinned], 3),
             Self::ManyWaiters
             | Self::Shapes
@@ -188,6 +212,7 @@ impl Scenario {
             Self::FreeKeys => free_locks::run(bench, Store::Redis, &[64]).await?,
             Self::Link => free_locks::over_a_link(bench).await?,
             Self::HotKey => vec![contention::run(bench, contention::ONE_PROCESS).await?],
+            Self::HotKeyLink => vec![contention::run(bench, contention::OVER_A_LINK).await?],
             Self::HotKeyProcesses => {
                 vec![contention::run(bench, contention::FOUR_PROCESSES).await?]
             }

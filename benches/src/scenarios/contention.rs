@@ -7,8 +7,8 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinSet, yield_now};
 
-use super::participants;
-use crate::bench::Bench;
+use super::{link, participants};
+use crate::bench::{Bench, Workers};
 use crate::contenders::{Contender, Settings};
 use crate::machine::AtomicDuration;
 use crate::rounds::{Metric, Section};
@@ -19,7 +19,7 @@ const KEY: &str = "account";
 
 const METRICS: &[Metric] = &[
     Metric::rate("acquisitions", "1/s"),
-    Metric::plain("acquisitions", "per ping"),
+    Metric::plain("server CPU per acquisition", "µs"),
     Metric::plain("most / fewest per task", ""),
     Metric::plain("wait p50", "ms"),
     Metric::plain("longest wait", "ms"),
@@ -33,35 +33,42 @@ pub(super) struct Variant {
     title: &'static str,
     processes: usize,
     tasks: usize,
+    has_link: bool,
 }
 
 pub(super) const ONE_PROCESS: Variant =
-    Variant { title: "16 tasks on one key", processes: 1, tasks: 16 };
+    Variant { title: "16 tasks on one key", processes: 1, tasks: 16, has_link: false };
 
-pub(super) const FOUR_PROCESSES: Variant =
-    Variant { title: "4 processes with 4 tasks each on one key", processes: 4, tasks: 4 };
+pub(super) const OVER_A_LINK: Variant =
+    Variant { title: "16 tasks on one key over a link of 1 ms", has_link: true, ..ONE_PROCESS };
+
+pub(super) const FOUR_PROCESSES: Variant = Variant {
+    title: "4 processes with 4 tasks each on one key",
+    processes: 4,
+    tasks: 4,
+    has_link: false,
+};
 
 pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
     let time = bench.pick(Duration::from_millis(600), Duration::from_millis(200));
     let description = format!(
-        "{} process(es) with {} tasks each take the same key repeatedly for {time:?}. The body \
-         yields once to other tasks. \"per ping\" is the number of acquisitions in the time of one \
-         `PING`. A wait lasts from the call to the beginning of the body. Commands are those that \
-         clients send.",
-        variant.processes, variant.tasks
+        "All tasks take the same key repeatedly for {time:?}. The body yields once to other tasks. A \
+         wait lasts from the call to the beginning of the body. Commands are those that clients send."
     );
+    let url = if variant.has_link { link::start(bench)? } else { bench.url() };
     let (subjects, excluded) = participants(bench, Contender::check_waits);
     let mut section = Section::new(variant.title, description, METRICS, &["raw"]);
     section.excluded = excluded;
     section
-        .measure(bench, &subjects, async |contender, ping| {
-            let total = contend(bench, contender, variant, time).await?;
-            let (sent, executed) = commands(bench, contender, variant, time / 4).await?;
+        .measure(bench, &subjects, async |contender, _| {
+            let start = |time| variant.start(bench, &url, contender, time);
+            let (total, server_cpu) = contend(bench, start(time).await?).await?;
+            let (sent, executed) = commands(bench, start(time / 4).await?).await?;
             let rate = float(total.per_task.iter().sum::<u64>()) / time.as_secs_f64();
             let [most, fewest] = [total.per_task.iter().max(), total.per_task.iter().min()];
             let values = vec![
                 rate,
-                rate * ping / 1e6,
+                server_cpu * 1e6 / float(total.acquisitions),
                 float(most.copied().unwrap_or(0)) / float(fewest.copied().unwrap_or(0)),
                 quantile(&total.waits, 500),
                 quantile(&total.waits, 1000),
@@ -73,28 +80,16 @@ pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
         .await
 }
 
-/// Runs the measured pass.
-async fn contend(
-    bench: &Bench,
-    contender: Contender,
-    variant: Variant,
-    time: Duration,
-) -> Result<Outcome> {
-    let workers =
-        bench.start_workers(contender, Settings::default(), variant.workloads(time)).await?;
+/// Runs the measured pass, and also returns the server's processor time in seconds.
+async fn contend(bench: &Bench, workers: Workers) -> Result<(Outcome, f64)> {
+    let before = bench.info().await?.cpu()?;
     workers.start()?;
-    Ok(workers.all_results().await?.into_iter().fold(Outcome::default(), Outcome::merge))
+    let total = workers.all_results().await?.into_iter().fold(Outcome::default(), Outcome::merge);
+    Ok((total, bench.info().await?.cpu()? - before))
 }
 
 /// Runs the counting pass and returns the commands per acquisition: those of clients, and all.
-async fn commands(
-    bench: &Bench,
-    contender: Contender,
-    variant: Variant,
-    time: Duration,
-) -> Result<(f64, f64)> {
-    let workers =
-        bench.start_workers(contender, Settings::default(), variant.workloads(time)).await?;
+async fn commands(bench: &Bench, workers: Workers) -> Result<(f64, f64)> {
     let log = bench.record_commands();
     workers.start()?;
     let results: Vec<Outcome> = workers.all_results().await?;
@@ -105,8 +100,18 @@ async fn commands(
 }
 
 impl Variant {
-    fn workloads(self, time: Duration) -> Vec<super::Workload> {
-        vec![super::Workload::Contention(Workload { tasks: self.tasks, time }); self.processes]
+    async fn start(
+        self,
+        bench: &Bench,
+        url: &str,
+        contender: Contender,
+        time: Duration,
+    ) -> Result<Workers> {
+        let workload = super::Workload::Contention(Workload { tasks: self.tasks, time });
+        let () = bench.query(&redis::cmd("FLUSHALL")).await?;
+        bench
+            .start_workers_at(url, contender, Settings::default(), vec![workload; self.processes])
+            .await
     }
 }
 
