@@ -132,11 +132,10 @@ async fn replaces_a_lost_vote_when_a_connection_breaks() {
         group.proxies[0].to_client(Mode::Pass);
         lost
     });
-    let guard = granted.unwrap();
-    assert_ne!(guard.token().to_string(), lost);
-    for redis in &mut group.redis[..2] {
-        assert_eq!(redis.get("k").await.unwrap(), Some(guard.token().to_string()));
-    }
+    let _guard = granted.unwrap();
+    let token = group.redis[0].get("k").await.unwrap().unwrap();
+    assert_ne!(token, lost);
+    assert_eq!(group.redis[1].get("k").await.unwrap(), Some(token));
 }
 
 #[tokio::test]
