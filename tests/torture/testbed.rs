@@ -163,6 +163,8 @@ impl Testbed {
 
     /// Runs a burst that is not recorded as a fault, so that none of its calls may fail.
     pub(crate) async fn burst(&self, client: usize) {
+        // Sentinels may begin a failover a second after a fault that seemed healed.
+        self.servers.lock().await.wait_until_healthy().await;
         burst::request(&self.clients[client].lock().await.options).await;
     }
 

@@ -308,7 +308,7 @@ impl Servers {
     }
 
     /// Waits until all servers are healthy.
-    async fn wait_until_healthy(&self) {
+    pub(crate) async fn wait_until_healthy(&self) {
         match self {
             Self::Single(_) | Self::Postgres(_) | Self::Ensemble(_) => {}
             Self::Sentinels(sentinels) => sentinels.wait_until_healthy().await,
