@@ -88,7 +88,8 @@ async fn scans_no_table_whose_statistics_say_it_is_empty() {
     assert!((1_000..20_000).contains(&read), "{read} rows");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// On one thread, the calls arrive together however slow the machine is.
+#[tokio::test]
 async fn serves_a_burst_of_mixed_calls_with_few_commits() {
     let server = Postgres::start_with(SLOW_COMMITS).await;
     let (pooler, owner) = (PgBouncer::start(&server).await, client(&server.url()).await);
