@@ -104,7 +104,8 @@ impl LeaseState {
         let limit = terms.max_hold.into_iter().chain(unrenewed).min();
         self.terms.max_hold = terms.max_hold.filter(|max_hold| Some(*max_hold) == limit);
         self.limit = limit.map(|limit| now + limit);
-        if self.end_of_last_ttl().is_some() {
+        if let Some(end) = self.end_of_last_ttl() {
+            self.terms.renew &= self.expires_at < end;
             self.renew_at = now;
         }
     }

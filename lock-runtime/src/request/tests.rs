@@ -44,6 +44,7 @@ async fn counts_an_unrenewed_ttl_from_the_last_key() {
     assert!((SECOND * 9 / 10..SECOND).contains(&began.elapsed()));
     sleep(SECOND / 10).await;
     store.assert_free("a");
+    store.assert_free("b");
 }
 
 #[tokio::test(start_paused = true)]
