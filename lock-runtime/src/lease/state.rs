@@ -72,6 +72,8 @@ pub struct LeaseState {
     expires_at: Instant,
     /// When the holder must stop because of `max_hold`.
     limit: Option<Instant>,
+    /// Whether renewals end once the lease lasts until `limit`.
+    is_last_ttl: bool,
     /// When the next renewal is due.
     renew_at: Instant,
     /// How long the reply to the last confirmed request took.
@@ -90,6 +92,7 @@ impl LeaseState {
             phase: Phase::Held,
             expires_at: sent + validity(terms.ttl),
             limit: terms.max_hold.map(|limit| now + limit),
+            is_last_ttl: false,
             renew_at: renewal_due(&terms, sent, now - sent, &mut jitter),
             round_trip: now - sent,
             in_flight: 0,
@@ -104,6 +107,7 @@ impl LeaseState {
         let limit = terms.max_hold.into_iter().chain(unrenewed).min();
         self.terms.max_hold = terms.max_hold.filter(|max_hold| Some(*max_hold) == limit);
         self.limit = limit.map(|limit| now + limit);
+        self.is_last_ttl = !terms.renew;
         if let Some(end) = self.end_of_last_ttl() {
             self.terms.renew &= self.expires_at < end;
             self.renew_at = now;
@@ -112,7 +116,7 @@ impl LeaseState {
 
     /// The limit that [`begin_hold`](Self::begin_hold) has set for a lease without renewal.
     fn end_of_last_ttl(&self) -> Option<Instant> {
-        self.limit.filter(|_| self.terms.max_hold.is_none())
+        self.limit.filter(|_| self.is_last_ttl)
     }
 
     /// Whether the lease has run out, even if it was released before.

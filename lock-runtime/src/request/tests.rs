@@ -48,6 +48,17 @@ async fn counts_an_unrenewed_ttl_from_the_last_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leaves_keys_unrenewed_within_max_hold() {
+    let store = TestStore::new();
+    let request = store.manager().lock_all(["a", "b"]).renew(false).max_hold(SECOND * 9 / 10);
+    let guard = behind_b(&store, request, || {}).await;
+    assert_eq!(guard.lost().await, LossCause::MaxHold);
+    sleep(SECOND / 5).await;
+    store.assert_free("a");
+    store.assert_free("b");
+}
+
+#[tokio::test(start_paused = true)]
 async fn begins_again_after_a_loss_during_the_wait() {
     let store = TestStore::new();
     let request = store.manager().lock_all(["a", "b"]);
