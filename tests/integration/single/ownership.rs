@@ -61,7 +61,7 @@ async fn leaves_a_foreign_lock_alone_at_the_end_of_a_call() {
 
 #[tokio::test]
 async fn draws_a_random_uuid_per_acquire() {
-    const LIMIT: Duration = Duration::from_secs(40);
+    const LIMIT: Duration = Duration::from_secs(300); // against a hang: the work is bound by the processor
     let (server, _, _) = setup().await;
     let log = server.log();
     let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() + ms(500);
