@@ -1,13 +1,13 @@
 //! Grants and renewals that replicas must acknowledge.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use harness::{Cluster, Mode, Proxy, Sentinels, Server, eventually, redlock_url, run};
 use lock_runtime::{LockError, LockManager, LossCause};
 use redis::AsyncTypedCommands as _;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::support::{
     AT_ONCE, SOON, is_acquire, is_renewal, ms, poll_once, wait_for_waiters, wait_until_absent,
@@ -90,13 +90,34 @@ async fn f75_shares_one_wait_among_grants() {
 }
 
 #[tokio::test]
+async fn sends_no_wait_for_each_dropped_call() {
+    const CALLS: usize = 64;
+    let (master, distant, _replica) = start_distant(ms(20)).await;
+    let locks =
+        LockManager::builder().replicas(1).timeout(SOON).connect(master.url()).await.unwrap();
+    warm_up(&locks).await;
+    let log = master.log();
+    distant.both_ways(Mode::Hold);
+    for n in 0..CALLS {
+        let mut call = locks.lock(format!("k{n}")).into_future();
+        poll_once(Pin::new(&mut call)).await;
+        sleep(ms(1)).await; // the sender's turn
+    }
+    distant.both_ways(Mode::Pass);
+    locks.lock("last").await.unwrap().release().await.unwrap();
+    log.settle().await;
+    let waits = log.count(|entry| entry.is("WAIT"));
+    assert!(waits < CALLS / 4, "{waits}");
+}
+
+#[tokio::test]
 async fn keeps_many_leases_with_a_distant_replica() {
     let (master, _distant, _replica) = start_distant(ms(20)).await;
     let locks =
         LockManager::builder().replicas(1).timeout(SOON).connect(master.url()).await.unwrap();
     let take = async |n: u64| locks.lock(format!("k{n}")).ttl(ms(3_000 + n)).await.unwrap();
     let guards = join_all((0..1_000).map(take)).await;
-    tokio::time::sleep(ms(4_500)).await;
+    sleep(ms(4_500)).await;
     assert_eq!(guards.iter().filter(|guard| guard.is_lost()).count(), 0);
 }
 

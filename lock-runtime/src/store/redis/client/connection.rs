@@ -11,7 +11,7 @@ use tokio::task::unconstrained;
 
 use super::error::{ClientError, Reply};
 use super::replication::Replication;
-use super::state::State;
+use super::state::{ReservedWait, State};
 use super::wire::{Request, Wire};
 use crate::store::remote::sender::{Lane, Sender, Sent};
 use crate::sync::lock;
@@ -56,7 +56,7 @@ impl Connection {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(self.request_all(Lane::Other, commands.cmd_iter().cloned().collect()).await?.reply)
+        Ok(self.request_all(Lane::Other, commands.cmd_iter().cloned().collect(), None).await?.reply)
     }
 
     /// Sends a command in the turn of its lane, and returns its reply.
@@ -90,16 +90,23 @@ impl Connection {
         &self,
         lane: Lane<'_>,
         mut commands: Vec<Cmd>,
+        wait: Option<ReservedWait>,
     ) -> Result<Sent<Vec<Reply>>, ClientError> {
         if self.asking {
             commands =
                 commands.into_iter().flat_map(|command| [redis::cmd("ASKING"), command]).collect();
         }
-        let Sent { at, reply } = self.shared.sender.send(lane, Request::Commands(commands)).await?;
+        let Sent { at, reply } =
+            self.shared.sender.send(lane, Request::Commands(commands, wait)).await?;
         let replies = reply?.into_sequence().map_err(|other| ClientError::unexpected(&other))?;
         let step = if self.asking { 2 } else { 1 }; // without the replies to `ASKING`
         let replies = replies.into_iter().skip(step - 1).step_by(step);
         Ok(Sent { at, reply: replies.map(|reply| self.check(reply)).collect() })
+    }
+
+    /// Reserves the next `WAIT` for one write, so that both are sent together, unless one is pending.
+    pub(super) fn reserve_wait(&self) -> Option<ReservedWait> {
+        self.is_replicated().then(|| ReservedWait::new(&self.shared.state))?
     }
 
     /// Fails for an error reply, and for any reply of a server that is no longer the master.

@@ -45,6 +45,27 @@ pub(super) struct State {
     pub(super) subscribing: SingleFlight<()>,
 }
 
+/// The `WAIT` that is sent together with one write. It travels with the request, because a dropped call does not
+/// stop it. Other calls do not depend on it, because the future of this one may not be polled.
+#[derive(Debug)]
+pub(super) struct ReservedWait(Arc<State>);
+
+impl ReservedWait {
+    /// Returns `None` while another `WAIT` is pending.
+    pub(super) fn new(state: &Arc<State>) -> Option<Self> {
+        let mut unacknowledged = lock(&state.unacknowledged);
+        let is_free = !unacknowledged.is_waiting && !unacknowledged.is_reserved;
+        unacknowledged.is_reserved |= is_free;
+        is_free.then(|| Self(Arc::clone(state)))
+    }
+}
+
+impl Drop for ReservedWait {
+    fn drop(&mut self) {
+        lock(&self.0.unacknowledged).is_reserved = false;
+    }
+}
+
 /// The time since the last reply.
 #[derive(Debug)]
 struct Silence {

@@ -7,7 +7,7 @@ use redis::{Cmd, Pipeline, RedisResult, Value};
 
 use super::error::{ClientError, Kind, Reply};
 use super::script::Script;
-use super::state::State;
+use super::state::{ReservedWait, State};
 use crate::store::remote::sender::Transport;
 
 static DELETE_ALL: Script = Script::new(include_str!("lua/delete_all.lua"));
@@ -17,8 +17,8 @@ pub(super) enum Request {
     Command(Cmd),
     /// A command about a slot that is being moved to this server.
     Asking(Cmd),
-    /// Commands that stay together; their replies form an array.
-    Commands(Vec<Cmd>),
+    /// Commands that stay together; their replies form an array. The last one may be a `WAIT`.
+    Commands(Vec<Cmd>, Option<ReservedWait>),
     /// On a server without shards, one script does all deletions of a batch.
     Delete(Deletion),
 }
@@ -56,7 +56,7 @@ impl Deletion {
 enum Source {
     Next,
     AfterNext,
-    Several(usize),
+    Several(usize, Option<ReservedWait>),
     DeleteAll,
 }
 
@@ -110,7 +110,7 @@ impl Wire {
             let reply = match source {
                 Source::Next => replies.next(),
                 Source::AfterNext => replies.nth(1),
-                Source::Several(count) => {
+                Source::Several(count, _wait) => {
                     Some(Value::Array(replies.by_ref().take(count).collect()))
                 }
                 Source::DeleteAll => deleted.as_mut().map_err(|error| error.clone())?.next(),
@@ -179,10 +179,10 @@ impl Request {
                 pipeline.cmd("ASKING").add_command(command);
                 Source::AfterNext
             }
-            Self::Commands(commands) => {
+            Self::Commands(commands, wait) => {
                 let count = commands.len();
                 commands.into_iter().fold(pipeline, Pipeline::add_command);
-                Source::Several(count)
+                Source::Several(count, wait)
             }
         }
     }

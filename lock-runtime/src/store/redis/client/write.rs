@@ -38,10 +38,11 @@ impl Connection {
     ) -> Result<Written<Vec<Reply>>, ClientError> {
         let replication @ Replication { replicas: wanted, .. } = self.replication();
         let reserved = self.reserve_wait();
-        commands.extend(reserved.is_some().then(|| replication.command()));
-        let Sent { at, mut reply } = self.request_all(lane, commands).await?;
+        let has_wait = reserved.is_some();
+        commands.extend(has_wait.then(|| replication.command()));
+        let Sent { at, mut reply } = self.request_all(lane, commands, reserved).await?;
         let acknowledgement =
-            reserved.map(|_| Acknowledgement { wanted, reply: Some(last(&mut reply)) });
+            has_wait.then(|| Acknowledgement { wanted, reply: Some(last(&mut reply)) });
         Ok(Written { at, reply, acknowledgement })
     }
 
@@ -111,28 +112,6 @@ impl Connection {
                 let _ = sender.send(Acknowledgement { wanted, reply: Some(reply.clone()) });
             }
         }
-    }
-
-    /// Reserves the next `WAIT` for one write, so that both are sent together, unless one is pending.
-    fn reserve_wait(&self) -> Option<ReservedWait> {
-        if self.replication().is_asynchronous() {
-            return None;
-        }
-        let mut unacknowledged = lock(&self.state().unacknowledged);
-        let is_free = !unacknowledged.is_waiting && !unacknowledged.is_reserved;
-        unacknowledged.is_reserved |= is_free;
-        is_free.then(|| ReservedWait(self.clone()))
-    }
-}
-
-/// A `WAIT` that is sent together with one write. Other calls do not depend on it, because the future of this
-/// one may not be polled.
-#[derive(Debug)]
-struct ReservedWait(Connection);
-
-impl Drop for ReservedWait {
-    fn drop(&mut self) {
-        lock(&self.0.state().unacknowledged).is_reserved = false;
     }
 }
 
