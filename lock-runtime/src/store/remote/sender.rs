@@ -37,7 +37,7 @@ use crate::store::BoxFuture;
 use crate::sync::lock;
 
 /// How many requests may wait for one connection. Renewals and releases are accepted beyond that, because the
-/// held locks bound their number.
+/// held locks bound their number, and [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) their age.
 const MAX_QUEUED: usize = 100_000;
 
 /// Carries batches of requests to a server.
@@ -142,9 +142,7 @@ impl<T: Transport> Sender<T> {
                         let at = now();
                         self.shared.progress.note_queued(at);
                         let reply = Box::pin(self.shared.in_time(at, counted, reply)).await;
-                        reply.map_err(
-                            |error| if ticket.withdraw() { error.unsent() } else { error },
-                        )?
+                        reply.map_err(|error| ticket.fail(error))?
                     }
                 };
                 ticket.place = None;
@@ -207,8 +205,7 @@ impl<T: Transport> Shared<T> {
         }
         let (caller, reply) = oneshot::channel();
         let is_first = !state.queue.has(lane.track());
-        let place = state.queue.push(lane, request, caller);
-        let place = (!matches!(lane, Lane::Release | Lane::HandOver)).then_some(place);
+        let place = Some(state.queue.push(lane, request, caller));
         // With a wide margin, because releases may still pass the request.
         let batches_ahead = state.in_flight[lane.track() as usize] + state.queue.len() / T::BATCH;
         let leaves_next = batches_ahead < T::IN_FLIGHT / 10;
@@ -279,6 +276,18 @@ struct Ticket<'a, T: Transport> {
 }
 
 impl<T: Transport> Ticket<'_, T> {
+    /// Ends the wait for a reply, and returns what is known about the request.
+    fn fail(&mut self, error: SendError) -> SendError {
+        if !self.lane.is_release() {
+            return if self.withdraw() { error.unsent() } else { error };
+        }
+        // Callers do not slow down for a minority of Redlock, whose queue would grow without a limit.
+        if matches!(error, SendError::Overdue(_)) {
+            self.withdraw();
+        }
+        error
+    }
+
     /// Takes the request out of the queue, and returns whether it was still there.
     fn withdraw(&mut self) -> bool {
         let entry = self.place.take().and_then(|at| lock(&self.shared.state).queue.remove(at));
@@ -288,7 +297,9 @@ impl<T: Transport> Ticket<'_, T> {
 
 impl<T: Transport> Drop for Ticket<'_, T> {
     fn drop(&mut self) {
-        self.withdraw();
+        if !self.lane.is_release() {
+            self.withdraw();
+        }
     }
 }
 

@@ -36,6 +36,10 @@ impl Lane<'_> {
         if matches!(self, Self::Renewal) { Track::Renewals } else { Track::Common }
     }
 
+    pub(super) fn is_release(self) -> bool {
+        matches!(self, Self::Release | Self::HandOver)
+    }
+
     pub(super) fn may_be_refused(self) -> bool {
         matches!(self, Self::Acquire(_) | Self::Other)
     }

@@ -138,6 +138,14 @@ async fn sends_a_dropped_release_behind_its_acquire() {
     assert_eq!(batches(&sender).concat(), [1, 2, 3]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn forgets_releases_that_are_overdue() {
+    let sender = sender(SLOW);
+    let sent = join_all((0..1_000).map(|n| sender.send(Lane::Release, n))).await;
+    assert!(matches!(sent[999], Err(SendError::Overdue(_))));
+    assert_eq!(lock(&sender.shared.state).queue.len(), 0);
+}
+
 #[test]
 fn keeps_the_order_around_withdrawn_requests() {
     let mut queue = Queue::default();
