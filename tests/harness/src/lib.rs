@@ -15,6 +15,7 @@
 //! - [`locking()`] and [`holding()`] check that a call locks exactly one key.
 //! - [`run()`] runs a Redis command given as one line.
 //! - [`eventually()`] polls a condition.
+//! - [`without_runtime()`] runs a future outside Tokio.
 //!
 //! Nothing here runs on the runtime of the test, so a test may block, drop or pause its runtime.
 //! Every process, server and proxy ends when its value is dropped. Every error is a panic, because
@@ -33,6 +34,7 @@ mod install;
 mod journal;
 mod locking;
 mod network;
+mod no_runtime;
 mod pgbouncer;
 mod port;
 mod postgres;
@@ -56,6 +58,7 @@ pub use eventually::eventually;
 pub use install::{npm, pip};
 pub use locking::{holding, locking, tick};
 pub use network::{Network, Node};
+pub use no_runtime::without_runtime;
 pub use pgbouncer::PgBouncer;
 pub use postgres::Postgres;
 pub use proxy::{Mode, Proxy};

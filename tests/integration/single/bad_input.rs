@@ -2,12 +2,9 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
-use std::thread;
 use std::time::{Duration, Instant};
 
-use harness::{Server, run};
+use harness::{Server, run, without_runtime};
 use lock_runtime::{LockError, LockManager, LockRequest, redis_lock};
 use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
@@ -234,23 +231,6 @@ async fn ends_a_wait_when_its_manager_is_shut_down() {
     locks.shutdown().await;
     assert!(waiter.await.unwrap().is_err());
     wait_until_absent(&mut redis, "k", SOON).await;
-}
-
-/// Runs `future` on a thread without a runtime.
-fn without_runtime<T: Send>(future: impl Future<Output = T> + Send) -> T {
-    let poll = || {
-        let mut future = pin!(future);
-        let mut context = Context::from_waker(Waker::noop());
-        let began = Instant::now();
-        loop {
-            if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
-                return output;
-            }
-            assert!(began.elapsed() < SOON, "the future does not end");
-            thread::sleep(ms(1));
-        }
-    };
-    thread::scope(|scope| scope.spawn(poll).join().expect("a typed error, not a panic"))
 }
 
 #[test]

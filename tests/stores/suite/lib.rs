@@ -208,6 +208,7 @@ macro_rules! suite {
             #[ignore = "nightly: 10,000 calls"]
             nightly_transfers_in_a_large_burst
             takes_or_refuses_odd_keys
+            names_a_missing_runtime
             replaces_a_forgotten_connection
             renews_the_first_lease_after_a_black_hole
             reports_a_loss_over_a_broken_connection

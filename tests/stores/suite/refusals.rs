@@ -1,8 +1,9 @@
-//! Options that a store cannot provide.
+//! Options that a store cannot provide, and calls that it cannot serve.
 
+use harness::without_runtime;
 use lock_runtime::LockError;
 
-use crate::{DAY, Store};
+use crate::{DAY, SOON, Store, token};
 
 /// Each option works, or is among those `refused`, with an error that names it and the store.
 pub async fn refuses_only_what_it_cannot_do(store: &dyn Store, refused: &[&str]) {
@@ -21,4 +22,24 @@ pub async fn refuses_only_what_it_cannot_do(store: &dyn Store, refused: &[&str])
         }
     }
     assert_eq!(locks.holder("refused").await.unwrap(), None);
+}
+
+/// Outside Tokio, each kind of call works or names the cause, and leaves no lock behind.
+pub async fn names_a_missing_runtime(store: &dyn Store) {
+    let (locks, key) = (store.connect().await, "no-runtime");
+    let guard = locks.lock(key).await.unwrap();
+    let results = without_runtime(async {
+        [
+            locks.holder(key).await.map(drop),
+            locks.inspect(key).await.map(drop),
+            locks.list(key).await.map(drop),
+            locks.force_release("no-runtime:free", &token(&guard)).await.map(drop),
+            guard.release().await,
+            locks.lock("no-runtime:next").await.map(drop),
+        ]
+    });
+    for error in results.into_iter().filter_map(Result::err) {
+        assert!(error.to_string().contains("Tokio runtime"), "{error}");
+    }
+    locks.lock_all([key, "no-runtime:next"]).wait(SOON).await.unwrap().release().await.unwrap();
 }

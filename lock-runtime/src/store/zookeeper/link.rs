@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::connection::Connection;
 use super::connector::{Connector, no_connection};
 use super::error::Found;
+use crate::store::remote::current_runtime;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::sender::Lane;
 use crate::store::retry_delay;
@@ -53,6 +54,7 @@ impl Link {
 
     /// Waits for a connection, but no longer than the timeout; `None` if the session has ended.
     pub(super) async fn connection(&self) -> Found<Arc<Connection>> {
+        current_runtime::<RemoteError>()?;
         let mut current = self.connection.clone();
         let open = current.wait_for(|connection| !connection.driver.stop.is_cancelled());
         let open = timeout(self.timeout, open).await.map_err(|_| no_connection())?;

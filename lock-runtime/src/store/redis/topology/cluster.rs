@@ -18,6 +18,7 @@ use crate::store::redis::client::connector::{Connector, Target};
 use crate::store::redis::client::error::{ClientError, Kind};
 use crate::store::redis::client::{Pool, SingleFlight};
 use crate::store::redis::client::{fan_out, handshake, url};
+use crate::store::remote::current_runtime;
 use crate::store::remote::sender::Lane;
 use crate::sync::lock;
 
@@ -65,6 +66,7 @@ impl Cluster {
         };
         let connection = self.connection_to(&known, patience).await;
         if connection.is_err() {
+            current_runtime::<ClientError>()?;
             let _ = timeout(self.config.timeout / 2, self.refresh()).await;
             if let Some(successor) = owner().filter(|owner| *owner != known) {
                 return self.connection_to(&successor, patience).await;
