@@ -80,6 +80,22 @@ async fn counts_grants_refusals_and_losses() {
 }
 
 #[tokio::test]
+async fn counts_duplicates_under_once() {
+    exporter();
+    let locks = LockManager::in_memory();
+    let request = || locks.lock("hook:1").template("hook:<id>").once(SOON * 6);
+    let guard = request().await.unwrap();
+    guard.mark_done();
+    guard.release().await.unwrap();
+    assert!(request().await.unwrap_err().is_done());
+    for outcome in ["granted", "done"] {
+        let labels = format!(r#"lock="hook:<id>",outcome="{outcome}""#);
+        assert_eq!(value("lock_requests_total", &labels), Some(1.0), "{outcome}");
+    }
+    assert_eq!((locks.stats().granted, locks.stats().done), (1, 1));
+}
+
+#[tokio::test]
 async fn many_keys_need_as_many_series_as_one() {
     exporter();
     let locks = LockManager::in_memory();

@@ -35,6 +35,23 @@ async fn records_no_error_status_of_axum() {
 }
 
 #[tokio::test]
+async fn finds_the_status_in_each_tuple_of_axum() {
+    const HEADERS: [(&str, &str); 1] = [("retry-after", "5")];
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok((HEADERS, status)) });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> {
+        Ok((HEADERS, HEADERS, status.into_response()))
+    });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok((HEADERS, (status, "text"))) });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok((status, StatusCode::OK)) });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> {
+        Ok((status.into_response().into_parts().0, "text"))
+    });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> {
+        Ok((status.into_response().map(drop), "text"))
+    });
+}
+
+#[tokio::test]
 async fn records_no_error_status_of_actix() {
     check!(|status: ActixStatus| -> HttpResponse { HttpResponse::new(status) });
     check!(|status: ActixStatus| -> Reply<HttpResponse> { Ok(HttpResponse::new(status)) });

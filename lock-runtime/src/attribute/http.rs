@@ -36,7 +36,8 @@ impl From<&LockError> for ErrorResponse {
 mod axum {
     use std::sync::Arc;
 
-    use axum_core::response::{IntoResponse, Response};
+    use axum_core::response::{IntoResponse, IntoResponseParts, Response};
+    use http::response::Parts;
     use http::{HeaderValue, StatusCode, header};
 
     use super::ErrorResponse;
@@ -109,13 +110,32 @@ mod axum {
         }
     }
 
-    /// Implements [`HasStatus`] for tuples that begin with a status, up to the length that axum accepts.
+    impl HasStatus<StatusCode> for Parts {
+        fn is_error(&self) -> bool {
+            self.status.is_error()
+        }
+    }
+
+    /// Marks the tuples that have their status at the end.
+    #[derive(Debug)]
+    pub enum Last {}
+
+    /// Implements [`HasStatus`] for tuples that begin or end with a status, up to the length that axum accepts.
     macro_rules! tuples {
         () => {};
         ($first:ident $($rest:ident)*) => {
-            impl<$($rest),*> HasStatus<StatusCode> for (StatusCode, $($rest),*) {
+            impl<S: HasStatus<StatusCode>, $($rest),*> HasStatus<StatusCode> for (S, $($rest),*) {
                 fn is_error(&self) -> bool {
                     self.0.is_error()
+                }
+            }
+
+            impl<$first: IntoResponseParts, $($rest: IntoResponseParts,)* S: HasStatus<StatusCode>>
+                HasStatus<Last> for ($first, $($rest,)* S)
+            {
+                fn is_error(&self) -> bool {
+                    let (.., last) = self;
+                    last.is_error()
                 }
             }
             tuples!($($rest)*);
