@@ -57,8 +57,8 @@ impl Options {
         };
         waiting.end(&result);
         let guard = result.map_err(|error| failed(error, now() - started))?;
-        guard.begin(self.lease.as_ref());
         manager.check_open()?; // it may have been shut down in the meantime
+        guard.begin(self.lease.as_ref());
         Ok(guard)
     }
 

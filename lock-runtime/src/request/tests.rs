@@ -2,6 +2,7 @@
 
 use std::future::pending;
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -81,6 +82,33 @@ async fn applies_min_hold_only_if_the_hold_began() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ignores_min_hold_of_a_grant_at_shutdown() {
+    let store = TestStore::new();
+    let (locks, rival) = (store.manager(), store.peer().manager().lock("a").await.unwrap());
+    let mut request = locks.lock("a").min_hold(SECOND * 20).wait(SECOND).into_future();
+    assert!((&mut request).now_or_never().is_none());
+    rival.release().await.unwrap();
+    let ((), refused) = tokio::join!(biased; locks.shutdown(), request);
+    assert!(refused.is_err());
+    store.assert_free("a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shares_one_wait_among_all_keys() {
+    let store = TestStore::new();
+    let (rivals, began) = (store.peer().manager(), Instant::now());
+    let (a, _b) = (rivals.lock("a").await.unwrap(), rivals.lock("b").await.unwrap());
+    let release = async {
+        sleep(SECOND * 3).await;
+        a.release().await.unwrap();
+    };
+    let (busy, ()) = tokio::join!(store.manager().lock_all(["a", "b"]).wait(SECOND * 5), release);
+    assert!(matches!(busy, Err(LockError::Busy { key, .. }) if key.as_str() == "b"));
+    assert_eq!(began.elapsed(), SECOND * 5);
+    store.assert_free("a");
+}
+
+#[tokio::test(start_paused = true)]
 async fn checks_re_entry_for_each_key() {
     let locks = LockManager::in_memory();
     let guard = locks.lock_all(["b", "c"]).await.unwrap();
@@ -123,6 +151,7 @@ async fn writes_the_record_after_an_outage_beyond_the_ttl() {
     store.disconnect();
     drop(guard);
     sleep(SECOND * 60).await;
+    store.assert_not_done("a");
     store.reconnect();
     sleep(SECOND * 2).await;
     store.assert_done("a");
