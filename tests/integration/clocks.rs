@@ -156,6 +156,26 @@ async fn f24_f25_grows_fences_over_all_clock_jumps() {
     assert_growing(&fences);
 }
 
+/// The notes of a hand-over now expire in an hour, like data of the application.
+#[tokio::test]
+async fn keeps_the_queue_when_the_clock_goes_back() {
+    let clock = Clock::new();
+    let server = start(&clock).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    let mut redis = server.connection().await;
+    let mut guard = locks.lock("k").await.unwrap();
+    for ahead in [-HOUR, -2 * HOUR] {
+        let waiting = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+        wait_for_waiters(&mut redis, "k", 1).await;
+        guard.release().await.unwrap();
+        guard = waiting.await.unwrap().unwrap();
+        clock.set(ahead);
+        wait_for_jump(&mut redis, ahead).await;
+    }
+    guard.release().await.unwrap();
+    assert_eq!(count_keys(&mut redis).await, 0);
+}
+
 /// The lock cannot be exclusive all the time, but all waits end, and no fence is given twice.
 #[tokio::test]
 async fn f24_f25_serves_all_waiters_while_the_clock_jumps() {

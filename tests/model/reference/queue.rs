@@ -54,9 +54,10 @@ impl Server {
 
     /// Whether the hash has the entry of the token, or the notes that outlast the entries.
     fn is_own_hash(&self, token: Token) -> bool {
-        let has_notes = self.turns.since.or(self.turns.others).is_some();
-        self.hash_expiry.is_some() && self.entries.contains_key(&token)
-            || has_notes && self.hash_expires_like_a_queue()
+        let Some(expiry) = self.hash_expiry else { return false };
+        let is_note = |time| self.hash_expires_like_a_queue() || expiry <= time + 2 * KEEP_QUEUE;
+        self.entries.contains_key(&token)
+            || self.turns.since.or(self.turns.others).is_some_and(is_note)
     }
 
     /// Whether a waiter has set the expiry of both keys lately.

@@ -24,7 +24,9 @@ local function is_own_hash(waiting, kept_for, token)
   end
   local entry, since, others = unpack(redis.pcall('HMGET', waiting, token, 'since', 'others'))
   local time = since or others or ''
-  return entry or kept_for <= KEEP_QUEUE and #time == 13 and tonumber(time)
+  time = #time == 13 and tonumber(time)
+  -- After the clock has gone back, the notes seem to last longer, but their time lies ahead by as much.
+  return entry or time and (kept_for <= KEEP_QUEUE or select(2, clock()) + kept_for <= time + 2 * KEEP_QUEUE)
 end
 
 -- Removes a token from the queue, and returns whether it was there.
