@@ -60,7 +60,7 @@ impl Locks {
     fn entry(&mut self, key: &Key) -> &mut Lock {
         if self.by_key.len() >= self.sweep_at {
             self.by_key.retain(|_, lock| lock.is_needed());
-            self.sweep_at = self.by_key.len() * 2 + 64;
+            self.sweep_at = self.by_key.len() * 5 / 4 + 64;
         }
         self.by_key.entry(key.clone()).or_default()
     }

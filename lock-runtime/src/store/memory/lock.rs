@@ -128,7 +128,10 @@ impl Lock {
     /// Adds a holder if all limits allow it, and returns whether they do.
     fn admit(&mut self, token: Token, limit: Limit, ttl: Duration) -> bool {
         match self.holders.iter().map(|held| held.limit).min() {
-            None => self.group = (limit != Limit::ONE).then(|| token.of_group()),
+            None => {
+                self.group = (limit != Limit::ONE).then(|| token.of_group());
+                self.holders.reserve_exact(1); // most locks never have a second holder
+            }
             Some(smallest) if limit.admits(self.holders.len(), smallest) => {}
             Some(_) => return false,
         }
