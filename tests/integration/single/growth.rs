@@ -9,7 +9,9 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{FENCES, SOON, count_keys, in_own_process, ms, occupy, process_status, setup};
+use crate::support::{
+    FENCES, SOON, count_keys, in_own_process, is_renewal, ms, occupy, process_status, setup,
+};
 
 #[redis_lock(key = "order:<id>", ttl = "1s", manager = locks)]
 async fn pay(locks: &LockManager, id: usize, how: usize) -> Result<(), LockError> {
@@ -143,8 +145,7 @@ async fn leaks_nothing_after_waits_and_expired_leases() {
     let log = server.log();
     sleep(ms(600)).await; // long enough for a renewal
     log.settle().await;
-    let old = |entry: &harness::Entry| entry.args.iter().any(|arg| arg.starts_with('k'));
-    assert_eq!(log.count(old), 0, "an expired lease was renewed");
+    assert_eq!(log.count(|entry| is_renewal(entry, "500")), 0, "an expired lease was renewed");
     assert_eq!(count_keys(&mut redis).await, 50);
 }
 
