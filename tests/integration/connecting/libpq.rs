@@ -215,6 +215,8 @@ async fn chooses_a_host_as_psql() {
         postgres://postgres@127.0.0.1:{closed}?host={socket}&port={port}
         postgres://postgres@{no_tls}?ssl=true ! does not support TLS
         PGSSLCERT={files}/client.pem postgres://postgres@{no_tls}
+        PGREQUIRESSL=1 postgres://postgres@{no_tls} ! does not support TLS
+        PGREQUIRESSL=1 PGSSLMODE=prefer postgres://postgres@{no_tls}
         PGSSLMODE=require postgres://postgres@{no_tls} ! does not support TLS";
     setup.compare(cases).await;
 }

@@ -58,7 +58,9 @@ impl Url {
             }
         }
         let addresses: Vec<_> = hosts.iter().map(|host| authority(&host.name, host.port)).collect();
-        let database = common.get_dbname().or(common.get_user()).unwrap_or_default();
+        // A login that was encoded as a whole has its password in the name of the user.
+        let user = common.get_user().filter(|user| !user.contains(':'));
+        let database = common.get_dbname().or(user).unwrap_or_default();
         let name = format!("postgres://{}/{database}", addresses.join(","));
         if contains_password(&name) || common.get_user().is_some_and(contains_password) {
             return Err("the host, user or database contains `password=`".to_owned());

@@ -68,6 +68,10 @@ impl UrlOptions {
         let known: Vec<_> = lists.flat_map(|list| list.split(' ')).collect();
         let variable = |(name, variable)| Some((name, env::var(variable).ok()?));
         let mut options: Vec<_> = VARIABLES.into_iter().filter_map(variable).collect();
+        // The predecessor of `PGSSLMODE`, which overrides it.
+        if env::var("PGREQUIRESSL").is_ok_and(|value| value.starts_with('1')) {
+            options.insert(0, ("sslmode", "require".to_owned()));
+        }
         if parts.query.split('&').any(|option| known.contains(&option)) {
             return Err("an option has no `=`".to_owned());
         }
@@ -147,7 +151,14 @@ impl UrlOptions {
         ];
         let trusts_system = self.get("sslrootcert") == Some("system");
         let default = if trusts_system { SslMode::VerifyFull } else { SslMode::Prefer };
-        Ok(self.choice("sslmode", &modes)?.unwrap_or(default))
+        let mode = self.choice("sslmode", &modes)?.unwrap_or(default);
+        if trusts_system && mode < SslMode::Require {
+            let option = Self::label("sslmode");
+            return Err(format!(
+                "{option} is too weak for `sslrootcert=system`; write `verify-full`"
+            ));
+        }
+        Ok(mode)
     }
 
     /// Returns the settings that `tokio-postgres` makes of its options.
