@@ -70,7 +70,7 @@ impl Options {
             #[cfg(feature = "postgres")]
             ("notifications", self.postgres.notifications.is_some(), &["postgres"]),
             #[cfg(feature = "tls")]
-            ("certificates", !self.certificates.is_empty(), &["redis", "postgres", "etcd"]),
+            ("certificates", !self.certificates.is_empty(), &["redis", "postgres", "etcds"]),
             #[cfg(any(
                 feature = "redis",
                 feature = "postgres",
@@ -80,7 +80,7 @@ impl Options {
             (
                 "credentials",
                 self.credentials.is_some(),
-                &["redis", "postgres", "etcd", "zookeeper"],
+                &["redis", "postgres", "etcd", "etcds", "zookeeper"],
             ),
         ];
         for (option, is_set, stores) in options {

@@ -21,12 +21,12 @@ struct Scheme {
 }
 
 impl Scheme {
-    /// The kind of server, whatever the topology and the encryption.
+    /// The kind of server, whatever the topology. etcd counts as two kinds, because only `etcds` reads certificates.
     fn family(&self) -> &'static str {
         match self.feature {
-            "" => self.name,
+            "" | "etcd-tls" => self.name,
             "tls" => "redis",
-            feature => feature.trim_end_matches("-tls"),
+            feature => feature,
         }
     }
 }

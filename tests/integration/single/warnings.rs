@@ -1,6 +1,6 @@
 //! What the log and the errors say about mistakes of the application, and about odd text.
 
-use harness::Server;
+use harness::{Certificates, Server};
 use lock_runtime::{Fence, LockManager};
 use redis::AsyncTypedCommands as _;
 use tracing::Level;
@@ -65,6 +65,12 @@ async fn warns_about_ignored_options() {
     for store in ["etcd", "zookeeper"] {
         assert_eq!(ignored_by(store), ["replicas", "fence_floor", "notifications"]);
     }
+
+    let builder = LockManager::builder().root_certificates(Certificates::generate().root());
+    for scheme in ["etcds", "etcd"] {
+        builder.clone().connect_lazy(format!("{scheme}://localhost")).unwrap();
+    }
+    assert_eq!(ignored_by("etcd")[3..], ["certificates"]);
 }
 
 #[test]
