@@ -91,7 +91,7 @@ pub async fn hold(transaction: &Transaction<'_>, lease: &Lease) -> Result<(), Lo
 }
 
 /// Does what [`hold`] does, in a `&mut sqlx::Transaction<'_, Postgres>`. As a macro, it uses the application's own
-/// version of sqlx, 0.8 or 0.9.
+/// version of sqlx, 0.8.6 or later. Earlier ones leave a prepared statement on the server at each call.
 ///
 /// ```ignore
 /// let mut transaction = pool.begin().await?;
