@@ -2,12 +2,15 @@
 
 mod support;
 
+use std::fs;
 use std::time::Duration;
 
-use harness::{Mode, Proxy, Server, run};
+use harness::{Mode, Postgres, Proxy, Server, run};
 use lock_runtime::LockManager;
 use stores::{Backend, backends};
 use support::{LIMIT, lockctl, lockctl_at, output};
+
+const RUN_PATIENTLY: &[&str] = &["run", "--key", "k", "--wait", "forever", "--", "true"];
 
 async fn exits_with(code: i32, url: &str, args: &[&str]) -> Vec<String> {
     let process = lockctl_at(url, args);
@@ -49,6 +52,7 @@ async fn connects_with_certificates() {
     for url in [redis.url(), etcd.url()] {
         exits_with(0, &url, &[&ca, "run", &cert, &key, "--key", "k", "--", "true"]).await;
         exits_with(69, &url, &["list", &ca]).await;
+        exits_with(69, &url, RUN_PATIENTLY).await; // an unknown authority is no outage
     }
     exits_with(64, &redis.url(), &["list", &ca, &cert]).await;
     let lines = exits_with(64, &redis.url(), &["list", "--tls-ca", "missing.pem"]).await;
@@ -93,7 +97,7 @@ async fn applies_the_timeout_for_connecting() {
 async fn waits_for_the_first_connection() {
     let mut redis = Server::start().await;
     redis.kill();
-    let waiter = lockctl(&redis, &["run", "--key", "k", "--wait", "forever", "--", "true"]);
+    let waiter = lockctl(&redis, RUN_PATIENTLY);
     waiter.line_matching("connect failed", LIMIT).await;
     redis.restart().await;
     assert!(waiter.exited(LIMIT).await.success(), "{:?}", waiter.lines());
@@ -102,8 +106,25 @@ async fn waits_for_the_first_connection() {
 #[tokio::test]
 async fn does_not_wait_for_a_password() {
     let redis = Server::builder().password("right").start().await;
-    let run = ["run", "--key", "k", "--wait", "forever", "--", "true"];
-    exits_with(69, &redis.url_as("default", "wrong"), &run).await;
+    exits_with(69, &redis.url_as("default", "wrong"), RUN_PATIENTLY).await;
+}
+
+#[tokio::test]
+async fn does_not_wait_for_what_postgres_demands() {
+    let mut postgres = Postgres::start().await;
+    let rules = "host all app all scram-sha-256\nhost all all all trust\nlocal all all trust\n";
+    fs::write(postgres.dir().join("data/pg_hba.conf"), rules).unwrap();
+    postgres.restart().await;
+    let address = postgres.addr();
+    for (url, cause) in [
+        (format!("postgres://app@{address}/postgres"), "password missing"),
+        (format!("postgres://postgres@{address}?channel_binding=require"), "channel binding"),
+        #[cfg(feature = "tls")]
+        (format!("postgres://postgres@{address}?sslmode=require"), "does not support TLS"),
+    ] {
+        let lines = exits_with(69, &url, RUN_PATIENTLY).await;
+        assert!(lines.concat().contains(cause), "{lines:?}");
+    }
 }
 
 #[tokio::test]
@@ -137,4 +158,9 @@ async fn limits_connecting_by_the_wait() {
     redis.pause();
     let run = ["run", "--connect-timeout", "5m", "--key", "k", "--wait", "1s", "--", "true"];
     exits_with(69, &redis.url(), &run).await;
+
+    // A server that is paused speaks no protocol.
+    let url = format!("postgres://app@{}?connect_timeout=300", redis.addr());
+    let run = ["run", "--timeout", "50ms", "--key", "k", "--wait", "1s", "--", "true"];
+    exits_with(69, &url, &run).await;
 }

@@ -44,6 +44,16 @@ pub(crate) trait SharedError: Clone + Send + Sync + 'static {
     fn refused(message: String) -> Self;
 }
 
+/// Whether the text of an error says that one side of a TLS handshake rejects the certificate of the other. The
+/// clients pass on no more of rustls' error than its text.
+#[cfg(any(feature = "redis", feature = "postgres", feature = "etcd"))]
+pub(crate) fn rejects_certificate(text: &str) -> bool {
+    let alert = text.split_once("received fatal alert: ").map_or("", |(_, alert)| alert);
+    text.contains("invalid peer certificate")
+        || alert.contains("Certificate")
+        || alert.starts_with("UnknownCA")
+}
+
 /// Host and port, as in a URL.
 pub(crate) fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }

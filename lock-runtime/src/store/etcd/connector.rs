@@ -19,7 +19,7 @@ use crate::store::remote::credentials::Credentials;
 use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::patience::Patience;
 use crate::store::remote::pool::Connect;
-use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority};
+use crate::store::remote::{KEEP_ALIVE, SharedError as _, authority, rejects_certificate};
 
 const SHORTEST_PING_INTERVAL: Duration = Duration::from_secs(6);
 
@@ -75,9 +75,13 @@ impl Connector {
     ) -> Result<Arc<Client>, RemoteError> {
         let began = now();
         let mut grpc = Grpc::new(member.connect().await.map_err(|error| {
+            let cause = deepest(&error);
+            if rejects_certificate(&cause) {
+                return RemoteError::refused(cause);
+            }
             let silence =
                 (now() - began >= self.timeout).then(|| timed_out("no connection") + ": ");
-            RemoteError::not_executed(silence.unwrap_or_default() + &deepest(&error))
+            RemoteError::not_executed(silence.unwrap_or_default() + &cause)
         })?);
         patience.restart();
         if let Some(login) = login {

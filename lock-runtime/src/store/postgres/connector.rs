@@ -18,10 +18,10 @@ use super::url::{SslMode, Url, is_tcp};
 use crate::clock::timed_out;
 use crate::store::options::Options;
 use crate::store::remote::credentials::Credentials;
-use crate::store::remote::error::RemoteError;
+use crate::store::remote::error::{Kind, RemoteError};
 use crate::store::remote::patience::Patience;
 use crate::store::remote::pool::Connect;
-use crate::store::remote::{KEEP_ALIVE, SharedError as _};
+use crate::store::remote::{KEEP_ALIVE, SharedError as _, rejects_certificate};
 use crate::token::connection_name;
 
 /// A client, and the connection that its caller has to drive.
@@ -191,6 +191,8 @@ fn not_sent(error: RemoteError) -> RemoteError {
 /// Explains why there is no connection.
 fn not_connected(error: &tokio_postgres::Error) -> RemoteError {
     const UNTRUSTED: [&str; 3] = ["UnknownIssuer", "BadSignature", "CaUsedAsEndEntity"];
+    const MISMATCHES: [&str; 3] =
+        ["password missing", "does not support TLS", "did not use channel binding"];
     let error = not_sent(explain(error));
     let text = error.to_string();
     let advice = if text == "connection timed out" {
@@ -202,7 +204,9 @@ fn not_connected(error: &tokio_postgres::Error) -> RemoteError {
     } else {
         ""
     };
-    RemoteError::new(error.kind, text + advice)
+    let is_final =
+        rejects_certificate(&text) || MISMATCHES.iter().any(|cause| text.contains(cause));
+    RemoteError::new(if is_final { Kind::Refused } else { error.kind }, text + advice)
 }
 
 #[cfg(feature = "postgres-tls")]
@@ -235,6 +239,7 @@ mod tests {
             ("postgresql://app@a:1,[::1]:2/shop?connect_timeout=3", "postgres://a:1,[::1]:2/shop"),
             ("postgres://app@srv:p@s3cret@db/shop", "postgres://db:5432/shop"),
             ("postgres://app@db", "postgres://db:5432/app"),
+            ("postgres://app%3As3cret@db", "postgres://db:5432/"),
             ("postgres://a:1/shop?host=b&port=2&host=c&port=3", "postgres://a:1,b:2,c:3/shop"),
         ] {
             assert_eq!(open(url).unwrap().name(), name);
@@ -266,6 +271,7 @@ mod tests {
             ("postgres://db?password=a&s3cret", "unknown option"),
             ("postgres://db&password=s3cret", "contains `password=`"),
             ("postgres://db?sslmode", "has no `=`"),
+            ("postgres://db?sslrootcert=system&sslmode=prefer", "write `verify-full`"),
             ("postgres://a,b?port=1,2,3", "one for each host"),
         ] {
             let error = open(url).unwrap_err();
