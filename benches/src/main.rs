@@ -15,6 +15,7 @@ mod rounds;
 mod scenarios;
 mod setup;
 mod stats;
+mod tables;
 mod versions;
 mod worker;
 

@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Result, anyhow};
 use plotters::prelude::*;
 
-use crate::report::label;
 use crate::rounds::Section;
 use crate::stats::median;
+use crate::tables::label;
 
 /// Draws the plot, unless no value can be shown.
 pub(crate) fn draw(path: &Path, section: &Section) -> Result<()> {

@@ -17,26 +17,27 @@ pub(crate) struct Metric {
     pub(crate) unit: &'static str,
     /// Whether the metric is also shown as a multiple of the baselines.
     pub(crate) ratio: bool,
-    pub(crate) more_is_better: bool,
+    /// Whether the metric only helps to explain the others, and a brief report may omit it.
+    pub(crate) is_detail: bool,
     /// The value of a row: the median or the mean of its rounds.
     pub(crate) average: fn(&[f64]) -> f64,
 }
 
 impl Metric {
     pub(crate) const fn plain(name: &'static str, unit: &'static str) -> Self {
-        Self { name, unit, ratio: false, more_is_better: false, average: median }
+        Self { name, unit, ratio: false, is_detail: false, average: median }
     }
 
     pub(crate) const fn ratio(name: &'static str, unit: &'static str) -> Self {
-        Self { name, unit, ratio: true, more_is_better: false, average: median }
+        Self { name, unit, ratio: true, is_detail: false, average: median }
     }
 
-    pub(crate) const fn rate(name: &'static str, unit: &'static str) -> Self {
-        Self { more_is_better: true, ..Self::ratio(name, unit) }
+    pub(crate) const fn detail(name: &'static str, unit: &'static str) -> Self {
+        Self { is_detail: true, ..Self::mean(name, unit) }
     }
 
     pub(crate) const fn mean(name: &'static str, unit: &'static str) -> Self {
-        Self { name, unit, ratio: false, more_is_better: false, average: mean }
+        Self { name, unit, ratio: false, is_detail: false, average: mean }
     }
 }
 

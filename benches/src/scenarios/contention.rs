@@ -18,7 +18,7 @@ use crate::worker::Worker;
 const KEY: &str = "account";
 
 const METRICS: &[Metric] = &[
-    Metric::rate("acquisitions", "1/s"),
+    Metric::ratio("acquisitions", "1/s"),
     Metric::plain("server CPU per acquisition", "µs"),
     Metric::plain("most / fewest per task", ""),
     Metric::plain("wait p50", "ms"),

@@ -20,10 +20,10 @@ use crate::stats::{float, median};
 use crate::worker::{Clock, Worker};
 
 const LATENCY: &[Metric] = &[Metric::ratio("p50", "µs"), CLIENT_CPU, SERVER_CPU, READS];
-const THROUGHPUT: &[Metric] = &[Metric::rate("pairs", "1/s"), CLIENT_CPU, SERVER_CPU, READS];
-const CLIENT_CPU: Metric = Metric::mean("client CPU per pair", "µs");
-const SERVER_CPU: Metric = Metric::mean("server CPU per pair", "µs");
-const READS: Metric = Metric::mean("socket reads of the server per pair", "");
+const THROUGHPUT: &[Metric] = &[Metric::ratio("pairs", "1/s"), CLIENT_CPU, SERVER_CPU, READS];
+const CLIENT_CPU: Metric = Metric::detail("client CPU per pair", "µs");
+const SERVER_CPU: Metric = Metric::detail("server CPU per pair", "µs");
+const READS: Metric = Metric::detail("socket reads of the server per pair", "");
 
 const DESCRIPTION: &str = "Each task takes and releases free locks of its own, with an empty body.";
 
