@@ -279,6 +279,33 @@ mod tests {
     }
 
     #[test]
+    fn renews_at_the_beginning_of_a_hold_only_if_needed() {
+        let ttl = MS * 1_000;
+        for (renew, max_hold, waited, expected) in [
+            (true, Some(MS * 200), Duration::ZERO, Action::Renew),
+            (false, Some(MS * 200), Duration::ZERO, Action::Nothing),
+            (false, None, Duration::ZERO, Action::Nothing),
+            (false, None, MS, Action::Renew),
+        ] {
+            let (mut lease, granted) = lease(terms(ttl));
+            lease.begin_hold(Terms { renew, max_hold, ..terms(ttl) }, granted + waited);
+            assert_eq!(lease.step(Event::Gather { part: 1 }, granted + waited), expected);
+        }
+    }
+
+    #[test]
+    fn ends_renewals_once_the_last_ttl_is_covered() {
+        let (mut lease, granted) = lease(terms(MS * 1_000));
+        let began = granted + MS * 600;
+        lease.begin_hold(Terms { renew: false, ..terms(MS * 1_000) }, began);
+        for sent in [granted + MS * 599, began] {
+            assert_eq!(lease.step(Event::Gather { part: 1 }, began), Action::Renew);
+            lease.step(Event::Renewed { sent }, began);
+        }
+        assert_eq!(lease.step(Event::Gather { part: 1 }, began), Action::Nothing);
+    }
+
+    #[test]
     fn counts_from_the_request_with_a_margin() {
         let (lease, sent) = lease(terms(MS * 30_000));
         assert_eq!(lease.deadline() - sent, MS * (30_000 - 300 - 2 - 1_500));
