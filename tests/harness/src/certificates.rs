@@ -30,8 +30,8 @@ impl Certificates {
         let certificates = Self(Arc::new(folder));
         let authority = "req -x509 -subj /CN=test-ca -days 2 -out ca.pem -keyout ca.key";
         let made = certificates.run(&format!("{authority} {KEY}"))
-            && certificates.sign("server", 2)
-            && certificates.sign("client", 2);
+            && certificates.sign("server", "-days 2")
+            && certificates.sign("client", "-days 2");
         assert!(made, "cannot generate certificates: is `openssl` installed?");
         certificates
     }
@@ -42,22 +42,26 @@ impl Certificates {
     ///
     /// If that fails.
     pub fn renew(&self) {
-        assert!(self.sign("server", 2), "cannot generate another certificate");
+        assert!(self.sign("server", "-days 2"), "cannot generate another certificate");
     }
 
-    /// Replaces the certificate for servers by one that expired a day ago.
+    /// Replaces the certificate for servers by one that has expired.
     ///
     /// # Panics
     ///
     /// If that fails.
     pub fn expire(&self) {
-        assert!(self.sign("server", -1), "cannot generate another certificate");
+        // Newer versions of OpenSSL refuse the first form, and older ones lack the second.
+        let past = ["-days -1", "-not_before 20200101000000Z -not_after 20200102000000Z"];
+        assert!(
+            past.iter().any(|period| self.sign("server", period)),
+            "cannot generate another certificate"
+        );
     }
 
-    fn sign(&self, name: &str, days: i32) -> bool {
+    fn sign(&self, name: &str, period: &str) -> bool {
         let csr = format!("{name}.csr");
-        let signed =
-            format!("-CA ca.pem -CAkey ca.key -CAcreateserial -days {days} -extfile names");
+        let signed = format!("-CA ca.pem -CAkey ca.key -CAcreateserial {period} -extfile names");
         self.run(&format!("req -subj /CN={name} -out {csr} -keyout {name}.key {KEY}"))
             && self.run(&format!("x509 -req -in {csr} {signed} -out {name}.pem"))
     }
