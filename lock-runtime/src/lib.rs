@@ -18,7 +18,17 @@
 //! # }
 //! ```
 
+// Which helpers are used depends on the stores that are compiled in. A gate on each helper would bury the code, so
+// only modules have gates, and the build with all features reports the code that is really dead.
+#![cfg_attr(
+    not(all(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper")),
+    allow(dead_code, reason = "another feature uses it")
+)]
+
 mod attribute;
+mod backend;
+mod backoff;
+mod builder;
 mod clock;
 mod error;
 pub mod fence;
@@ -47,21 +57,21 @@ pub use attribute::private as __private;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::jitter::Jitter;
-    pub use crate::store::redis::reply::{Acquisition, NodeEpoch};
+    pub use crate::backend::redis::reply::{Acquisition, NodeEpoch};
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-    pub use crate::store::sessions::blockers::Blockers;
+    pub use crate::backend::sessions::blockers::Blockers;
+    pub use crate::jitter::Jitter;
 
     /// Reads the reply of a script that acquires a lock.
     pub fn read_acquisition(reply: &redis::Value) -> Result<Acquisition, crate::store::StoreError> {
-        Ok(Acquisition::read(reply)?)
+        Acquisition::read(reply)
     }
 
     /// Reads the reply of a script that releases or confirms a lock.
     pub fn read_owned(
         reply: &redis::Value,
     ) -> Result<crate::store::Owned, crate::store::StoreError> {
-        Ok(crate::store::redis::reply::owned(reply)?)
+        crate::backend::redis::reply::owned(reply)
     }
 
     /// Fails if a value of the key's template was invalid.
@@ -74,16 +84,16 @@ pub mod internals {
         pub use crate::lease::terms::{Terms, validity};
     }
     pub mod quorum {
-        pub use crate::store::redis::redlock::quorum::{Action, Event, Round, quorum};
+        pub use crate::backend::redis::redlock::quorum::{Action, Event, Round, quorum};
     }
     pub mod scripts {
-        pub use crate::store::redis::leases::RENEW;
-        pub use crate::store::redis::queue::lua::{
+        pub use crate::backend::redis::leases::RENEW;
+        pub use crate::backend::redis::queue::lua::{
             ACQUIRE, GROUP_ACQUIRE, GROUP_RELEASE, GROUP_RENEW, GROUP_UNLOCK, RELEASE, UNLOCK,
         };
     }
     pub mod waiter {
-        pub use crate::store::waiter::{Message, Queued, WaitTerms, Waiter};
+        pub use crate::backend::waiter::{Message, Queued, WaitTerms, Waiter};
     }
 }
 
@@ -91,13 +101,13 @@ pub mod internals {
 pub use lock_macros::redis_lock;
 
 pub use attribute::outcome::Outcome;
+pub use builder::{Builder, Endpoint};
 pub use error::{LockError, LossCause, Step};
 pub use fence::Fence;
 pub use guard::LockGuard;
 pub use key::{Key, hide_keys};
 pub use lease::Lease;
 pub use manager::LockManager;
-pub use manager::builder::{Builder, Endpoint};
 pub use manager::inspect::Inspection;
 pub use meter::Stats;
 pub use request::LockRequest;

@@ -1,7 +1,6 @@
 //! [`LockManager`]: one store, and what the requests for its locks share.
 
 mod activity;
-pub(crate) mod builder;
 pub(crate) mod inspect;
 mod installed;
 mod shutdown;

@@ -60,7 +60,7 @@ use crate::store::{Limit, StoreError};
 
 /// The SQL that creates or upgrades the schema `lock_runtime`, with the tables and functions that keep the locks. It
 /// can run at any time, also while locks are held, and leaves a later version alone.
-pub const SCHEMA: &str = crate::store::postgres::SCHEMA;
+pub const SCHEMA: &str = crate::backend::postgres::SCHEMA;
 
 /// The statement of [`hold`], with the key and the token of the lease as parameters.
 pub const HOLD: &str = "SELECT lock_runtime.hold($1, $2)";

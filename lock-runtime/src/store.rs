@@ -1,28 +1,13 @@
 //! [`Store`]: the trait of the backends that keep locks.
 
 mod claim;
-#[cfg(feature = "etcd")]
-pub(crate) mod etcd;
 pub(crate) mod footprint;
 mod holder;
 mod limit;
 pub(crate) mod memory;
-pub(crate) mod options;
-#[cfg(feature = "postgres")]
-pub(crate) mod postgres;
-#[cfg(feature = "redis")]
-pub(crate) mod redis;
+pub(crate) mod once_more;
 mod release;
-#[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
-pub(crate) mod remote;
 pub(crate) mod retry;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-pub(crate) mod sessions;
-pub(crate) mod url;
-#[cfg(any(feature = "redis", feature = "postgres"))]
-pub(crate) mod waiter;
-#[cfg(feature = "zookeeper")]
-mod zookeeper;
 
 use std::fmt;
 use std::future::{Future, ready};
@@ -31,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::claim::{Acquired, Claim};
-pub(crate) use self::claim::{RETRY_DELAY, retry_delay};
 pub use self::holder::Holder;
 pub use self::limit::Limit;
 pub use self::release::{Release, Standing};

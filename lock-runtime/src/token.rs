@@ -99,14 +99,12 @@ impl fmt::Debug for Token {
 }
 
 /// The name of the connections of the process that made a token, or `None` if the text is not a token.
-#[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) fn connection_name_of(token: &str) -> Option<String> {
     Token::parse(token)?;
     Some(format!("lock-runtime:{}", &token[..2 * PROCESS]))
 }
 
 /// The name of this process's connections: `lock-runtime:<process>`.
-#[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) fn connection_name() -> String {
     let mut digits = [0; 2 * PROCESS];
     write_hex(&mut digits, &process(process::id()));
@@ -116,7 +114,6 @@ pub(crate) fn connection_name() -> String {
 /// This process as operators know it: `<pid>@<host>`. Its characters are safe in `CLIENT LIST` and in an SQL comment.
 ///
 /// It is no part of the name of a connection, because other versions look for that name as a whole.
-#[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) fn process_label() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
         .or_else(|_| std::env::var("HOSTNAME"))
@@ -147,7 +144,7 @@ fn write_hex(digits: &mut [u8], bytes: &[u8]) {
     }
 }
 
-#[cfg(all(test, feature = "redis"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

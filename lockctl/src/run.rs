@@ -41,7 +41,7 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
     let (wait, mut signals) = (Wait::start(options.wait), Signals::new()?);
     let connect = async || {
         let mut builder = builder.clone();
-        if !options.wait.is_zero() && wait.left() < store.connect_timeout() {
+        if !options.wait.is_zero() && wait.left() < builder.connect_timeout_for(url) {
             builder = builder.connect_timeout(wait.left());
         }
         builder.connect(url).await

@@ -52,17 +52,6 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// How long connecting may take.
-    #[cfg(target_os = "linux")]
-    pub(crate) fn connect_timeout(&self) -> Duration {
-        let timeout = self.timeout.unwrap_or(Duration::from_secs(1));
-        let options = self.url.iter().flat_map(|url| url.split(['?', '&', '"', '\'']));
-        let mut in_url = options.filter_map(|option| option.strip_prefix("connect_timeout="));
-        let in_url = in_url.next_back().and_then(|seconds| seconds.trim().parse().ok());
-        let in_url = in_url.filter(|seconds| *seconds > 0).map(Duration::from_secs);
-        self.connect_timeout.or(in_url).unwrap_or(timeout.saturating_mul(10))
-    }
-
     pub(crate) fn url(&self) -> Result<&str, Usage> {
         match &self.url {
             None => Err(Usage::new("there is no store; set `--url` or LOCK_URL")),

@@ -1,15 +1,28 @@
-//! [`StoreError`]: why a store did not carry out a request.
+//! [`StoreError`]: why a store did not carry out a request. Every store reports its failures with this one type.
+//!
+//! An error has three parts, each for another reader:
+//!
+//! - The **variant** is for the core. It says whether the request may have run, and whether a retry can help.
+//! - The **typed cause** is for the backend that created the error, such as "the slot has moved to this node". The
+//!   backend attaches it where it reads the server's reply, and looks it up where it decides what to do.
+//! - The **message** is for people. Code never searches it, so it can be reworded without changing behaviour.
 
+use std::any::Any;
 use std::error::Error;
 use std::fmt;
+use std::sync::Arc;
 
 use crate::clock::timed_out;
 use crate::text::printable;
 
-/// How many characters of a message are shown.
+/// How many characters of a message are shown. A server may quote a whole command in its reply.
 const MAX_MESSAGE: usize = 2000;
 
 /// Why a store did not carry out a request.
+///
+/// The variant decides what the manager does next, so a store has to choose it with care. If it is not certain that
+/// the request was never executed, the variant is [`Disconnected`](Self::Disconnected) or
+/// [`Unknown`](Self::Unknown). Otherwise, a lock that the request has taken stays held until its ttl is over.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StoreError {
@@ -24,36 +37,163 @@ pub enum StoreError {
     Unknown(Box<dyn Error + Send + Sync>),
 }
 
-impl StoreError {
-    /// The error of a request whose reply did not arrive in time.
-    pub(crate) fn no_reply() -> Self {
-        Self::Unknown(timed_out("no reply").into())
-    }
+/// The constructor of a variant, such as `StoreError::Refused`.
+pub(crate) type Variant = fn(Box<dyn Error + Send + Sync>) -> StoreError;
 
+/// The typed cause of an error that means "the server has not replied in time".
+struct TimedOut;
+
+impl StoreError {
     /// Whether the request may have been executed, or may still be.
     #[must_use]
     pub fn may_have_run(&self) -> bool {
         matches!(self, Self::Disconnected(_) | Self::Unknown(_))
     }
 
-    fn inner(&self) -> &(dyn Error + 'static) {
-        let (Self::Refused(inner)
-        | Self::NotExecuted(inner)
-        | Self::Disconnected(inner)
-        | Self::Unknown(inner)) = self;
-        &**inner
+    pub(crate) fn new(variant: Variant, message: impl Into<String>) -> Self {
+        variant(Box::new(Details { message: message.into(), cause: None }))
+    }
+
+    pub(crate) fn refused(message: impl Into<String>) -> Self {
+        Self::new(Self::Refused, message)
+    }
+
+    pub(crate) fn not_executed(message: impl Into<String>) -> Self {
+        Self::new(Self::NotExecuted, message)
+    }
+
+    pub(crate) fn disconnected(message: impl Into<String>) -> Self {
+        Self::new(Self::Disconnected, message)
+    }
+
+    pub(crate) fn unknown(message: impl Into<String>) -> Self {
+        Self::new(Self::Unknown, message)
+    }
+
+    /// Returns the error of a request that was sent, and whose reply did not arrive in time.
+    pub(crate) fn no_reply() -> Self {
+        Self::unknown(timed_out("no reply")).with_cause(TimedOut)
+    }
+
+    /// Returns the error of a request that was never sent, because connecting took too long.
+    pub(crate) fn no_connection() -> Self {
+        Self::not_executed(timed_out("no connection")).with_cause(TimedOut)
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        matches!(self, Self::Refused(_))
+    }
+
+    pub(crate) fn is_disconnected(&self) -> bool {
+        matches!(self, Self::Disconnected(_))
+    }
+
+    /// Whether a server has not replied in time. Such a server may only be slow, like a database that wakes up.
+    pub(crate) fn is_timeout(&self) -> bool {
+        self.find_cause::<TimedOut>().is_some()
+    }
+
+    /// Returns the typed cause, if the error has one of this type.
+    pub(crate) fn find_cause<C: Any>(&self) -> Option<&C> {
+        self.parts().1.downcast_ref::<Details>()?.cause.as_ref()?.downcast_ref()
+    }
+
+    /// Attaches a typed cause, in place of any earlier one.
+    pub(crate) fn with_cause(self, cause: impl Any + Send + Sync) -> Self {
+        self.parts().0(Box::new(Details { cause: Some(Arc::new(cause)), ..self.details() }))
+    }
+
+    /// Marks the error as a [timeout](Self::is_timeout) if the condition holds. For an error that sums up others.
+    pub(crate) fn timeout_if(self, is_timeout: bool) -> Self {
+        if is_timeout { self.with_cause(TimedOut) } else { self }
+    }
+
+    /// Changes the variant, and keeps the message and the cause.
+    pub(crate) fn with_variant(self, variant: Variant) -> Self {
+        variant(Box::new(self.details()))
+    }
+
+    /// Changes the message, and keeps the variant and the cause.
+    pub(crate) fn map_message(self, change: impl FnOnce(String) -> String) -> Self {
+        let Details { message, cause } = self.details();
+        self.parts().0(Box::new(Details { message: change(message), cause }))
+    }
+
+    fn parts(&self) -> (Variant, &(dyn Error + 'static)) {
+        match self {
+            Self::Refused(inner) => (Self::Refused, &**inner),
+            Self::NotExecuted(inner) => (Self::NotExecuted, &**inner),
+            Self::Disconnected(inner) => (Self::Disconnected, &**inner),
+            Self::Unknown(inner) => (Self::Unknown, &**inner),
+        }
+    }
+
+    fn details(&self) -> Details {
+        let inner = self.parts().1;
+        let details = inner.downcast_ref::<Details>().cloned();
+        details.unwrap_or_else(|| Details { message: inner.to_string(), cause: None })
     }
 }
 
-/// Writes the cause on one line, because a server may quote a key in it.
+/// Copies the variant and the message, so that one failed batch can be reported for each of its requests. The copy
+/// has no [`source`](Error::source).
+impl Clone for StoreError {
+    fn clone(&self) -> Self {
+        self.parts().0(Box::new(self.details()))
+    }
+}
+
+/// Writes the message on one line, because a server may quote a key with a line break in it.
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        printable(&self.inner().to_string(), MAX_MESSAGE).fmt(f)
+        printable(&self.parts().1.to_string(), MAX_MESSAGE).fmt(f)
     }
 }
 
 impl Error for StoreError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        self.inner().source()
+        self.parts().1.source()
+    }
+}
+
+/// What the built-in stores put into a variant.
+#[derive(Clone, thiserror::Error)]
+#[error("{message}")]
+struct Details {
+    message: String,
+    cause: Option<Arc<dyn Any + Send + Sync>>,
+}
+
+impl fmt::Debug for Details {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.message.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn keeps_the_cause_through_changes_and_copies() {
+        let error = StoreError::no_reply().map_message(|text| format!("a:6379: {text}"));
+        let error = error.with_variant(StoreError::NotExecuted).clone();
+        assert!(error.is_timeout() && !error.may_have_run());
+        assert_eq!(error.to_string(), "a:6379: no reply in time");
+    }
+
+    #[test]
+    fn takes_no_message_for_a_timeout() {
+        assert!(!StoreError::unknown("no reply in time").is_timeout());
+    }
+
+    #[test]
+    fn copies_the_error_of_a_custom_store() {
+        let error = StoreError::Refused(io::Error::other("disk is read-only").into());
+        let copy = error.clone();
+        assert!(copy.is_refused());
+        assert_eq!(copy.to_string(), error.to_string());
     }
 }

@@ -10,7 +10,7 @@ use super::LockGuard;
 use crate::clock::runtime_with_timers;
 use crate::error::{LockError, LossCause, Step};
 use crate::lease::release::ReleaseJob;
-use crate::store::retry;
+use crate::store::once_more;
 
 impl LockGuard {
     /// Releases the lock, and reports whether it was held until now.
@@ -39,7 +39,9 @@ impl LockGuard {
     /// The lease is renewed until the record is written, so that a duplicate finds either the lock or the record.
     async fn record_and_release(&mut self, keep: Duration) -> Result<(), LockError> {
         let (held, key) = (self.check_held(), self.key());
-        if let Err(source) = retry::once_more(|| self.manager.store().set_record(key, keep)).await {
+        if let Err(source) =
+            once_more::once_more(|| self.manager.store().set_record(key, keep)).await
+        {
             self.lease.report_failed_release(&source, &self.manager.store_name());
             return held.and(Err(self.manager.unavailable(
                 Some(key.clone()),
@@ -69,7 +71,7 @@ impl LockGuard {
         if self.lease.renewal_in_flight() && runtime_with_timers().is_ok() {
             let _ = Box::pin(timeout(self.manager.timeout(), self.lease.renewals_finished())).await;
         }
-        let released = retry::release(self.manager.store(), &self.lease.release()).await;
+        let released = once_more::release(self.manager.store(), &self.lease.release()).await;
         self.manager.watchdog().forget(&self.lease);
         match released {
             Ok(Some(false)) if !self.lease.is_overdue() => {
@@ -81,7 +83,7 @@ impl LockGuard {
                 self.release_on_drop = false;
                 self.lease.report_unconfirmed_release();
                 let key = Some(self.key().clone());
-                Err(self.manager.unavailable(key, Step::Release, retry::unconfirmed()))
+                Err(self.manager.unavailable(key, Step::Release, once_more::unconfirmed()))
             }
             // A key that expired while the release was in flight counts as released: the holder
             // finished in time.

@@ -6,12 +6,13 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 
 use super::shared::SharedLease;
+use crate::backoff::Backoff;
 use crate::clock::now;
-use crate::store::retry::once_more;
+use crate::store::once_more::once_more;
 use crate::store::{Owned, Release, Store, StoreError};
 
-/// The backoff between two tries: the first delay and the longest.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// The delays between the tries of a release. The first is short, because waiters are held up meanwhile.
+const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
 
 /// For how long after the end of a lease its record is still retried.
 const RECORD_PATIENCE: Duration = Duration::from_secs(600);
@@ -83,14 +84,14 @@ impl ReleaseJob {
 
     /// Retries until the lease has run out, each time in one of `places`. Returns whether the store has replied.
     pub(super) async fn retry(&mut self, store: &dyn Store, places: &Semaphore) -> bool {
-        let (mut delay, longest) = BACKOFF;
+        let mut retries = 0;
         while now() < self.until {
-            sleep(delay.min(self.until - now())).await;
+            sleep(BACKOFF.delay(retries).min(self.until - now())).await;
             let _place = places.acquire().await;
             if self.attempt(store).await {
                 return true;
             }
-            delay = (delay * 2).min(longest);
+            retries += 1;
         }
         self.record.is_some() && self.retry_record(store, places).await
     }
@@ -111,7 +112,7 @@ impl ReleaseJob {
                 return true;
             }
             drop(place);
-            sleep(BACKOFF.1).await;
+            sleep(BACKOFF.delay(u32::MAX)).await;
         }
         false
     }

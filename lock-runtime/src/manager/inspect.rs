@@ -9,7 +9,7 @@ use crate::clock::runtime_with_timers;
 use crate::error::{LockError, Step};
 use crate::key::Key;
 use crate::manager::LockManager;
-use crate::store::retry::{self, once_more};
+use crate::store::once_more::{self, once_more};
 use crate::store::{Holder, Release, Standing, StoreError};
 use crate::text::quoted;
 use crate::token::Token;
@@ -243,21 +243,21 @@ impl LockManager {
             let (waited, holder) = (Duration::ZERO, Some(holder));
             return Err(LockError::Busy { key, waited, holder, retry_after: None, kept_by });
         }
-        let released = released.and_then(|was_held| was_held.ok_or_else(retry::unconfirmed));
+        let released = released.and_then(|was_held| was_held.ok_or_else(once_more::unconfirmed));
         released.map_err(|source| self.unavailable(Some(key), Step::Release, source))
     }
 
-    /// Revokes a holder, a group, or else a member of one. The result is that of [`retry::release`].
+    /// Revokes a holder, a group, or else a member of one. The result is that of [`once_more::release`].
     async fn revoke(&self, key: &Key, token: Token) -> Result<Option<bool>, StoreError> {
         let release = Release::new(key.clone(), token, Standing::Revoked);
-        let released = retry::release(self.store(), &release).await?;
+        let released = once_more::release(self.store(), &release).await?;
         if released == Some(true) {
             return Ok(released);
         }
         let members = self.members(key).await?;
         match members.iter().find(|member| member.token.as_bytes() == token.as_bytes()) {
             Some(member) => {
-                retry::release(self.store(), &Release { limit: member.limit, ..release }).await
+                once_more::release(self.store(), &Release { limit: member.limit, ..release }).await
             }
             None => Ok(released),
         }

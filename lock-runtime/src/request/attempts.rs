@@ -19,16 +19,12 @@ use crate::lease::release::ReleaseJob;
 use crate::lease::shared::{Grant, SharedLease};
 use crate::lease::spec::Spec;
 use crate::manager::LockManager;
-use crate::store::{Acquired, Claim, RETRY_DELAY, StoreError, retry_delay};
+use crate::store::retry::{self, MAX_OUTAGE, Retry, Situation};
+use crate::store::{Acquired, Claim, StoreError};
 use crate::token::Token;
 
-/// The longest outage that a request with a wait tolerates, in timeouts.
-const MAX_OUTAGE: u32 = 5;
 /// How long a request may take beyond its wait, in timeouts.
 const MAX_OVERRUN: u32 = 3;
-/// How many grants in a row may arrive after their leases have run out. The store is then too slow
-/// for this ttl, and further attempts would only keep the lock from other clients.
-const MAX_LATE: u32 = 3;
 
 /// The outcome of one attempt that has not failed for good.
 enum Attempted {
@@ -88,7 +84,7 @@ impl Attempts<'_> {
         let turn = loop {
             match self.manager.turns().wait(self.key, self.wait_until).await {
                 Some(turn) => break turn,
-                None if !self.has_time_for(Duration::ZERO) => return self.compete(now()).await,
+                None if !self.has_time() => return self.compete(now()).await,
                 None if now() - self.started < max_outage => {}
                 None => {
                     let what = format!("requests for this lock have failed for {max_outage:?}");
@@ -99,7 +95,7 @@ impl Attempts<'_> {
         let since = now();
         let result = turn.run(self.compete(since)).await;
         // It has ended because of a long outage, which each of the others would wait out in its turn.
-        let is_outage = now() - since >= max_outage && self.has_time_for(RETRY_DELAY);
+        let is_outage = now() - since >= max_outage && retry::has_time(self.wait_left());
         if is_outage && result.as_ref().is_err_and(LockError::is_unavailable) {
             turn.dismiss_others();
         }
@@ -116,7 +112,8 @@ impl Attempts<'_> {
 
     async fn recover(&self, mut failure: Failure, since: Instant) -> Result<LockGuard, LockError> {
         let since = failure.failing_since.unwrap_or(since);
-        if matches!(failure.error, StoreError::Disconnected(_)) {
+        let first = Situation { is_first_failure: true, ..self.situation(since) };
+        if retry::decide(&failure.error, first) == Retry::AtOnce {
             failure = match self.reconnect(failure).await? {
                 Ok(guard) => return Ok(guard),
                 Err(failure) => failure,
@@ -157,20 +154,18 @@ impl Attempts<'_> {
     ) -> Result<LockGuard, LockError> {
         let mut late_in_a_row = 0;
         loop {
-            if self.has_time_for(Duration::ZERO) {
+            if self.has_time() {
                 failure.cleaned_up().await;
             }
             // A reply to a request that waits ends the previous outage.
             failing_since = failure.failing_since.unwrap_or(failing_since);
             late_in_a_row = if failure.late { late_in_a_row + 1 } else { 0 };
-            let is_final =
-                matches!(failure.error, StoreError::Refused(_)) || late_in_a_row == MAX_LATE;
-            let has_time =
-                self.has_time_for(RETRY_DELAY) && now() - failing_since < self.max_outage();
-            if is_final || !has_time {
+            let situation =
+                Situation { late_grants: late_in_a_row, ..self.situation(failing_since) };
+            if retry::decide(&failure.error, situation) == Retry::Never {
                 return Err(self.failed(failure.error));
             }
-            retry_delay().await;
+            retry::delay().await;
             self.manager.check_open()?;
             failure = match self.attempt_until_failure().await? {
                 Ok(guard) => return Ok(guard),
@@ -264,16 +259,30 @@ impl Attempts<'_> {
 
     /// Whether the wait has not ended, and there are timers for it.
     pub(super) fn can_wait(&self) -> bool {
-        self.has_time_for(Duration::ZERO) && runtime_with_timers().is_ok()
+        self.has_time() && runtime_with_timers().is_ok()
     }
 
     fn max_outage(&self) -> Duration {
         self.manager.timeout() * MAX_OUTAGE
     }
 
-    /// Whether the wait lasts for longer than `delay` from now.
-    fn has_time_for(&self, delay: Duration) -> bool {
-        self.wait_until.is_none_or(|until| now() + delay < until)
+    fn has_time(&self) -> bool {
+        self.wait_until.is_none_or(|until| now() < until)
+    }
+
+    fn wait_left(&self) -> Option<Duration> {
+        self.wait_until.map(|until| until.saturating_duration_since(now()))
+    }
+
+    /// Describes the call to the retry policy, in an outage that began at `failing_since`.
+    fn situation(&self, failing_since: Instant) -> Situation {
+        Situation {
+            is_first_failure: false,
+            late_grants: 0,
+            wait_left: self.wait_left(),
+            outage: now() - failing_since,
+            max_outage: self.max_outage(),
+        }
     }
 
     pub(super) fn failed(&self, source: StoreError) -> LockError {

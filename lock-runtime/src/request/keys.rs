@@ -15,7 +15,7 @@ use crate::guard::LockGuard;
 use crate::key::Key;
 use crate::lease::spec::Spec;
 use crate::lease::terms::Terms;
-use crate::store::{StoreError, retry_delay};
+use crate::store::{StoreError, retry};
 
 /// The most keys of one request.
 pub(super) const MAX_KEYS: usize = 256;
@@ -38,7 +38,7 @@ pub(super) async fn acquire(attempts: &Attempts<'_>, keys: &[Key]) -> Result<Loc
             let what = format!("the lock was lost before the work could begin: {cause}");
             return Err(Attempts { key, ..*attempts }.failed(StoreError::NotExecuted(what.into())));
         }
-        retry_delay().await;
+        retry::delay().await;
     }
 }
 

@@ -4,19 +4,16 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::footprint::Footprint;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 use super::holder::Holder;
 use super::limit::Limit;
 use super::release::{Release, Standing};
+use super::retry::{self, Retry, Situation};
 use crate::clock::now;
+use crate::error::store::StoreError;
 use crate::fence::Fence;
-use crate::jitter::Jitter;
 use crate::key::Key;
 use crate::sync::lock;
 use crate::token::Token;
-
-/// The delay before a waiting request is repeated after a failure; jitter adds up to half of it.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// One attempt to take a lock, under a token of its own.
 #[derive(Debug)]
@@ -93,7 +90,6 @@ impl Claim {
     }
 
     /// Records why the server cannot keep this key, before the claim fails. The call ends with `InvalidKey`.
-    #[cfg(feature = "postgres")]
     pub(crate) fn reject_key(&self, reason: String) {
         let _ = self.key_error.set(reason);
     }
@@ -113,23 +109,25 @@ impl Claim {
         *lock(&self.contact).failing_since.get_or_insert_with(now)
     }
 
-    /// Waits for a moment after a request has failed. Returns whether to repeat it under the same token, which
-    /// keeps a place in the queue: while there is time to wait, and the outage is short enough.
-    #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
-    pub(crate) async fn outlasts_failure(&self) -> bool {
+    /// Returns whether a store should repeat a request that has failed while the claim waits, and waits for the
+    /// delay first if so. The same token is used again, which keeps the claim's position in the queue.
+    pub(crate) async fn outlasts_failure(&self, error: &StoreError) -> bool {
         let failing_since = self.note_failure();
-        let has_time = self.wait_until.is_none_or(|until| now() + RETRY_DELAY < until);
-        let may_wait = self.has_waited() && has_time && now() - failing_since < self.max_outage;
-        if may_wait {
-            retry_delay().await;
+        let situation = Situation {
+            // The immediate retry needs a new token, so it is left to the manager.
+            is_first_failure: false,
+            late_grants: 0,
+            wait_left: self.wait_until.map(|until| until.saturating_duration_since(now())),
+            outage: now() - failing_since,
+            max_outage: self.max_outage,
+        };
+        // Before its first reply, the claim has no position to keep.
+        let repeats = self.has_waited() && retry::decide(error, situation) == Retry::AfterDelay;
+        if repeats {
+            retry::delay().await;
         }
-        may_wait
+        repeats
     }
-}
-
-/// Waits before a request is repeated. With jitter, so that requests that failed together are not repeated together.
-pub(crate) async fn retry_delay() {
-    tokio::time::sleep(RETRY_DELAY + Jitter::random().up_to(RETRY_DELAY / 2)).await;
 }
 
 /// The outcome of a [`Claim`].
@@ -162,10 +160,9 @@ pub enum Acquired {
     },
 }
 
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
 impl Acquired {
     /// The lock is busy; `None` if its holder has left meanwhile.
-    pub(super) fn busy(holder: Option<Holder>) -> Self {
+    pub(crate) fn busy(holder: Option<Holder>) -> Self {
         let expires_in = holder.as_ref().and_then(|holder| holder.expires_in);
         Self::Busy { holder: holder.map(|holder| holder.token), expires_in }
     }

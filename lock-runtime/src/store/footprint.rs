@@ -17,7 +17,6 @@ impl Footprint {
     }
 }
 
-#[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
 impl Footprint {
     pub(crate) fn note_submitted(&self) {
         self.submitted.fetch_add(1, Ordering::Relaxed);

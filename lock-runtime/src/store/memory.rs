@@ -126,7 +126,6 @@ impl MemoryStore {
     }
 
     /// Takes a lock away from its holders, and returns whether it had any.
-    #[cfg(feature = "test-util")]
     pub(crate) fn revoke(&self, key: &Key) -> bool {
         let mut locks = lock(&self.0);
         let holder = locks.by_key.get(key).and_then(Lock::holder);

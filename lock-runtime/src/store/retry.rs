@@ -1,34 +1,126 @@
-//! One more try after a broken connection. It may have been dead for a long time, and only a new one shows
-//! whether the server is dead as well.
+//! The retry policy of acquires: whether a failed request for a lock is repeated, and when.
+//!
+//! [`decide`] is the whole policy. It reads no clock and does no I/O, and `docs/retries.md` has it as a table. Two
+//! places ask it:
+//!
+//! - A store asks through [`Claim::outlasts_failure`](super::Claim::outlasts_failure) while a claim waits in its
+//!   queue. The request is repeated under the same token, so the waiter keeps its position.
+//! - `request/attempts.rs` asks after the store has given up. The next attempt has a new token.
 
-use super::{BoxFuture, Owned, Release, Store, StoreError};
+use std::time::Duration;
 
-/// Makes a request that can be repeated safely.
-pub(crate) async fn once_more<'a, T>(
-    request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
-) -> Result<T, StoreError> {
-    match request().await {
-        Err(StoreError::Disconnected(_)) => {}
-        result => return result,
-    }
-    request().await
+use super::StoreError;
+use crate::backoff::Backoff;
+
+/// The delay before a retry. It does not grow, because outages that are tolerated last only seconds, and a call should
+/// go on soon after a failover has ended.
+const BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
+
+/// The longest outage that a call tolerates, in multiples of the manager's timeout. It applies to `wait = "forever"`
+/// too: without it, the requests of a service would pile up for as long as the store is down.
+pub(crate) const MAX_OUTAGE: u32 = 5;
+
+/// How many grants in a row may arrive after their leases have run out. The store is then too slow for this ttl, and
+/// further attempts would only keep the lock from other clients.
+const MAX_LATE_GRANTS: u32 = 3;
+
+/// What the policy knows about a call whose request has just failed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Situation {
+    /// Whether this is the first time that an attempt of the call has failed.
+    pub(crate) is_first_failure: bool,
+    /// How many grants in a row have arrived after their leases had run out.
+    pub(crate) late_grants: u32,
+    /// How much of the call's `wait` is left; `None` if it waits for ever.
+    pub(crate) wait_left: Option<Duration>,
+    /// For how long requests have been failing.
+    pub(crate) outage: Duration,
+    /// The longest outage that the call tolerates.
+    pub(crate) max_outage: Duration,
 }
 
-/// Releases a lock, and returns whether the token held it. `None`: it no longer does, but the first try may be
-/// the reason.
-pub(crate) async fn release(
-    store: &dyn Store,
-    release: &Release,
-) -> Result<Option<bool>, StoreError> {
-    match store.release(release).await {
-        Err(StoreError::Disconnected(_)) => {}
-        result => return Ok(Some(result? != Owned::No)),
-    }
-    Ok((store.release(release).await? != Owned::No).then_some(true))
+/// The decision of the policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Retry {
+    /// Try again now, even without a `wait`.
+    AtOnce,
+    /// Try again after [`delay`].
+    AfterDelay,
+    /// Return the error.
+    Never,
 }
 
-/// The error for a [`release`] that returned `None`.
-pub(crate) fn unconfirmed() -> StoreError {
-    let what = "the connection broke; the token no longer holds the lock, and whether it did until now is unknown";
-    StoreError::Unknown(what.into())
+/// Decides whether a request that has failed with `error` is repeated.
+pub(crate) fn decide(error: &StoreError, situation: Situation) -> Retry {
+    match error {
+        StoreError::Refused(_) => Retry::Never,
+        // An idle connection may have been dead for an hour. Only a new one shows whether the server is dead as well.
+        StoreError::Disconnected(_) if situation.is_first_failure => Retry::AtOnce,
+        _ if situation.late_grants >= MAX_LATE_GRANTS => Retry::Never,
+        _ if !has_time(situation.wait_left) => Retry::Never,
+        _ if situation.outage >= situation.max_outage => Retry::Never,
+        _ => Retry::AfterDelay,
+    }
+}
+
+/// Whether a wait of which this much is left lasts beyond the delay of a retry.
+pub(crate) fn has_time(wait_left: Option<Duration>) -> bool {
+    wait_left.is_none_or(|left| left > BACKOFF.delay(0))
+}
+
+/// Waits before a request is repeated.
+pub(crate) async fn delay() {
+    tokio::time::sleep(BACKOFF.jittered(0)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn waiting() -> Situation {
+        Situation {
+            is_first_failure: false,
+            late_grants: 0,
+            wait_left: Some(MS * 101),
+            outage: MS * 4_999,
+            max_outage: MS * 5_000,
+        }
+    }
+
+    fn decisions(situation: Situation) -> [Retry; 4] {
+        let errors = [
+            StoreError::refused("wrong password"),
+            StoreError::not_executed("loading"),
+            StoreError::disconnected("broken pipe"),
+            StoreError::no_reply(),
+        ];
+        errors.map(|error| decide(&error, situation))
+    }
+
+    #[test]
+    fn repeats_all_but_a_refusal_while_it_may_wait() {
+        let expected = [Retry::Never, Retry::AfterDelay, Retry::AfterDelay, Retry::AfterDelay];
+        assert_eq!(decisions(waiting()), expected);
+        assert_eq!(decisions(Situation { wait_left: None, late_grants: 2, ..waiting() }), expected);
+    }
+
+    #[test]
+    fn repeats_only_a_first_disconnect_without_a_wait() {
+        let first =
+            Situation { is_first_failure: true, wait_left: Some(Duration::ZERO), ..waiting() };
+        assert_eq!(decisions(first), [Retry::Never, Retry::Never, Retry::AtOnce, Retry::Never]);
+    }
+
+    #[test]
+    fn gives_up_at_each_limit() {
+        for situation in [
+            Situation { wait_left: Some(MS * 100), ..waiting() },
+            Situation { outage: MS * 5_000, wait_left: None, ..waiting() },
+            Situation { late_grants: 3, ..waiting() },
+        ] {
+            assert_eq!(decisions(situation), [Retry::Never; 4], "{situation:?}");
+        }
+    }
 }

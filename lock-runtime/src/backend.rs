@@ -1,0 +1,32 @@
+//! The built-in stores that keep locks in a server, and the code that only they share.
+//!
+//! Each of them implements [`Store`](crate::store::Store), and the core knows nothing else about it. The only way
+//! in is [`url::open`], which the [`Builder`](crate::Builder) calls with the URL of the application.
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`url`], [`options`] | choose the store by the scheme of a URL, and carry the builder's settings to it |
+//! | `remote` | what every server needs: addresses, logins, a connection for each runtime, batches, timeouts |
+//! | `waiter` | when a waiter polls, and which message proves a grant; for Redis and PostgreSQL |
+//! | `sessions` | the lock on servers that expire sessions instead of keys; for etcd and ZooKeeper |
+//! | `redis`, `postgres`, `etcd`, `zookeeper` | one kind of server each |
+//!
+//! A backend imports the shared parts, and never another backend. The shared parts import no backend, except for
+//! `url`, which names all of them.
+
+#[cfg(feature = "etcd")]
+mod etcd;
+pub(crate) mod options;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
+#[cfg(feature = "redis")]
+pub(crate) mod redis;
+#[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
+mod remote;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) mod sessions;
+pub(crate) mod url;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(crate) mod waiter;
+#[cfg(feature = "zookeeper")]
+mod zookeeper;

@@ -1,0 +1,130 @@
+//! [`Keys`]: which key of etcd a request has: `<directory><manager>-<generation>-<number>`, and its limit. Pure.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use crate::backend::sessions::group;
+use crate::store::Limit;
+use crate::sync::lock;
+
+/// The keys of a manager's requests.
+///
+/// A look-up of all keys of a lock also takes time for the deleted ones, until etcd is compacted. Therefore, keys
+/// do not contain the token of the request, and later requests for the same lock use them again.
+#[derive(Debug)]
+pub(super) struct Keys {
+    manager: u64,
+    /// Part of all new keys. It grows when it is unknown whether a key was created: the request may still
+    /// arrive, so the key must not be used again.
+    generation: AtomicU64,
+    /// By directory.
+    numbers: Mutex<HashMap<String, Numbers>>,
+}
+
+/// The numbers below `next` are in use, except for the free ones.
+#[derive(Debug, Default)]
+struct Numbers {
+    next: usize,
+    free: BTreeSet<usize>,
+}
+
+/// A key, which another request may get after this is dropped.
+pub(super) struct Assigned {
+    key: String,
+    /// The length of the directory in the key.
+    directory: usize,
+    number: usize,
+    keys: Arc<Keys>,
+}
+
+impl Keys {
+    pub(super) fn new(manager: u64) -> Arc<Self> {
+        Arc::new(Self { manager, generation: AtomicU64::new(0), numbers: Mutex::default() })
+    }
+
+    pub(super) fn assign(self: &Arc<Self>, directory: &str, limit: Limit) -> Assigned {
+        let mut numbers = lock(&self.numbers);
+        let numbers = numbers.entry(directory.to_owned()).or_default();
+        let number = numbers.free.pop_first().unwrap_or(numbers.next);
+        numbers.next = numbers.next.max(number + 1);
+        let generation = self.generation.load(Ordering::Relaxed);
+        let key = format!("{directory}{:016x}-{generation}-{number}", self.manager)
+            + &group::suffix(limit);
+        Assigned { key, directory: directory.len(), number, keys: Arc::clone(self) }
+    }
+
+    /// Makes sure that no present key is used again.
+    pub(super) fn begin_generation(&self) {
+        self.generation.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Assigned {
+    pub(super) fn directory(&self) -> &str {
+        &self.key[..self.directory]
+    }
+}
+
+impl AsRef<str> for Assigned {
+    fn as_ref(&self) -> &str {
+        &self.key
+    }
+}
+
+impl fmt::Debug for Assigned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.key.fmt(f)
+    }
+}
+
+impl Drop for Assigned {
+    fn drop(&mut self) {
+        let mut all = lock(&self.keys.numbers);
+        let Some(numbers) = all.get_mut(self.directory()) else { return };
+        numbers.free.insert(self.number);
+        if numbers.free.len() == numbers.next {
+            all.remove(self.directory());
+        }
+    }
+}
+
+/// The limit of a request, by the last part of its key.
+pub(super) fn limit(name: &str) -> Limit {
+    group::split(name).filter(|_| is_assigned(name)).map_or(Limit::ONE, |(_, limit)| limit)
+}
+
+/// Whether the last part of a key has the form that [`Keys`] gives it.
+pub(super) fn is_assigned(name: &str) -> bool {
+    let parts: Vec<_> = group::split(name).map_or(name, |(stem, _)| stem).split('-').collect();
+    let is_number = |part: &&str| u64::from_str_radix(part, 16).is_ok();
+    matches!(parts[..], [manager, _, _] if manager.len() == 16) && parts.iter().all(is_number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uses_the_keys_of_earlier_requests_again() {
+        let keys = Keys::new(10);
+        let (first, second) = (keys.assign("k/", Limit::ONE), keys.assign("k/", Limit::ONE));
+        assert_eq!(first.key, "k/000000000000000a-0-0");
+        assert_eq!(second.key, "k/000000000000000a-0-1");
+        assert_eq!(keys.assign("other/", Limit::ONE).key, "other/000000000000000a-0-0");
+        drop(first);
+        assert_eq!(keys.assign("k/", Limit::ONE).key, "k/000000000000000a-0-0");
+        drop(second);
+        assert!(lock(&keys.numbers).is_empty());
+    }
+
+    #[test]
+    fn does_not_use_a_key_again_that_a_late_request_may_change() {
+        let keys = Keys::new(10);
+        let first = keys.assign("k/", Limit::ONE);
+        keys.begin_generation();
+        drop(first);
+        assert_eq!(keys.assign("k/", Limit::ONE).key, "k/000000000000000a-1-0");
+    }
+}

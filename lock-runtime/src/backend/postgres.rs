@@ -1,0 +1,198 @@
+//! Locks in PostgreSQL: a row for each held lock, and a fair queue. The functions in `schema/` are the protocol.
+//! Requests that arrive together share one call of a function, and so one commit.
+
+mod acquire;
+mod batch;
+mod call;
+mod connection;
+mod connector;
+mod error;
+mod inspect;
+mod listener;
+mod record;
+mod release;
+mod renew;
+mod schema;
+mod session;
+mod statement;
+mod sweeper;
+#[cfg(feature = "postgres-tls")]
+mod tls;
+mod unanswered;
+mod url;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::join;
+
+use self::connection::Connection;
+use self::connector::Connector;
+use self::listener::Listener;
+use self::renew::Renewer;
+pub(crate) use self::schema::SCHEMA;
+use self::statement::Statement;
+use self::sweeper::Sweeper;
+use self::unanswered::Unanswered;
+pub(crate) use self::url::connect_timeout;
+use super::options::Options;
+use super::remote::pool::Pool;
+use super::remote::sender::Lane;
+use crate::error::LockError;
+use crate::key::Key;
+use crate::store::{
+    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store,
+    StoreError,
+};
+use crate::sync::lock;
+
+/// Keeps locks in a database.
+#[derive(Debug)]
+struct PostgresStore {
+    name: String,
+    pool: Pool<Connector>,
+    listener: Listener,
+    renewer: Renewer,
+    sweeper: Sweeper,
+    unanswered: Unanswered,
+    /// The connection of the manager's thread at the last probe.
+    probed: Mutex<Option<Connection>>,
+}
+
+/// Opens the store of a URL.
+pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+    let open = |url: &str| Connector::new(url, options).map_err(LockError::not_configured);
+    let (connector, notifications) = (open(url)?, options.notifications.as_deref());
+    Ok(Arc::new(PostgresStore {
+        name: connector.name().to_owned(),
+        listener: Listener::new(open(notifications.unwrap_or(url))?),
+        renewer: Renewer::new(connector.clone()),
+        pool: Pool::new(connector),
+        sweeper: Sweeper::new(),
+        unanswered: Unanswered::default(),
+        probed: Mutex::default(),
+    }))
+}
+
+impl Store for PostgresStore {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn key_error(&self, key: &Key) -> Option<String> {
+        key.as_str()
+            .contains('\0')
+            .then(|| "keys in PostgreSQL are limited to text without NUL".to_owned())
+    }
+
+    /// Each poll of a waiter locks the holder's row.
+    fn max_waiters(&self) -> usize {
+        64
+    }
+
+    fn has_groups(&self) -> bool {
+        true
+    }
+
+    fn has_records(&self) -> bool {
+        true
+    }
+
+    fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async {
+            self.sweeper.begin(&self.pool.connection().await?).await;
+            Ok(())
+        })
+    }
+
+    /// Each statement that writes costs a flush of the server's disk.
+    fn batching(&self) -> Batching {
+        Batching { size: 2_000, early: 10 }
+    }
+
+    fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {
+        let pool = &self.pool;
+        let connect = async { *lock(&self.probed) = pool.connection().await.ok() };
+        Box::pin(async {
+            join!(
+                connect,
+                self.listener.run(pool),
+                self.sweeper.run(pool),
+                self.unanswered.run(pool)
+            );
+        })
+    }
+
+    /// A new connection may lead to a promoted standby that lacks the last leases.
+    fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            let Ok(connection) = self.pool.connection().await else { return };
+            let before = lock(&self.probed).replace(connection.clone());
+            if before.is_none_or(|before| !before.is_same(&connection)) {
+                alarm();
+            }
+            self.sweeper.note_use();
+            // Without a request, a server that has fallen silent would go unnoticed.
+            let _ = connection.query(Lane::Other, Statement::new("SELECT 1")).await;
+        })
+    }
+
+    fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
+        Box::pin(async {
+            self.sweeper.note_use();
+            acquire::take(&self.pool, &self.listener, &self.unanswered, claim).await
+        })
+    }
+
+    fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(self.renewer.renew(&self.pool, leases, report))
+    }
+
+    fn release<'a>(&'a self, release: &'a Release) -> BoxFuture<'a, Result<Owned, StoreError>> {
+        Box::pin(async {
+            if let Some(keep) = release.keep() {
+                self.sweeper.note_kept(keep);
+            }
+            match self.unanswered.release(release).await {
+                Some(owned) => Ok(owned),
+                None => Ok(release::release_on(&self.pool.connection().await?, release).await?),
+            }
+        })
+    }
+
+    fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
+        Box::pin(async { inspect::holder(&self.pool.connection().await?, key).await })
+    }
+
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        Box::pin(async { inspect::members(&self.pool.connection().await?, key).await })
+    }
+
+    fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(async { record::get(&self.pool.connection().await?, key).await })
+    }
+
+    fn set_record<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move { record::set(&self.pool.connection().await?, key, keep).await })
+    }
+
+    fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {
+        Box::pin(async { inspect::waiters(&self.pool.connection().await?, key).await })
+    }
+
+    fn address<'a>(&'a self, _key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
+        Box::pin(async { inspect::address(&self.pool.connection().await.ok()?, token).await })
+    }
+
+    fn process<'a>(&'a self, _key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
+        Box::pin(async { inspect::process(&self.pool.connection().await.ok()?, token).await })
+    }
+
+    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
+        Box::pin(async { inspect::keys(&self.pool.connection().await?, prefix).await })
+    }
+}

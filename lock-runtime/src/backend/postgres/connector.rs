@@ -1,0 +1,280 @@
+//! [`Connector`]: how to connect to the database of a URL.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{sleep, timeout};
+use tokio_postgres::config::SslMode as Encryption;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{Client, Config};
+
+use super::connection::Connection;
+use super::error::explain;
+use super::schema::Migrator;
+use super::session::{Driver, Session, Tls};
+use super::url::{SslMode, Url, is_tcp};
+use crate::backend::options::Credentials;
+use crate::backend::options::Options;
+use crate::backend::remote::patience::Patience;
+use crate::backend::remote::pool::Connect;
+use crate::backend::remote::{KEEP_ALIVE, rejects_certificate};
+use crate::store::StoreError;
+use crate::token::connection_name;
+
+/// A client, and the connection that its caller has to drive.
+type Opened = (Client, Driver);
+
+/// Connects to a database.
+#[derive(Clone)]
+pub(super) struct Connector {
+    /// The address without user, password and options.
+    name: String,
+    /// The settings for each host.
+    hosts: Vec<Config>,
+    ssl_mode: SslMode,
+    tls: Tls,
+    credentials: Option<Credentials>,
+    timeout: Duration,
+    limit: Duration,
+    migrator: Arc<Migrator>,
+}
+
+/// Omits the settings, which include the password.
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connector").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Connector {
+    /// Reads a URL, or describes what is wrong with it, without any part of a login.
+    pub(super) fn new(url: &str, options: &Options) -> Result<Self, String> {
+        let url = Url::parse(url)?;
+        let tls = tls(&url, options)?;
+        let Url { name, mut hosts, ssl_mode, .. } = url;
+        for host in &mut hosts {
+            // A host may have several addresses, which are tried in order.
+            host.connect_timeout(options.timeout / 2);
+            if host.get_keepalives_idle() == Config::new().get_keepalives_idle() {
+                host.keepalives_idle(KEEP_ALIVE);
+            }
+            if host.get_application_name().is_none() {
+                host.application_name(connection_name());
+            }
+        }
+        let (credentials, timeout) = (options.credentials.clone(), options.timeout);
+        let limit = options.connect_limit();
+        let migrator = Arc::new(Migrator::new(name.clone(), timeout));
+        Ok(Self { name, hosts, ssl_mode, tls, credentials, timeout, limit, migrator })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Connects without a pool. As there, a slow attempt goes on while new ones are made.
+    pub(super) async fn open(&self) -> Result<Opened, StoreError> {
+        let patience = Patience::new(self.limit);
+        let attempt = |limit| timeout(limit, Box::pin(self.log_in(&patience)));
+        let further = async {
+            sleep(self.timeout).await;
+            loop {
+                if let Ok(opened) = attempt(self.timeout).await {
+                    return opened;
+                }
+            }
+        };
+        tokio::select! {
+            opened = attempt(self.limit) => {
+                opened.map_err(|_| StoreError::no_connection())?
+            }
+            opened = further => opened,
+        }
+    }
+
+    async fn log_in(&self, patience: &Patience) -> Result<Opened, StoreError> {
+        let mut hosts = self.hosts.clone();
+        if let Some(credentials) = &self.credentials {
+            let login = credentials.provide(self.timeout);
+            let (user, password) = patience.suspend(login).await?;
+            for host in &mut hosts {
+                host.user(&user).password(&password);
+            }
+        }
+        self.open_first(&hosts).await.map_err(|error| not_connected(&error))
+    }
+
+    /// Connects to the hosts in order: to the next one when the last one has failed, or takes its time.
+    async fn open_first(&self, hosts: &[Config]) -> Result<Opened, tokio_postgres::Error> {
+        let patience = self.timeout / u32::try_from(hosts.len() + 1).unwrap_or(u32::MAX);
+        let mut left = hosts.iter();
+        let mut attempts = FuturesUnordered::new();
+        let mut failure: Option<tokio_postgres::Error> = None;
+        loop {
+            attempts.extend(left.next().map(|host| self.open_host(host.clone())));
+            tokio::select! {
+                Some(opened) = attempts.next() => {
+                    let error = match opened {
+                        Ok(opened) => return Ok(opened),
+                        Err(error) => error,
+                    };
+                    // The reply of a server says more than the silence of others.
+                    let error = failure.take().filter(|first| first.code().is_some()).unwrap_or(error);
+                    if attempts.is_empty() && left.len() == 0 {
+                        return Err(error);
+                    }
+                    failure = Some(error);
+                }
+                () = sleep(patience), if left.len() > 0 => {}
+            }
+        }
+    }
+
+    /// Connects to one host. Where TLS is optional and the server rejects the first choice, tries the other.
+    async fn open_host(&self, mut host: Config) -> Result<Opened, tokio_postgres::Error> {
+        const NO_RULE: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
+        let has_tls = cfg!(feature = "postgres-tls") && is_tcp(&host);
+        let mode = if has_tls { self.ssl_mode } else { SslMode::Disable };
+        host.ssl_mode(match mode {
+            SslMode::Disable | SslMode::Allow => Encryption::Disable,
+            SslMode::Prefer => Encryption::Prefer,
+            SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => Encryption::Require,
+        });
+        let first = match host.connect(Tls::clone(&self.tls)).await {
+            Ok(opened) => return Ok(opened),
+            Err(error) => error,
+        };
+        host.ssl_mode(match (mode, first.code()) {
+            (SslMode::Allow, Some(_)) => Encryption::Prefer,
+            (SslMode::Prefer, Some(&NO_RULE)) => Encryption::Disable,
+            _ => return Err(first),
+        });
+        let second = host.connect(Tls::clone(&self.tls)).await;
+        second.map_err(|second| if second.code() == Some(&NO_RULE) { first } else { second })
+    }
+}
+
+impl Connect for Connector {
+    type Connection = Connection;
+
+    fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    fn limit(&self) -> Duration {
+        self.limit
+    }
+
+    async fn connect(&self, patience: &Patience) -> Result<Connection, StoreError> {
+        let (client, driver) = self.log_in(patience).await?;
+        let mut session = Session::new(client, driver, Tls::clone(&self.tls));
+        let database =
+            patience.suspend(self.migrator.handshake(&session.client)).await.map_err(not_sent)?;
+        session.reads_committed = database.reads_committed;
+        Ok(Connection::new(session, &database, self.timeout))
+    }
+
+    fn is_healthy(connection: &Connection) -> bool {
+        connection.is_healthy()
+    }
+}
+
+/// No request has run on a connection that was not made.
+fn not_sent(error: StoreError) -> StoreError {
+    if error.may_have_run() { error.with_variant(StoreError::NotExecuted) } else { error }
+}
+
+/// Explains why there is no connection.
+fn not_connected(error: &tokio_postgres::Error) -> StoreError {
+    const UNTRUSTED: [&str; 3] = ["UnknownIssuer", "BadSignature", "CaUsedAsEndEntity"];
+    const MISMATCHES: [&str; 3] =
+        ["password missing", "does not support TLS", "did not use channel binding"];
+    let error = not_sent(explain(error));
+    let text = error.to_string();
+    let advice = if text == "connection timed out" {
+        return StoreError::no_connection();
+    } else if text.contains("not valid for name") {
+        "; with `sslrootcert`, the mode `verify-ca` does not check the name"
+    } else if UNTRUSTED.iter().any(|cause| text.contains(cause)) {
+        "; set `sslrootcert` to the file of the authority that signed it"
+    } else {
+        ""
+    };
+    let is_final =
+        rejects_certificate(&text) || MISMATCHES.iter().any(|cause| text.contains(cause));
+    let error = error.map_message(|text| text + advice);
+    if is_final { error.with_variant(StoreError::Refused) } else { error }
+}
+
+#[cfg(feature = "postgres-tls")]
+fn tls(url: &Url, options: &Options) -> Result<Tls, String> {
+    super::tls::connector(url, &options.certificates)
+}
+
+#[cfg(not(feature = "postgres-tls"))]
+fn tls(url: &Url, _options: &Options) -> Result<Tls, String> {
+    if url.ssl_mode >= SslMode::Require {
+        let option = if url.options.get("sslmode").is_some() { "sslmode" } else { "sslrootcert" };
+        let option = super::url::UrlOptions::label(option);
+        return Err(format!("{option} needs the feature `postgres-tls` of lock-runtime"));
+    }
+    Ok(tokio_postgres::NoTls)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(url: &str) -> Result<Connector, String> {
+        Connector::new(url, &Options::new(Duration::from_secs(1)))
+    }
+
+    #[test]
+    fn names_the_database_without_the_login() {
+        for (url, name) in [
+            ("postgres://app:s3cret@db/shop", "postgres://db:5432/shop"),
+            ("postgresql://app@a:1,[::1]:2/shop?connect_timeout=3", "postgres://a:1,[::1]:2/shop"),
+            ("postgres://app@srv:p@s3cret@db/shop", "postgres://db:5432/shop"),
+            ("postgres://app@db", "postgres://db:5432/app"),
+            ("postgres://app%3As3cret@db", "postgres://db:5432/"),
+            ("postgres://a:1/shop?host=b&port=2&host=c&port=3", "postgres://a:1,b:2,c:3/shop"),
+        ] {
+            assert_eq!(open(url).unwrap().name(), name);
+        }
+    }
+
+    #[test]
+    fn keeps_connections_alive_unless_the_url_decides() {
+        let idle = |url| open(url).unwrap().hosts[0].get_keepalives_idle();
+        assert_eq!(idle("postgres://db"), KEEP_ALIVE);
+        assert_eq!(idle("postgres://db?keepalives_idle=7"), Duration::from_secs(7));
+    }
+
+    #[test]
+    fn splits_a_url_with_several_hosts() {
+        let hosts = open("postgres://app:s3%FF@a:1,[::1]:2/shop").unwrap().hosts;
+        assert_eq!(hosts.iter().map(Config::get_ports).collect::<Vec<_>>(), [[1], [2]]);
+        assert!(hosts.iter().all(|host| host.get_password() == Some(b"s3\xFF")));
+    }
+
+    #[test]
+    fn explains_invalid_urls_without_the_login() {
+        for (url, problem) in [
+            ("postgres://app:s3cret/1@db/shop", "comes before the `@`"),
+            ("postgres://app:s3cret?1@db/shop", "comes before the `@`"),
+            ("postgres://app:s3cret@db/shop?sslmod=require", "unknown option `sslmod`"),
+            ("postgres://app:s3cret@db:port/shop", "port"),
+            ("postgres://app:s3cret@/shop", "names no host"),
+            ("postgres://db?password=a&s3cret", "unknown option"),
+            ("postgres://db&password=s3cret", "contains `password=`"),
+            ("postgres://db?sslmode", "has no `=`"),
+            ("postgres://db?sslrootcert=system&sslmode=prefer", "write `verify-full`"),
+            ("postgres://a,b?port=1,2,3", "one for each host"),
+        ] {
+            let error = open(url).unwrap_err();
+            assert!(error.contains(problem) && !error.contains("s3cret"), "{error}");
+        }
+    }
+}

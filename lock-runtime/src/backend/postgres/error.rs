@@ -1,0 +1,134 @@
+//! What the errors of the server mean.
+
+use std::error::Error as _;
+
+use tokio_postgres::Error;
+use tokio_postgres::error::{DbError, Severity, SqlState};
+
+use crate::error::store::Variant;
+use crate::store::StoreError;
+
+/// Why a statement failed.
+#[derive(Debug, Clone)]
+pub(super) enum Failure {
+    /// Another transaction was in the way, and nothing has changed.
+    Conflict,
+    /// The database cannot store one of the keys, for this reason, and nothing has changed.
+    InvalidKey(String),
+    Other(StoreError),
+}
+
+impl Failure {
+    pub(super) fn new(error: &Error) -> Self {
+        match error.code() {
+            Some(
+                &(SqlState::LOCK_NOT_AVAILABLE
+                | SqlState::T_R_DEADLOCK_DETECTED
+                | SqlState::T_R_SERIALIZATION_FAILURE),
+            ) => Self::Conflict,
+            Some(&SqlState::PROGRAM_LIMIT_EXCEEDED)
+                if error.as_db_error().and_then(DbError::constraint).is_some() =>
+            {
+                let limit = "the limit for keys in PostgreSQL is 2684 bytes, after compression";
+                Self::InvalidKey(limit.to_owned())
+            }
+            Some(&(SqlState::UNTRANSLATABLE_CHARACTER | SqlState::CHARACTER_NOT_IN_REPERTOIRE)) => {
+                Self::InvalidKey(text(error))
+            }
+            // The handshake found the schema, and the next one creates it again.
+            _ if is_missing(error) => StoreError::disconnected(text(error)).into(),
+            _ => explain(error).into(),
+        }
+    }
+
+    /// The same failure for a request that may have taken effect before it.
+    pub(super) fn after_commit(self) -> Self {
+        let error = StoreError::from(self);
+        Self::Other(if error.may_have_run() {
+            error
+        } else {
+            error.with_variant(StoreError::Unknown)
+        })
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        Self::Other(error)
+    }
+}
+
+impl From<Failure> for StoreError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Conflict => {
+                Self::not_executed("another transaction keeps the lock's row or table locked")
+            }
+            Failure::InvalidKey(reason) => Self::refused(reason),
+            Failure::Other(error) => error,
+        }
+    }
+}
+
+/// Whether the schema, or a function in it, does not exist.
+pub(super) fn is_missing(error: &Error) -> bool {
+    matches!(error.code(), Some(&(SqlState::INVALID_SCHEMA_NAME | SqlState::UNDEFINED_FUNCTION)))
+}
+
+/// Whether the connection has to be replaced: it ends, or what its handshake found is no longer true.
+pub(super) fn is_stale(error: &Error) -> bool {
+    let changed = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::T_R_SERIALIZATION_FAILURE];
+    is_fatal(error) || is_missing(error) || error.code().is_some_and(|code| changed.contains(code))
+}
+
+fn is_fatal(error: &Error) -> bool {
+    let severity = error.as_db_error().and_then(DbError::parsed_severity);
+    matches!(severity, Some(Severity::Fatal | Severity::Panic))
+}
+
+/// Classifies an error, and adds advice.
+pub(super) fn explain(error: &Error) -> StoreError {
+    let text = text(error);
+    // With a code, it comes from the server, and with most codes, the statement has changed nothing.
+    let Some(code) = error.code() else {
+        let kind = if error.is_closed() { StoreError::Disconnected } else { StoreError::Unknown };
+        return StoreError::new(kind, text);
+    };
+    let (kind, advice): (Variant, _) = match code.code().get(..2).unwrap_or_default() {
+        _ if *code == SqlState::READ_ONLY_SQL_TRANSACTION => (
+            StoreError::NotExecuted,
+            "; this server is a standby; add `?target_session_attrs=read-write` and all hosts to the URL",
+        ),
+        _ if *code == SqlState::INSUFFICIENT_PRIVILEGE => (
+            StoreError::Refused,
+            "; run `GRANT USAGE ON SCHEMA lock_runtime TO` this user, and, if `PUBLIC` may not execute \
+             functions, `GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA lock_runtime TO` this user",
+        ),
+        // A pooler has lost the server, which may have executed the statement.
+        "08" => (StoreError::Disconnected, ""),
+        "28" => (StoreError::Refused, "; check the user and the password of the URL"),
+        "3D" => (StoreError::Refused, "; check the name of the database in the URL"),
+        "42" => (StoreError::Refused, "; the schema `lock_runtime` is used for something else"),
+        // Written before the connection was closed: long before the statement, or during its commit.
+        _ if is_fatal(error) => (StoreError::Disconnected, ""),
+        _ => (StoreError::NotExecuted, ""),
+    };
+    StoreError::new(kind, text + advice)
+}
+
+/// The text of an error, without the name of a user.
+pub(super) fn text(error: &Error) -> String {
+    let text = match (error.as_db_error(), error.source()) {
+        (Some(error), _) => error.message().to_owned(),
+        (None, Some(cause)) => cause.to_string(),
+        (None, None) => error.to_string(),
+    };
+    for name in ["user \"", "role \""] {
+        if let Some((before, rest)) = text.split_once(name)
+            && let Some((_, after)) = rest.split_once('"')
+        {
+            return format!("{before}this user{after}");
+        }
+    }
+    text
+}

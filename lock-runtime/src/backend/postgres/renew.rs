@@ -1,0 +1,129 @@
+//! [`Renewer`]: renews leases, so that neither a locked row nor a silent connection costs healthy ones.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::types::Type;
+
+use super::batch::{Reply, distribute};
+use super::connection::Connection;
+use super::connector::Connector;
+use super::error::Failure;
+use super::statement::{Statement, millis, only_row, read, unexpected};
+use crate::backend::remote::patience::Patience;
+use crate::backend::remote::pool::{Connect as _, Pool};
+use crate::backend::remote::sender::Lane;
+use crate::store::{Limit, Owned, Renewal, Report, StoreError};
+
+/// After which part of its ttl a renewal without a reply is also sent on a new connection. A short lease would be
+/// over before a timeout shows that the usual one is dead.
+const SPARE_AFTER: u32 = 12;
+/// Which part of the ttl that connection has for its reply; after that, the lease is over.
+const SPARE_LIMIT: u32 = 4;
+/// The longest wait for locked rows.
+const MAX_WAIT: Duration = Duration::from_millis(200);
+/// The most members in one statement. Each may have a group of its own, which costs much more than a plain lease.
+const MAX_MEMBERS: usize = 256;
+const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members(\
+                             CASE WHEN $4 THEN lock_runtime.await_leases($1, $5) ELSE $1 END, $2, $3, $4)";
+
+/// Leases that share a statement, each with its index for the report.
+type Leases<'a> = [(usize, &'a Renewal)];
+
+#[derive(Debug)]
+pub(super) struct Renewer {
+    /// Opens one spare connection at a time.
+    spare: Mutex<Connector>,
+    /// Lets one statement at a time wait for locked rows, because it delays all behind it.
+    waiting: Mutex<()>,
+}
+
+impl Renewer {
+    pub(super) fn new(connector: Connector) -> Self {
+        Self { spare: Mutex::new(connector), waiting: Mutex::default() }
+    }
+
+    pub(super) async fn renew(
+        &self,
+        pool: &Pool<Connector>,
+        leases: &[Renewal],
+        report: &Report<'_>,
+    ) {
+        let (plain, members): (Vec<_>, Vec<_>) =
+            leases.iter().enumerate().partition(|(_, lease)| lease.limit == Limit::ONE);
+        let parts = plain.chunks(usize::MAX).chain(members.chunks(MAX_MEMBERS));
+        join_all(parts.map(|part| self.renew_part(pool, part, report))).await;
+    }
+
+    /// Renews the leases whose rows are not locked, and then waits a moment for the others.
+    async fn renew_part(&self, pool: &Pool<Connector>, leases: &Leases<'_>, report: &Report<'_>) {
+        let report = |index, owned: Result<Owned, Failure>| {
+            report(index, owned.map_err(StoreError::from));
+        };
+        let patience = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
+        let usual = async { send(&pool.connection_within(patience).await?, leases, false).await };
+        let reply = tokio::select! {
+            biased;
+            reply = usual => reply,
+            Some(reply @ Ok(_)) = self.send_on_spare(leases) => reply,
+        };
+        let mut locked = Vec::new();
+        for (&(index, lease), owned) in leases.iter().zip(outcomes(reply, leases)) {
+            if matches!(owned, Err(Failure::Conflict)) {
+                locked.push((index, lease));
+            } else {
+                report(index, owned);
+            }
+        }
+        if !locked.is_empty() {
+            let turn = self.waiting.try_lock();
+            let reply =
+                async { send(&pool.connection().await?, &locked, turn.is_ok()).await }.await;
+            for (&(index, _), owned) in locked.iter().zip(outcomes(reply, &locked)) {
+                report(index, owned);
+            }
+        }
+    }
+
+    async fn send_on_spare(&self, leases: &Leases<'_>) -> Option<Reply> {
+        let ttl: Duration = leases.iter().map(|(_, lease)| lease.ttl).min()?;
+        sleep(ttl / SPARE_AFTER).await;
+        let renew = async {
+            let connector = self.spare.lock().await;
+            send(&connector.connect(&Patience::new(ttl)).await?, leases, false).await
+        };
+        timeout(ttl / SPARE_LIMIT, Box::pin(renew)).await.ok()
+    }
+}
+
+async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> Reply {
+    // The wait delays the other renewals, and must not look like a silent connection.
+    let waits = leases.iter().map(|(_, lease)| lease.patience / 2);
+    let wait = waits.fold(MAX_WAIT.min(connection.timeout / 4), Duration::min);
+    let keys = leases.iter().map(|(_, lease)| lease.key.as_str());
+    let statement = match leases.first() {
+        Some((_, lease)) if lease.limit != Limit::ONE => {
+            Statement::for_keys(RENEW_MEMBERS, keys).flushed()
+        }
+        _ => Statement::for_keys(connection.dialect.renew, keys),
+    };
+    let statement = statement
+        .bind_all(Type::TEXT_ARRAY, leases.iter().map(|(_, lease)| lease.token.to_string()))
+        .bind_all(Type::INT8_ARRAY, leases.iter().map(|(_, lease)| millis(lease.ttl)))
+        .bind(Type::BOOL, may_wait)
+        .bind(Type::INT8, millis(wait));
+    connection.query(Lane::Renewal, statement).await
+}
+
+fn outcomes(reply: Reply, leases: &Leases<'_>) -> Vec<Result<Owned, Failure>> {
+    let outcome = |reply: Reply| match read(only_row(&reply?)?, "outcome")? {
+        "held" => Ok(Owned::Yes),
+        "lost" => Ok(Owned::No),
+        "locked" => Err(Failure::Conflict),
+        outcome => Err(unexpected(outcome).into()),
+    };
+    let tokens = leases.iter().map(|(_, lease)| lease.token.as_bytes());
+    distribute(reply, tokens).into_iter().map(outcome).collect()
+}

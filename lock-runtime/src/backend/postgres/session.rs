@@ -1,0 +1,169 @@
+//! [`Session`]: executes statements on one connection, in order. It changes no setting beyond a transaction, because
+//! a pooler may pass the server's side on to other clients.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join3;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row, Socket};
+
+use super::error::{Failure, is_stale};
+use super::statement::Statement;
+use crate::store::StoreError;
+use crate::sync::lock;
+use crate::token::process_label;
+
+#[cfg(feature = "postgres-tls")]
+pub(super) type Tls = tokio_postgres_rustls::MakeRustlsConnect;
+#[cfg(not(feature = "postgres-tls"))]
+pub(super) type Tls = tokio_postgres::NoTls;
+
+/// The half of a connection that has to be polled.
+pub(super) type Driver =
+    tokio_postgres::Connection<Socket, <Tls as MakeTlsConnect<Socket>>::Stream>;
+
+/// The timeout frees the rows if the network fails just before the `COMMIT`.
+const BEGIN: &str =
+    "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '2s'";
+/// One message, so that a pooler gives both transactions to the same backend.
+const COMMIT_AND_FLUSH: &str = "COMMIT; SELECT lock_runtime.flush()";
+
+/// How many statements to cancel: the server may have read the next ones before it notices the end of the
+/// connection.
+const CANCELS: u32 = 3;
+const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
+const CANCEL_LIMIT: Duration = Duration::from_secs(1);
+/// How long the statements of a dropped session may go on.
+const CLOSE_LIMIT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) client: Client,
+    /// Whether the default isolation is the one that the functions are written for.
+    pub(super) reads_committed: bool,
+    is_stale: AtomicBool,
+    /// Keeps the statements of other threads out of a transaction block.
+    sending: Mutex<()>,
+    signals: Arc<Signals>,
+    /// Ends each statement, so that `pg_stat_activity` and the server's log name this process.
+    comment: String,
+}
+
+/// What a session shares with the task that drives it.
+#[derive(Debug, Default)]
+struct Signals {
+    /// How many commits have stopped waiting for a synchronous standby.
+    unconfirmed: AtomicU64,
+    given_up: Notify,
+    dropped: Notify,
+}
+
+impl Session {
+    /// Drives the connection in a task of its own.
+    pub(super) fn new(client: Client, driver: Driver, tls: Tls) -> Self {
+        let (is_stale, sending, signals) = Default::default();
+        let comment = format!(" -- {}", process_label());
+        tokio::spawn(drive(driver, Arc::clone(&signals), client.cancel_token(), tls));
+        Self { client, reads_committed: false, is_stale, sending, signals, comment }
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        !self.client.is_closed() && !self.is_stale.load(Ordering::Relaxed)
+    }
+
+    /// Makes the pool replace the connection. Its statements go on.
+    pub(super) fn retire(&self) {
+        self.is_stale.store(true, Ordering::Relaxed);
+    }
+
+    /// Closes the connection, and cancels its statements.
+    pub(super) fn give_up(&self) {
+        self.retire();
+        self.signals.given_up.notify_one();
+    }
+
+    /// Executes a statement in a transaction of its own, which the first poll sends whole.
+    pub(super) async fn execute(&self, statement: &Statement) -> Result<Vec<Row>, Failure> {
+        let unconfirmed = || self.signals.unconfirmed.load(Ordering::Relaxed);
+        let before = unconfirmed();
+        let mut transaction = pin!(self.transact(statement));
+        let reply = poll_fn(|cx| {
+            let _sending = lock(&self.sending);
+            transaction.as_mut().poll(cx)
+        });
+        let rows = reply.await?;
+        if unconfirmed() != before {
+            let what = "the wait for the synchronous standby was cancelled";
+            return Err(StoreError::unknown(what).into());
+        }
+        Ok(rows)
+    }
+
+    /// A large statement needs a block as well: PgBouncer takes the server away when the previous statement ends,
+    /// even if it has passed on a part of this one.
+    async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, Failure> {
+        let failed = |error: Error| {
+            self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
+            Failure::new(&error)
+        };
+        let (client, parameters) = (&self.client, statement.parameters());
+        let sql = [statement.sql, &self.comment].concat();
+        let query = client.query_typed(&sql, &parameters);
+        if self.reads_committed && !statement.is_large && !statement.needs_flush {
+            return query.await.map_err(failed);
+        }
+        let commit = if statement.needs_flush { COMMIT_AND_FLUSH } else { "COMMIT" };
+        let commit = [commit, &self.comment].concat();
+        let (_, rows, committed) =
+            join3(client.batch_execute(BEGIN), query, client.batch_execute(&commit)).await;
+        self.is_stale.fetch_or(committed.is_err(), Ordering::Relaxed); // the block may still be open
+        let rows = rows.map_err(failed)?;
+        match committed.map_err(failed) {
+            Ok(()) => Ok(rows),
+            // A flush fails after its statement has committed.
+            Err(failure) if statement.needs_flush => Err(failure.after_commit()),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.signals.dropped.notify_one();
+    }
+}
+
+/// Drives a connection until it ends, or is given up. Then its statements are cancelled: a server that cannot
+/// execute them keeps the connection, even if it is closed here, and would run out of connections.
+async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, tls: Tls) {
+    let closing = async {
+        signals.dropped.notified().await;
+        sleep(CLOSE_LIMIT).await;
+    };
+    tokio::select! {
+        () = receive(driver, &signals) => return,
+        () = signals.given_up.notified() => {}
+        () = closing => {}
+    }
+    for _ in 0..CANCELS {
+        let _ = timeout(CANCEL_LIMIT, statement.cancel_query(Tls::clone(&tls))).await;
+        sleep(CANCEL_INTERVAL).await;
+    }
+}
+
+/// A cancelled wait for a standby ends in a success, after a warning whose text depends on the server's language.
+async fn receive(mut driver: Driver, signals: &Signals) {
+    while let Some(Ok(message)) = poll_fn(|cx| driver.poll_message(cx)).await {
+        if let AsyncMessage::Notice(notice) = message
+            && notice.routine() == Some("SyncRepWaitForLSN")
+        {
+            signals.unconfirmed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! [`Statement`]: SQL with its parameters, and the values in its rows.
+
+use std::time::Duration;
+
+use tokio_postgres::Row;
+use tokio_postgres::types::{FromSql, ToSql, Type};
+
+use crate::fence::Fence;
+use crate::store::StoreError;
+
+/// How many bytes of parameters fit into one packet with their statement.
+const PACKET: usize = 1_000;
+/// The bytes that a request needs besides its key, roughly.
+const REQUEST: usize = 90;
+
+/// A statement without a name, so that poolers can pass it on. Its parameters have to name their types.
+pub(super) struct Statement {
+    pub(super) sql: &'static str,
+    parameters: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
+    /// Whether it may take several packets.
+    pub(super) is_large: bool,
+    /// Whether it commits asynchronously, and counts only after a flush of the log.
+    pub(super) needs_flush: bool,
+}
+
+impl Statement {
+    pub(super) fn new(sql: &'static str) -> Self {
+        Self { sql, parameters: Vec::new(), is_large: false, needs_flush: false }
+    }
+
+    /// A statement whose first parameter is the keys of its requests.
+    pub(super) fn for_keys<'a>(sql: &'static str, keys: impl Iterator<Item = &'a str>) -> Self {
+        let keys: Vec<_> = keys.map(str::to_owned).collect();
+        let is_large = keys.iter().map(|key| key.len() + REQUEST).sum::<usize>() > PACKET;
+        Self { is_large, ..Self::new(sql).bind(Type::TEXT_ARRAY, keys) }
+    }
+
+    pub(super) fn flushed(self) -> Self {
+        Self { needs_flush: true, ..self }
+    }
+
+    pub(super) fn bind(mut self, kind: Type, value: impl ToSql + Send + Sync + 'static) -> Self {
+        self.parameters.push((Box::new(value), kind));
+        self
+    }
+
+    pub(super) fn bind_text(self, text: &str) -> Self {
+        self.bind(Type::TEXT, text.to_owned())
+    }
+
+    pub(super) fn bind_all<T: ToSql + Send + Sync + 'static>(
+        self,
+        kind: Type,
+        values: impl Iterator<Item = T>,
+    ) -> Self {
+        self.bind(kind, values.collect::<Vec<_>>())
+    }
+
+    pub(super) fn parameters(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
+        self.parameters.iter().map(|(value, kind)| (&**value as _, kind.clone())).collect()
+    }
+}
+
+/// A duration as the functions take it: rounded up, and never zero.
+pub(super) fn millis(duration: Duration) -> i64 {
+    duration.as_nanos().div_ceil(1_000_000).max(1).try_into().unwrap_or(i64::MAX)
+}
+
+pub(super) fn duration(ms: i64) -> Duration {
+    Duration::from_millis(ms.try_into().unwrap_or_default())
+}
+
+/// Reads a column.
+pub(super) fn read<'a, T: FromSql<'a>>(row: &'a Row, column: &str) -> Result<T, StoreError> {
+    row.try_get(column).map_err(|error| unexpected(&error.to_string()))
+}
+
+pub(super) fn read_fence(row: &Row) -> Result<Option<Fence>, StoreError> {
+    let number: Option<i64> = read(row, "number")?;
+    Ok(number.and_then(|number| number.try_into().ok()).map(Fence::new))
+}
+
+/// Describes the transaction that keeps a lock.
+pub(super) fn read_keeper(row: &Row) -> Result<String, StoreError> {
+    Ok(match read::<Option<i32>>(row, "keeper")? {
+        Some(backend) => format!("an open transaction (backend {backend})"),
+        None => "an open transaction".to_owned(),
+    })
+}
+
+pub(super) fn only_row(rows: &[Row]) -> Result<&Row, StoreError> {
+    rows.first().ok_or_else(|| unexpected("no row"))
+}
+
+pub(super) fn unexpected(what: &str) -> StoreError {
+    StoreError::unknown(format!("unexpected reply from the server: {what}"))
+}

@@ -1,0 +1,117 @@
+//! [`Sweeper`]: deletes the rows of dead holders, of expired records, and of locks that were kept for `min_hold`.
+//!
+//! An index on the expiry would slow down each renewal, so a sweep goes through the whole table, a page at a time.
+//! Only the use of a manager causes one: an idle database can sleep.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+use tokio::time::timeout_at;
+
+use super::connection::Connection;
+use super::connector::Connector;
+use super::statement::{Statement, only_row, read};
+use crate::backend::remote::pool::Pool;
+use crate::backend::remote::sender::Lane;
+use crate::clock::now;
+use crate::store::StoreError;
+use crate::sync::lock;
+
+/// The rest after a sweep, for each of its pages.
+const REST: Duration = Duration::from_secs(5);
+const LONGEST_REST: Duration = Duration::from_secs(300);
+/// How much later than here the time of a kept lock may end on the server.
+const MARGIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Sweeper {
+    plan: Mutex<Plan>,
+    /// Notified when a sweep is due earlier than before.
+    wake: Notify,
+}
+
+#[derive(Debug)]
+struct Plan {
+    rests_until: Instant,
+    /// Whether the manager was used after the rest.
+    is_wanted: bool,
+    /// When the last lock ends that this manager has left for `min_hold`.
+    kept_until: Option<Instant>,
+}
+
+impl Plan {
+    fn due(&self) -> Option<Instant> {
+        let after_kept = self.kept_until.map(|until| until.max(self.rests_until));
+        self.is_wanted.then_some(self.rests_until).or(after_kept)
+    }
+}
+
+impl Sweeper {
+    pub(super) fn new() -> Self {
+        let plan = Plan { rests_until: now(), is_wanted: false, kept_until: None };
+        Self { plan: Mutex::new(plan), wake: Notify::new() }
+    }
+
+    /// Sweeps the first page at once, because a short process may end before its thread has connected.
+    pub(super) async fn begin(&self, connection: &Connection) {
+        match sweep_page(connection, "").await {
+            Ok(Some(_)) => self.note_use(),
+            // A role that only looks at locks may not sweep.
+            Ok(None) | Err(_) => lock(&self.plan).rests_until = now() + REST,
+        }
+    }
+
+    pub(super) fn note_use(&self) {
+        let mut plan = lock(&self.plan);
+        if !plan.is_wanted && plan.rests_until <= now() {
+            plan.is_wanted = true;
+            self.wake.notify_one();
+        }
+    }
+
+    /// Plans a sweep for a row that expires after `keep`.
+    pub(super) fn note_kept(&self, keep: Duration) {
+        let mut plan = lock(&self.plan);
+        if plan.kept_until.is_none() {
+            self.wake.notify_one();
+        }
+        plan.kept_until = plan.kept_until.max((now() + MARGIN).checked_add(keep));
+    }
+
+    /// Sweeps whenever that is due. Runs on the manager's own thread, until it ends.
+    pub(super) async fn run(&self, pool: &Pool<Connector>) {
+        loop {
+            let due = lock(&self.plan).due();
+            match due {
+                None => self.wake.notified().await,
+                Some(due) if now() < due => _ = timeout_at(due.into(), self.wake.notified()).await,
+                Some(_) => self.sweep(pool).await,
+            }
+        }
+    }
+
+    async fn sweep(&self, pool: &Pool<Connector>) {
+        lock(&self.plan).kept_until.take_if(|until| *until <= now());
+        let (mut next, mut rest) = (Some(String::new()), Duration::ZERO);
+        while let Some(first_key) = next.take() {
+            match async { sweep_page(&pool.connection().await?, &first_key).await }.await {
+                Ok(key) => next = key,
+                Err(error) => tracing::debug!(%error, "expired rows were not deleted"),
+            }
+            rest += REST;
+        }
+        let mut plan = lock(&self.plan);
+        (plan.is_wanted, plan.rests_until) = (false, now() + rest.min(LONGEST_REST));
+    }
+}
+
+/// Returns the first key of the next page, if there is one.
+async fn sweep_page(
+    connection: &Connection,
+    first_key: &str,
+) -> Result<Option<String>, StoreError> {
+    let Some(sweep) = connection.dialect.sweep else { return Ok(None) };
+    let rows = connection.query(Lane::Other, Statement::new(sweep).bind_text(first_key)).await?;
+    read(only_row(&rows)?, "sweep")
+}

@@ -1,0 +1,120 @@
+//! TLS for connections to PostgreSQL. Certificates come from the builder, or else from the files that the URL or the
+//! environment names, or else from `~/.postgresql`.
+
+mod verifier;
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::{env, fs, io};
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, SupportedProtocolVersion};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use self::verifier::{Roots, Verifier};
+use super::url::{SslMode, Url, UrlOptions};
+use crate::backend::options::Certificates;
+use crate::backend::remote::certificates::provider;
+
+/// Returns what makes the TLS connections of a URL, or explains why it cannot.
+pub(super) fn connector(url: &Url, given: &Certificates) -> Result<MakeRustlsConnect, String> {
+    given.check()?;
+    let provider = Arc::new(provider());
+    let verifier = Verifier {
+        roots: roots(url, given)?,
+        binds_channel: url.options.get("channel_binding") == Some("require"),
+        algorithms: provider.signature_verification_algorithms,
+    };
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&versions(&url.options)?)
+        .map_err(|_| "`ssl_max_protocol_version` is below `ssl_min_protocol_version`")?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let identify = |(pem, key): (Vec<u8>, Vec<u8>)| {
+        let key = PrivateKeyDer::from_pem_slice(&key)
+            .map_err(|_| invalid("no unencrypted key in PEM"))?;
+        config.clone().with_client_auth_cert(parse(&pem), key).map_err(invalid)
+    };
+    let identified = if let Some(client) = given.client.clone() {
+        Some(identify(client)?)
+    } else {
+        let key = file(url, "sslkey")?.or_else(|| default_file("postgresql.key").ok());
+        match file(url, "sslcert")? {
+            Some(_) if key.is_none() && url.ssl_mode < SslMode::Require => None,
+            Some(pem) => Some(identify((pem, key.ok_or("`sslcert` needs `sslkey`")?))?),
+            // These files may be meant for another server, so they cause no error.
+            None => default_file("postgresql.crt")
+                .ok()
+                .zip(key)
+                .and_then(|client| identify(client).ok()),
+        }
+    };
+    let mut config = identified.unwrap_or_else(|| config.with_no_client_auth());
+    config.enable_sni = url.options.get("sslsni") != Some("0");
+    if url.options.get("sslnegotiation") == Some("direct") {
+        config.alpn_protocols = vec![b"postgresql".to_vec()];
+    }
+    Ok(MakeRustlsConnect::new(config))
+}
+
+/// Returns the roots that may vouch for the server; none if it is not verified.
+fn roots(url: &Url, given: &Certificates) -> Result<Vec<Roots>, String> {
+    let private = |pem: &[u8]| Roots::new(parse(pem), url.ssl_mode == SslMode::VerifyFull);
+    // A public authority signs for anyone, so only the name proves something.
+    let system = || Roots::new(rustls_native_certs::load_native_certs().certs, true);
+    Ok(if let Some(pem) = &given.roots {
+        vec![private(pem)]
+    } else if url.options.get("sslrootcert") == Some("system") {
+        vec![system()]
+    } else if let Some(pem) = file(url, "sslrootcert")? {
+        vec![private(&pem)]
+    } else if url.ssl_mode < SslMode::Require {
+        Vec::new()
+    } else {
+        match default_file("root.crt") {
+            Ok(pem) => vec![private(&pem), system()],
+            Err(error) if !is_missing(&error) => {
+                return Err(format!("`~/.postgresql/root.crt` cannot be read ({error})"));
+            }
+            _ if url.ssl_mode >= SslMode::VerifyCa => vec![system()],
+            _ => Vec::new(),
+        }
+    })
+}
+
+fn versions(options: &UrlOptions) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
+    let names = [("TLSv1", 0), ("TLSv1.1", 1), ("TLSv1.2", 2), ("TLSv1.3", 3)];
+    let min = options.choice("ssl_min_protocol_version", &names)?.unwrap_or(2);
+    let max = options.choice("ssl_max_protocol_version", &names[2..])?.unwrap_or(3);
+    Ok([(min <= 2).then_some(&TLS12), (max >= 3).then_some(&TLS13)].into_iter().flatten().collect())
+}
+
+/// Reads the file that an option names. It may be missing where TLS is optional.
+fn file(url: &Url, option: &'static str) -> Result<Option<Vec<u8>>, String> {
+    let path = url.options.get(option).filter(|_| url.ssl_mode != SslMode::Disable);
+    match path.map(fs::read).transpose() {
+        Err(error) if is_missing(&error) && url.ssl_mode < SslMode::Require => Ok(None),
+        read => read.map_err(|error| {
+            format!("the file of {} cannot be read ({error})", UrlOptions::label(option))
+        }),
+    }
+}
+
+fn default_file(name: &str) -> io::Result<Vec<u8>> {
+    fs::read(env::home_dir().ok_or(io::ErrorKind::NotFound)?.join(".postgresql").join(name))
+}
+
+/// The home of a service may be `/dev/null`.
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect()
+}
+
+fn invalid(error: impl Display) -> String {
+    format!("the certificates cannot be used ({error})")
+}

@@ -1,0 +1,164 @@
+//! [`Url`]: a URL as libpq reads it, completed by the environment.
+
+mod hosts;
+mod options;
+mod passfile;
+
+use std::env;
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use tokio_postgres::Config;
+use tokio_postgres::config::{self, TargetSessionAttrs};
+
+use self::hosts::Host;
+pub(super) use self::options::{SslMode, UrlOptions};
+use crate::backend::remote::address::{UrlParts, contains_password, decode, explain};
+use crate::backend::remote::authority;
+
+/// Where and how to connect.
+pub(super) struct Url {
+    /// The address without user, password and options.
+    pub(super) name: String,
+    /// The settings for each host, in the order in which they are tried.
+    pub(super) hosts: Vec<Config>,
+    pub(super) ssl_mode: SslMode,
+    pub(super) options: UrlOptions,
+}
+
+/// Returns the limit for connecting, if this is a URL of PostgreSQL that has one.
+pub(crate) fn connect_timeout(url: &str) -> Option<Duration> {
+    let options = UrlOptions::read(&UrlParts::split(url).ok()?).ok()?;
+    options.config().ok()?.get_connect_timeout().copied()
+}
+
+impl Url {
+    /// Reads a URL, or describes what is wrong with it, without any part of a login.
+    pub(super) fn parse(url: &str) -> Result<Self, String> {
+        const FORM: &str = "user:password@host:5432/database";
+        if !matches!(url.split_once("://"), Some(("postgres" | "postgresql", _))) {
+            return Err(format!("a URL of PostgreSQL has the form postgres://{FORM}"));
+        }
+        Self::read(url).map_err(|problem| explain(url, &problem, FORM))
+    }
+
+    fn read(url: &str) -> Result<Self, String> {
+        let parts = UrlParts::split(url)?;
+        let options = UrlOptions::read(&parts)?;
+        let (common, hosts) = (common(&parts, &options)?, hosts::read(&parts, &options)?);
+        let passwords =
+            common.get_password().is_none().then(|| passfile::read(options.get("passfile")));
+        let passwords = passwords.flatten().unwrap_or_default();
+        let mut configs = Vec::new();
+        for role in roles(&options)? {
+            for host in &hosts {
+                let mut config = at(&common, host, &passwords);
+                config.target_session_attrs(*role);
+                configs.push(config);
+            }
+        }
+        let addresses: Vec<_> = hosts.iter().map(|host| authority(&host.name, host.port)).collect();
+        // A login that was encoded as a whole has its password in the name of the user.
+        let user = common.get_user().filter(|user| !user.contains(':'));
+        let database = common.get_dbname().or(user).unwrap_or_default();
+        let name = format!("postgres://{}/{database}", addresses.join(","));
+        if contains_password(&name) || common.get_user().is_some_and(contains_password) {
+            return Err("the host, user or database contains `password=`".to_owned());
+        }
+        let ssl_mode = options.ssl_mode()?;
+        let ssl_mode = if configs.iter().any(is_tcp) { ssl_mode } else { SslMode::Disable };
+        Ok(Self { name, hosts: configs, ssl_mode, options })
+    }
+}
+
+/// Whether a host is reached over TCP. A Unix socket has no TLS, whatever `sslmode` says.
+pub(super) fn is_tcp(host: &Config) -> bool {
+    matches!(host.get_hosts(), [config::Host::Tcp(_)]) || !host.get_hostaddrs().is_empty()
+}
+
+/// Returns the settings that all hosts share. An option overrides the other parts of the URL.
+fn common(parts: &UrlParts<'_>, options: &UrlOptions) -> Result<Config, String> {
+    let mut config = options.config()?;
+    let database = parts.path.strip_prefix('/').unwrap_or_default();
+    if config.get_dbname().is_none() && !database.is_empty() {
+        config.dbname(decode(database)?);
+    }
+    if config.get_user().is_none() && !parts.user.is_empty() {
+        config.user(decode(parts.user)?);
+    }
+    let passwords = [
+        options.get("password").unwrap_or_default().into(),
+        percent_decode_str(parts.password.unwrap_or_default()).collect(),
+        env::var_os("PGPASSWORD").unwrap_or_default().into_encoded_bytes(),
+    ];
+    if let Some(password) = passwords.iter().find(|password| !password.is_empty()) {
+        config.password(password);
+    }
+    Ok(config)
+}
+
+/// Returns the settings of one host, with its password if the text of the password file has one.
+fn at(common: &Config, host: &Host, passwords: &str) -> Config {
+    let mut config = common.clone();
+    config.host(&host.name).port(host.port);
+    if let Some(address) = host.address {
+        config.hostaddr(address);
+    }
+    let own_name = || whoami::username().unwrap_or_default(); // the driver's default
+    let user = &common.get_user().map_or_else(own_name, str::to_owned);
+    let database = common.get_dbname().unwrap_or(user);
+    if let Some(password) =
+        passfile::find(passwords, [&host.name, &host.port.to_string(), database, user])
+    {
+        config.password(password);
+    }
+    config
+}
+
+/// Returns what a server has to be, for each pass over the hosts. A read-only primary counts as a standby: it
+/// cannot keep locks either.
+fn roles(options: &UrlOptions) -> Result<&'static [TargetSessionAttrs], String> {
+    use TargetSessionAttrs::{Any, ReadOnly, ReadWrite};
+    let roles: [(_, &[_]); 6] = [
+        ("any", &[Any]),
+        ("read-write", &[ReadWrite]),
+        ("primary", &[ReadWrite]),
+        ("read-only", &[ReadOnly]),
+        ("standby", &[ReadOnly]),
+        ("prefer-standby", &[ReadOnly, Any]),
+    ];
+    Ok(options.choice("target_session_attrs", &roles)?.unwrap_or(&[Any]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn has_password(host: &str, line: &str) -> bool {
+        let host = Host { name: host.to_owned(), address: None, port: 1 };
+        at(&Config::new(), &host, line).get_password().is_some()
+    }
+
+    #[test]
+    fn finds_the_password_of_the_system_user() {
+        let user = whoami::username().unwrap().replace('\\', r"\\");
+        assert!(has_password("db", &format!("db:1:{user}:{user}:s3cret")));
+    }
+
+    #[test]
+    fn matches_localhost_with_the_default_socket() {
+        assert!(has_password("/var/run/postgresql", "localhost:*:*:*:s3cret"));
+        assert!(has_password("/var/run/postgresql", "/var/run/postgresql:*:*:*:s3cret"));
+        assert!(!has_password("/srv/other", "localhost:*:*:*:s3cret"));
+    }
+
+    #[test]
+    fn reads_tcp_user_timeout_as_milliseconds() {
+        for (value, expected) in
+            [(1_500, Some(Duration::from_millis(1_500))), (0, None), (-1, None)]
+        {
+            let url = Url::parse(&format!("postgres://db?tcp_user_timeout={value}")).unwrap();
+            assert_eq!(url.hosts[0].get_tcp_user_timeout().copied(), expected);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! [`Host`]: the servers that a URL names before its path, and in `host`, `hostaddr` and `port`.
+
+use std::net::IpAddr;
+
+use super::options::UrlOptions;
+use crate::backend::remote::address::{UrlParts, decode, port};
+
+const PORT: u16 = 5_432;
+
+pub(super) struct Host {
+    /// A name, an IP address, or the folder of a socket.
+    pub(super) name: String,
+    /// Replaces the look-up of the name.
+    pub(super) address: Option<IpAddr>,
+    pub(super) port: u16,
+}
+
+/// Returns at least one host. `host` adds to those before it, whereas libpq replaces them: all releases have to
+/// choose the same server for a URL.
+pub(super) fn read(parts: &UrlParts<'_>, options: &UrlOptions) -> Result<Vec<Host>, String> {
+    let mut hosts = Vec::new();
+    for (name, port) in parts.hosts()? {
+        hosts.push(Host { name: decode(name)?, address: None, port: port.unwrap_or(PORT) });
+    }
+    let first_port = hosts.first().map_or(PORT, |host| host.port);
+    hosts.retain(|host| !host.name.is_empty());
+
+    let (names, addresses) = (options.list("host"), options.list("hostaddr"));
+    let names = if names.is_empty() && hosts.is_empty() { &addresses } else { &names };
+    // `port` belongs to the hosts in the options, if there are any.
+    let with_own_port = if names.is_empty() { 0 } else { hosts.len() };
+    hosts.extend(names.iter().map(|&name| Host {
+        name: name.into(),
+        address: None,
+        port: first_port,
+    }));
+    if hosts.is_empty() {
+        return Err("it names no host, and `PGHOST` is not read".to_owned());
+    }
+
+    let numbers = options.list("port");
+    if numbers.len() > 1 && numbers.len() != hosts.len() - with_own_port {
+        return Err("`port` needs one value, or one for each host".to_owned());
+    }
+    for (host, text) in hosts.iter_mut().skip(with_own_port).zip(numbers.iter().cycle()) {
+        host.port = port(text)?.unwrap_or(PORT);
+    }
+
+    if !addresses.is_empty() && addresses.len() != hosts.len() {
+        return Err("`hostaddr` needs one value for each host".to_owned());
+    }
+    for (host, text) in hosts.iter_mut().zip(addresses).filter(|(_, text)| !text.is_empty()) {
+        host.address = Some(text.parse().map_err(|_| "`hostaddr` is not an IP address")?);
+    }
+    Ok(hosts)
+}

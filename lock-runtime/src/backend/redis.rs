@@ -1,0 +1,115 @@
+//! Locks in Redis. Two protocols share one client: the [queue] of one server that decides alone,
+//! and [redlock], a majority of independent servers.
+
+mod client;
+mod fences;
+mod inspect;
+mod keys;
+pub(crate) mod leases;
+pub(crate) mod queue;
+pub(crate) mod redlock;
+pub(crate) mod reply;
+mod topology;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use redis::{Client, ConnectionInfo};
+use tokio::sync::watch;
+
+use self::client::config::Config;
+use self::client::replication::Replication;
+#[cfg(feature = "tls")]
+use self::client::tls;
+use self::client::url;
+use self::queue::QueueStore;
+use self::redlock::Redlock;
+use self::topology::router::Router;
+use super::options::Options;
+use crate::error::LockError;
+use crate::store::Store;
+use crate::token;
+
+/// Adds the certificates of the options to the settings of a server.
+#[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "there are none"))]
+fn secure(options: &Options, info: ConnectionInfo) -> Result<ConnectionInfo, LockError> {
+    #[cfg(feature = "tls")]
+    let info = tls::apply(&options.certificates, info).map_err(LockError::not_configured)?;
+    let _ = options;
+    Ok(info)
+}
+
+fn secure_all(
+    options: &Options,
+    infos: Vec<ConnectionInfo>,
+) -> Result<Vec<ConnectionInfo>, LockError> {
+    infos.into_iter().map(|info| secure(options, info)).collect()
+}
+
+/// The configuration of a manager's connections, which become stale when the epoch grows.
+fn config(options: &Options, newest_epoch: watch::Receiver<u64>) -> Config {
+    let Options { timeout, replicas, .. } = options;
+    Config {
+        timeout: *timeout,
+        connect_limit: options.connect_limit(),
+        replication: Replication::to(*replicas, *timeout),
+        credentials: options.credentials.clone(),
+        client_name: token::connection_name(),
+        on_push: Arc::new(|_, _| {}),
+        newest_epoch,
+        warned_no_push: AtomicBool::default(),
+    }
+}
+
+/// Opens the store of a URL with one server.
+pub(crate) fn open_server(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+    open_info(url::server(url).map_err(LockError::not_configured)?, options)
+}
+
+/// Opens the store of a client that the application has created.
+pub(crate) fn open_client(client: &Client, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+    open_info(client.get_connection_info().clone(), options)
+}
+
+fn open_info(info: ConnectionInfo, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+    let info = secure(options, info)?;
+    let (name, config) = (url::name(&info), config(options, no_epoch()));
+    let router = |config| Router::server(info, config);
+    Ok(Arc::new(QueueStore::new(name, options.fence_floor, config, router)))
+}
+
+/// Opens the store of a URL with sentinels.
+pub(crate) fn open_sentinel(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+    let mut settings = url::sentinels(url).map_err(LockError::not_configured)?;
+    settings.sentinels = secure_all(options, settings.sentinels)?;
+    settings.master = secure(options, settings.master)?;
+    let sentinels = url::names("redis-sentinel", &settings.sentinels);
+    let name = format!("{sentinels}/{}", settings.service);
+    let (epochs, newest_epoch) = watch::channel(0);
+    let config = config(options, newest_epoch);
+    let router = |config| Router::sentinel(settings, config, epochs);
+    Ok(Arc::new(QueueStore::new(name, options.fence_floor, config, router)))
+}
+
+/// Opens the store of a URL with the nodes of a cluster.
+pub(crate) fn open_cluster(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+    let seeds = url::servers(url).map_err(LockError::not_configured)?;
+    let seeds = secure_all(options, seeds)?;
+    let (name, config) = (url::names("redis-cluster", &seeds), config(options, no_epoch()));
+    let router = |config| Router::cluster(seeds, config);
+    Ok(Arc::new(QueueStore::new(name, options.fence_floor, config, router)))
+}
+
+/// Opens the store of a URL with independent servers.
+pub(crate) fn open_redlock(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+    options.refuse_replicas("redlock://")?;
+    let servers = url::servers(url).map_err(LockError::not_configured)?;
+    let servers = secure_all(options, servers)?;
+    let store = Redlock::new(servers, options.fence_floor, config(options, no_epoch()));
+    Ok(Arc::new(store.map_err(LockError::not_configured)?))
+}
+
+/// A constant epoch, for servers without sentinels.
+fn no_epoch() -> watch::Receiver<u64> {
+    watch::channel(0).1
+}

@@ -1,0 +1,39 @@
+//! [`Config`]: the configuration that all connections of a manager share.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::replication::Replication;
+use crate::backend::options::Credentials;
+
+/// The configuration that all connections of a manager share.
+pub(crate) struct Config {
+    /// How long a caller waits for a silent server.
+    pub(crate) timeout: Duration,
+    pub(crate) connect_limit: Duration,
+    pub(crate) replication: Replication,
+    /// The login of each new connection, in place of that of the URL.
+    pub(crate) credentials: Option<Credentials>,
+    /// The name of the connections in `CLIENT LIST`.
+    pub(crate) client_name: String,
+    /// Receives the push messages of all connections.
+    pub(crate) on_push: Arc<PushHandler>,
+    /// The newest failover epoch that the sentinels have reported; constant without sentinels. The server of an
+    /// older epoch is no longer the master.
+    pub(crate) newest_epoch: watch::Receiver<u64>,
+    /// Whether it was logged that push messages do not arrive.
+    pub(crate) warned_no_push: AtomicBool,
+}
+
+impl fmt::Debug for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Config").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}
+
+/// Receives the push messages of all connections: channel and payload.
+pub(crate) type PushHandler = dyn Fn(&[u8], &[u8]) + Send + Sync;

@@ -1,0 +1,223 @@
+//! [`Connection`]: one connection to a server, and its health.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use redis::aio::MultiplexedConnection;
+use redis::{Cmd, Pipeline, Value};
+use tokio::task::unconstrained;
+
+use super::error::{Reply, unexpected};
+use super::replication::Replication;
+use super::state::{ReservedWait, State};
+use super::wire::{Request, Wire};
+use crate::backend::remote::sender::{Lane, Sender, Sent};
+use crate::store::StoreError;
+use crate::sync::lock;
+
+/// For how long a reply shows that a connection is open.
+const RECENT: Duration = Duration::from_millis(5);
+
+/// One connection to a server, which executes commands in the order in which they are sent.
+#[derive(Debug, Clone)]
+pub(crate) struct Connection {
+    shared: Arc<Shared>,
+    /// Whether commands are for a slot that is still being moved to this server.
+    asking: bool,
+}
+
+#[derive(Debug)]
+struct Shared {
+    sender: Sender<Wire>,
+    multiplexed: MultiplexedConnection,
+    state: Arc<State>,
+}
+
+impl Connection {
+    pub(super) fn new(multiplexed: MultiplexedConnection, state: Arc<State>) -> Self {
+        let wire = Wire { multiplexed: multiplexed.clone(), state: Arc::clone(&state) };
+        let sender = Sender::new(wire, state.config.timeout);
+        Self { shared: Arc::new(Shared { sender, multiplexed, state }), asking: false }
+    }
+
+    /// Returns the same connection for one command about a slot that is being moved to its server.
+    pub(crate) fn asking(self) -> Self {
+        Self { asking: true, ..self }
+    }
+
+    /// Sends a command without priority, and returns its reply.
+    pub(crate) async fn call(&self, command: &Cmd) -> Reply {
+        Ok(self.request(Lane::Other, command.clone()).await?.reply)
+    }
+
+    /// Sends commands together and without priority, and returns the reply to each.
+    pub(crate) async fn send(&self, commands: &Pipeline) -> Result<Vec<Reply>, StoreError> {
+        if commands.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(self.request_all(Lane::Other, commands.cmd_iter().cloned().collect(), None).await?.reply)
+    }
+
+    /// Sends a command in the turn of its lane, and returns its reply.
+    pub(crate) fn request(
+        &self,
+        lane: Lane<'_>,
+        command: Cmd,
+    ) -> impl Future<Output = Result<Sent<Value>, StoreError>> {
+        self.submit(
+            lane,
+            if self.asking { Request::Asking(command) } else { Request::Command(command) },
+        )
+    }
+
+    /// Whether commands are for a slot that is still being moved to this server.
+    pub(super) fn is_asking(&self) -> bool {
+        self.asking
+    }
+
+    pub(super) async fn submit(
+        &self,
+        lane: Lane<'_>,
+        request: Request,
+    ) -> Result<Sent<Value>, StoreError> {
+        let Sent { at, reply } = self.shared.sender.send(lane, request).await?;
+        Ok(Sent { at, reply: self.check(reply?)? })
+    }
+
+    /// Sends commands together in the turn of their lane, and returns the reply to each.
+    pub(super) async fn request_all(
+        &self,
+        lane: Lane<'_>,
+        mut commands: Vec<Cmd>,
+        wait: Option<ReservedWait>,
+    ) -> Result<Sent<Vec<Reply>>, StoreError> {
+        if self.asking {
+            commands =
+                commands.into_iter().flat_map(|command| [redis::cmd("ASKING"), command]).collect();
+        }
+        let Sent { at, reply } =
+            self.shared.sender.send(lane, Request::Commands(commands, wait)).await?;
+        let replies = reply?.into_sequence().map_err(|other| unexpected(&other))?;
+        let step = if self.asking { 2 } else { 1 }; // without the replies to `ASKING`
+        let replies = replies.into_iter().skip(step - 1).step_by(step);
+        Ok(Sent { at, reply: replies.map(|reply| self.check(reply)).collect() })
+    }
+
+    /// Reserves the next `WAIT` for one write, so that both are sent together, unless one is pending.
+    pub(super) fn reserve_wait(&self) -> Option<ReservedWait> {
+        self.is_replicated().then(|| ReservedWait::new(&self.shared.state))?
+    }
+
+    /// Fails for an error reply, and for any reply of a server that is no longer the master.
+    fn check(&self, reply: Value) -> Reply {
+        self.state().check_epoch()?;
+        reply.extract_error().map_err(|error| self.state().note_error(&error))
+    }
+
+    /// Waits until the connection is unusable, and push messages no longer arrive.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub(crate) async fn unusable(&self) {
+        self.state().unusable().await;
+    }
+
+    /// Whether commands that are sent now may be executed and count: the connection is neither
+    /// broken nor stale.
+    pub(crate) fn is_usable(&self) -> bool {
+        if !self.state().is_resp3 && self.silent_for() > RECENT && self.has_ended() {
+            self.state().disconnect();
+        }
+        self.state().is_usable()
+    }
+
+    /// Whether the connection was closed, which `redis` reports only with RESP3. It then fails a command at the
+    /// first poll. Otherwise it discards the command, unless another thread has sent it in the meantime.
+    fn has_ended(&self) -> bool {
+        let (mut multiplexed, ping) = (self.shared.multiplexed.clone(), redis::cmd("PING"));
+        matches!(unconstrained(multiplexed.send_packed_command(&ping)).now_or_never(), Some(Err(_)))
+    }
+
+    /// Whether the connection is usable, and replies arrive.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_usable() && !self.shared.sender.is_stalled() && !self.state().is_suspect()
+    }
+
+    /// The time since the last reply.
+    pub(crate) fn silent_for(&self) -> Duration {
+        self.state().silent_for()
+    }
+
+    /// Whether any keys may share a script: the server has said that it keeps all keys, and no reply has
+    /// contradicted it.
+    pub(crate) fn is_unsharded(&self) -> bool {
+        self.state().is_unsharded()
+    }
+
+    /// Records that keys must not share a script.
+    pub(crate) fn note_sharded(&self) {
+        self.state().set_unsharded(false);
+    }
+
+    /// Distinguishes this connection from all others of the process.
+    pub(crate) fn id(&self) -> usize {
+        self.state().id
+    }
+
+    /// The address of the server, as other nodes use it.
+    pub(crate) fn address(&self) -> &str {
+        &self.state().address
+    }
+
+    /// The failover epoch of the server; 0 without sentinels.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.state().epoch
+    }
+
+    /// Whether replicas have to acknowledge writes.
+    pub(crate) fn is_replicated(&self) -> bool {
+        !self.state().config.replication.is_asynchronous()
+    }
+
+    pub(super) fn replication(&self) -> Replication {
+        self.state().config.replication
+    }
+
+    /// How long a reply may take.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.state().config.timeout
+    }
+
+    pub(super) fn state(&self) -> &State {
+        &self.shared.state
+    }
+}
+
+/// One value for each open connection, dropped with the connection.
+#[derive(Debug)]
+pub(crate) struct PerConnection<T>(Mutex<BTreeMap<usize, Entry<T>>>);
+
+type Entry<T> = (Weak<State>, Arc<T>);
+
+impl<T> Default for PerConnection<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> PerConnection<T> {
+    /// Returns the value of a connection, which `new` creates the first time.
+    pub(crate) fn of(&self, connection: &Connection, new: impl FnOnce() -> T) -> Arc<T> {
+        let mut values = lock(&self.0);
+        if let Some((_, value)) = values.get(&connection.id()) {
+            return Arc::clone(value);
+        }
+        values.retain(|_, (state, _)| state.strong_count() > 0);
+        let (state, value) = (Arc::downgrade(&connection.shared.state), Arc::new(new()));
+        values.insert(connection.id(), (state, Arc::clone(&value)));
+        value
+    }
+}

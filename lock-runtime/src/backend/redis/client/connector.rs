@@ -1,0 +1,207 @@
+//! [`Connector`]: how to connect to one server.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use redis::aio::SendError;
+use redis::io::tcp::socket2::TcpKeepalive;
+use redis::{
+    AsyncConnectionConfig, Client, ConnectionInfo, ProtocolVersion, PushInfo, PushKind,
+    RedisConnectionInfo, RedisError,
+};
+
+use super::config::{Config, PushHandler};
+use super::connection::Connection;
+use super::error::{self, while_connecting};
+use super::handshake;
+use super::introduction::introduce;
+use super::pubsub;
+use super::state::State;
+use super::tls_mismatch;
+use crate::backend::remote::KEEP_ALIVE;
+use crate::backend::remote::patience::Patience;
+use crate::backend::remote::pool::Connect;
+use crate::store::StoreError;
+
+/// Finds the server anew for each connection.
+pub(crate) trait Resolver: Send + Sync {
+    /// The settings of the server. Its address may differ.
+    fn settings(&self) -> &ConnectionInfo;
+
+    /// Finds how to connect to the server now, and its failover epoch.
+    fn resolve(&self) -> Resolving<'_>;
+}
+
+/// The future of [`Resolver::resolve`].
+pub(crate) type Resolving<'a> =
+    Pin<Box<dyn Future<Output = Result<(ConnectionInfo, u64), StoreError>> + Send + 'a>>;
+
+/// Where a server is.
+pub(crate) enum Target {
+    /// Always at the same address.
+    Fixed(Box<ConnectionInfo>),
+    /// Wherever the resolver finds it; the server has to be a master.
+    Resolved(Arc<dyn Resolver>),
+}
+
+/// Connects to a server.
+pub(crate) struct Connector {
+    target: Target,
+    config: Arc<Config>,
+    /// Whether to use RESP3; cleared when the server turns out not to support it.
+    resp3: AtomicBool,
+}
+
+/// Omits the settings, which include the password.
+impl fmt::Debug for Connector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connector").field("config", &self.config).finish_non_exhaustive()
+    }
+}
+
+impl Connect for Connector {
+    type Connection = Connection;
+
+    fn timeout(&self) -> Duration {
+        self.config.timeout
+    }
+
+    fn limit(&self) -> Duration {
+        self.config.connect_limit
+    }
+
+    async fn connect(&self, patience: &Patience) -> Result<Connection, StoreError> {
+        match &self.target {
+            Target::Fixed(info) => self.connect_to(info, 0, patience).await,
+            Target::Resolved(resolver) => {
+                let (info, epoch) = patience.suspend(resolver.resolve()).await?;
+                let connection = self.connect_to(&info, epoch, patience).await?;
+                patience.suspend(handshake::require_master(&connection)).await.map(|()| connection)
+            }
+        }
+    }
+
+    fn is_healthy(connection: &Connection) -> bool {
+        connection.is_healthy()
+    }
+}
+
+impl Connector {
+    pub(crate) fn new(target: Target, config: Arc<Config>) -> Self {
+        let connector = Self { target, config, resp3: AtomicBool::new(false) };
+        let resp3 = connector.settings().redis_settings().protocol().supports_resp3();
+        connector.resp3.store(resp3, Ordering::Relaxed);
+        connector
+    }
+
+    fn settings(&self) -> &ConnectionInfo {
+        match &self.target {
+            Target::Fixed(info) => info,
+            Target::Resolved(resolver) => resolver.settings(),
+        }
+    }
+
+    async fn connect_to(
+        &self,
+        info: &ConnectionInfo,
+        epoch: u64,
+        patience: &Patience,
+    ) -> Result<Connection, StoreError> {
+        let Config { timeout, credentials, .. } = &*self.config;
+        let info = &match credentials {
+            Some(credentials) => {
+                let (user, password) = patience.suspend(credentials.provide(*timeout)).await?;
+                let user = if user.is_empty() { "default" } else { &user };
+                let settings =
+                    info.redis_settings().clone().set_username(user).set_password(password);
+                info.clone().set_redis_settings(settings)
+            }
+            None => info.clone(),
+        };
+        let connecting = self.negotiate(info, epoch, patience);
+        let connected = tls_mismatch::explain(info.addr(), *timeout, connecting).await;
+        connected.map_err(|error| while_connecting(&error, info))
+    }
+
+    /// Connects with RESP3, or with RESP2 if the server does not know it.
+    async fn negotiate(
+        &self,
+        info: &ConnectionInfo,
+        epoch: u64,
+        patience: &Patience,
+    ) -> Result<Connection, RedisError> {
+        if self.resp3.load(Ordering::Relaxed) {
+            match self.connect_with(ProtocolVersion::RESP3, info, epoch, patience).await {
+                Err(error) if error::is_resp3_unknown(&error) => {
+                    tracing::info!("the server does not support RESP3, using RESP2");
+                    self.resp3.store(false, Ordering::Relaxed);
+                    patience.restart();
+                }
+                connected => return connected,
+            }
+        }
+        self.connect_with(ProtocolVersion::RESP2, info, epoch, patience).await
+    }
+
+    async fn connect_with(
+        &self,
+        protocol: ProtocolVersion,
+        info: &ConnectionInfo,
+        epoch: u64,
+        patience: &Patience,
+    ) -> Result<Connection, RedisError> {
+        let resp3 = protocol.supports_resp3();
+        let address = info.addr().to_string();
+        let state = Arc::new(State::new(Arc::clone(&self.config), address, epoch, resp3));
+        let mut config = AsyncConnectionConfig::new()
+            .set_connection_timeout(None)
+            .set_response_timeout(None)
+            // When the buffer is full, the next place in it belongs to a request whose future may not be polled,
+            // and all others wait. Its memory is allocated when it is used.
+            .set_pipeline_buffer_size(1 << 20);
+        if resp3 {
+            let receiver = push_receiver(Arc::clone(&state), Arc::clone(&self.config.on_push));
+            config = config.set_push_sender(receiver);
+        }
+        // The first command goes alone: a server that accepts no further clients replies once and closes
+        // the connection, and the client reports only the end if further replies are missing.
+        let settings = info.redis_settings();
+        let login = settings.clone().set_db(0).set_protocol(protocol);
+        let login = if resp3 { login } else { RedisConnectionInfo::default() };
+        let redis = login.set_skip_set_lib_name();
+        #[cfg(feature = "tls")]
+        super::tls::install_provider(info.addr());
+        let client = Client::open(with_tcp_settings(info).set_redis_settings(redis))?;
+        let multiplexed = client.get_multiplexed_async_connection_with_config(&config).await?;
+        patience.restart();
+        introduce(multiplexed.clone(), settings, &state, patience).await?;
+        Ok(Connection::new(multiplexed, state))
+    }
+}
+
+/// Turns Nagle's algorithm off, because requests are batched already, and keep-alive on, unless the application
+/// has configured it.
+pub(crate) fn with_tcp_settings(info: &ConnectionInfo) -> ConnectionInfo {
+    let tcp = info.tcp_settings().clone();
+    let keep_alive = tcp.keepalive().cloned().unwrap_or(TcpKeepalive::new().with_time(KEEP_ALIVE));
+    info.clone().set_tcp_settings(tcp.set_nodelay(true).set_keepalive(keep_alive))
+}
+
+/// Receives the push messages of one connection, and the report of its end.
+fn push_receiver(
+    state: Arc<State>,
+    on_push: Arc<PushHandler>,
+) -> impl Fn(PushInfo) -> Result<(), SendError> {
+    move |push| {
+        if push.kind == PushKind::Disconnection {
+            state.disconnect();
+        } else if let Some((channel, payload)) = pubsub::message(&push) {
+            on_push(channel, payload);
+        }
+        Ok(())
+    }
+}

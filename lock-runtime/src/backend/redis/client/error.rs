@@ -1,0 +1,279 @@
+//! What the errors of Redis mean: whether a command was executed, whether a retry may help, and what an operator
+//! can do about it.
+
+use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisError, Value};
+
+use crate::backend::remote;
+use crate::error::store::Variant;
+use crate::store::StoreError;
+
+/// Codes of error replies to commands that were not executed; a retry may succeed.
+const TEMPORARY: [&str; 7] =
+    ["BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
+
+/// Codes of error replies to commands that were not executed; no retry succeeds.
+const PERMANENT: [&str; 6] = ["CROSSSLOT", "DENIED", "FENCE", "NOPERM", "WRONGPASS", "WRONGTYPE"];
+
+/// Texts of error replies to commands that the server, or a proxy, does not know in this form.
+const REJECTED: [&str; 5] = [
+    "unknown command",
+    "unsupported command",
+    "wrong number of arguments for",
+    "bad lua script",
+    "eval/evalsha command keys must",
+];
+
+/// The error reply of Envoy to a command that it has not forwarded.
+const NOT_FORWARDED: &str = "no upstream host";
+
+/// The reply to one command.
+pub(crate) type Reply = Result<Value, StoreError>;
+
+/// The typed cause of a [`StoreError`] for which the server, or a proxy, sent an error reply.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Not executed: the node at this address owns the slot.
+    Moved(String),
+    /// Not executed: the slot is being moved to the node at this address, which executes this command.
+    Ask(String),
+    /// Not executed: the keys of the slot are being moved.
+    TryAgain,
+    /// Not executed: the server needs the script in full.
+    NoScript,
+    /// Not executed, and the connection is given up: a new one may work.
+    Stale,
+    /// The key holds another type than the command expects.
+    WrongType,
+    /// The user may run the command, but not with these keys.
+    ForbiddenKey,
+    /// Any other error reply.
+    Other,
+}
+
+/// Looks up what Redis has replied in a [`StoreError`].
+pub(crate) trait ErrorReply {
+    /// Whether the error reply had this cause.
+    fn is(&self, cause: &Cause) -> bool;
+
+    /// Whether the server, or a proxy, replied with an error that is not known to be temporary.
+    fn is_rejection(&self) -> bool;
+}
+
+impl ErrorReply for StoreError {
+    fn is(&self, cause: &Cause) -> bool {
+        self.find_cause() == Some(cause)
+    }
+
+    fn is_rejection(&self) -> bool {
+        self.is_refused() || self.may_have_run() && self.find_cause::<Cause>().is_some()
+    }
+}
+
+/// Returns the error for a reply that no Redis server sends.
+pub(crate) fn unexpected(reply: &Value) -> StoreError {
+    let reply = format!("{reply:?}");
+    StoreError::unknown(format!("unexpected reply from the server: {reply:.200}"))
+}
+
+/// Classifies an error while connecting with these settings: no command was executed.
+pub(crate) fn while_connecting(error: &RedisError, settings: &ConnectionInfo) -> StoreError {
+    match error.kind() {
+        _ if quotes_password(error, settings) => {
+            StoreError::refused("the server does not accept the login")
+        }
+        _ if is_refusal(error) => StoreError::refused(explained(error)),
+        ErrorKind::Parse => {
+            StoreError::not_executed("the server does not speak the Redis protocol")
+        }
+        _ if error.is_timeout() => StoreError::no_connection(),
+        // Over TLS, a server cannot say why.
+        _ if is_closed(error) && matches!(settings.addr(), ConnectionAddr::TcpTls { .. }) => {
+            StoreError::not_executed(
+                "the server closed the connection before the TLS handshake; it may have reached \
+                 its `maxclients`",
+            )
+        }
+        _ if is_closed(error) => StoreError::not_executed(
+            "the server closed the connection without a reply; a proxy that does so at \
+             `HELLO`, `CLIENT` or `COMMAND`, such as twemproxy, cannot be used",
+        ),
+        _ => StoreError::not_executed(explained(error)),
+    }
+}
+
+/// Classifies an error after a command was passed to the connection.
+pub(crate) fn after_sending(error: &RedisError) -> StoreError {
+    let Some(code) = error.code() else {
+        let variant =
+            if error.is_io_error() { StoreError::Disconnected } else { StoreError::Unknown };
+        return StoreError::new(variant, explained(error));
+    };
+    let cause = cause_of(code, error);
+    let variant: Variant = match code {
+        "MOVED" | "ASK" | "TRYAGAIN" | "NOSCRIPT" => StoreError::NotExecuted,
+        _ if cause == Cause::Stale || TEMPORARY.contains(&code) => StoreError::NotExecuted,
+        _ if PERMANENT.contains(&code) || is_forbidden_in_script(error) || is_rejected(error) => {
+            StoreError::Refused
+        }
+        _ if text(error) == NOT_FORWARDED => StoreError::NotExecuted,
+        // A proxy may have forwarded the command before it failed.
+        _ => StoreError::Unknown,
+    };
+    StoreError::new(variant, explained(error)).with_cause(cause)
+}
+
+/// Adds the address of the server that reported the error.
+pub(crate) fn with_address(error: StoreError, address: &str) -> StoreError {
+    error.map_message(|message| format!("{address}: {message}"))
+}
+
+fn cause_of(code: &str, error: &RedisError) -> Cause {
+    let node = || error.redirect_node().map(|(address, _)| address.to_owned());
+    let detail = error.detail().unwrap_or_default();
+    match code {
+        "MOVED" => node().map_or(Cause::Other, Cause::Moved),
+        "ASK" => node().map_or(Cause::Other, Cause::Ask),
+        "TRYAGAIN" => Cause::TryAgain,
+        "NOSCRIPT" => Cause::NoScript,
+        _ if breaks_connection(error) => Cause::Stale,
+        // Before Redis 7, an error inside a script has the code `ERR`, and its own code only in the text.
+        _ if code == "WRONGTYPE" || detail.contains("WRONGTYPE") => Cause::WrongType,
+        // A forbidden key and a forbidden command have the same code, `NOPERM`.
+        _ if detail.contains("permissions to access") && detail.contains("key") => {
+            Cause::ForbiddenKey
+        }
+        _ => Cause::Other,
+    }
+}
+
+/// The text of an error, as the server wrote it, but without user and password: Redis quotes the
+/// beginning of a command that it does not know, and names the user who lacks a permission.
+pub(crate) fn text(error: &RedisError) -> String {
+    let text = match (error.code(), error.detail()) {
+        (Some("ERR"), Some(detail)) => detail.to_owned(),
+        (Some(code), detail) => format!("{code} {}", detail.unwrap_or_default()),
+        (None, _) => error.to_string().replace(" - InvalidClientConfig", ""),
+    };
+    // What follows the second text is a list of ways to configure the server.
+    let ends = [", with args beginning with", " If you want to connect from external computers"];
+    let text = ends.iter().fold(&*text, |text, end| text.split(end).next().unwrap_or_default());
+    let text = text.trim_end_matches(['.', ' ']);
+    if let Some((user, what)) = text.split_once(" has no permissions")
+        && let Some(at) = user.find("User ")
+    {
+        return format!("{}this user has no permissions{what}", &user[..at]);
+    }
+    text.to_owned()
+}
+
+/// Whether the error contains the password: some servers quote the command that they reject.
+pub(crate) fn quotes_password(error: &RedisError, settings: &ConnectionInfo) -> bool {
+    let password = settings.redis_settings().password().filter(|password| !password.is_empty());
+    let text = text(error);
+    // An error of the operating system may contain a short password by chance, such as `111`.
+    !text.contains("(os error ") && password.is_some_and(|password| text.contains(password))
+}
+
+/// Whether connecting failed for a permanent reason.
+pub(crate) fn is_refusal(error: &RedisError) -> bool {
+    matches!(error.code(), Some("DENIED" | "WRONGPASS" | "NOAUTH" | "NOPERM"))
+        || matches!(error.kind(), ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig)
+        // A password for a server that has none.
+        || error.detail().is_some_and(|detail| detail.contains("AUTH"))
+        || remote::rejects_certificate(&error.to_string())
+}
+
+/// Whether the connection was closed, after it had been accepted.
+pub(crate) fn is_closed(error: &RedisError) -> bool {
+    error.is_connection_dropped() && !error.is_connection_refusal()
+}
+
+/// Whether the server, or a proxy, did not execute a command because it does not know it, or not in
+/// this form. A script that calls an unknown command has another text.
+fn is_rejected(error: &RedisError) -> bool {
+    let text = text(error).to_ascii_lowercase();
+    REJECTED.iter().any(|rejected| text.starts_with(rejected))
+}
+
+/// Whether a script ran a command without permission. There is no error code for this: the first
+/// text is that of Redis 7.0, the second that of later versions and of Valkey.
+fn is_forbidden_in_script(error: &RedisError) -> bool {
+    let texts = ["The user executing the script can't", "ACL failure in script"];
+    error.detail().is_some_and(|detail| texts.iter().any(|text| detail.starts_with(text)))
+}
+
+/// Whether the connection is useless after this error. A read-only server was demoted, and its name
+/// may lead to the new master by now; a server that demands a login has forgotten the previous one.
+pub(crate) fn breaks_connection(error: &RedisError) -> bool {
+    match error.code() {
+        Some(code) => matches!(code, "READONLY" | "NOAUTH"),
+        None => true,
+    }
+}
+
+/// Whether the server does not know RESP3: Redis before 6, and some proxies.
+pub(crate) fn is_resp3_unknown(error: &RedisError) -> bool {
+    error.kind() == ErrorKind::RESP3NotSupported
+        || error.code() == Some("NOPROTO")
+        || is_rejected(error) && text(error).to_ascii_lowercase().contains("hello")
+}
+
+/// The text of an error, with advice if there is any.
+fn explained(error: &RedisError) -> String {
+    let advice = match error.code() {
+        Some("WRONGPASS" | "NOAUTH") => "check the user and the password of the URL",
+        code if code == Some("NOPERM") || is_forbidden_in_script(error) => {
+            "the page on Redis in the guide lists the required permissions"
+        }
+        Some("MOVED") => "this server is a cluster node; use redis-cluster://",
+        Some("ASK" | "TRYAGAIN") => "its slot is being moved to another node",
+        Some("CLUSTERDOWN") => "a part of the cluster is missing",
+        Some("READONLY") => "this server is a replica; use the address of its master",
+        Some("FENCE") => "delete the key unless something else uses it",
+        Some("WRONGTYPE") => {
+            "a helper key of the lock is used for something else: \
+             `{key}:queue`, `{key}:waiting` or `lock-runtime:fence:{…}`"
+        }
+        Some("OOM") => "the server has reached its `maxmemory`",
+        Some("MISCONF" | "NOREPLICAS") => "the server accepts no writes in this state",
+        Some("DENIED") => "give the server a password",
+        None if error.is_connection_refusal() => "is a server running there?",
+        _ => return text(error),
+    };
+    format!("{}; {advice}", text(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use redis::IntoConnectionInfo as _;
+
+    use super::*;
+
+    fn connecting(error: impl Into<RedisError>, url: &str) -> StoreError {
+        while_connecting(&error.into(), &url.into_connection_info().unwrap())
+    }
+
+    #[test]
+    fn hides_a_password_that_the_server_quotes() {
+        let quoted = (ErrorKind::Io, "rejected", "HELLO 3 AUTH default hunter2".to_owned());
+        let error = connecting(quoted, "redis://:hunter2@a");
+        assert!(error.is_refused());
+        assert_eq!(error.to_string(), "the server does not accept the login");
+    }
+
+    #[test]
+    fn does_not_take_the_number_of_an_error_for_a_password() {
+        let refused = io::Error::from_raw_os_error(111);
+        assert!(matches!(connecting(refused, "redis://:111@a"), StoreError::NotExecuted(_)));
+    }
+
+    #[test]
+    fn does_not_take_advice_for_a_quoted_password() {
+        let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
+        let error = connecting(refused, "redis://:server@a");
+        assert!(matches!(error, StoreError::NotExecuted(_)));
+        assert!(error.to_string().ends_with("is a server running there?"), "{error}");
+    }
+}

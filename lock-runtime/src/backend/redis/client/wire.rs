@@ -1,0 +1,190 @@
+//! [`Wire`]: a batch of requests as one pipeline.
+
+use std::sync::Arc;
+
+use redis::aio::MultiplexedConnection;
+use redis::{Cmd, Pipeline, RedisResult, Value};
+
+use super::error::{Cause, ErrorReply as _, Reply, unexpected};
+use super::script::Script;
+use super::state::{ReservedWait, State};
+use crate::backend::remote::sender::Transport;
+use crate::store::StoreError;
+
+static DELETE_ALL: Script = Script::new(include_str!("lua/delete_all.lua"));
+
+/// What one caller sends.
+pub(super) enum Request {
+    Command(Cmd),
+    /// A command about a slot that is being moved to this server.
+    Asking(Cmd),
+    /// Commands that stay together; their replies form an array. The last one may be a `WAIT`.
+    Commands(Vec<Cmd>, Option<ReservedWait>),
+    /// On a server without shards, one script does all deletions of a batch.
+    Delete(Deletion),
+}
+
+/// The deletion of a key if it holds a value.
+pub(super) struct Deletion {
+    key_and_value: Box<[u8]>,
+    key_length: usize,
+    /// Does this deletion alone.
+    script: &'static Script,
+}
+
+impl Deletion {
+    pub(super) fn new(key: &str, value: &[u8], script: &'static Script) -> Self {
+        Self {
+            key_and_value: [key.as_bytes(), value].concat().into(),
+            key_length: key.len(),
+            script,
+        }
+    }
+
+    fn parts(&self) -> (&[u8], &[u8]) {
+        self.key_and_value.split_at(self.key_length)
+    }
+
+    fn command(&self, state: &State) -> Cmd {
+        let ((key, value), [name, script]) = (self.parts(), self.script.head(state));
+        let mut command = Cmd::with_capacity(5, 64 + self.key_and_value.len());
+        command.arg(name).arg(script).arg("1").arg(key).arg(value);
+        command
+    }
+}
+
+/// Where the reply to a request is among those of its pipeline.
+enum Source {
+    Next,
+    AfterNext,
+    Several(usize, Option<ReservedWait>),
+    DeleteAll,
+}
+
+/// Carries batches over one connection. Error replies of the server remain values.
+pub(super) struct Wire {
+    pub(super) multiplexed: MultiplexedConnection,
+    pub(super) state: Arc<State>,
+}
+
+impl Transport for Wire {
+    type Request = Request;
+    type Reply = Reply;
+
+    /// Small enough that the server works on one batch while the client prepares the next.
+    const BATCH: usize = 32;
+    /// Enough for a distant server, and a few milliseconds of work for a near one.
+    const IN_FLIGHT: usize = 64;
+
+    async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
+        let mut multiplexed = self.multiplexed.clone();
+        let command = match &batch[..] {
+            [Request::Command(command)] => command,
+            [Request::Delete(deletion)] => &deletion.command(&self.state),
+            _ => return Box::pin(self.send_pipeline(multiplexed, batch)).await,
+        };
+        vec![self.note(multiplexed.send_packed_command(command).await)]
+    }
+}
+
+impl Wire {
+    async fn send_pipeline(
+        &self,
+        mut multiplexed: MultiplexedConnection,
+        batch: Vec<Request>,
+    ) -> Vec<Reply> {
+        let mut pipeline = Pipeline::with_capacity(batch.len());
+        let is_merged = self.delete_all(&batch).map(|all| pipeline.add_command(all)).is_some();
+        let sources: Vec<_> = batch
+            .into_iter()
+            .map(|request| request.add_to(&mut pipeline, &self.state, is_merged))
+            .collect();
+        let replies = multiplexed.send_packed_commands(&pipeline, 0, pipeline.len()).await;
+        let mut replies = match self.note(replies) {
+            Ok(replies) => replies.into_iter(),
+            Err(error) => return vec![Err(error); sources.len()],
+        };
+        let deleted = if is_merged { self.deleted(replies.next()) } else { Ok(Vec::new()) };
+        let mut deleted = deleted
+            .map(|digits| digits.into_iter().map(|digit| Value::Int((digit == b'1').into())));
+        let reply = |source| {
+            let reply = match source {
+                Source::Next => replies.next(),
+                Source::AfterNext => replies.nth(1),
+                Source::Several(count, _wait) => {
+                    Some(Value::Array(replies.by_ref().take(count).collect()))
+                }
+                Source::DeleteAll => deleted.as_mut().map_err(|error| error.clone())?.next(),
+            };
+            reply.ok_or_else(|| unexpected(&Value::Nil))
+        };
+        sources.into_iter().map(reply).collect()
+    }
+
+    /// Returns one script for the deletions of a batch, if there are several and they may share it.
+    fn delete_all(&self, batch: &[Request]) -> Option<Cmd> {
+        let deletions = batch.iter().filter_map(Request::deletion);
+        let count = deletions.clone().count();
+        (count > 1 && self.state.is_unsharded()).then(|| {
+            let mut command = Cmd::with_capacity(3 + 2 * count, 128 * count);
+            command.arg(&DELETE_ALL.head(&self.state)).arg(count);
+            let keys = deletions.clone().map(|(key, _)| key);
+            for arg in keys.chain(deletions.map(|(_, value)| value)) {
+                command.arg(arg);
+            }
+            command
+        })
+    }
+
+    /// Reads the reply to [`delete_all`](Self::delete_all).
+    fn deleted(&self, reply: Option<Value>) -> Result<Vec<u8>, StoreError> {
+        let error = match reply.unwrap_or(Value::Nil).extract_error() {
+            Ok(Value::BulkString(digits)) => return Ok(digits),
+            Ok(other) => unexpected(&other),
+            Err(error) => self.state.note_error(&error),
+        };
+        if error.is(&Cause::NoScript) {
+            self.state.forget_scripts();
+        } else if error.is_rejection() {
+            self.state.set_unsharded(false);
+        }
+        Err(error)
+    }
+
+    /// Records a reply, or the end of the connection.
+    fn note<T>(&self, reply: RedisResult<T>) -> Result<T, StoreError> {
+        reply.inspect(|_| self.state.note_reply()).map_err(|error| self.state.note_error(&error))
+    }
+}
+
+impl Request {
+    /// The key and the value, if this compares and deletes.
+    fn deletion(&self) -> Option<(&[u8], &[u8])> {
+        let Self::Delete(deletion) = self else { return None };
+        Some(deletion.parts())
+    }
+
+    /// Adds the commands to a pipeline, except a deletion that `is_merged` with others.
+    fn add_to(self, pipeline: &mut Pipeline, state: &State, is_merged: bool) -> Source {
+        match self {
+            Self::Delete(_) if is_merged => Source::DeleteAll,
+            Self::Delete(deletion) => {
+                pipeline.add_command(deletion.command(state));
+                Source::Next
+            }
+            Self::Command(command) => {
+                pipeline.add_command(command);
+                Source::Next
+            }
+            Self::Asking(command) => {
+                pipeline.cmd("ASKING").add_command(command);
+                Source::AfterNext
+            }
+            Self::Commands(commands, wait) => {
+                let count = commands.len();
+                commands.into_iter().fold(pipeline, Pipeline::add_command);
+                Source::Several(count, wait)
+            }
+        }
+    }
+}

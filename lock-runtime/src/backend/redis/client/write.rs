@@ -1,0 +1,121 @@
+//! Commands that write, and `WAIT` behind them if replicas have to acknowledge.
+//!
+//! `WAIT` blocks its connection, so one for each write would add up. A write takes its own along only if none is
+//! pending; all others share the next one.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use redis::{Cmd, Value};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::connection::Connection;
+use super::error::{Reply, unexpected};
+use super::replication::{Acknowledgement, Replication, Written};
+use crate::backend::remote::sender::{Lane, Sent};
+use crate::store::StoreError;
+use crate::sync::lock;
+
+impl Connection {
+    /// Sends a command that probably has to be [acknowledged](Self::acknowledged).
+    pub(crate) async fn write(
+        &self,
+        lane: Lane<'_>,
+        command: Cmd,
+    ) -> Result<Written<Value>, StoreError> {
+        if !self.is_replicated() {
+            return Ok(self.request(lane, command).await?.into());
+        }
+        let Written { at, mut reply, acknowledgement } =
+            Box::pin(self.write_all(lane, vec![command])).await?;
+        Ok(Written { at, reply: last(&mut reply)?, acknowledgement })
+    }
+
+    async fn write_all(
+        &self,
+        lane: Lane<'_>,
+        mut commands: Vec<Cmd>,
+    ) -> Result<Written<Vec<Reply>>, StoreError> {
+        let replication @ Replication { replicas: wanted, .. } = self.replication();
+        let reserved = self.reserve_wait();
+        let has_wait = reserved.is_some();
+        commands.extend(has_wait.then(|| replication.command()));
+        let Sent { at, mut reply } = self.request_all(lane, commands, reserved).await?;
+        let acknowledgement =
+            has_wait.then(|| Acknowledgement { wanted, reply: Some(last(&mut reply)) });
+        Ok(Written { at, reply, acknowledgement })
+    }
+
+    /// Sends renewals together. If the connection is silent for longer than `patience`, and twice as long
+    /// as the last renewals took, it becomes suspect; the replies are awaited nevertheless. A slow
+    /// connection is not replaced, because the next one would be as slow.
+    pub(super) async fn write_timed(
+        &self,
+        commands: Vec<Cmd>,
+        patience: Duration,
+    ) -> Result<Written<Vec<Reply>>, StoreError> {
+        let (state, sent) = (self.state(), Instant::now());
+        let patience = patience.max(*lock(&state.pace) * 2);
+        let mut written = pin!(self.write_all(Lane::Renewal, commands));
+        let written = if let Ok(written) = timeout(patience, written.as_mut()).await {
+            written?
+        } else {
+            state.note_late(sent);
+            written.await?
+        };
+        *lock(&state.pace) = sent.elapsed();
+        Ok(written)
+    }
+
+    /// Waits until replicas have acknowledged every write that had its reply on this connection before
+    /// this call, unless the write in question has its `own` acknowledgement.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: a task of its own sends `WAIT`, and ends when no call is left.
+    pub(crate) async fn acknowledged(&self, own: Option<Acknowledgement>) -> Acknowledgement {
+        if let Some(own) = own {
+            return own;
+        }
+        let replication @ Replication { replicas: wanted, .. } = self.replication();
+        if replication.is_asynchronous() {
+            return Acknowledgement::not_needed();
+        }
+        let (sender, acknowledgement) = oneshot::channel();
+        {
+            let mut unacknowledged = lock(&self.state().unacknowledged);
+            unacknowledged.waiting.push(sender);
+            if !std::mem::replace(&mut unacknowledged.is_waiting, true) {
+                tokio::spawn(self.clone().acknowledge());
+            }
+        }
+        let lost = |_| Acknowledgement { wanted, reply: Some(Err(StoreError::no_reply())) };
+        acknowledgement.await.unwrap_or_else(lost)
+    }
+
+    /// Sends `WAIT` for all calls that are waiting, until there are none.
+    async fn acknowledge(self) {
+        let replication @ Replication { replicas: wanted, .. } = self.replication();
+        loop {
+            let waiting = {
+                let mut unacknowledged = lock(&self.state().unacknowledged);
+                if unacknowledged.waiting.is_empty() {
+                    unacknowledged.is_waiting = false;
+                    return;
+                }
+                std::mem::take(&mut unacknowledged.waiting)
+            };
+            let reply =
+                self.request(Lane::Renewal, replication.command()).await.map(|sent| sent.reply);
+            for sender in waiting {
+                // An error means that the caller has gone.
+                let _ = sender.send(Acknowledgement { wanted, reply: Some(reply.clone()) });
+            }
+        }
+    }
+}
+
+fn last(replies: &mut Vec<Reply>) -> Reply {
+    replies.pop().unwrap_or_else(|| Err(unexpected(&Value::Nil)))
+}

@@ -1,0 +1,198 @@
+//! The look-up of locks, their holders and their waiters.
+
+use std::time::Duration;
+
+use redis::{Cmd, FromRedisValue, Value, from_redis_value};
+
+use super::client::connection::Connection;
+use super::client::error::{Cause, ErrorReply as _};
+use super::client::script::{Call, Script};
+use super::keys::Keys;
+use crate::backend::remote::sender::Lane;
+use crate::key::Key;
+use crate::store::StoreError;
+
+static CONTENT: Script = Script::new(include_str!("lua/content.lua"));
+
+/// The last byte of a key that is read, beyond the end of any lock. The key may belong to the application.
+const LAST: isize = 255;
+
+/// The beginning of what a key holds, and how long until it expires, if it does.
+pub(super) type Content = (String, Option<Duration>);
+
+/// Returns the content of a lock's key on one server; `None` if there is no key.
+pub(super) async fn query(
+    connection: &Connection,
+    key: &Key,
+) -> Result<Option<Content>, StoreError> {
+    let mut requests = redis::pipe();
+    requests.getrange(key.as_str(), 0, LAST).pttl(key.as_str());
+    let mut replies = connection.send(&requests).await?.into_iter();
+    let mut next = || replies.next().unwrap_or_else(|| Err(StoreError::no_reply()));
+    let (content, left): (Vec<u8>, i64) = match (next(), next()) {
+        (_, Ok(Value::Int(-2))) => return Ok(None),
+        (Ok(Value::BulkString(content)), Ok(Value::Int(left))) if !content.is_empty() => {
+            (content, left)
+        }
+        (Err(error), _) if error.is(&Cause::WrongType) => {
+            return Err(StoreError::refused(
+                "the key holds something other than a lock (WRONGTYPE)",
+            ));
+        }
+        (Err(error), _) | (_, Err(error)) if !error.is_rejection() => return Err(error),
+        // `GETRANGE` is not permitted, or the lock was taken between the two commands.
+        _ => {
+            let length = (LAST + 1).to_string();
+            let call = Call { keys: &[key.as_str()], args: &[length.as_bytes()] };
+            parse(CONTENT.call(connection, Lane::Other, call).await?.reply)?
+        }
+    };
+    let expires_in = left.try_into().ok().map(Duration::from_millis);
+    Ok((left != -2).then(|| (String::from_utf8_lossy(&content).into_owned(), expires_in)))
+}
+
+/// Returns the content of the queue of a lock, in order. Unless its last member `is_waiter`, the key belongs to the
+/// application, and is not read further.
+pub(super) async fn queue(
+    connection: &Connection,
+    keys: &Keys,
+    is_waiter: fn(&str) -> bool,
+) -> Result<Vec<String>, StoreError> {
+    let from =
+        async |first: isize| match connection.call(&Cmd::zrange(keys.queue(), first, -1)).await {
+            Err(error) if error.is(&Cause::WrongType) => Ok(Vec::new()),
+            members => parse(members?).map(texts),
+        };
+    if from(-1).await?.iter().any(|last| is_waiter(last)) { from(0).await } else { Ok(Vec::new()) }
+}
+
+/// Returns what follows `prefix` in a field of a client with this name, if there is one and the user may see it.
+pub(super) async fn client_field(
+    connection: &Connection,
+    name: &str,
+    prefix: &str,
+) -> Option<Box<str>> {
+    let list = connection.call(redis::cmd("CLIENT").arg("LIST")).await.ok()?;
+    let list: String = from_redis_value(list).ok()?;
+    let name = format!("name={name}");
+    let client = list.lines().find(|client| client.split(' ').any(|field| field == name))?;
+    client.split(' ').find_map(|field| field.strip_prefix(prefix)).map(Into::into)
+}
+
+/// How many keys a server looks at in one request.
+const PAGE: usize = 1_000;
+
+/// The result of a scan of one server.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    pub(super) locks: Vec<Key>,
+    /// Keys of any kind, about which another node of the cluster has to be asked.
+    pub(super) redirected: Vec<String>,
+}
+
+/// Returns the keys on one server that begin with `prefix` and hold a lock, as `is_lock` recognizes it by the
+/// beginning of its content.
+pub(super) async fn keys(
+    connection: &Connection,
+    prefix: &str,
+    is_lock: fn(&str) -> bool,
+) -> Result<Found, StoreError> {
+    let (mut cursor, mut found, pattern) =
+        ("0".to_owned(), Found::default(), starting_with(prefix));
+    loop {
+        let mut scan = redis::cmd("SCAN");
+        scan.arg(&cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(PAGE);
+        let names;
+        (cursor, names) = parse(connection.call(&scan).await?)?;
+        for (name, verdict) in locks_among(connection, texts(names), is_lock).await? {
+            match verdict {
+                Ok(()) => found.locks.push(name.into()),
+                Err(error)
+                    if matches!(error.find_cause(), Some(Cause::Moved(_) | Cause::Ask(_))) =>
+                {
+                    found.redirected.push(name);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if cursor == "0" {
+            return Ok(found);
+        }
+    }
+}
+
+/// Whether one key holds a lock, as in [`keys`].
+pub(super) async fn holds_lock(
+    connection: &Connection,
+    name: &str,
+    is_lock: fn(&str) -> bool,
+) -> Result<bool, StoreError> {
+    let found = locks_among(connection, vec![name.to_owned()], is_lock).await?.pop();
+    found.map_or(Ok(false), |(_, verdict)| verdict.map(|()| true))
+}
+
+/// Keys that may hold locks, each with the error that leaves this open, if there is one.
+type Candidates = Vec<(String, Result<(), StoreError>)>;
+
+/// Drops the keys that hold no lock. Only strings with an expiry are read, because a read counts as a use when
+/// the server evicts keys.
+async fn locks_among(
+    connection: &Connection,
+    names: Vec<String>,
+    is_lock: fn(&str) -> bool,
+) -> Result<Candidates, StoreError> {
+    let mut keys = names.into_iter().map(|name| (name, Ok(()))).collect();
+    narrow(connection, &mut keys, |key| Cmd::pttl(key), |left: i64| left >= 0).await?;
+    narrow(connection, &mut keys, |key| Cmd::key_type(key), |kind: String| kind == "string")
+        .await?;
+    let is_lock = |content: Vec<u8>| std::str::from_utf8(&content).is_ok_and(is_lock);
+    narrow(connection, &mut keys, |key| Cmd::getrange(key, 0, LAST), is_lock).await?;
+    Ok(keys)
+}
+
+/// Sends a command for each key, and drops the keys whose replies do not pass.
+async fn narrow<T: FromRedisValue>(
+    connection: &Connection,
+    keys: &mut Candidates,
+    command: fn(&str) -> Cmd,
+    passes: impl Fn(T) -> bool,
+) -> Result<(), StoreError> {
+    let mut requests = redis::pipe();
+    for (key, _) in &*keys {
+        requests.add_command(command(key));
+    }
+    let mut replies = connection.send(&requests).await?.into_iter();
+    keys.retain_mut(|(_, verdict)| {
+        match replies.next().unwrap_or_else(|| Err(StoreError::no_reply())).and_then(parse) {
+            Ok(reply) => passes(reply),
+            // No lock, or none that this user may see.
+            Err(error) if error.is(&Cause::WrongType) || error.is(&Cause::ForbiddenKey) => false,
+            Err(error) => {
+                *verdict = Err(error);
+                true
+            }
+        }
+    });
+    Ok(())
+}
+
+pub(super) fn parse<T: FromRedisValue>(reply: Value) -> Result<T, StoreError> {
+    from_redis_value(reply).map_err(|error| StoreError::unknown(error.to_string()))
+}
+
+/// Drops what is not text, as all keys and tokens of locks are.
+fn texts(all: Vec<Vec<u8>>) -> Vec<String> {
+    all.into_iter().filter_map(|bytes| String::from_utf8(bytes).ok()).collect()
+}
+
+/// Returns the pattern for all keys that begin with `prefix`.
+fn starting_with(prefix: &str) -> String {
+    let mut pattern = String::with_capacity(prefix.len() + 1);
+    for c in prefix.chars() {
+        if matches!(c, '*' | '?' | '[' | ']' | '\\') {
+            pattern.push('\\');
+        }
+        pattern.push(c);
+    }
+    pattern + "*"
+}

@@ -1,0 +1,266 @@
+//! [`Redlock`]: the protocol for several independent servers, of which a majority has to grant each
+//! lock.
+//!
+//! A request to each server takes the lock there, and its reply carries the next number of the
+//! server's counter. A second request to the servers that granted the lock confirms a fence above
+//! the numbers of a majority. The lock is held once a majority has confirmed.
+//!
+//! A server that may have lost locks in a restart does not vote until it has been up for longer
+//! than the ttl. This suffices if all clients of a lock use the same ttl for it.
+
+mod acquire;
+mod backoff;
+mod eligibility;
+mod error;
+mod look_up;
+mod node;
+mod notify;
+mod pending;
+pub(crate) mod quorum;
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use redis::ConnectionInfo;
+use tokio::time::{sleep_until, timeout_at};
+
+use self::acquire::{Acquire, Defeat};
+use self::eligibility::Voters;
+use self::node::Nodes;
+use self::notify::Channels;
+use self::pending::{Pending, ReleaseOrder};
+use self::quorum::ReplyCount;
+use super::client::config::{Config, PushHandler};
+use super::client::fan_out::FanOut;
+use super::client::url;
+use super::keys::{DURABLE_SINCE, key_error};
+use super::leases::RenewReply;
+use crate::backend::remote::current_runtime;
+use crate::key::Key;
+use crate::store::{
+    Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Renewed, Report, Standing,
+    Store, StoreError,
+};
+use crate::sync::lock;
+
+/// With fewer servers, a majority tolerates no failure.
+const MIN_SERVERS: usize = 3;
+
+/// Keeps locks in a majority of several Redis servers.
+#[derive(Debug)]
+pub(super) struct Redlock {
+    name: String,
+    nodes: Nodes,
+    pending: Arc<Pending>,
+    channels: Arc<Channels>,
+}
+
+/// The results for several leases, from each server.
+type Replies = FanOut<(usize, Result<Vec<RenewReply>, StoreError>)>;
+
+impl Redlock {
+    /// The store for these servers, or why they cannot be used.
+    pub(super) fn new(
+        servers: Vec<ConnectionInfo>,
+        fence_floor: u64,
+        config: Config,
+    ) -> Result<Self, String> {
+        let count = servers.len();
+        if count < MIN_SERVERS || count.is_multiple_of(2) {
+            return Err(format!(
+                "redlock:// needs an odd number of servers, at least {MIN_SERVERS}; the URL names {count}"
+            ));
+        }
+        let mut hosts = HashSet::new();
+        if let Some(twice) = servers.iter().find(|info| !hosts.insert(info.addr().to_string())) {
+            let name = url::name(twice);
+            return Err(format!("{name} is named twice; each server has one vote"));
+        }
+        let name = url::names("redlock", &servers);
+        let channels = Arc::<Channels>::default();
+        let nodes =
+            Nodes::new(servers, fence_floor, Config { on_push: deliver_to(&channels), ..config });
+        Ok(Self { name, nodes, pending: Arc::default(), channels })
+    }
+
+    /// Checks that a majority of the servers replies, and that no two addresses lead to the same
+    /// server.
+    async fn verify_all(&self) -> Result<(), StoreError> {
+        current_runtime()?;
+        let mut replies = self.nodes.fan_out(|_, node| node.verify());
+        let (mut causes, voters) = (Vec::new(), Voters::default());
+        while let Some((index, verified)) = replies.next().await {
+            let name = &self.nodes.get(index).name;
+            match verified {
+                Ok(identity) => voters
+                    .admit(name, &identity)
+                    .map_err(|error| StoreError::refused(format!("{name} {error}")))?,
+                Err(error) => causes.push((index, error)),
+            }
+        }
+        let usable = self.nodes.len() - causes.len();
+        if usable < self.nodes.quorum() {
+            let done = format!("{usable} of {} servers replied", self.nodes.len());
+            return Err(self.nodes.too_few(done, &causes));
+        }
+        for (index, error) in causes {
+            let server = &*self.nodes.get(index).name;
+            tracing::warn!(server, %error, "one of the redlock servers cannot be used");
+        }
+        Ok(())
+    }
+
+    /// Makes one attempt, and backs off if the lock is busy and there is time for another attempt.
+    async fn take(&self, claim: &Claim) -> Result<Acquired, StoreError> {
+        current_runtime()?;
+        let Claim { key, token, ttl, wait_until, attempt, .. } = claim;
+        let listen = || self.channels.listen(&self.nodes, key);
+        let waits = wait_until.is_none_or(|until| Instant::now() < until);
+        let released = (waits && *attempt > 0).then(listen);
+        let busy = match Acquire::begin(&self.nodes, &self.pending, claim).run().await {
+            Ok((sent, fence)) => {
+                return Ok(Acquired::Granted { sent, fence: Some(fence), contended: false });
+            }
+            Err(Defeat::NotALock { kind }) => return Ok(Acquired::NotALock { kind }),
+            Err(Defeat::Failed(error)) => return Err(error),
+            Err(Defeat::Busy((holder, expires_in))) => Acquired::Busy { holder, expires_in },
+        };
+        if !waits {
+            return Ok(busy);
+        }
+        let released = released.unwrap_or_else(listen);
+        let next = Instant::now() + backoff::after(*attempt, *ttl, token.seed());
+        let until = wait_until.map_or(next, |until| until.min(next));
+        if timeout_at(until.into(), released).await.is_ok() {
+            let soon = Instant::now() + backoff::after_notification(token.seed());
+            sleep_until(until.min(soon).into()).await;
+        }
+        Ok(Acquired::Again)
+    }
+
+    /// Counts the replies about some leases, and reports each lease once it is decided, or when all requests
+    /// have ended.
+    async fn count(&self, mut replies: Replies, leases: usize, done: &str, report: &Report<'_>) {
+        let count = self.nodes.len();
+        let mut open: Vec<_> =
+            (0..leases).map(|index| (index, ReplyCount::default(), Vec::new())).collect();
+        while !open.is_empty()
+            && let Some((node, reply)) = replies.next().await
+        {
+            open.retain_mut(|(index, replies, causes)| {
+                match reply.as_ref().and_then(|reply| reply[*index].as_ref()) {
+                    Ok(owned) => replies.add(*owned),
+                    Err(error) => causes.push((node, error.clone())),
+                }
+                let decision = replies.decision(count);
+                decision.inspect(|owned| report(*index, Ok(*owned))).is_none()
+            });
+        }
+        replies.detach();
+        for (index, replies, causes) in open {
+            let done = format!("{} of {count} servers {done} it", replies.yes);
+            report(index, Err(self.nodes.too_few(done, &causes)));
+        }
+    }
+
+    async fn renew_all(&self, leases: &[Renewal], report: &Report<'_>) {
+        if let Err(error) = current_runtime() {
+            return (0..leases.len()).for_each(|index| report(index, Err(error.clone())));
+        }
+        let shared: (Arc<[Renewal]>, Arc<Voters>) = (leases.into(), Arc::default());
+        let replies = self.nodes.fan_out(|_, node| {
+            let (leases, voters) = shared.clone();
+            node.renew(leases, voters)
+        });
+        let report = |index: usize, result: Renewed| {
+            if let Ok(Owned::No) = result {
+                // Some servers may still hold the lock, and a lost lock is not released by its holder.
+                let Renewal { key, token, .. } = &leases[index];
+                let release = Release::new(key.clone(), *token, Standing::Abandoned);
+                self.release_everywhere(release).detach();
+            }
+            report(index, result);
+        };
+        self.count(replies, leases.len(), "renewed", &report).await;
+    }
+
+    /// Releases a lock on all servers, on the connection that carries a request without a reply, if
+    /// there is one.
+    fn release_everywhere(&self, release: Release) -> Replies {
+        let channel = notify::channel(&release.key);
+        let order = Arc::new(ReleaseOrder { release, channel });
+        let mut carriers = self.pending.release(&order, self.nodes.len());
+        self.nodes.fan_out(|index, node| {
+            let (order, carrier) = (Arc::clone(&order), carriers[index].take());
+            async move { node.release(order, carrier).await.map(|owned| vec![Ok(owned)]) }
+        })
+    }
+
+    async fn release_all(&self, release: &Release) -> Result<Owned, StoreError> {
+        current_runtime()?;
+        if self.pending.end_unsent(release.token) {
+            return Ok(Owned::No);
+        }
+        let replies = self.release_everywhere(release.clone());
+        let result = Mutex::new(Err(StoreError::no_reply()));
+        let report = |_, owned| *lock(&result) = owned;
+        self.count(replies, 1, "released", &report).await;
+        result.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Delivers push messages to the waiters. All channels of these connections announce released
+/// locks.
+fn deliver_to(channels: &Arc<Channels>) -> Arc<PushHandler> {
+    let channels = Arc::downgrade(channels);
+    Arc::new(move |channel, payload| {
+        if let Some(channels) = channels.upgrade() {
+            channels.deliver(channel, payload);
+        }
+    })
+}
+
+impl Store for Redlock {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn has_queue(&self) -> bool {
+        false
+    }
+
+    fn key_error(&self, key: &Key) -> Option<String> {
+        key_error(key, &[DURABLE_SINCE])
+    }
+
+    fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(self.verify_all())
+    }
+
+    fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.nodes.fan_out(|_, node| async move { drop(node.start().await) }).detach();
+        })
+    }
+
+    fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
+        Box::pin(self.take(claim))
+    }
+
+    fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(self.renew_all(leases, report))
+    }
+
+    fn release<'a>(&'a self, release: &'a Release) -> BoxFuture<'a, Result<Owned, StoreError>> {
+        Box::pin(self.release_all(release))
+    }
+
+    fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
+        Box::pin(look_up::holder(&self.nodes, key))
+    }
+
+    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
+        Box::pin(look_up::keys(&self.nodes, prefix))
+    }
+}

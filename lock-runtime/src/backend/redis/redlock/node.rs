@@ -1,0 +1,276 @@
+//! [`Node`]: one of the servers that vote, and the requests to it.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use redis::ConnectionInfo;
+
+use super::eligibility::{Identity, LastServer, Voters};
+use super::error;
+use super::pending::{Attempt, ReleaseOrder};
+use super::quorum::quorum;
+use crate::backend::redis::client::config::Config;
+use crate::backend::redis::client::connection::{Connection, PerConnection};
+use crate::backend::redis::client::connector::{Connector, Target};
+use crate::backend::redis::client::error::{Cause, ErrorReply as _};
+use crate::backend::redis::client::fan_out::FanOut;
+use crate::backend::redis::client::handshake::{self, Role};
+use crate::backend::redis::client::script::{Call, Script, millis};
+use crate::backend::redis::client::url;
+use crate::backend::redis::client::{Pool, SingleFlight};
+use crate::backend::redis::fences::Floor;
+use crate::backend::redis::inspect::{self, Content};
+use crate::backend::redis::leases::{self, RenewReply, release_after};
+use crate::backend::redis::reply::{Acquisition, owned};
+use crate::backend::remote::sender::Lane;
+use crate::fence::Fence;
+use crate::key::Key;
+use crate::store::{Owned, Release, Renewal, StoreError};
+use crate::sync::lock;
+use crate::token::Token;
+
+static ACQUIRE: Script = Script::new(concat!(
+    include_str!("lua/holder.lua"),
+    include_str!("../lua/counter.lua"),
+    include_str!("lua/acquire.lua"),
+));
+static CONFIRM: Script = Script::new(concat!(
+    include_str!("lua/holder.lua"),
+    include_str!("../lua/counter.lua"),
+    include_str!("lua/confirm.lua")
+));
+static RELEASE: Script =
+    Script::new(concat!(include_str!("lua/holder.lua"), include_str!("lua/release.lua")));
+
+/// All servers that vote.
+#[derive(Debug, Clone)]
+pub(super) struct Nodes {
+    all: Arc<[Arc<Node>]>,
+    timeout: Duration,
+}
+
+impl Nodes {
+    pub(super) fn new(servers: Vec<ConnectionInfo>, fence_floor: u64, config: Config) -> Self {
+        let (timeout, config) = (config.timeout, Arc::new(config));
+        let all = servers
+            .into_iter()
+            .map(|info| Arc::new(Node::new(info, fence_floor, &config)))
+            .collect();
+        Self { all, timeout }
+    }
+
+    /// All servers with their numbers.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (usize, Arc<Node>)> + use<> {
+        let all = Arc::clone(&self.all);
+        (0..all.len()).map(move |index| (index, Arc::clone(&all[index])))
+    }
+
+    /// Sends a request to each server, and yields the replies with the numbers of the servers.
+    pub(super) fn fan_out<T, F>(
+        &self,
+        mut request: impl FnMut(usize, Arc<Node>) -> F,
+    ) -> FanOut<(usize, T)>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        FanOut::new(self.iter().map(|(index, node)| {
+            let reply = request(index, node);
+            async move { (index, reply.await) }
+        }))
+    }
+
+    pub(super) fn get(&self, index: usize) -> &Arc<Node> {
+        &self.all[index]
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// How many servers are a majority.
+    pub(super) fn quorum(&self) -> usize {
+        quorum(self.len())
+    }
+
+    /// How long a server may take to reply before a round with split votes ends without it.
+    pub(super) fn patience(&self, ttl: Duration) -> Duration {
+        self.timeout.min((ttl / 10).max(Duration::from_millis(50)))
+    }
+
+    /// The error when too few servers have done something, with the causes of the others.
+    pub(super) fn too_few(&self, done: String, causes: &[(usize, StoreError)]) -> StoreError {
+        let named = causes.iter().map(|(index, error)| (&*self.all[*index].name, error));
+        error::too_few(done, self.len(), &named.collect::<Vec<_>>())
+    }
+}
+
+/// An independent server.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) name: Arc<str>,
+    pool: Pool,
+    /// The server process at the other end of each connection, once it has identified itself.
+    identities: PerConnection<SingleFlight<Identity>>,
+    floor: Floor,
+    timeout: Duration,
+    /// The server process that replied last.
+    last: Mutex<Option<LastServer>>,
+}
+
+impl Node {
+    fn new(info: ConnectionInfo, fence_floor: u64, config: &Arc<Config>) -> Self {
+        let name = url::name(&info).into();
+        let pool = Pool::new(Connector::new(Target::Fixed(info.into()), Arc::clone(config)));
+        let (identities, last) = Default::default();
+        let timeout = config.timeout;
+        Self { name, pool, identities, floor: Floor::new(fence_floor), timeout, last }
+    }
+
+    /// Subscribes to a channel, if push messages can arrive.
+    pub(super) async fn subscribe(&self, channel: &str) {
+        if let Ok(connection) = self.pool.connection().await {
+            connection.subscribe_if_possible(channel).await;
+        }
+    }
+
+    /// Unsubscribes from a channel.
+    pub(super) async fn unsubscribe(&self, channel: &str) {
+        if let Ok(connection) = self.pool.connection().await {
+            connection.unsubscribe_if_possible(channel).await;
+        }
+    }
+
+    /// Checks the server, and identifies it.
+    pub(super) async fn verify(self: Arc<Self>) -> Result<Identity, StoreError> {
+        let connection = self.pool.connection().await?;
+        handshake::verify(&connection, &self.name, Role::Standalone).await?;
+        self.identity(&connection).await
+    }
+
+    /// Connects to the server, and identifies it.
+    pub(super) async fn start(self: Arc<Self>) -> Result<Identity, StoreError> {
+        self.identity(&self.pool.connection().await?).await
+    }
+
+    /// The server process at the other end of a connection.
+    async fn identity(self: &Arc<Self>, connection: &Connection) -> Result<Identity, StoreError> {
+        let known = self.identities.of(connection, SingleFlight::default);
+        let identity = if let Some(identity) = known.value() {
+            identity
+        } else {
+            let (this, connection) = (Arc::clone(self), connection.clone());
+            let query = || async move {
+                let (mut identity, ()) =
+                    tokio::try_join!(Identity::query(&connection), this.floor.read(&connection))?;
+                identity.compare(&mut lock(&this.last));
+                Ok(identity)
+            };
+            known.run(self.timeout * 2, query).await?
+        };
+        if let Some(last) = &mut *lock(&self.last) {
+            last.record(&identity);
+        }
+        Ok(identity)
+    }
+
+    /// Requests the vote of the server. If the attempt is abandoned in the meantime, the caller
+    /// releases a vote that still arrives.
+    pub(super) async fn acquire(
+        self: Arc<Self>,
+        index: usize,
+        attempt: Arc<Attempt>,
+    ) -> Result<(Acquisition, Connection), StoreError> {
+        let connection = self.pool.connection().await?;
+        let identity = self.identity(&connection).await?;
+        attempt.voters.admit(&self.name, &identity)?;
+        identity.check_age(attempt.ttl)?;
+        if !attempt.send(index, &connection) {
+            return Err(StoreError::not_executed("the lock is no longer wanted"));
+        }
+        let (ttl, floor) = (millis(attempt.ttl), self.floor.get().to_string());
+        let args = [attempt.token.as_bytes(), ttl.as_bytes(), floor.as_bytes()];
+        let call = Call { keys: &attempt.keys.without_queue(), args: &args };
+        let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.footprint), call).await;
+        let reply = reply
+            .inspect(|sent| attempt.note_sent(sent.at))
+            .and_then(|sent| Acquisition::read(&sent.reply));
+        if !reply.as_ref().is_err_and(StoreError::may_have_run) {
+            attempt.replied(index);
+        }
+        Ok((reply?, connection))
+    }
+
+    /// Requests the confirmation of a vote, on the connection that carried it.
+    pub(super) async fn confirm(
+        self: Arc<Self>,
+        connection: Connection,
+        attempt: Arc<Attempt>,
+        fence: Fence,
+    ) -> Result<Owned, StoreError> {
+        let number = fence.to_string();
+        let args = [attempt.token.as_bytes(), number.as_bytes()];
+        let call = Call { keys: &attempt.keys.without_queue(), args: &args };
+        // Before further requests for votes, because the lease has begun.
+        owned(&CONFIRM.call(&connection, Lane::Release, call).await?.reply)
+    }
+
+    /// Renews leases, and returns the result of each. Renewals by a server that is not eligible do
+    /// not count.
+    pub(super) async fn renew(
+        self: Arc<Self>,
+        leases: Arc<[Renewal]>,
+        voters: Arc<Voters>,
+    ) -> Result<Vec<RenewReply>, StoreError> {
+        let connection = self.pool.connection_within(leases::patience(&leases)).await?;
+        let identity = self.identity(&connection).await?;
+        voters.admit(&self.name, &identity)?;
+        let replies = leases::renew_all(&connection, &leases, |lease| lease.token).await?;
+        let eligible = |(reply, lease): (RenewReply, &Renewal)| {
+            let owned = reply?;
+            if owned == Owned::Yes {
+                identity.check_age(lease.ttl)?;
+            }
+            Ok(owned)
+        };
+        Ok(replies.into_iter().zip(&*leases).map(eligible).collect())
+    }
+
+    /// Returns what the key of a lock holds on this server, and when it expires.
+    pub(super) async fn holder(self: Arc<Self>, key: &Key) -> Result<Option<Content>, StoreError> {
+        inspect::query(&self.pool.connection().await?, key).await
+    }
+
+    /// Returns the locks on this server whose keys begin with `prefix`.
+    pub(super) async fn keys(self: Arc<Self>, prefix: String) -> Result<Vec<Key>, StoreError> {
+        let is_lock = |content: &str| Token::parse(content).is_some();
+        Ok(inspect::keys(&self.pool.connection().await?, &prefix, is_lock).await?.locks)
+    }
+
+    /// Releases the lock on this server, on the connection that carries a request without a reply,
+    /// if there is one: see [`release_after`].
+    pub(super) async fn release(
+        self: Arc<Self>,
+        order: Arc<ReleaseOrder>,
+        carrier: Option<Connection>,
+    ) -> Result<Owned, StoreError> {
+        let request = |connection| release(connection, &order);
+        let error = match release_after(carrier, || self.pool.connection(), request).await {
+            Err(error) if error.is_disconnected() || error.is(&Cause::Stale) => error,
+            released => return released,
+        };
+        // The manager repeats no release that a majority has confirmed, so this vote would stay.
+        match request(self.pool.connection().await?).await? {
+            Owned::No if error.may_have_run() => Err(error),
+            owned => Ok(owned),
+        }
+    }
+}
+
+async fn release(connection: Connection, order: &ReleaseOrder) -> Result<Owned, StoreError> {
+    let Release { key, token, .. } = &order.release;
+    let keep = order.release.keep().map_or_else(String::new, millis);
+    let args = [token.as_bytes(), keep.as_bytes(), order.channel.as_bytes()];
+    let call = Call { keys: &[key.as_str()], args: &args };
+    owned(&RELEASE.call(&connection, Lane::Release, call).await?.reply)
+}

@@ -1,0 +1,311 @@
+//! [`Cluster`]: the nodes of a Redis Cluster, and the owners of its slots.
+
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use redis::{Cmd, ConnectionInfo, Value, from_redis_value};
+use tokio::time::{sleep, sleep_until, timeout};
+
+use super::slot::Slot;
+use super::slot_map::SlotMap;
+use crate::backend::redis::client::config::Config;
+use crate::backend::redis::client::connection::Connection;
+use crate::backend::redis::client::connector::{Connector, Target};
+use crate::backend::redis::client::error::{Cause, unexpected, with_address};
+use crate::backend::redis::client::{Pool, SingleFlight};
+use crate::backend::redis::client::{fan_out, handshake, url};
+use crate::backend::remote::current_runtime;
+use crate::backend::remote::sender::Lane;
+use crate::jitter::Jitter;
+use crate::store::StoreError;
+use crate::sync::lock;
+
+/// The delay before a request is retried because its keys are being moved.
+const TRY_AGAIN_DELAY: Duration = Duration::from_millis(20);
+/// The shortest time between two refreshes of the slot map; jitter adds up to half of it.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The nodes of a cluster, and the slot map.
+pub(crate) struct Cluster {
+    seeds: Vec<ConnectionInfo>,
+    config: Arc<Config>,
+    map: Mutex<SlotMap>,
+    refreshing: SingleFlight<()>,
+    /// Grows whenever a node may have received a slot.
+    version: AtomicUsize,
+}
+
+/// The owners of ranges of slots, as one node reports them: first slot, last slot, address.
+type Ranges = Vec<(u16, u16, Arc<str>)>;
+
+impl Cluster {
+    pub(super) fn new(seeds: Vec<ConnectionInfo>, config: Arc<Config>) -> Arc<Self> {
+        let (map, refreshing, version) = Default::default();
+        Arc::new(Self { seeds, config, map, refreshing, version })
+    }
+
+    /// Returns a connection to the node that owns the slot of `key`, as far as is known. If the node cannot
+    /// be reached, a replica may have taken over, which a new slot map shows.
+    pub(super) async fn connection(
+        self: &Arc<Self>,
+        key: &str,
+        patience: Duration,
+    ) -> Result<Connection, StoreError> {
+        let slot = Slot::of(key);
+        let owner = || lock(&self.map).owner(slot).cloned();
+        let known = if let Some(owner) = owner() {
+            owner
+        } else {
+            self.refresh().await?;
+            let number = slot.number();
+            owner().ok_or_else(|| {
+                StoreError::not_executed(format!("no node of the cluster owns slot {number}"))
+            })?
+        };
+        let connection = self.connection_to(&known, patience).await;
+        if connection.is_err() {
+            current_runtime()?;
+            let _ = timeout(self.config.timeout / 2, self.refresh()).await;
+            if let Some(successor) = owner().filter(|owner| *owner != known) {
+                return self.connection_to(&successor, patience).await;
+            }
+        }
+        connection
+    }
+
+    /// Refreshes the slot map unless each node still serves one of its slots. A master that was demoted keeps its
+    /// connections.
+    pub(super) async fn check_owners(self: &Arc<Self>) {
+        let serves = |(owner, slot): (Arc<str>, Slot)| async move {
+            // A key that every user may read.
+            let request = Cmd::exists(format!("lock-runtime:fence:{{{}}}", slot.tag()));
+            self.node(&owner).connection().await?.request(Lane::Renewal, request).await
+        };
+        let owners = lock(&self.map).owners();
+        let replies = join_all(owners.into_iter().map(serves)).await;
+        if replies.into_iter().filter_map(Result::err).any(|error| !error.is_refused()) {
+            let _ = self.refresh().await;
+        }
+    }
+
+    async fn connection_to(
+        self: &Arc<Self>,
+        owner: &Arc<str>,
+        patience: Duration,
+    ) -> Result<Connection, StoreError> {
+        let connection = self.node(owner).connection_within(patience).await;
+        connection.map_err(|error| {
+            self.refresh_soon(); // a replica may have taken over
+            with_address(error, owner)
+        })
+    }
+
+    /// Returns the connection for another try of a request about `key`, if the error on
+    /// `connection` redirects it.
+    pub(super) async fn redirected(
+        self: &Arc<Self>,
+        key: &str,
+        connection: &Connection,
+        error: &StoreError,
+    ) -> Result<Option<Connection>, StoreError> {
+        match error.find_cause() {
+            Some(Cause::Moved(address)) => {
+                let address = complete(address, connection.address());
+                lock(&self.map).set_owner(Slot::of(key), Arc::clone(&address));
+                self.new_owner(&address).connection().await.map(Some)
+            }
+            Some(Cause::Ask(address)) => {
+                let address = complete(address, connection.address());
+                Ok(Some(self.new_owner(&address).connection().await?.asking()))
+            }
+            Some(Cause::TryAgain) => {
+                sleep(TRY_AGAIN_DELAY).await;
+                self.connection(key, Duration::MAX).await.map(Some)
+            }
+            _ if matches!(error, StoreError::NotExecuted(_)) => {
+                self.refresh_soon(); // the node may no longer own the slot
+                Ok(None)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Identifies the owner of the slot of `key`.
+    pub(super) fn shard(&self, key: &str) -> u64 {
+        let map = lock(&self.map);
+        let owner = map.owner(Slot::of(key));
+        owner.and_then(|owner| map.nodes.keys().position(|address| address == owner)).unwrap_or(0)
+            as u64
+    }
+
+    /// Changes whenever a node may have received a slot.
+    pub(super) fn version(&self) -> usize {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Returns a connection to each node that owns slots, or an error in its place. Slots without an owner are an
+    /// error as well.
+    pub(super) async fn connections(self: &Arc<Self>) -> Vec<Result<Connection, StoreError>> {
+        if lock(&self.map).gap().is_some()
+            && let Err(error) = self.refresh().await
+        {
+            return vec![Err(error)];
+        }
+        let (gap, owners) = {
+            let map = lock(&self.map);
+            (map.gap(), map.owners())
+        };
+        let gap = gap.map(|(first, last)| {
+            let slots = if first == last {
+                format!("slot {first}")
+            } else {
+                format!("the slots {first} to {last}")
+            };
+            Err(StoreError::not_executed(format!("no node of the cluster owns {slots}")))
+        });
+        let connections =
+            join_all(owners.keys().map(|owner| self.connection_to(owner, Duration::MAX))).await;
+        gap.into_iter().chain(connections).collect()
+    }
+
+    /// The connections to the node at an address.
+    fn node(&self, address: &Arc<str>) -> Arc<Pool> {
+        let new = || {
+            let (host, port) = split(address).unwrap_or((address, 6_379));
+            let target = Target::Fixed(url::at(&self.seeds[0], host, port).into());
+            Arc::new(Pool::new(Connector::new(target, Arc::clone(&self.config))))
+        };
+        Arc::clone(lock(&self.map).nodes.entry(Arc::clone(address)).or_insert_with(new))
+    }
+
+    /// The connections to a node that may have just received a slot.
+    fn new_owner(&self, address: &Arc<str>) -> Arc<Pool> {
+        self.version.fetch_add(1, Ordering::AcqRel);
+        self.node(address)
+    }
+
+    /// Refreshes the slot map in the background.
+    fn refresh_soon(self: &Arc<Self>) {
+        let this = Arc::clone(self);
+        self.refreshing.start(self.config.timeout * 3, || this.query_soon());
+    }
+
+    /// Waits for a refresh of the slot map.
+    pub(super) async fn refresh(self: &Arc<Self>) -> Result<(), StoreError> {
+        let this = Arc::clone(self);
+        self.refreshing.run(self.config.timeout * 3, || this.query_soon()).await
+    }
+
+    /// Rebuilds the slot map, as soon as the last refresh is long enough ago.
+    async fn query_soon(self: Arc<Self>) -> Result<(), StoreError> {
+        let last = lock(&self.map).refreshed;
+        if let Some(last) = last {
+            let jitter = Jitter::random().up_to(REFRESH_INTERVAL / 2);
+            sleep_until((last + REFRESH_INTERVAL + jitter).into()).await;
+        }
+        let known: Vec<_> = {
+            let mut map = lock(&self.map);
+            map.refreshed = Some(Instant::now());
+            map.nodes.keys().cloned().collect()
+        };
+        let refreshed = self.query_nodes(known).await;
+        if refreshed.is_ok() {
+            return refreshed;
+        }
+        // The seeds come last, because the address of a seed may be another name of a known node.
+        let seeds = self.seeds.iter().map(|seed| seed.addr().to_string().into()).collect();
+        self.query_nodes(seeds).await
+    }
+
+    /// Rebuilds the slot map from the replies of a majority of these nodes.
+    async fn query_nodes(&self, addresses: Vec<Arc<str>>) -> Result<(), StoreError> {
+        let queries =
+            addresses.iter().map(|address| query(Arc::clone(address), self.node(address)));
+        let (replies, errors) = fan_out::collect(queries, addresses.len() / 2 + 1).await;
+        // A node that is cut off from the others knows an older epoch.
+        let Some((_, ranges)) = replies.into_iter().max_by_key(|(epoch, _)| *epoch) else {
+            let no_reply = || StoreError::not_executed("no node of the cluster replies");
+            return Err(errors.into_iter().next().unwrap_or_else(no_reply));
+        };
+        let in_use = |address: &Arc<str>| ranges.iter().any(|(_, _, owner)| owner == address);
+        let mut map = lock(&self.map);
+        map.nodes.retain(|address, _| in_use(address));
+        map.ranges =
+            ranges.into_iter().map(|(first, last, owner)| (first, (last, owner))).collect();
+        self.version.fetch_add(1, Ordering::AcqRel);
+        Ok(())
+    }
+}
+
+/// Omits the settings, which include the password.
+impl fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cluster").field("map", &self.map).finish_non_exhaustive()
+    }
+}
+
+/// Queries a node for the epoch of the cluster and the owners of its slots. A node that knows that
+/// it is cut off counts as epoch 0.
+async fn query(address: Arc<str>, node: Arc<Pool>) -> Result<(u64, Ranges), StoreError> {
+    let queried = async {
+        let connection = node.connection().await?;
+        let mut requests = redis::pipe();
+        requests.cmd("CLUSTER").arg("INFO").cmd("CLUSTER").arg("SLOTS");
+        let Ok([info, slots]) = <[_; 2]>::try_from(connection.send(&requests).await?) else {
+            return Err(unexpected(&Value::Nil));
+        };
+        let info = info?;
+        let is_ok = handshake::field(&info, "cluster_state") == Some("ok");
+        let epoch = handshake::field(&info, "cluster_current_epoch");
+        let epoch = epoch.and_then(|epoch| epoch.parse().ok()).filter(|_| is_ok).unwrap_or(0);
+        let ranges: Vec<Vec<Value>> =
+            from_redis_value(slots?).map_err(|error| StoreError::unknown(error.to_string()))?;
+        Ok((epoch, ranges.into_iter().filter_map(|range| self::range(range, &address)).collect()))
+    };
+    queried.await.map_err(|error: StoreError| with_address(error, &address))
+}
+
+/// The first slot, the last slot and their owner, from the reply of the node `from` to
+/// `CLUSTER SLOTS`.
+fn range(parts: Vec<Value>, from: &str) -> Option<(u16, u16, Arc<str>)> {
+    let mut parts = parts.into_iter();
+    let (first, last) =
+        (from_redis_value(parts.next()?).ok()?, from_redis_value(parts.next()?).ok()?);
+    let mut owner = from_redis_value::<Vec<Value>>(parts.next()?).ok()?.into_iter();
+    let host: Option<String> = from_redis_value(owner.next()?).ok()?;
+    let port: u16 = from_redis_value(owner.next()?).ok()?;
+    let host = host.unwrap_or_default();
+    if port == 0 {
+        return None; // the address of the owner is unknown
+    }
+    Some((first, last, complete(&format!("{host}:{port}"), from)))
+}
+
+/// Completes an address without a host with the host of the node that reported it.
+fn complete(address: &str, from: &str) -> Arc<str> {
+    match (address.strip_prefix(':'), split(from)) {
+        (Some(port), Some((host, _))) => format!("{host}:{port}").into(),
+        _ => address.into(),
+    }
+}
+
+/// Host and port, as Redis writes them: an IPv6 host has no brackets.
+fn split(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn completes_addresses_without_a_host() {
+        assert_eq!(&*complete(":7001", "10.0.0.1:7000"), "10.0.0.1:7001");
+        assert_eq!(&*complete("b:7001", "10.0.0.1:7000"), "b:7001");
+        assert_eq!(split("::1:7000"), Some(("::1", 7_000)));
+    }
+}

@@ -1,0 +1,41 @@
+//! [`Monitor`]: notices when a server may have lost its locks.
+
+use std::mem;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::router::Router;
+use crate::backend::redis::client::connection::Connection;
+use crate::backend::remote::sender::Lane;
+use crate::sync::lock;
+
+/// How long a connection may be silent before it is checked. Its end is noticed without a request.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The connections on which the servers replied at the last check.
+#[derive(Debug, Default)]
+pub(crate) struct Monitor(Mutex<Vec<usize>>);
+
+impl Monitor {
+    /// Connects to all servers, and returns whether one of them replies again, or on a new connection. It may have
+    /// restarted without its data, or be a replica that lacks the last leases.
+    pub(crate) async fn check(&self, router: &Router) -> bool {
+        let connections: Vec<_> = router.each_connection().await.into_iter().flatten().collect();
+        let replying = join_all(connections.iter().map(|each| self.replying(each))).await;
+        let replying: Vec<_> = replying.into_iter().flatten().collect();
+        let known = mem::replace(&mut *lock(&self.0), replying.clone());
+        replying.iter().any(|id| !known.contains(id))
+    }
+
+    /// Identifies a connection if its server replies. While it loads its data, it does not count.
+    async fn replying(&self, connection: &Connection) -> Option<usize> {
+        let id = connection.id();
+        if connection.silent_for() < CHECK_INTERVAL && lock(&self.0).contains(&id) {
+            return Some(id);
+        }
+        let reply = connection.request(Lane::Renewal, redis::cmd("PING")).await;
+        reply.err().is_none_or(|error| error.is_refused()).then_some(id)
+    }
+}

@@ -1,0 +1,191 @@
+//! [`Router`]: finds the server that keeps a key, and follows redirections.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::ConnectionInfo;
+use tokio::sync::watch;
+
+use super::cluster::Cluster;
+use super::sentinel::Sentinels;
+use crate::backend::redis::client::Pool;
+use crate::backend::redis::client::config::Config;
+use crate::backend::redis::client::connection::Connection;
+use crate::backend::redis::client::connector::{Connector, Target};
+use crate::backend::redis::client::error::{Cause, ErrorReply as _, with_address};
+use crate::backend::redis::client::handshake::{self, Role};
+use crate::backend::redis::client::url::SentinelSettings;
+use crate::store::StoreError;
+
+/// How many redirections a request follows before it fails.
+const MAX_REDIRECTIONS: u32 = 50;
+
+/// The servers of one manager.
+#[derive(Debug)]
+pub(crate) enum Router {
+    /// One server.
+    Server(Pool),
+    /// The master of a service.
+    Sentinel(Pool, Arc<Sentinels>),
+    /// The nodes of a cluster, each of which keeps the keys of its slots.
+    Cluster(Arc<Cluster>),
+}
+
+impl Router {
+    pub(crate) fn server(info: ConnectionInfo, config: Config) -> Self {
+        Self::Server(Pool::new(Connector::new(Target::Fixed(info.into()), Arc::new(config))))
+    }
+
+    /// The connections become stale when `newest_epoch` grows.
+    pub(crate) fn sentinel(
+        settings: SentinelSettings,
+        config: Config,
+        newest_epoch: watch::Sender<u64>,
+    ) -> Self {
+        let sentinels = Arc::new(Sentinels::new(settings, config.timeout, newest_epoch));
+        let target = Target::Resolved(Arc::clone(&sentinels) as _);
+        Self::Sentinel(Pool::new(Connector::new(target, Arc::new(config))), sentinels)
+    }
+
+    pub(crate) fn cluster(seeds: Vec<ConnectionInfo>, config: Config) -> Self {
+        Self::Cluster(Cluster::new(seeds, Arc::new(config)))
+    }
+
+    /// Returns a connection to the server that keeps `key`.
+    pub(crate) fn connection(
+        &self,
+        key: &str,
+    ) -> impl Future<Output = Result<Connection, StoreError>> {
+        self.connection_within(key, Duration::MAX)
+    }
+
+    /// The same for a renewal: see [`Pool::connection_within`].
+    pub(crate) async fn connection_within(
+        &self,
+        key: &str,
+        patience: Duration,
+    ) -> Result<Connection, StoreError> {
+        match self {
+            Self::Server(pool) | Self::Sentinel(pool, _) => pool.connection_within(patience).await,
+            Self::Cluster(cluster) => Box::pin(cluster.connection(key, patience)).await,
+        }
+    }
+
+    /// Sends a request about `key`, and [again](Self::resend) if another connection has to carry it.
+    pub(crate) async fn send<T, F>(
+        &self,
+        key: &str,
+        connection: Connection,
+        request: impl Fn(Connection) -> F,
+    ) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, StoreError>>,
+    {
+        let error = match request(connection.clone()).await {
+            Ok(reply) => return Ok(reply),
+            Err(error) => error,
+        };
+        // Boxed, because few requests fail, and this would be part of the future of each.
+        Box::pin(self.resend(key, &connection, error, request)).await
+    }
+
+    /// Sends a request about `key` again after `error` on `connection`: where a cluster redirects it, or once on
+    /// the successor of a stale connection. Returns any other error.
+    pub(crate) async fn resend<T, F>(
+        &self,
+        key: &str,
+        connection: &Connection,
+        mut error: StoreError,
+        request: impl Fn(Connection) -> F,
+    ) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, StoreError>>,
+    {
+        let mut connection = connection.clone();
+        for redirections in 0..MAX_REDIRECTIONS {
+            let next = match self {
+                _ if error.is(&Cause::Stale) && redirections == 0 => {
+                    Some(self.connection(key).await?)
+                }
+                Self::Server(_) | Self::Sentinel(..) => None,
+                Self::Cluster(cluster) => cluster.redirected(key, &connection, &error).await?,
+            };
+            let Some(next) = next else { break };
+            connection = next;
+            error = match request(connection.clone()).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+        }
+        Err(self.with_address(&connection, error))
+    }
+
+    /// Adds the address of the server to an error, where there are several servers.
+    fn with_address(&self, connection: &Connection, error: StoreError) -> StoreError {
+        match self {
+            Self::Server(_) => error,
+            Self::Sentinel(..) | Self::Cluster(_) => with_address(error, connection.address()),
+        }
+    }
+
+    /// Checks all servers, for the store with this name.
+    pub(crate) async fn verify(&self, store: &str) -> Result<(), StoreError> {
+        let role = if self.is_cluster() { Role::ClusterNode } else { Role::Standalone };
+        for connection in self.connections().await? {
+            let verified = handshake::verify(&connection, store, role).await;
+            verified.map_err(|error| self.with_address(&connection, error))?;
+        }
+        Ok(())
+    }
+
+    /// Follows the announcements of the sentinels, if there are any, for as long as the current runtime runs.
+    pub(crate) fn follow(&self) {
+        if let Self::Sentinel(_, sentinels) = self {
+            sentinels.follow();
+        }
+    }
+
+    /// Looks for a failover in a cluster that has closed no connection.
+    pub(crate) async fn check_masters(&self) {
+        if let Self::Cluster(cluster) = self {
+            cluster.check_owners().await;
+        }
+    }
+
+    /// Returns a connection to each server that keeps keys now.
+    pub(crate) async fn connections(&self) -> Result<Vec<Connection>, StoreError> {
+        if let Self::Cluster(cluster) = self {
+            cluster.refresh().await?;
+        }
+        self.each_connection().await.into_iter().collect()
+    }
+
+    /// Returns a connection to each server, or an error in its place.
+    pub(super) async fn each_connection(&self) -> Vec<Result<Connection, StoreError>> {
+        match self {
+            Self::Server(pool) | Self::Sentinel(pool, _) => vec![pool.connection().await],
+            Self::Cluster(cluster) => cluster.connections().await,
+        }
+    }
+
+    pub(crate) fn is_cluster(&self) -> bool {
+        matches!(self, Self::Cluster(_))
+    }
+
+    /// Identifies the server that keeps `key`.
+    pub(crate) fn shard(&self, key: &str) -> u64 {
+        match self {
+            Self::Server(_) | Self::Sentinel(..) => 0,
+            Self::Cluster(cluster) => cluster.shard(key),
+        }
+    }
+
+    /// Changes whenever a server may have received a slot.
+    pub(crate) fn version(&self) -> usize {
+        match self {
+            Self::Server(_) | Self::Sentinel(..) => 0,
+            Self::Cluster(cluster) => cluster.version(),
+        }
+    }
+}

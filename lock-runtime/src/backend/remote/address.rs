@@ -1,0 +1,187 @@
+//! The parts of URLs that name servers.
+
+use std::net::IpAddr;
+
+use percent_encoding::percent_decode_str;
+
+use super::authority;
+
+/// The parts of `scheme://user:password@host:port,host:port/path?query`, still encoded. Missing ones are empty.
+///
+/// Errors quote none of them: after an unencoded delimiter in a password, any part may be the rest of it.
+pub(crate) struct UrlParts<'a> {
+    pub(crate) user: &'a str,
+    pub(crate) password: Option<&'a str>,
+    pub(crate) hosts: &'a str,
+    /// With its leading slash.
+    pub(crate) path: &'a str,
+    pub(crate) query: &'a str,
+}
+
+impl<'a> UrlParts<'a> {
+    pub(crate) fn split(url: &'a str) -> Result<Self, &'static str> {
+        let (_, rest) = url.split_once("://").ok_or("it has no scheme")?;
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        // The path of a socket may contain an `@`.
+        let is_login = |text: &str| !authority.is_empty() || text.contains(':');
+        if path.rsplit_once('@').is_some_and(|(before, _)| is_login(before)) {
+            return Err("`/` comes before the `@`");
+        }
+        if contains_password(path) {
+            return Err("there is no `?` before the options");
+        }
+        let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (user, password) = login.split_once(':').unzip();
+        Ok(Self { user: user.unwrap_or(login), password, hosts, path, query })
+    }
+
+    /// Returns each host, without brackets, and its port.
+    pub(crate) fn hosts(&self) -> Result<Vec<(&'a str, Option<u16>)>, &'static str> {
+        let split = |text: &'a str| {
+            let bracketed = text.strip_prefix('[').and_then(|text| text.split_once(']'));
+            let (host, rest) =
+                bracketed.unwrap_or_else(|| text.split_at(text.find(':').unwrap_or(text.len())));
+            match rest.strip_prefix(':') {
+                None if !rest.is_empty() => Err("invalid port"),
+                text => Ok((host, port(text.unwrap_or_default())?)),
+            }
+        };
+        self.hosts.split(',').map(str::trim).map(split).collect()
+    }
+
+    /// Returns the hosts and their ports, if each is a name or an IP address.
+    pub(crate) fn servers(&self, default_port: u16) -> Result<Vec<(String, u16)>, &'static str> {
+        let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
+        let server = |(host, port): (&str, Option<u16>)| match host.parse::<IpAddr>() {
+            _ if host.is_empty() => Err("it has an empty host"),
+            Ok(address) if address.is_unspecified() => Err("invalid host"),
+            Err(_) if !host.chars().all(is_in_name) => Err("invalid host"),
+            _ => Ok((host.to_owned(), port.unwrap_or(default_port))),
+        };
+        self.hosts()?.into_iter().map(server).collect()
+    }
+
+    /// Returns the decoded options in order. The error for an unknown option ends with `help`.
+    pub(crate) fn options(
+        &self,
+        known: &[&'static str],
+        help: &str,
+    ) -> Result<Vec<(&'static str, String)>, String> {
+        let mut options: Vec<(&str, _)> = Vec::new();
+        for option in self.query.split('&').filter(|option| !option.is_empty()) {
+            let (name, value) = option.split_once('=').unwrap_or((option, ""));
+            let name = decode(name)?;
+            if let Some(known) = known.iter().find(|known| **known == name) {
+                options.push((*known, decode(value)?));
+            } else if self.query.contains('@') {
+                return Err("`?` comes before the `@`, or an option is unknown".into());
+            } else {
+                let is_word = name.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
+                let may_be_secret = options.iter().any(|(earlier, _)| earlier.contains("pass"));
+                let name = if is_word && !may_be_secret { &format!(" `{name}`") } else { "" };
+                return Err(format!("unknown option{name}: {help}"));
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// Whether a wrong delimiter has put a password option into a part that errors and logs show.
+pub(crate) fn contains_password(part: &str) -> bool {
+    let part = part.to_ascii_lowercase();
+    part.contains("pass=") || part.contains("password=")
+}
+
+/// Describes the problem of a URL, and the form that should follow its `://`.
+pub(crate) fn explain(url: &str, problem: &str, form: &str) -> String {
+    let scheme = url.split(':').next().unwrap_or_default();
+    let encode = ", with special characters of user and password percent-encoded (`%23` for `#`)";
+    let encode = if url.contains('@') { encode } else { "" };
+    format!(
+        "the {scheme}:// URL cannot be used ({problem}); use the form {scheme}://{form}{encode}"
+    )
+}
+
+/// Parses a port, which may be empty.
+pub(crate) fn port(text: &str) -> Result<Option<u16>, &'static str> {
+    let text = decode(text).map_err(|_| "invalid port")?;
+    (!text.is_empty()).then(|| text.parse().map_err(|_| "invalid port")).transpose()
+}
+
+/// Decodes `%41`. A `%` without two hexadecimal digits stands for itself.
+pub(crate) fn decode(text: &str) -> Result<String, String> {
+    let decoded = percent_decode_str(text).decode_utf8();
+    Ok(decoded.map_err(|_| "a percent-encoded part is not UTF-8")?.into_owned())
+}
+
+/// A URL that names the members of a group: `scheme://user:password@host:port,host:port/path`.
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub(crate) login: Option<(String, String)>,
+    pub(crate) hosts: Vec<(String, u16)>,
+    /// Without slashes at both ends.
+    pub(crate) path: String,
+}
+
+impl Group {
+    /// Parses a URL, or describes what is wrong with it, without any part of a login.
+    pub(crate) fn parse(url: &str, default_port: u16) -> Result<Self, String> {
+        let form = format!("user:password@host:{default_port},host:{default_port}/prefix");
+        Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))
+    }
+
+    fn read(url: &str, default_port: u16) -> Result<Self, String> {
+        let parts = UrlParts::split(url)?;
+        if !parts.query.is_empty() || url.contains('#') {
+            return Err("it contains a `?` or a `#`".to_owned());
+        }
+        let login = match (parts.user, parts.password) {
+            ("", None) => None,
+            (_, None) => return Err("there is no password".to_owned()),
+            (user, Some(password)) => Some((decode(user)?, decode(password)?)),
+        };
+        let path = decode(parts.path.trim_matches('/'))?;
+        Ok(Self { login, hosts: parts.servers(default_port)?, path })
+    }
+
+    /// The hosts and their ports.
+    pub(crate) fn addresses(&self) -> String {
+        let addresses: Vec<_> =
+            self.hosts.iter().map(|(host, port)| authority(host, *port)).collect();
+        addresses.join(",")
+    }
+
+    /// The URL without user and password.
+    pub(crate) fn name(&self, scheme: &str) -> String {
+        let path = if self.path.is_empty() { String::new() } else { format!("/{}", self.path) };
+        format!("{scheme}://{}{path}", self.addresses())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decodes_a_port() {
+        assert_eq!(port("%35432"), Ok(Some(5432)));
+    }
+
+    #[test]
+    fn reads_the_members_of_a_group() {
+        let group = Group::parse("etcd://app:a%2Fb@a, [::1]:2/locks/", 2379).unwrap();
+        assert_eq!(group.name("etcd"), "etcd://a:2379,[::1]:2/locks");
+        assert_eq!(group.login, Some(("app".to_owned(), "a/b".to_owned())));
+        for (url, problem) in [
+            ("etcd://app:s3cret/1@a", "comes before the `@`"),
+            ("etcd://app:s3cret@a?x=1", "contains a `?`"),
+            ("etcd://a/locks&password=s3cret", "no `?`"),
+            ("etcd://app@a", "no password"),
+            ("etcd://", "empty host"),
+        ] {
+            let error = Group::parse(url, 2379).unwrap_err();
+            assert!(error.contains(problem) && !error.contains("s3cret"), "{error}");
+        }
+    }
+}

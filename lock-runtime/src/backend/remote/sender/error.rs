@@ -1,0 +1,51 @@
+//! [`SendError`]: why a request has no reply.
+
+use std::time::Duration;
+
+use crate::clock::timed_out;
+use crate::store::StoreError;
+
+/// Why a request has no reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SendError {
+    /// The connection is silent.
+    #[error("{}", timed_out("no reply"))]
+    NoReply,
+    /// The connection is silent, and the request never left the queue.
+    #[error("{}", timed_out("no reply"))]
+    NotSent,
+    /// The connection is silent after an idle time, so a new one may work.
+    #[error("{}", timed_out("no reply"))]
+    Stale,
+    #[error("the runtime of the connection has ended")]
+    Closed,
+    #[error("the store is overloaded: no reply within {0:?}")]
+    Overdue(Duration),
+    #[error("the store is overloaded: the request could not be sent within {0:?}")]
+    QueuedTooLong(Duration),
+    #[error("the store is overloaded: {0} requests are waiting to be sent")]
+    QueueFull(usize),
+}
+
+impl SendError {
+    /// The same error of a request that never left the queue.
+    pub(super) fn unsent(self) -> Self {
+        match self {
+            Self::NoReply => Self::NotSent,
+            Self::Overdue(limit) => Self::QueuedTooLong(limit),
+            other => other,
+        }
+    }
+}
+
+impl From<SendError> for StoreError {
+    fn from(error: SendError) -> Self {
+        use SendError::{Closed, NoReply, NotSent, Overdue, QueueFull, QueuedTooLong, Stale};
+        let variant = match error {
+            NoReply | Overdue(_) => Self::Unknown,
+            Stale | Closed => Self::Disconnected,
+            NotSent | QueuedTooLong(_) | QueueFull(_) => Self::NotExecuted,
+        };
+        Self::new(variant, error.to_string()).timeout_if(matches!(error, NoReply | NotSent | Stale))
+    }
+}

@@ -1,0 +1,193 @@
+//! [`SingleFlight`]: a value that one task makes for all callers.
+
+use std::future::Future;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::runtime;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::current_runtime;
+use super::patience::timeout;
+use crate::store::StoreError;
+use crate::sync::lock;
+
+/// Makes a value in a task of its own, one attempt at a time. The attempt does not depend on any of
+/// its callers: they may be dropped, or not be polled for a long time.
+#[derive(Debug)]
+pub(crate) struct SingleFlight<T>(Arc<Mutex<State<T>>>);
+
+#[derive(Debug)]
+struct State<T> {
+    /// The outcome of the last attempt that succeeded.
+    value: Option<T>,
+    attempt: Option<Attempt<T>>,
+}
+
+/// The last attempt, which may be in progress.
+#[derive(Debug, Clone)]
+struct Attempt<T> {
+    outcome: watch::Receiver<Option<Result<T, StoreError>>>,
+    runtime: runtime::Id,
+    /// When callers on other runtimes give up, because its own may be blocked.
+    until: Instant,
+}
+
+impl<T> Default for SingleFlight<T> {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(State { value: None, attempt: None })))
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
+    /// The value of the last attempt that succeeded.
+    pub(crate) fn value(&self) -> Option<T> {
+        lock(&self.0).value.clone()
+    }
+
+    /// Returns the outcome of the attempt in progress, or else of a new one, which may take as long as
+    /// `limit`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the attempt goes on.
+    pub(crate) async fn run<F>(
+        &self,
+        limit: Duration,
+        attempt: impl FnOnce() -> F,
+    ) -> Result<T, StoreError>
+    where
+        F: Future<Output = Result<T, StoreError>> + Send + 'static,
+    {
+        let mut attempt = self.join_or_start(limit, attempt)?;
+        let is_local = attempt.is_local();
+        let interrupted = || {
+            let why = "its runtime has ended, or was built without `enable_all()`";
+            StoreError::not_executed(format!("the attempt was interrupted: {why}"))
+        };
+        tokio::select! {
+            biased;
+            outcome = attempt.outcome.wait_for(Option::is_some) => {
+                outcome.ok().and_then(|outcome| outcome.clone()).ok_or_else(interrupted)?
+            }
+            () = sleep_until(attempt.until), if !is_local => {
+                Err(StoreError::no_connection())
+            }
+        }
+    }
+
+    /// Starts an attempt unless there is one in progress.
+    pub(crate) fn start<F>(&self, limit: Duration, attempt: impl FnOnce() -> F)
+    where
+        F: Future<Output = Result<T, StoreError>> + Send + 'static,
+    {
+        let _ = self.join_or_start(limit, attempt);
+    }
+
+    /// Stores a value without running an attempt.
+    pub(super) fn set(&self, value: T) {
+        lock(&self.0).value = Some(value);
+    }
+
+    /// Lets the next caller start a new attempt. The one in progress goes on for its callers.
+    pub(super) fn detach(&self) {
+        lock(&self.0).attempt = None;
+    }
+
+    fn join_or_start<F>(
+        &self,
+        limit: Duration,
+        attempt: impl FnOnce() -> F,
+    ) -> Result<Attempt<T>, StoreError>
+    where
+        F: Future<Output = Result<T, StoreError>> + Send + 'static,
+    {
+        let runtime = current_runtime()?;
+        let mut state = lock(&self.0);
+        let in_progress = state.attempt.as_ref().filter(|attempt| attempt.is_in_progress());
+        if let Some(attempt) = in_progress {
+            return Ok(attempt.clone());
+        }
+        let (sender, outcome) = watch::channel(None);
+        let begun = Attempt { outcome, runtime: runtime.id(), until: Instant::now() + limit };
+        state.attempt = Some(begun.clone());
+        let (shared, attempt) = (Arc::clone(&self.0), Box::pin(attempt()));
+        runtime.spawn(async move {
+            let made = timeout(limit, attempt).await;
+            let made = made.unwrap_or_else(|_| Err(StoreError::no_connection()));
+            if let Ok(value) = &made {
+                lock(&shared).value = Some(value.clone());
+            }
+            sender.send_replace(Some(made));
+        });
+        Ok(begun)
+    }
+}
+
+impl<T> Attempt<T> {
+    /// Whether the outcome is still to come. It never comes if the runtime has ended, or is blocked.
+    fn is_in_progress(&self) -> bool {
+        let is_running = self.outcome.has_changed().is_ok();
+        let has_time = self.is_local() || Instant::now() < self.until;
+        is_running && self.outcome.borrow().is_none() && has_time
+    }
+
+    fn is_local(&self) -> bool {
+        runtime::Handle::try_current().is_ok_and(|current| current.id() == self.runtime)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use futures_util::future::join_all;
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(1);
+
+    #[tokio::test]
+    async fn callers_share_an_attempt() {
+        let (flight, attempts) = (SingleFlight::default(), Arc::new(AtomicU32::new(0)));
+        for outcome in [Err(StoreError::refused("down".to_owned())), Ok(7)] {
+            let attempt = || {
+                let (attempts, outcome) = (Arc::clone(&attempts), outcome.clone());
+                async move {
+                    attempts.fetch_add(1, Ordering::Relaxed);
+                    yield_now().await;
+                    outcome
+                }
+            };
+            let outcomes = join_all((0..3).map(|_| flight.run(LIMIT, attempt))).await;
+            assert!(outcomes.iter().all(|made| made.is_ok() == outcome.is_ok()));
+        }
+        assert_eq!((attempts.load(Ordering::Relaxed), flight.value()), (2, Some(7)));
+    }
+
+    #[tokio::test]
+    async fn attempt_does_not_depend_on_its_first_caller() {
+        let flight = SingleFlight::<i32>::default();
+        let attempt = || async {
+            yield_now().await;
+            Ok(7)
+        };
+        let mut first = std::pin::pin!(flight.run(LIMIT, attempt));
+        tokio::select! {
+            biased;
+            _ = &mut first => panic!("the attempt takes a while"),
+            () = std::future::ready(()) => {}
+        }
+        assert_eq!(flight.run(LIMIT, attempt).await.ok(), Some(7)); // `first` is not polled again
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn attempt_has_a_limit() {
+        let flight = SingleFlight::<u32>::default();
+        let error = flight.run(LIMIT, std::future::pending).await.unwrap_err();
+        assert!(error.to_string().starts_with("no connection in time"), "{error}");
+        assert_eq!(flight.run(LIMIT, || async { Ok(7) }).await.ok(), Some(7));
+    }
+}

@@ -1,0 +1,169 @@
+//! The table of URL schemes: which store each of them opens.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::options::Options;
+use crate::clock::is_paused;
+use crate::error::LockError;
+use crate::store::Store;
+use crate::store::memory::MemoryStore;
+
+/// Opens the store of a URL, without connecting.
+type Open = fn(&str, &Options) -> Result<Arc<dyn Store>, LockError>;
+
+/// One kind of URL.
+struct Scheme {
+    name: &'static str,
+    /// The Cargo feature that it needs; empty: none.
+    feature: &'static str,
+    /// `None` without the feature.
+    open: Option<Open>,
+}
+
+impl Scheme {
+    /// The kind of server, whatever the topology. etcd counts as two kinds, because only `etcds` reads certificates.
+    fn family(&self) -> &'static str {
+        match self.feature {
+            "" | "etcd-tls" => self.name,
+            "tls" => "redis",
+            feature => feature,
+        }
+    }
+}
+
+/// Describes a kind of URL. Without its feature, the path to its store is not compiled.
+macro_rules! scheme {
+    ($name:literal, $feature:literal, $open:path) => {
+        Scheme {
+            name: $name,
+            feature: $feature,
+            #[cfg(feature = $feature)]
+            open: Some($open),
+            #[cfg(not(feature = $feature))]
+            open: None,
+        }
+    };
+}
+
+/// All stores: a new one is one more line here.
+const SCHEMES: &[Scheme] = &[
+    Scheme { name: "memory", feature: "", open: Some(memory) },
+    scheme!("etcd", "etcd", super::etcd::open),
+    scheme!("etcds", "etcd-tls", super::etcd::open),
+    scheme!("postgres", "postgres", super::postgres::open),
+    scheme!("postgresql", "postgres", super::postgres::open),
+    scheme!("redis", "redis", super::redis::open_server),
+    scheme!("rediss", "tls", super::redis::open_server),
+    scheme!("redis+unix", "redis", super::redis::open_server),
+    scheme!("unix", "redis", super::redis::open_server),
+    scheme!("valkey", "redis", super::redis::open_server),
+    scheme!("valkeys", "tls", super::redis::open_server),
+    scheme!("valkey+unix", "redis", super::redis::open_server),
+    scheme!("redis-sentinel", "redis", super::redis::open_sentinel),
+    scheme!("rediss-sentinel", "tls", super::redis::open_sentinel),
+    scheme!("redis-cluster", "redis", super::redis::open_cluster),
+    scheme!("rediss-cluster", "tls", super::redis::open_cluster),
+    scheme!("redlock", "redis", super::redis::open_redlock),
+    scheme!("redlocks", "tls", super::redis::open_redlock),
+    scheme!("zookeeper", "zookeeper", super::zookeeper::open),
+];
+
+/// Opens the store of a URL, without connecting. Errors quote no more of the URL than its scheme, because
+/// the rest may be a password. A limit for connecting in the URL completes the `options`.
+///
+/// # Errors
+///
+/// [`LockError::NotConfigured`] for a URL that cannot be used.
+pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, LockError> {
+    let (name, rest) = trim(url).split_once(':').unwrap_or_default();
+    let name = name.to_ascii_lowercase();
+    let is_word = name.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '+' | '-'));
+    let has_host = rest.starts_with("//") || name == "memory";
+    if name.is_empty() || !is_word || !has_host {
+        let help = "use the form redis://localhost:6379/0";
+        return Err(LockError::not_configured(format!("the URL has no scheme; {help}")));
+    }
+    let Some(scheme) = SCHEMES.iter().find(|scheme| scheme.name == name) else {
+        let help = "use redis://, redis-sentinel://, redis-cluster://, redlock://, etcd:// (with TLS: \
+                    rediss://, rediss-sentinel://, rediss-cluster://, redlocks://, etcds://), \
+                    redis+unix://, postgres://, zookeeper:// or memory://";
+        return Err(LockError::not_configured(format!("unknown URL scheme {name}://; {help}")));
+    };
+    let Some(open) = scheme.open else {
+        let feature = scheme.feature;
+        let what = format!("{name}:// needs the feature `{feature}` of lock-runtime");
+        return Err(LockError::not_configured(what));
+    };
+    if !scheme.feature.is_empty() && is_paused() {
+        let what = format!(
+            "{name}:// does not work while Tokio's clock is paused, because every timeout ends at once; \
+             use memory://, or call `tokio::time::resume()`"
+        );
+        return Err(LockError::not_configured(what));
+    }
+    let url = format!("{name}:{rest}");
+    options.connect_timeout = options.connect_timeout.or_else(|| connect_timeout(&url));
+    let store = open(&url, options)?;
+    options.warn_about_ignored(scheme.family());
+    Ok(store)
+}
+
+/// Returns the limit for connecting that a URL sets. Only those of PostgreSQL have this option.
+#[cfg(feature = "postgres")]
+pub(crate) fn connect_timeout(url: &str) -> Option<Duration> {
+    super::postgres::connect_timeout(trim(url))
+}
+
+#[cfg(not(feature = "postgres"))]
+pub(crate) fn connect_timeout(_url: &str) -> Option<Duration> {
+    None
+}
+
+/// Removes white space around a URL, and the quotes that some readers of `.env` files leave.
+pub(crate) fn trim(url: &str) -> &str {
+    let url = url.trim();
+    let inside = |quote| url.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or(inside('\'')).unwrap_or(url)
+}
+
+fn memory(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+    options.refuse_replicas("memory://")?;
+    let name = url.trim_start_matches("memory:").trim_matches('/');
+    Ok(if name.is_empty() { Arc::new(MemoryStore::default()) } else { MemoryStore::named(name) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_the_problem_without_the_password() {
+        let mut options = Options::new(Duration::from_secs(1));
+        for (url, problem) in [
+            ("", "has no scheme"),
+            ("localhost:6379", "has no scheme"),
+            ("REDIS//:hunter2@a", "has no scheme"),
+            ("redis:hunter2", "has no scheme"),
+            ("redis-clusters://:hunter2@a", "unknown URL scheme redis-clusters://"),
+            ("HTTP://:hunter2@a", "unknown URL scheme http://"),
+        ] {
+            let error = open(url, &mut options).err().unwrap().to_string();
+            assert!(error.contains(problem), "{url}: {error}");
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+        for url in ["memory://", "MEMORY://", " memory://\n", "'memory://'", "\"memory://\"\n"] {
+            assert!(open(url, &mut options).is_ok(), "{url:?}");
+        }
+    }
+
+    #[cfg(not(feature = "redis"))]
+    #[test]
+    fn names_the_missing_feature() {
+        let mut options = Options::new(Duration::from_secs(1));
+        let error = open("redlocks://a,b,c", &mut options).err().unwrap().to_string();
+        assert!(error.contains("needs the feature `tls`"), "{error}");
+        let error = open("redis://a", &mut options).err().unwrap().to_string();
+        assert!(error.contains("needs the feature `redis`"), "{error}");
+    }
+}

@@ -1,0 +1,195 @@
+//! [`Connection`]: the requests of a session to one server.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use zookeeper_client::{Acls, Client, CreateMode, Error, Stat};
+
+use super::driver::Driver;
+use super::error::{Found, disconnected, found};
+use super::node::{self, Queue};
+use super::pipeline::{Caller, Pipeline, Request};
+use super::tree::{SIGNATURE, Tree};
+use crate::backend::remote::sender::{Lane, Sender};
+use crate::clock::lease::Clock;
+use crate::store::StoreError;
+
+/// A connection, which is not used again after it was lost.
+pub(super) struct Connection {
+    pub(super) client: Client,
+    pub(super) driver: Driver,
+    /// The index of the server in the URL.
+    pub(super) host: usize,
+    /// The logins that were sent, as `user:password`.
+    pub(super) logins: Vec<String>,
+    sender: Sender<Pipeline>,
+    tree: Arc<Tree>,
+    /// A node of the session, which its refreshes write.
+    heartbeat: String,
+}
+
+/// Omits the logins.
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("sender", &self.sender).finish_non_exhaustive()
+    }
+}
+
+impl Connection {
+    pub(super) fn new(
+        (client, driver): (Client, Driver),
+        host: usize,
+        logins: Vec<String>,
+        tree: Arc<Tree>,
+        timeout: Duration,
+    ) -> Self {
+        let heartbeat = format!("{}/.session-{}", tree.root, client.session_id());
+        let pipeline = Pipeline {
+            client: client.clone(),
+            tree: Arc::clone(&tree),
+            heartbeat: heartbeat.clone(),
+            stop: driver.stop.clone(),
+        };
+        Self {
+            client,
+            driver,
+            host,
+            logins,
+            sender: Sender::new(pipeline, timeout),
+            tree,
+            heartbeat,
+        }
+    }
+
+    /// Creates the node of a new session, and the root if it is missing. Returns when the write was sent, on the
+    /// clock of leases.
+    pub(super) async fn set_up(&self) -> Result<Instant, StoreError> {
+        if self.read_acl().await?.is_none() {
+            let (root, acl) = (self.tree.root.clone(), self.tree.acl());
+            let create = async move |client: Client| {
+                client.mkdir(&root, &CreateMode::Persistent.with_acls(Acls::new(&acl))).await
+            };
+            self.call(Lane::Renewal, create).await?;
+        }
+        let (path, acl) = (self.heartbeat.clone(), self.tree.acl());
+        let create = async move |client: Client| {
+            client.create(&path, &[], &CreateMode::Ephemeral.with_acls(Acls::new(&acl))).await
+        };
+        let deleted = || StoreError::disconnected("the root was deleted");
+        let sent = Clock::Machine.now();
+        self.call(Lane::Renewal, create).await?.map(|_| sent).ok_or_else(deleted)
+    }
+
+    /// Reads the permissions of the root, for new nodes.
+    pub(super) async fn read_acl(&self) -> Found<()> {
+        let root = self.tree.root.clone();
+        let read = async move |client: Client| match client.get_acl(&root).await {
+            Err(Error::NoAuth) => Ok(None), // a lock needs only the right to create
+            acl => Ok(Some(acl?.0)),
+        };
+        Ok(self.call(Lane::Renewal, read).await?.map(|acl| {
+            if let Some(acl) = acl {
+                self.tree.inherit(&acl);
+            }
+        }))
+    }
+
+    /// Reads the node of the session.
+    pub(super) async fn ping(&self) -> Found<()> {
+        Ok(self.read(Lane::Renewal, self.heartbeat.clone()).await?.map(drop))
+    }
+
+    /// Writes the node of the session. The leader confirms that the session exists, and reports its time.
+    pub(super) async fn beat(&self, lane: Lane<'_>) -> Found<Stat> {
+        self.write(lane, self.heartbeat.clone(), Vec::new()).await
+    }
+
+    /// Writes the node of the session, and then lists its other nodes, by their prefixes.
+    pub(super) async fn refresh(&self) -> Found<HashSet<String>> {
+        let (heartbeat, root) = (self.heartbeat.clone(), self.tree.root.clone());
+        let refresh = async move |client: Client| {
+            let written = client.set_data(&heartbeat, &[], None);
+            let (_, paths) = tokio::try_join!(written, client.list_ephemerals(&root))?;
+            Ok(paths.iter().filter_map(|path| Some(node::split_number(path)?.0.into())).collect())
+        };
+        self.call(Lane::Renewal, refresh).await
+    }
+
+    /// Returns the sequence number of the session's node with this prefix, without a list of the whole queue.
+    pub(super) async fn number(&self, prefix: String) -> Found<i64> {
+        let list = async move |client: Client| client.list_ephemerals(&prefix).await;
+        let paths = self.call(Lane::Release, list).await?.unwrap_or_default();
+        Ok(paths.iter().find_map(|path| Some(node::split_number(path)?.1)))
+    }
+
+    pub(super) async fn read(&self, lane: Lane<'_>, path: String) -> Found<(Vec<u8>, Stat)> {
+        self.call(lane, async move |client| client.get_data(&path).await).await
+    }
+
+    pub(super) async fn write(&self, lane: Lane<'_>, path: String, data: Vec<u8>) -> Found<Stat> {
+        self.call(lane, async move |client| client.set_data(&path, &data, None).await).await
+    }
+
+    pub(super) async fn queue(&self, directory: String) -> Result<Arc<Queue>, StoreError> {
+        Ok(self.send(Lane::Other, |caller| Request::List(directory, caller)).await?.1)
+    }
+
+    /// Deletes the node of a request, and returns whether it existed.
+    pub(super) async fn delete(&self, path: String) -> Result<bool, StoreError> {
+        let directory = node::directory(&path).to_owned();
+        let (_, existed) = self.send(Lane::Release, |caller| Request::Delete(path, caller)).await?;
+        self.tree.note_use(&directory);
+        Ok(existed)
+    }
+
+    /// Deletes a directory if it is empty, and this crate has created it. After a failure, the servers do so.
+    pub(super) async fn prune(&self, directory: String) {
+        if let Ok(Some((data, stat))) = self.read(Lane::Release, directory.clone()).await
+            && data == SIGNATURE
+            && stat.num_children == 0
+        {
+            let _ = self.send(Lane::Release, |caller| Request::Delete(directory, caller)).await;
+        }
+    }
+
+    /// Makes a request with the client in its turn.
+    pub(super) async fn call<T, F>(
+        &self,
+        lane: Lane<'_>,
+        call: impl FnOnce(Client) -> F,
+    ) -> Found<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let request = |caller: Caller<_>| {
+            let call = call(self.client.clone());
+            Request::Call(Box::pin(async { drop(caller.send(found(call.await))) }))
+        };
+        Ok(self.send(lane, request).await?.1)
+    }
+
+    /// Returns an instant before a request was sent, and its reply.
+    pub(super) async fn send<T>(
+        &self,
+        lane: Lane<'_>,
+        request: impl FnOnce(Caller<T>) -> Request,
+    ) -> Result<(Instant, T), StoreError> {
+        let (caller, mut reply) = oneshot::channel();
+        let sent = match self.sender.send(lane, request(caller)).await {
+            // The session moves to the next server, which may reply.
+            Err(error) if self.driver.stop.is_cancelled() => {
+                return Err(StoreError::disconnected(error.to_string()));
+            }
+            sent => sent?,
+        };
+        let reply = reply.try_recv().unwrap_or_else(|_| Err(disconnected()));
+        if reply.as_ref().is_err_and(crate::error::store::StoreError::is_disconnected) {
+            self.driver.stop.cancel();
+        }
+        Ok((sent.at, reply?))
+    }
+}

@@ -1,0 +1,253 @@
+//! [`Pipeline`]: how a batch of requests travels.
+//!
+//! The client sends a request when its method is called, and the servers execute those of a session in order, so a
+//! batch takes one round trip. Its creations are one transaction, and its deletions another. A transaction fails as
+//! a whole if one of its nodes is not as expected; each request is then sent by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::{OptionFuture, join_all};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+use zookeeper_client::{Acls, Client, CreateMode, Error, MultiWriteError, MultiWriteResult};
+
+use super::error::{Found, explain, found};
+use super::node::{self, Content, Queue};
+use super::tree::{SIGNATURE, Tree};
+use crate::backend::remote::sender::Transport;
+use crate::backend::sessions::creation::{Creation, InFlight};
+use crate::store::{BoxFuture, StoreError};
+
+/// Receives a reply. It is dropped if the connection is lost.
+pub(super) type Caller<T> = oneshot::Sender<Result<T, StoreError>>;
+
+pub(super) enum Request {
+    /// Creates the node of a claim, by its prefix.
+    Create(String, Content, Creation, Caller<Created>),
+    Delete(String, Caller<bool>),
+    /// Lists the queue in a directory.
+    List(String, Caller<Arc<Queue>>),
+    /// Anything else.
+    Call(BoxFuture<'static, ()>),
+}
+
+/// The reply to a creation.
+pub(super) enum Created {
+    Node(Node, Listed),
+    NoDirectory,
+    NoRoot,
+}
+
+pub(super) struct Node {
+    pub(super) number: i64,
+    /// The transaction that created it.
+    pub(super) zxid: i64,
+}
+
+type Listed = Result<Arc<Queue>, StoreError>;
+
+/// Sends requests on one connection.
+pub(super) struct Pipeline {
+    pub(super) client: Client,
+    pub(super) tree: Arc<Tree>,
+    /// The node of the session.
+    pub(super) heartbeat: String,
+    pub(super) stop: CancellationToken,
+}
+
+/// A node to create.
+struct New {
+    prefix: String,
+    content: Vec<u8>,
+    needs_directory: bool,
+    creation: InFlight,
+    caller: Caller<Created>,
+}
+
+impl Transport for Pipeline {
+    type Request = Request;
+    type Reply = ();
+
+    /// Renewals wait in the server behind the batches of all sessions. Above 32, a transaction with the longest
+    /// keys would near the 1 MB that servers accept.
+    const BATCH: usize = 16;
+    const IN_FLIGHT: usize = 4;
+
+    async fn send(&self, batch: Vec<Request>) -> Vec<()> {
+        let replies = vec![(); batch.len()];
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => {}
+            () = self.execute(batch) => {}
+        }
+        replies
+    }
+
+    fn stalled(&self) {
+        self.stop.cancel();
+    }
+}
+
+impl Pipeline {
+    async fn execute(&self, batch: Vec<Request>) {
+        let (mut creations, mut deletions, mut lists, mut calls) = (vec![], vec![], vec![], vec![]);
+        for request in batch {
+            match request {
+                Request::Create(prefix, content, creation, caller) => {
+                    let Some(creation) = creation.begin() else { continue };
+                    let needs_directory = !self.tree.note_use(node::directory(&prefix));
+                    let content = content.to_bytes();
+                    creations.push(New { prefix, content, needs_directory, creation, caller });
+                }
+                Request::Delete(path, caller) => deletions.push((path, caller)),
+                Request::List(directory, caller) => lists.push((directory, caller)),
+                Request::Call(call) => calls.push(call),
+            }
+        }
+        tokio::join!(
+            self.delete(deletions),
+            self.create(creations),
+            self.list(lists),
+            join_all(calls)
+        );
+    }
+
+    async fn delete(&self, deletions: Vec<(String, Caller<bool>)>) {
+        let (paths, callers): (Vec<_>, Vec<_>) = deletions.into_iter().unzip();
+        let together = OptionFuture::from((paths.len() > 1).then(|| self.delete_together(&paths)));
+        let replies = match together.await {
+            None | Some(Err(MultiWriteError::OperationFailed { .. })) => {
+                join_all(paths.iter().map(|path| self.client.delete(path, None))).await
+            }
+            Some(reply) => vec![reply.map_err(Error::from); paths.len()],
+        };
+        for (caller, reply) in callers.into_iter().zip(replies) {
+            let _ = caller.send(found(reply).map(|deleted| deleted.is_some()));
+        }
+    }
+
+    async fn delete_together(&self, paths: &[String]) -> Result<(), MultiWriteError> {
+        let mut transaction = self.client.new_multi_writer();
+        for path in paths {
+            transaction.add_delete(path, None)?;
+        }
+        transaction.commit().await.map(drop)
+    }
+
+    async fn create(&self, nodes: Vec<New>) {
+        // Two nodes of one lock must not share a transaction, whose number is the fence.
+        let directories: BTreeSet<_> = nodes.iter().map(New::directory).collect();
+        let may_share = nodes.len() > 1 && directories.len() == nodes.len();
+        let replies =
+            match OptionFuture::from(may_share.then(|| self.create_together(&nodes))).await {
+                None | Some(Err(MultiWriteError::OperationFailed { .. })) => {
+                    self.create_each(&nodes).await
+                }
+                Some(Ok(replies)) => replies.into_iter().map(Ok).collect(),
+                Some(Err(MultiWriteError::RequestFailed { source })) => {
+                    nodes.iter().map(|_| Err(explain(&source))).collect()
+                }
+            };
+        for (new, reply) in nodes.into_iter().zip(replies) {
+            new.creation.settle(reply.as_ref().map(|created| match created {
+                Created::Node(node, _) => Some(node.number),
+                Created::NoDirectory | Created::NoRoot => None,
+            }));
+            let _ = new.caller.send(reply);
+        }
+    }
+
+    async fn create_together(&self, nodes: &[New]) -> Result<Vec<Created>, MultiWriteError> {
+        let (acl, mut transaction) = (self.tree.acl(), self.client.new_multi_writer());
+        let container = CreateMode::Container.with_acls(Acls::new(&acl));
+        let ephemeral = CreateMode::EphemeralSequential.with_acls(Acls::new(&acl));
+        for new in nodes.iter().filter(|new| new.needs_directory) {
+            transaction.add_create(new.directory(), SIGNATURE, &container)?;
+        }
+        // Reveals the number of the transaction, which older servers omit for creations (ZOOKEEPER-4026).
+        transaction.add_set_data(&self.heartbeat, &[], None)?;
+        for new in nodes {
+            transaction.add_create(&new.prefix, &new.content, &ephemeral)?;
+        }
+        let results = transaction.commit();
+        let shared = nodes.iter().filter(|new| !new.needs_directory).map(New::directory).collect();
+        let queues = self.queues(shared).await;
+        let created = read_transaction(&results.await?, nodes, &queues);
+        Ok(created
+            .ok_or_else(|| Error::UnexpectedError("invalid reply to a transaction".into()))?)
+    }
+
+    async fn create_each(&self, nodes: &[New]) -> Vec<Result<Created, StoreError>> {
+        let (acl, mut requests) = (self.tree.acl(), Vec::new());
+        let container = CreateMode::Container.with_acls(Acls::new(&acl));
+        let ephemeral = CreateMode::EphemeralSequential.with_acls(Acls::new(&acl));
+        for new in nodes {
+            let create_directory = || self.client.create(new.directory(), SIGNATURE, &container);
+            let directory = OptionFuture::from(new.needs_directory.then(create_directory));
+            requests.push((
+                new,
+                directory,
+                self.client.create(&new.prefix, &new.content, &ephemeral),
+            ));
+        }
+        let queues = self.queues(nodes.iter().map(New::directory).collect()).await;
+        let mut replies = Vec::new();
+        for (new, directory, node) in requests {
+            replies.push(match node.await {
+                Ok((stat, number)) => {
+                    let node = Node { number: number.into_i64(), zxid: stat.czxid };
+                    Ok(Created::Node(node, queues[new.directory()].clone()))
+                }
+                Err(Error::NoNode) => {
+                    self.tree.note_missing(new.directory());
+                    match directory.await {
+                        None | Some(Ok(_) | Err(Error::NodeExists)) => Ok(Created::NoDirectory),
+                        Some(Err(Error::NoNode)) => Ok(Created::NoRoot),
+                        Some(Err(error)) => Err(explain(&error)),
+                    }
+                }
+                Err(error) => Err(explain(&error)),
+            });
+        }
+        replies
+    }
+
+    async fn list(&self, lists: Vec<(String, Caller<Arc<Queue>>)>) {
+        let (directories, callers): (Vec<_>, Vec<_>) = lists.into_iter().unzip();
+        let queues = self.queues(directories.iter().map(String::as_str).collect()).await;
+        for (directory, caller) in directories.iter().zip(callers) {
+            let _ = caller.send(queues[directory.as_str()].clone());
+        }
+    }
+
+    /// Lists each directory once, however many of its waiters are in the batch.
+    async fn queues<'a>(&self, directories: BTreeSet<&'a str>) -> BTreeMap<&'a str, Listed> {
+        let lists = join_all(directories.iter().map(|path| self.client.list_children(path))).await;
+        let queue = |names: Found<_>| Ok(Arc::new(Queue::new(names?.unwrap_or_default())));
+        directories.into_iter().zip(lists.into_iter().map(found).map(queue)).collect()
+    }
+}
+
+impl New {
+    fn directory(&self) -> &str {
+        node::directory(&self.prefix)
+    }
+}
+
+/// Reads the results of [`Pipeline::create_together`]. A node in a new directory is alone in its queue.
+fn read_transaction(
+    results: &[MultiWriteResult],
+    nodes: &[New],
+    queues: &BTreeMap<&str, Listed>,
+) -> Option<Vec<Created>> {
+    let (before, results) = results.split_at(results.len().checked_sub(nodes.len())?);
+    let MultiWriteResult::SetData { stat } = before.last()? else { return None };
+    let created = nodes.iter().zip(results).map(|(new, result)| {
+        let MultiWriteResult::Create { path, .. } = result else { return None };
+        let node = Node { number: node::split_number(path)?.1, zxid: stat.mzxid };
+        let alone = || Ok(Arc::new(Queue::new(vec![node::name(path).to_owned()])));
+        Some(Created::Node(node, queues.get(new.directory()).cloned().unwrap_or_else(alone)))
+    });
+    created.collect()
+}

@@ -1,0 +1,330 @@
+//! [`Builder`]: the options of a manager, and [`Endpoint`]: where its locks are kept.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::backend::options::Credentials;
+use crate::backend::options::Options;
+use crate::backend::url;
+use crate::clock::now;
+use crate::error::{LockError, Step};
+use crate::manager::LockManager;
+use crate::store::Store;
+use crate::store::memory::MemoryStore;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl LockManager {
+    /// Connects to the store at `endpoint`, with the default options of a [`Builder`].
+    ///
+    /// | URL | store |
+    /// | --- | --- |
+    /// | `redis://[user:password@]host[:port][/database]` | Redis or Valkey |
+    /// | `rediss://…` | the same over TLS, with the feature `tls` |
+    /// | `redis+unix:///path/to/socket[?db=1]` | the same over a Unix socket |
+    /// | `redis-sentinel://[user:password@]host[:port],…/service[/database]` | the master that these sentinels name; `rediss-sentinel://…` over TLS |
+    /// | `redis-cluster://[user:password@]host[:port],…` | the Redis Cluster that these nodes belong to; `rediss-cluster://…` over TLS |
+    /// | `redlock://[user:password@]host[:port],host[:port],host[:port]…[/database]` | an odd number of at least three independent servers; `redlocks://…` over TLS |
+    /// | `postgres://[user:password@]host[:port]/database` | PostgreSQL, with the feature `postgres`; the URL is that of `libpq` |
+    /// | `etcd://[user:password@]host[:port],…[/prefix]` | the etcd cluster that these members belong to, with the feature `etcd`; `etcds://…` over TLS |
+    /// | `zookeeper://[user:password@]host[:port],…[/path]` | the ZooKeeper ensemble that these servers belong to, with the feature `zookeeper` |
+    /// | `memory://[name]` | this process only, for tests and local runs; managers with the same name share their locks, others have their own |
+    ///
+    /// Special characters of user and password are percent-encoded, such as `%23` for `#`. The database
+    /// can also be given as `?db=1`, and `?protocol=resp2` avoids RESP3. The login for sentinels is
+    /// `?sentinel_username=…&sentinel_password=…`, that for a Unix socket `?user=…&pass=…`.
+    ///
+    /// With `redlock://`, all clients of a lock must use the same ttl for it. A server votes only once it
+    /// has been up, or has persisted every write, for the ttl and one more second.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::NotConfigured`] when the URL cannot be used, [`LockError::Unavailable`] when
+    /// the server cannot: it is unreachable, refuses the password, is not a Redis server, is a
+    /// replica, lacks the required replicas, or does not run scripts.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: nothing is left open.
+    pub async fn connect(endpoint: impl Into<Endpoint>) -> Result<Self, LockError> {
+        Self::builder().connect(endpoint).await
+    }
+
+    /// Returns a builder for a manager with options other than the defaults.
+    pub fn builder() -> Builder {
+        Builder::new()
+    }
+
+    /// Creates a manager whose locks exist in this process only, for tests and local runs. If the clock of
+    /// the runtime is paused (`tokio::time::pause`), the leases of the manager follow that clock.
+    #[must_use]
+    pub fn in_memory() -> Self {
+        Self::builder().store(MemoryStore::default())
+    }
+}
+
+/// The options of a [`LockManager`].
+#[derive(Debug, Clone)]
+#[must_use = "the manager is created by `connect` or `store`"]
+pub struct Builder {
+    options: Options,
+    key_prefix: Box<str>,
+}
+
+impl Builder {
+    pub(crate) fn new() -> Self {
+        Self { options: Options::new(DEFAULT_TIMEOUT), key_prefix: Box::default() }
+    }
+
+    /// How long a call waits for a silent store, connected or not: one second by default,
+    /// at least 10 ms, at most one minute.
+    ///
+    /// It limits the silence of a connection. While the store replies to others, a request of a burst may take 30
+    /// times as long, and 100,000 may wait for one connection; beyond that, they fail as overloaded.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.options.timeout = timeout.clamp(Duration::from_millis(10), Duration::from_secs(60));
+        self
+    }
+
+    /// How long connecting may take, such as to a database that has to wake up: ten times the
+    /// [timeout](Self::timeout) by default, at least one timeout, at most ten minutes. It overrides
+    /// `connect_timeout` in a PostgreSQL URL.
+    ///
+    /// [`connect`](Self::connect) waits this long for a silent store, rounded up to whole timeouts. Other calls
+    /// fail after one timeout of silence, while connecting goes on for the next ones.
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.options.connect_timeout = Some(timeout);
+        self
+    }
+
+    /// Returns how long [`connect`](Self::connect) would wait for the store at this URL: the
+    /// [`connect_timeout`](Self::connect_timeout) of this builder, or else that of the URL, or else the default.
+    #[must_use]
+    pub fn connect_timeout_for(&self, url: &str) -> Duration {
+        let connect_timeout = self.options.connect_timeout.or_else(|| url::connect_timeout(url));
+        Options { connect_timeout, ..Options::new(self.options.timeout) }.connect_limit()
+    }
+
+    /// Puts this text before the key of each lock, such as `staging:` where several environments share a
+    /// server. Errors and logs show the whole key.
+    pub fn key_prefix(mut self, prefix: impl Into<Box<str>>) -> Self {
+        self.key_prefix = prefix.into();
+        self
+    }
+
+    /// Counts a grant or a renewal only when this many replicas of the server (in a cluster, of the
+    /// node that owns the lock's slot) have acknowledged it: 0 by default. For Redis; other stores warn or refuse.
+    ///
+    /// After a failover to one of those replicas, the lock is still held; after a failover to
+    /// another replica, it may be granted twice. If all replicas acknowledge, and the old master is
+    /// cut off from them, its holders stop before the lock is granted again. This is less than
+    /// consensus: a replica that acknowledged a lock and then lost its memory can still be
+    /// promoted.
+    ///
+    /// It costs a round trip between the server and the slowest of those replicas, for each grant and
+    /// each batch of renewals; grants that arrive meanwhile share the next one. While fewer replicas
+    /// reply, nothing is granted, and leases run out.
+    #[cfg(feature = "redis")]
+    pub fn replicas(mut self, replicas: u32) -> Self {
+        self.options.replicas = replicas;
+        self
+    }
+
+    /// Makes every fence greater than this number: 0 by default. For Redis; other stores warn that they ignore it.
+    ///
+    /// Set it when you replace the Redis servers by empty ones, but keep the data that the locks protect. Each
+    /// failover has put the fences of the old servers a minute ahead of the clock, so the first ones of the new
+    /// servers may be smaller, and would be refused; see [`fence`](crate::fence).
+    #[cfg(feature = "redis")]
+    pub fn fence_floor(mut self, floor: crate::Fence) -> Self {
+        self.options.fence_floor = floor.get();
+        self
+    }
+
+    /// Requests a user and a password from `provide` before each new connection to a server, in place of
+    /// those of the URL: for tokens that expire, as clouds issue them. Sentinels keep the login of the URL.
+    ///
+    /// The future may take as long as the [timeout](Self::timeout), and has to be cancel safe. It runs on the
+    /// runtime of a caller or on the manager's own thread, so it should return a token that the
+    /// application keeps up to date, or use a client that works on any runtime.
+    ///
+    /// ```no_run
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # async fn current_token() -> std::io::Result<String> { Ok(String::new()) }
+    /// # async fn connect() -> Result<LockManager, LockError> {
+    /// LockManager::builder()
+    ///     .credentials(async || current_token().await.map(|token| ("orders".to_owned(), token)))
+    ///     .connect("redis://cache.example.com")
+    ///     .await
+    /// # }
+    /// ```
+    pub fn credentials<F, E>(mut self, provide: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(String, String), E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        self.options.credentials = Some(Credentials::new(provide));
+        self
+    }
+
+    /// Receives notifications from PostgreSQL on a connection of its own: for URLs that lead to a pooler in
+    /// transaction mode, such as PgBouncer, which does not pass notifications on. Without them, waiters
+    /// poll ten times a second.
+    ///
+    /// ```no_run
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # async fn connect() -> Result<LockManager, LockError> {
+    /// LockManager::builder()
+    ///     .notifications("postgres://app@database.example.com/shop")
+    ///     .connect("postgres://app@pooler.example.com:6432/shop")
+    ///     .await
+    /// # }
+    /// ```
+    #[cfg(feature = "postgres")]
+    pub fn notifications(mut self, url: impl Into<String>) -> Self {
+        self.options.notifications = Some(url::trim(&url.into()).to_owned());
+        self
+    }
+
+    /// Trusts these certificate authorities (in PEM) instead of the system's. For URLs with TLS;
+    /// applies to sentinels as well as to servers. For PostgreSQL, it overrides `sslrootcert`, and only
+    /// `sslmode=verify-full` checks the name of the host.
+    ///
+    /// ```no_run
+    /// # use std::{error::Error, fs};
+    /// use lock_runtime::LockManager;
+    ///
+    /// # async fn connect() -> Result<LockManager, Box<dyn Error>> {
+    /// let manager = LockManager::builder()
+    ///     .root_certificates(fs::read("ca.pem")?)
+    ///     .client_certificate(fs::read("client.pem")?, fs::read("client.key")?)
+    ///     .connect("rediss-sentinel://a,b,c/orders")
+    ///     .await?;
+    /// # Ok(manager)
+    /// # }
+    /// ```
+    #[cfg(feature = "tls")]
+    pub fn root_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
+        self.options.certificates.roots = Some(pem.into());
+        self
+    }
+
+    /// Authenticates this client with a certificate and its private key, both in PEM. For URLs with
+    /// TLS; applies to sentinels as well as to servers. A manager keeps the certificates that it
+    /// was built with.
+    #[cfg(feature = "tls")]
+    pub fn client_certificate(mut self, pem: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
+        self.options.certificates.client = Some((pem.into(), key.into()));
+        self
+    }
+
+    /// Connects to the store at `endpoint`; see [`LockManager::connect`].
+    ///
+    /// # Errors
+    ///
+    /// As [`LockManager::connect`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: nothing is left open.
+    pub async fn connect(
+        mut self,
+        endpoint: impl Into<Endpoint>,
+    ) -> Result<LockManager, LockError> {
+        let manager = self.open(endpoint.into())?;
+        let deadline = now() + self.options.connect_limit();
+        let failed = |source| manager.unavailable(None, Step::Connect, source);
+        while let Err(error) = manager.store().verify().await {
+            if !error.is_timeout() || error.is_refused() || now() >= deadline {
+                return Err(failed(error));
+            }
+        }
+        // The thread follows the sentinels, so that the first lock does not go to a replaced
+        // master.
+        manager.start().map_err(failed)?;
+        Ok(manager)
+    }
+
+    /// Returns a manager that connects when it is first used, for services that may start before their
+    /// store. While the store is unreachable, requests fail with [`LockError::Unavailable`].
+    ///
+    /// ```
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # fn main() -> Result<(), LockError> {
+    /// LockManager::builder().connect_lazy("redis://cache.example.com")?.install();
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::NotConfigured`] when the URL cannot be used.
+    pub fn connect_lazy(mut self, endpoint: impl Into<Endpoint>) -> Result<LockManager, LockError> {
+        self.open(endpoint.into())
+    }
+
+    fn open(&mut self, endpoint: Endpoint) -> Result<LockManager, LockError> {
+        let store = match endpoint.0 {
+            Location::Url(url) => url::open(&url, &mut self.options)?,
+            #[cfg(feature = "redis")]
+            Location::Client(client) => {
+                self.options.warn_about_ignored("redis");
+                crate::backend::redis::open_client(&client, &self.options)?
+            }
+        };
+        Ok(LockManager::new(store, self.options.timeout, self.key_prefix.clone()))
+    }
+
+    /// Creates a manager that keeps its locks in a custom store.
+    #[must_use]
+    pub fn store(self, store: impl Store) -> LockManager {
+        self.options.warn_about_ignored("custom");
+        LockManager::new(Arc::new(store), self.options.timeout, self.key_prefix)
+    }
+}
+
+/// Where locks are kept: a URL or, with the feature `redis`, a `redis::Client` with settings that a
+/// URL cannot express.
+#[derive(Clone)]
+pub struct Endpoint(Location);
+
+#[derive(Clone)]
+enum Location {
+    Url(String),
+    #[cfg(feature = "redis")]
+    Client(Box<::redis::Client>),
+}
+
+impl From<&str> for Endpoint {
+    fn from(url: &str) -> Self {
+        Self(Location::Url(url.to_owned()))
+    }
+}
+
+impl From<String> for Endpoint {
+    fn from(url: String) -> Self {
+        Self(Location::Url(url))
+    }
+}
+
+impl From<&String> for Endpoint {
+    fn from(url: &String) -> Self {
+        url.as_str().into()
+    }
+}
+
+#[cfg(feature = "redis")]
+impl From<::redis::Client> for Endpoint {
+    fn from(client: ::redis::Client) -> Self {
+        Self(Location::Client(client.into()))
+    }
+}
+
+/// Omits the address, which may contain a password.
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Endpoint").finish_non_exhaustive()
+    }
+}
