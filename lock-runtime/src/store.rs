@@ -1,13 +1,13 @@
 //! [`Store`]: the trait of the backends that keep locks.
 
 mod claim;
-pub(crate) mod footprint;
 mod holder;
 mod limit;
 pub(crate) mod memory;
 pub(crate) mod once_more;
 mod release;
 pub(crate) mod retry;
+pub(crate) mod send_count;
 
 use std::fmt;
 use std::future::{Future, ready};

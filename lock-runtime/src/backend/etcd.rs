@@ -22,7 +22,7 @@ use self::connector::Connector;
 use self::lease::Etcd;
 use self::records::Records;
 use super::options::Options;
-use super::remote::address::Group;
+use super::remote::address::ServerList;
 use super::sessions::backend::Backend as _;
 use super::sessions::{BATCHING, Sessions};
 use crate::clock::now;
@@ -53,7 +53,7 @@ struct EtcdStore {
 /// Opens the store of a URL.
 pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
     let scheme = url.split(':').next().unwrap_or_default();
-    let group = Group::parse(url, PORT).map_err(LockError::not_configured)?;
+    let group = ServerList::parse(url, PORT).map_err(LockError::not_configured)?;
     let connector = Connector::new(scheme, &group, options).map_err(LockError::not_configured)?;
     let prefix = if group.path.is_empty() { PREFIX.to_owned() } else { group.path.clone() };
     let manager =

@@ -5,8 +5,8 @@ pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;
 mod credentials;
-pub(crate) mod patience;
 pub(crate) mod pool;
+pub(crate) mod reply_timer;
 pub(crate) mod sender;
 pub(crate) mod single_flight;
 

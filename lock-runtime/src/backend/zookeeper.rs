@@ -18,7 +18,7 @@ use std::sync::Arc;
 use self::inspect::Inspector;
 use self::session::ZooKeeper;
 use super::options::Options;
-use super::remote::address::Group;
+use super::remote::address::ServerList;
 use super::sessions::{BATCHING, Sessions};
 use crate::clock::now;
 use crate::error::LockError;
@@ -42,7 +42,7 @@ struct ZooKeeperStore {
 
 /// Opens the store of a URL.
 pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    let group = Group::parse(url, PORT).map_err(LockError::not_configured)?;
+    let group = ServerList::parse(url, PORT).map_err(LockError::not_configured)?;
     let name = group.name("zookeeper");
     let root = if group.path.is_empty() { ROOT } else { &group.path };
     let store = ZooKeeper::new(&group, format!("/{root}"), options);

@@ -313,7 +313,7 @@ impl Attempt<'_> {
     }
 
     fn release(&self, first: Option<oneshot::Sender<()>>) {
-        if self.claim.footprint.is_empty() {
+        if self.claim.send_count.is_empty() {
             return;
         }
         let Attempts { manager, key, spec: &Spec { template, terms, .. }, started, .. } =

@@ -3,11 +3,11 @@
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::footprint::Footprint;
 use super::holder::Holder;
 use super::limit::Limit;
 use super::release::{Release, Standing};
 use super::retry::{self, Retry, Situation};
+use super::send_count::SendCount;
 use crate::clock::now;
 use crate::error::store::StoreError;
 use crate::fence::Fence;
@@ -35,7 +35,7 @@ pub struct Claim {
     pub limit: Limit,
     /// How long an outage may last while the claim waits.
     pub max_outage: Duration,
-    pub(crate) footprint: Footprint,
+    pub(crate) send_count: SendCount,
     pub(crate) keeper: OnceLock<Box<str>>,
     pub(crate) key_error: OnceLock<String>,
     contact: Mutex<Contact>,
@@ -59,7 +59,7 @@ impl Claim {
         wait_until: Option<Instant>,
         max_outage: Duration,
     ) -> Self {
-        let (footprint, keeper, key_error, contact) = Default::default();
+        let (send_count, keeper, key_error, contact) = Default::default();
         Self {
             key,
             token,
@@ -69,7 +69,7 @@ impl Claim {
             fenced: false,
             limit: Limit::ONE,
             max_outage,
-            footprint,
+            send_count,
             keeper,
             key_error,
             contact,

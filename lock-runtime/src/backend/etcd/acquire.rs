@@ -67,7 +67,7 @@ async fn join(
     };
     let write =
         Write::new(TxnRequest::if_free(directory, put, or_else), Some(entry.creation.clone()));
-    match etcd.client().await?.write(Lane::Acquire(&claim.footprint), write).await {
+    match etcd.client().await?.write(Lane::Acquire(&claim.send_count), write).await {
         Err(error) if is_lease_gone(&error) => {
             entry.session().end();
             Err(session::ended())

@@ -13,9 +13,9 @@ use super::grpc::{Grpc, RANGE};
 use super::messages::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse};
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
-use crate::backend::remote::address::Group;
-use crate::backend::remote::patience::Patience;
+use crate::backend::remote::address::ServerList;
 use crate::backend::remote::pool::Connect;
+use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::{KEEP_ALIVE, authority, rejects_certificate};
 use crate::clock::now;
 use crate::jitter::Jitter;
@@ -42,7 +42,7 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    pub(super) fn new(scheme: &str, group: &Group, options: &Options) -> Result<Self, String> {
+    pub(super) fn new(scheme: &str, group: &ServerList, options: &Options) -> Result<Self, String> {
         let member = |(host, port): &(String, u16)| {
             let protocol = if scheme == "etcds" { "https" } else { "http" };
             let endpoint = format!("{protocol}://{}", authority(host, *port));
@@ -71,7 +71,7 @@ impl Connector {
         &self,
         member: &Endpoint,
         login: Option<&(String, String)>,
-        patience: &Patience,
+        patience: &ReplyTimer,
     ) -> Result<Arc<Client>, StoreError> {
         let began = now();
         let mut grpc = Grpc::new(member.connect().await.map_err(|error| {
@@ -151,7 +151,7 @@ impl Connect for Connector {
     }
 
     /// Tries all members at once, in random order, and takes the first connection that works.
-    async fn connect(&self, patience: &Patience) -> Result<Arc<Client>, StoreError> {
+    async fn connect(&self, patience: &ReplyTimer) -> Result<Arc<Client>, StoreError> {
         let login = &match &self.credentials {
             Some(provider) => Some(patience.suspend(provider.provide(self.timeout)).await?),
             None => self.login.clone(),

@@ -104,7 +104,7 @@ async fn request(
     }
     let in_flight = unanswered.track(claim, &connection);
     let reply =
-        connection.call(Lane::Acquire(&claim.footprint), true, Call::Acquire(acquire)).await;
+        connection.call(Lane::Acquire(&claim.send_count), true, Call::Acquire(acquire)).await;
     if let Err(Failure::InvalidKey(reason)) = &reply {
         claim.reject_key(reason.clone());
     }

@@ -17,8 +17,8 @@ use super::session::{Driver, Session, Tls};
 use super::url::{SslMode, Url, is_tcp};
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
-use crate::backend::remote::patience::Patience;
 use crate::backend::remote::pool::Connect;
+use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::{KEEP_ALIVE, rejects_certificate};
 use crate::store::StoreError;
 use crate::token::connection_name;
@@ -76,7 +76,7 @@ impl Connector {
 
     /// Connects without a pool. As there, a slow attempt goes on while new ones are made.
     pub(super) async fn open(&self) -> Result<Opened, StoreError> {
-        let patience = Patience::new(self.limit);
+        let patience = ReplyTimer::new(self.limit);
         let attempt = |limit| timeout(limit, Box::pin(self.log_in(&patience)));
         let further = async {
             sleep(self.timeout).await;
@@ -94,7 +94,7 @@ impl Connector {
         }
     }
 
-    async fn log_in(&self, patience: &Patience) -> Result<Opened, StoreError> {
+    async fn log_in(&self, patience: &ReplyTimer) -> Result<Opened, StoreError> {
         let mut hosts = self.hosts.clone();
         if let Some(credentials) = &self.credentials {
             let login = credentials.provide(self.timeout);
@@ -167,7 +167,7 @@ impl Connect for Connector {
         self.limit
     }
 
-    async fn connect(&self, patience: &Patience) -> Result<Connection, StoreError> {
+    async fn connect(&self, patience: &ReplyTimer) -> Result<Connection, StoreError> {
         let (client, driver) = self.log_in(patience).await?;
         let mut session = Session::new(client, driver, Tls::clone(&self.tls));
         let database =

@@ -12,8 +12,8 @@ use super::connection::Connection;
 use super::connector::Connector;
 use super::error::Failure;
 use super::statement::{Statement, millis, only_row, read, unexpected};
-use crate::backend::remote::patience::Patience;
 use crate::backend::remote::pool::{Connect as _, Pool};
+use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::Lane;
 use crate::store::{Limit, Owned, Renewal, Report, StoreError};
 
@@ -92,7 +92,7 @@ impl Renewer {
         sleep(ttl / SPARE_AFTER).await;
         let renew = async {
             let connector = self.spare.lock().await;
-            send(&connector.connect(&Patience::new(ttl)).await?, leases, false).await
+            send(&connector.connect(&ReplyTimer::new(ttl)).await?, leases, false).await
         };
         timeout(ttl / SPARE_LIMIT, Box::pin(renew)).await.ok()
     }

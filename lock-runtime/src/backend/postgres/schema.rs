@@ -11,7 +11,7 @@ use tokio_postgres::error::SqlState;
 
 use super::error::{explain, is_missing, text};
 use super::statement::{only_row, read, unexpected};
-use crate::backend::remote::patience::timeout;
+use crate::backend::remote::reply_timer::timeout;
 use crate::clock::now;
 use crate::store::StoreError;
 

@@ -49,7 +49,7 @@ impl InFlight<'_> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        if self.connection.is_some() && !self.claim.footprint.is_empty() {
+        if self.connection.is_some() && !self.claim.send_count.is_empty() {
             let mut carriers = lock(&self.unanswered.carriers);
             carriers.entry(self.claim.token).or_insert(self.connection.cloned());
         }

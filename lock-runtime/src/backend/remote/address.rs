@@ -117,14 +117,14 @@ pub(crate) fn decode(text: &str) -> Result<String, String> {
 
 /// A URL that names the members of a group: `scheme://user:password@host:port,host:port/path`.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct ServerList {
     pub(crate) login: Option<(String, String)>,
     pub(crate) hosts: Vec<(String, u16)>,
     /// Without slashes at both ends.
     pub(crate) path: String,
 }
 
-impl Group {
+impl ServerList {
     /// Parses a URL, or describes what is wrong with it, without any part of a login.
     pub(crate) fn parse(url: &str, default_port: u16) -> Result<Self, String> {
         let form = format!("user:password@host:{default_port},host:{default_port}/prefix");
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn reads_the_members_of_a_group() {
-        let group = Group::parse("etcd://app:a%2Fb@a, [::1]:2/locks/", 2379).unwrap();
+        let group = ServerList::parse("etcd://app:a%2Fb@a, [::1]:2/locks/", 2379).unwrap();
         assert_eq!(group.name("etcd"), "etcd://a:2379,[::1]:2/locks");
         assert_eq!(group.login, Some(("app".to_owned(), "a/b".to_owned())));
         for (url, problem) in [
@@ -180,7 +180,7 @@ mod tests {
             ("etcd://app@a", "no password"),
             ("etcd://", "empty host"),
         ] {
-            let error = Group::parse(url, 2379).unwrap_err();
+            let error = ServerList::parse(url, 2379).unwrap_err();
             assert!(error.contains(problem) && !error.contains("s3cret"), "{error}");
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::patience::timeout;
+use super::reply_timer::timeout;
 use crate::backend::options::Credentials;
 use crate::store::StoreError;
 

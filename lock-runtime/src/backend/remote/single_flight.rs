@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::current_runtime;
-use super::patience::timeout;
+use super::reply_timer::timeout;
 use crate::store::StoreError;
 use crate::sync::lock;
 

@@ -92,7 +92,7 @@ async fn create(
     let (connection, begun) = (connection(entry.session()).await?, Moment::now(Clock::Machine));
     let (prefix, creation) = (entry.name.clone(), entry.creation.clone());
     let request = |caller| Request::Create(prefix, Content::Ttl(claim.ttl), creation, caller);
-    let reply = connection.send(Lane::Acquire(&claim.footprint), request).await;
+    let reply = connection.send(Lane::Acquire(&claim.send_count), request).await;
     match &reply {
         Ok((sent, Created::Node(..))) => entry.session().confirm(begun.convert(*sent)),
         Err(error) if error.is_refused() && has_old_login(zookeeper, &connection).await => {

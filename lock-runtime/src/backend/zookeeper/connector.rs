@@ -16,7 +16,7 @@ use super::error::explain;
 use super::tree::Tree;
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
-use crate::backend::remote::address::Group;
+use crate::backend::remote::address::ServerList;
 use crate::backend::remote::authority;
 use crate::clock::now;
 use crate::jitter::Jitter;
@@ -51,7 +51,7 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    pub(super) fn new(group: &Group, root: String, options: &Options) -> Self {
+    pub(super) fn new(group: &ServerList, root: String, options: &Options) -> Self {
         let (login, credentials) = (group.login.clone(), options.credentials.clone());
         let random = Jitter::random().up_to(Duration::from_secs(1)).subsec_millis();
         Self {

@@ -13,7 +13,7 @@ use super::error::Found;
 use super::link::Link;
 use super::node::{self, Content};
 use crate::backend::options::Options;
-use crate::backend::remote::address::Group;
+use crate::backend::remote::address::ServerList;
 use crate::backend::remote::current_runtime;
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::backend::Backend;
@@ -35,7 +35,7 @@ pub(super) struct ZooKeeper {
 }
 
 impl ZooKeeper {
-    pub(super) fn new(group: &Group, root: String, options: &Options) -> Self {
+    pub(super) fn new(group: &ServerList, root: String, options: &Options) -> Self {
         let connector = Arc::new(Connector::new(group, root, options));
         Self { connector, runtime: watch::Sender::new(None), longest_session: OnceCell::new() }
     }

@@ -23,8 +23,8 @@ use super::pubsub;
 use super::state::State;
 use super::tls_mismatch;
 use crate::backend::remote::KEEP_ALIVE;
-use crate::backend::remote::patience::Patience;
 use crate::backend::remote::pool::Connect;
+use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::store::StoreError;
 
 /// Finds the server anew for each connection.
@@ -74,7 +74,7 @@ impl Connect for Connector {
         self.config.connect_limit
     }
 
-    async fn connect(&self, patience: &Patience) -> Result<Connection, StoreError> {
+    async fn connect(&self, patience: &ReplyTimer) -> Result<Connection, StoreError> {
         match &self.target {
             Target::Fixed(info) => self.connect_to(info, 0, patience).await,
             Target::Resolved(resolver) => {
@@ -109,7 +109,7 @@ impl Connector {
         &self,
         info: &ConnectionInfo,
         epoch: u64,
-        patience: &Patience,
+        patience: &ReplyTimer,
     ) -> Result<Connection, StoreError> {
         let Config { timeout, credentials, .. } = &*self.config;
         let info = &match credentials {
@@ -132,7 +132,7 @@ impl Connector {
         &self,
         info: &ConnectionInfo,
         epoch: u64,
-        patience: &Patience,
+        patience: &ReplyTimer,
     ) -> Result<Connection, RedisError> {
         if self.resp3.load(Ordering::Relaxed) {
             match self.connect_with(ProtocolVersion::RESP3, info, epoch, patience).await {
@@ -152,7 +152,7 @@ impl Connector {
         protocol: ProtocolVersion,
         info: &ConnectionInfo,
         epoch: u64,
-        patience: &Patience,
+        patience: &ReplyTimer,
     ) -> Result<Connection, RedisError> {
         let resp3 = protocol.supports_resp3();
         let address = info.addr().to_string();

@@ -8,7 +8,7 @@ use redis::{Pipeline, RedisConnectionInfo, RedisError, Value, from_redis_value_r
 use super::compare_delete::CompareDelete;
 use super::error;
 use super::state::State;
-use crate::backend::remote::patience::Patience;
+use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::sync::lock;
 use crate::token::process_label;
 
@@ -17,7 +17,7 @@ pub(super) async fn introduce(
     mut connection: MultiplexedConnection,
     settings: &RedisConnectionInfo,
     state: &State,
-    patience: &Patience,
+    patience: &ReplyTimer,
 ) -> Result<(), RedisError> {
     let refused = if state.is_resp3 { None } else { greet(&connection, settings).await? };
     patience.restart();

@@ -69,7 +69,7 @@ impl QueueStore {
         let mut command = Cmd::with_capacity(6, 160);
         command.arg("SET").arg(claim.key.as_str()).arg(Word::of(claim.token).as_ref());
         command.arg("NX").arg("PX").arg(millis(claim.ttl));
-        let lane = Lane::Acquire(&claim.footprint);
+        let lane = Lane::Acquire(&claim.send_count);
         let reply = if connection.is_replicated() {
             Box::pin(async {
                 acknowledged(connection, connection.write(lane, command).await?).await
@@ -255,7 +255,7 @@ async fn call_acquire(
     call: Call<'_>,
     expects_grant: bool,
 ) -> Result<Sent<Value>, StoreError> {
-    let lane = Lane::Acquire(&claim.footprint);
+    let lane = Lane::Acquire(&claim.send_count);
     let written = if expects_grant {
         script.write(connection, lane, call).await?
     } else {

@@ -160,7 +160,7 @@ pub(super) struct Unsent<'a> {
 
 impl Drop for Unsent<'_> {
     fn drop(&mut self) {
-        if self.claim.footprint.is_empty() {
+        if self.claim.send_count.is_empty() {
             self.pending.end(self.claim.token);
         }
     }

@@ -191,7 +191,7 @@ impl Node {
         let (ttl, floor) = (millis(attempt.ttl), self.floor.get().to_string());
         let args = [attempt.token.as_bytes(), ttl.as_bytes(), floor.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
-        let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.footprint), call).await;
+        let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.send_count), call).await;
         let reply = reply
             .inspect(|sent| attempt.note_sent(sent.at))
             .and_then(|sent| Acquisition::read(&sent.reply));

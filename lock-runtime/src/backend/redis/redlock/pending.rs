@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::eligibility::Voters;
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::keys::Keys;
-use crate::store::footprint::Footprint;
+use crate::store::send_count::SendCount;
 use crate::store::{Claim, Release};
 use crate::sync::lock;
 use crate::token::Token;
@@ -33,7 +33,7 @@ impl Pending {
             token: claim.token,
             ttl: claim.ttl,
             voters: Voters::default(),
-            footprint: Footprint::default(),
+            send_count: SendCount::default(),
             requests: Mutex::new(requests),
         });
         lock(&self.0).insert(claim.token, Arc::clone(&attempt));
@@ -62,7 +62,7 @@ impl Pending {
     /// Ends an attempt if all its requests were dropped before they were sent, and returns whether they were.
     pub(super) fn end_unsent(&self, token: Token) -> bool {
         let mut all = lock(&self.0);
-        let is_unsent = all.get(&token).is_some_and(|attempt| attempt.footprint.is_empty());
+        let is_unsent = all.get(&token).is_some_and(|attempt| attempt.send_count.is_empty());
         is_unsent && all.remove(&token).is_some()
     }
 
@@ -79,8 +79,8 @@ pub(super) struct Attempt {
     pub(super) token: Token,
     pub(super) ttl: Duration,
     pub(super) voters: Voters,
-    /// Stands for the footprint of the claim, which late requests outlive.
-    pub(super) footprint: Footprint,
+    /// Stands for the send_count of the claim, which late requests outlive.
+    pub(super) send_count: SendCount,
     requests: Mutex<Requests>,
 }
 

@@ -21,7 +21,7 @@ use crate::backend::redis::client::fan_out;
 use crate::backend::redis::client::tls;
 use crate::backend::redis::client::tls_mismatch;
 use crate::backend::redis::client::url::{self, SentinelSettings};
-use crate::backend::remote::patience;
+use crate::backend::remote::reply_timer;
 use crate::clock::timed_out;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -300,6 +300,6 @@ async fn in_time<T>(
     limit: Duration,
     reply: impl Future<Output = Result<T, RedisError>>,
 ) -> Result<T, RedisError> {
-    let reply = patience::timeout(limit, reply).await;
+    let reply = reply_timer::timeout(limit, reply).await;
     reply.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, timed_out("no reply")))?
 }

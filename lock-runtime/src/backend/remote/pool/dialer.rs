@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::remote::patience::Patience;
+use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::single_flight::SingleFlight;
 use crate::clock::now;
 use crate::jitter::Jitter;
@@ -36,7 +36,7 @@ pub(crate) trait Connect: fmt::Debug + Send + Sync + 'static {
     fn limit(&self) -> Duration;
 
     /// Connects for as long as it takes, and restarts `patience` after each step.
-    fn connect(&self, patience: &Patience) -> impl Future<Output = Outcome<Self>> + Send;
+    fn connect(&self, patience: &ReplyTimer) -> impl Future<Output = Outcome<Self>> + Send;
 
     /// Whether a connection can be used for further requests.
     fn is_healthy(connection: &Self::Connection) -> bool;
@@ -95,7 +95,7 @@ impl<C: Connect> Dialer<C> {
     async fn attempt(self: Arc<Self>, start: Instant) -> Outcome<C> {
         sleep_until(start.into()).await;
         let deadline = now() + self.connector.limit();
-        let patience = Arc::new(Patience::new(self.connector.timeout()));
+        let patience = Arc::new(ReplyTimer::new(self.connector.timeout()));
         let (connector, progress) = (Arc::clone(&self.connector), Arc::clone(&patience));
         let mut connecting = Box::pin(async move { connector.connect(&progress).await });
         let outcome = tokio::select! {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
 use super::error::SendError;
-use crate::backend::remote::patience::has_backlog;
+use crate::backend::remote::reply_timer::has_backlog;
 use crate::clock::now;
 use crate::sync::lock;
 

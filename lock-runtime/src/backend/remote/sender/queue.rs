@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::store::footprint::Footprint;
+use crate::store::send_count::SendCount;
 
 /// The kind of a request, which decides its turn.
 #[derive(Debug, Clone, Copy)]
@@ -14,8 +14,8 @@ pub(crate) enum Lane<'a> {
     Release,
     /// Frees a lock for the next waiter. All requests of its claim have their replies, so it may pass any batch.
     HandOver,
-    /// May take a lock, or a place in its queue. All such requests of a claim have to name its footprint.
-    Acquire(&'a Footprint),
+    /// May take a lock, or a place in its queue. All such requests of a claim have to name its send_count.
+    Acquire(&'a SendCount),
     /// Anything else, in turn with the acquires.
     Other,
 }
@@ -41,14 +41,14 @@ impl Lane<'_> {
     }
 
     pub(super) fn note_submitted(self) {
-        if let Self::Acquire(footprint) = self {
-            footprint.note_submitted();
+        if let Self::Acquire(send_count) = self {
+            send_count.note_submitted();
         }
     }
 
     pub(super) fn note_withdrawn(self) {
-        if let Self::Acquire(footprint) = self {
-            footprint.note_withdrawn();
+        if let Self::Acquire(send_count) = self {
+            send_count.note_withdrawn();
         }
     }
 }

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::*;
-use crate::store::footprint::Footprint;
+use crate::store::send_count::SendCount;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW: Duration = Duration::from_millis(400);
@@ -67,7 +67,7 @@ async fn sends_renewals_at_once_and_releases_next() {
 
 #[tokio::test(start_paused = true)]
 async fn finishes_a_dropped_request_only_if_it_was_sent() {
-    let (sender, sent, queued) = (sender(SLOW), Footprint::default(), Footprint::default());
+    let (sender, sent, queued) = (sender(SLOW), SendCount::default(), SendCount::default());
     assert!(sender.send(Lane::Acquire(&sent), 1).now_or_never().is_none());
     assert!(sender.send(Lane::Acquire(&queued), 2).now_or_never().is_none());
     sender.send(Lane::Other, 3).await.unwrap();

@@ -1,4 +1,4 @@
-//! [`Patience`]: a timeout that does not blame the server for a busy runtime.
+//! [`ReplyTimer`]: a timeout that does not blame the server for a busy runtime.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const MAX_EXTENSION: u32 = 10;
 
 /// How long to wait for the next reply of a server.
 #[derive(Debug)]
-pub(crate) struct Patience {
+pub(crate) struct ReplyTimer {
     limit: Duration,
     /// `None` while it is suspended.
     deadline: Mutex<Option<Instant>>,
@@ -29,7 +29,7 @@ pub(crate) struct Elapsed;
 
 /// Awaits `future` for `limit`, plus the time in which the runtime is behind with its tasks.
 pub(crate) async fn timeout<F: Future>(limit: Duration, future: F) -> Result<F::Output, Elapsed> {
-    let patience = Patience::new(limit);
+    let patience = ReplyTimer::new(limit);
     tokio::select! {
         biased;
         output = future => Ok(output),
@@ -42,7 +42,7 @@ pub(super) fn has_backlog() -> bool {
     Handle::current().metrics().global_queue_depth() > BACKLOG
 }
 
-impl Patience {
+impl ReplyTimer {
     pub(crate) fn new(limit: Duration) -> Self {
         Self { limit, deadline: Mutex::new(Some(Instant::now() + limit)) }
     }

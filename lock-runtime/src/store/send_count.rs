@@ -1,15 +1,15 @@
-//! [`Footprint`]: whether a claim may have left anything in its store.
+//! [`SendCount`]: whether a claim may have left anything in its store.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Counts the requests of a claim that were given to a sender, and those that it never sent.
 #[derive(Debug, Default)]
-pub(crate) struct Footprint {
+pub(crate) struct SendCount {
     submitted: AtomicU64,
     withdrawn: AtomicU64,
 }
 
-impl Footprint {
+impl SendCount {
     /// Whether it is certain that nothing was sent. It never is for a store that does not count.
     pub(crate) fn is_empty(&self) -> bool {
         let withdrawn = self.withdrawn.load(Ordering::Relaxed);
@@ -17,7 +17,7 @@ impl Footprint {
     }
 }
 
-impl Footprint {
+impl SendCount {
     pub(crate) fn note_submitted(&self) {
         self.submitted.fetch_add(1, Ordering::Relaxed);
     }
