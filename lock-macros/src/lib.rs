@@ -30,34 +30,50 @@ use crate::model::Lock;
 ///
 /// The function acquires the lock, runs its body and releases the lock, even after an early
 /// `return`, a `?` or a panic, and when the caller drops its future. The body never runs without
-/// the lock: if the lock cannot be acquired, the function returns an error.
+/// the lock. If another call holds it, the function fails at once, unless it has a `wait`.
 ///
-/// ```text
+/// ```
+/// use lock_runtime::{LockError, LockManager, redis_lock};
+///
 /// #[redis_lock(key = "order:<id>", ttl = "30s")]
-/// async fn pay(id: u64) -> Result<Receipt, AppError> {
-///     // one call at a time runs this for a given id
+/// async fn pay(id: u64) -> Result<String, LockError> {
+///     Ok(format!("order {id} is paid"))
 /// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), LockError> {
+/// let locks = LockManager::connect("memory://").await?;
+/// locks.install();
+/// assert_eq!(pay(7).await?, "order 7 is paid");
+///
+/// let _held = locks.lock("order:7").await?;
+/// assert!(pay(7).await.unwrap_err().is_busy());
+/// # Ok(())
+/// # }
 /// ```
 ///
 /// # Arguments
 ///
 /// | argument | meaning | default |
 /// | --- | --- | --- |
-/// | `key` | a template such as `"order:<id>"`, or an expression that gives a key | required |
-/// | `keys` | instead of `key`: a list of up to 256 keys, or an iterator over them; all are held together | none |
-/// | `ttl` | how long the lease lasts without renewal: `"500ms"`, `"30s"`, `"1m30s"`, `"2h"`, or an expression of type `Duration`; 250 ms (100 ms with `renew = false`) to 24 h | required |
-/// | `wait` | how long to wait while another caller holds the lock; `"forever"` waits without limit | try once |
-/// | `renew` | whether the lease is renewed while the body runs | `true` |
-/// | `max_hold` | how long the lock is held at most; then the body is stopped | no limit |
-/// | `min_hold` | how long the key is kept at least, even after a quick body; at most the ttl | none |
-/// | `once` | for how long after a success the body does not run again for this key, such as `"3d"`; up to 400 days | none |
-/// | `done` | with `once`: what a duplicate call returns, such as `Ok(())` | required with `once` |
-/// | `permits` | how many calls may hold the lock together: a number up to 1,000,000, or an expression of type `u32` | `1` |
-/// | `shared` | without a value: any number of such calls hold the lock together, but never with a plain call | not shared |
-/// | `or_else` | a path or closure that turns the `LockError` into the function's return value | the return type's own conversion |
-/// | `lease` | a name for the live lease in the body: `fence()`, `remaining()`, `is_lost()`, `lost()` | none |
+/// | `key` | the name of the lock: a template such as `"order:<id>"`, or an expression | required |
+/// | `keys` | instead of `key`: a list of keys or an iterator over them, which are all held together | none |
+/// | `ttl` | how long the lock stays taken without a renewal, such as `"30s"` or a `Duration` | required |
+/// | `wait` | how long to wait while the lock is busy: a duration, or `"forever"` | fail at once |
+/// | `renew` | whether the lock is renewed while the body runs | `true` |
+/// | `max_hold` | how long the body may run before it is stopped | no limit |
+/// | `min_hold` | how long the lock stays taken at least, even after a quick body | none |
+/// | `once` | for how long after a success the body does not run again for this key, such as `"3d"` | none |
+/// | `done` | what a call returns if `once` skips its body, such as `Ok(())` | required with `once` |
+/// | `permits` | how many calls may hold the lock together: a number, or an expression of type `u32` | `1` |
+/// | `shared` | takes no value; such calls run together, but never beside a plain call | not shared |
+/// | `or_else` | a path or closure that turns a `LockError` into the return value | `From<LockError>` |
+/// | `lease` | a variable for the body, with `fence()`, `remaining()`, `is_lost()` and `lost()` | none |
 /// | `manager` | the `LockManager` to use, such as `self.locks` | the installed one |
 /// | `crate` | the path of `lock_runtime` if it has another name | `::lock_runtime` |
+///
+/// A literal that is out of range is a compile error, which names the range. The guide, in the
+/// folder `docs` of the repository, lists these limits in `limits.md`.
 ///
 /// # Keys
 ///
@@ -68,86 +84,125 @@ use crate::model::Lock;
 /// angle brackets. Braces are literal, too: they mark the hash tag of a key in Redis Cluster. Text
 /// that can only be meant as a placeholder, such as `{}`, `{id}` or `$id`, is an error.
 ///
-/// ```text
-/// #[redis_lock(key = "{tenant:<tenant>}:slot:<day:02>:<self.shard>", ttl = "5s")]
-/// async fn book(&self, tenant: &str, day: u8) -> Result<(), AppError> { ... }
+/// ```
+/// # use lock_runtime::{LockError, redis_lock};
+/// struct Calendar {
+///     shard: u8,
+/// }
+///
+/// impl Calendar {
+///     // For example `{tenant:acme}:slot:07:3`.
+///     #[redis_lock(key = "{tenant:<tenant>}:slot:<day:02>:<self.shard>", ttl = "5s")]
+///     async fn book(&self, tenant: &str, day: u8) -> Result<(), LockError> {
+///         Ok(())
+///     }
+/// }
 /// ```
 ///
 /// Values are escaped (`:`, `{`, `}`, `%` and control characters), so that different lists of
 /// arguments never give the same key; `<path:raw>` is inserted without escaping. For the same
 /// reason, two values need a `:`, a brace or a control character between them. An empty value is an
-/// error. For keys that no template can describe, `key` takes an expression:
+/// error.
 ///
-/// ```text
-/// #[redis_lock(key = format!("report:{}", day.iso_week()), ttl = "5s")]
-/// async fn report(day: Date) -> Result<(), AppError> { ... }
+/// If a value has to be computed, `key` takes an expression. Build the key with `key!`, whose
+/// placeholders name variables. It escapes values as a template does, and `format!` does not.
+///
+/// ```
+/// # use lock_runtime::{LockError, key, redis_lock};
+/// #[redis_lock(key = { let email = email.to_lowercase(); key!("sign-up:<email>") }, ttl = "5s")]
+/// async fn sign_up(email: &str) -> Result<(), LockError> {
+///     Ok(())
+/// }
 /// ```
 ///
 /// Only a string literal is a template. A `const` and `concat!(...)` are expressions, whose text is
 /// the key as it is: with `<id>` in it, all ids have one lock, and a warning is logged.
-/// `key!("order:<id>")` is a template as an expression.
 ///
 /// # Several keys
 ///
 /// `keys` takes its keys in sorted order and without duplicates, so such calls never deadlock each
 /// other. One `wait` covers all keys, and the loss of one stops the body. An empty list is an error.
 ///
-/// ```text
+/// ```
+/// # use lock_runtime::{LockError, key, redis_lock};
 /// #[redis_lock(keys = ["account:<from>", "account:<to>"], ttl = "30s", wait = "5s")]
-/// async fn transfer(from: u64, to: u64) -> Result<(), AppError> { ... }
+/// async fn transfer(from: u64, to: u64) -> Result<(), LockError> {
+///     Ok(())
+/// }
 ///
-/// #[redis_lock(keys = cart.iter().map(|item| key!("stock:<item.sku>")), ttl = "10s")]
-/// async fn check_out(cart: Vec<Item>) -> Result<(), AppError> { ... }
+/// #[redis_lock(keys = cart.iter().map(|sku| key!("stock:<sku>")), ttl = "10s")]
+/// async fn check_out(cart: Vec<String>) -> Result<(), LockError> {
+///     Ok(())
+/// }
 /// ```
 ///
 /// Each key has its own fence: the lease has `fence_of(key)` instead of `fence()`.
 ///
 /// # Once
 ///
-/// `once` records a success in the store, and later calls with the same key return `done` without
-/// running the body. A crash between the body's effect and the record runs the body again.
+/// With `once`, the store remembers that the body has returned `Ok`. Later calls with the same key
+/// skip the body, and return the value of `done`.
 ///
-/// ```text
-/// #[redis_lock(key = "webhook:<event.id>", ttl = "30s", wait = "5s", once = "3d", done = Ok(()))]
-/// async fn receive(event: Event) -> Result<(), AppError> { ... }
+/// ```
+/// # use lock_runtime::{LockError, LockManager, redis_lock};
+/// #[redis_lock(key = "webhook:<id>", ttl = "30s", wait = "5s", once = "3d", done = Ok("duplicate"))]
+/// async fn receive(id: u64) -> Result<&'static str, LockError> {
+///     Ok("applied")
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), LockError> {
+/// # LockManager::in_memory().install();
+/// assert_eq!(receive(81).await?, "applied");
+/// assert_eq!(receive(81).await?, "duplicate");
+/// # Ok(())
+/// # }
 /// ```
 ///
-/// - `done` is evaluated only for a duplicate, without the lock. It can use the parameters, `.await` and `?`.
-/// - A call that arrives while the first one runs is busy, unless it has a `wait`.
-/// - The function returns a `Result` or an `Outcome`. An `Err`, a panic and a body that was stopped leave no record.
-///   With the features `axum` and `actix-web`, neither does an error status inside `Ok`: in a response, in a
-///   `StatusCode`, or in a tuple with one. Any other `Ok` is a success.
-/// - The key of a periodic job names the period: `"report:<day>"` with `once = "2d"`. With a constant key and
-///   `"24h"`, a daily job would run every second day.
+/// The function has to return a `Result` or another `Outcome`. The key names the operation: two
+/// functions with the same key count as duplicates of each other. After a crash between the work
+/// and its record in the store, the body runs again. `once.md` in the guide has all rules.
 ///
 /// # Several holders
 ///
-/// `permits` makes the lock a semaphore. `shared` makes a call a reader; a plain call with the same
-/// key is a writer. Calls are admitted in their order, as long as no holder's limit is exceeded.
+/// `permits` makes the lock a semaphore: with `permits = 3`, a call starts when fewer than three
+/// hold the key. `shared` makes a call a reader, and a plain call with the same key is the writer.
+/// A reader starts when no writer holds the key or waits ahead of it.
 ///
-/// ```text
-/// #[redis_lock(key = "export:<tenant.id>", ttl = "30s", permits = tenant.exports)]
-/// async fn export(tenant: &Tenant) -> Result<(), AppError> { ... }
+/// ```
+/// # use lock_runtime::{LockError, redis_lock};
+/// #[redis_lock(key = "export:<tenant>", ttl = "30s", permits = 3)]
+/// async fn export(tenant: &str) -> Result<(), LockError> {
+///     Ok(())
+/// }
 ///
 /// #[redis_lock(key = "catalogue", ttl = "30s", wait = "5s", shared)]
-/// async fn browse() -> Result<Page, AppError> { ... }
+/// async fn browse() -> Result<(), LockError> {
+///     Ok(())
+/// }
 /// ```
 ///
 /// Fences, `min_hold` and `once` need a lock with one holder.
 ///
 /// # Durations
 ///
-/// A literal consists of whole numbers with the units `d`, `h`, `m`, `s` and `ms`, from large to small, and is at
-/// most a day, except for `once`: `"500ms"`, `"30s"`, `"1m30s"`. The shortest `ttl` is `"250ms"`, or
-/// `"100ms"` with `renew = false`. An expression has the type [`Duration`](std::time::Duration).
+/// A literal consists of whole numbers with the units `d`, `h`, `m`, `s` and `ms`, from large to
+/// small: `"500ms"`, `"30s"`, `"1m30s"`. An expression has the type [`Duration`](std::time::Duration).
 ///
-/// ```text
-/// #[redis_lock(key = "import", ttl = LEASE, wait = self.patience, max_hold = "10m")]
-/// async fn import(&self) -> Result<(), AppError> { ... }
+/// ```
+/// # use std::time::Duration;
+/// # use lock_runtime::{LockError, redis_lock};
+/// const TTL: Duration = Duration::from_secs(30);
+///
+/// #[redis_lock(key = "import", ttl = TTL, wait = max_wait, max_hold = "10m")]
+/// async fn import(max_wait: Duration) -> Result<(), LockError> {
+///     Ok(())
+/// }
 /// ```
 ///
-/// With `wait = "0s"`, the function tries once, as it does without `wait`. With `renew = false`,
-/// the lock ends after its `ttl`, and a body that is still running is stopped.
+/// With `wait = "0s"`, the function tries once, as it does without `wait`. `wait = "forever"` waits
+/// for a busy lock without a limit, but still fails if the store is down for about five seconds.
+/// With `renew = false`, the lock ends after its `ttl`, and a body that is still running is stopped.
 ///
 /// # Failures
 ///
@@ -157,20 +212,28 @@ use crate::model::Lock;
 /// error types, such as `Result<Json<Order>, StatusCode>`. For any other type, `or_else` gives the
 /// value to return:
 ///
-/// ```text
-/// #[redis_lock(key = "cleanup", ttl = "30s", or_else = Cleaned::without_lock)]
-/// async fn clean_up() -> Cleaned { ... }
+/// ```
+/// # use lock_runtime::redis_lock;
+/// /// Returns the number of deleted files, or `None` if the lock was busy or has failed.
+/// #[redis_lock(key = "cleanup", ttl = "30s", or_else = |_| None)]
+/// async fn clean_up() -> Option<u32> {
+///     Some(12)
+/// }
 /// ```
 ///
 /// # The lease
 ///
-/// `lease = held` binds a handle to the lease in the body, for example to check whether the lease
-/// was lost:
+/// `lease = held` gives the body a variable `held`, from which it can read its fence, or whether it
+/// still has the lock. Code without an `await` needs that check, because it cannot be stopped:
 ///
-/// ```text
-/// #[redis_lock(key = "stock:<sku>", ttl = "5s", lease = held)]
-/// async fn count(shelf: &Shelf, sku: &str) -> Result<u32, AppError> {
-///     shelf.count_while(sku, || !held.is_lost())
+/// ```
+/// # use lock_runtime::{LockError, redis_lock};
+/// #[redis_lock(key = "import", ttl = "30s", lease = held)]
+/// async fn import(files: &[&str]) -> Result<(), LockError> {
+///     for file in files.iter().take_while(|_| !held.is_lost()) {
+///         println!("importing {file}");
+///     }
+///     Ok(())
 /// }
 /// ```
 ///
