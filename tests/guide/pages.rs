@@ -1,10 +1,13 @@
 //! The links and the examples of all pages.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, mem};
 
 use crate::root;
+
+/// Begins the comment that names the file from which the next example is quoted.
+const MARK: &str = "<!-- from ";
 
 /// Returns the Markdown files of the repository with their text.
 fn pages() -> Vec<(PathBuf, String)> {
@@ -14,6 +17,7 @@ fn pages() -> Vec<(PathBuf, String)> {
         "benches",
         "benches/results",
         "docs",
+        "fuzz",
         "lock-macros",
         "lock-runtime",
         "lockctl",
@@ -79,10 +83,77 @@ fn summary_has_all_pages_of_the_guide() {
     assert_eq!(listed, pages);
 }
 
-/// An example that a documentation test cannot run names the file that it is from.
+/// A block of Rust code in Markdown.
+struct Example {
+    line: usize,
+    /// Whether a documentation test would skip it.
+    is_ignored: bool,
+    /// Whether the line before it is a comment `<!-- from FILE -->`.
+    is_quoted: bool,
+}
+
+/// Returns the Rust blocks of a page. As in rustdoc, a block that names no other language is Rust.
+fn examples(text: &str) -> Vec<Example> {
+    let mut examples = Vec::new();
+    let mut lines = text.lines().zip(1..);
+    let mut previous = "";
+    while let Some((text, line)) = lines.next() {
+        let before = mem::replace(&mut previous, text.trim());
+        let Some(tags) = text.trim().strip_prefix("```") else { continue };
+        lines.find(|(text, _)| text.trim() == "```"); // skips to the end of the block
+        let language = tags.split([',', ' ']).next().unwrap();
+        if ["", "rust", "rs", "ignore", "no_run"].contains(&language) {
+            let is_quoted = before.starts_with(MARK);
+            let is_ignored = tags.contains("ignore") || language == "rs";
+            examples.push(Example { line, is_ignored, is_quoted });
+        }
+    }
+    examples
+}
+
+/// Returns the pages that are included in the documentation of a crate, and so run as its tests.
+fn doc_tested_pages() -> BTreeSet<PathBuf> {
+    let mut pages = BTreeSet::new();
+    for file in ["examples/lib.rs", "lock-runtime/src/lib.rs"].map(|file| root().join(file)) {
+        let source = fs::read_to_string(&file).unwrap();
+        for rest in source.split("[doc = include_str!(\"").skip(1) {
+            let path = rest.split_once('"').unwrap().0;
+            pages.insert(file.parent().unwrap().join(path).canonicalize().unwrap());
+        }
+    }
+    pages
+}
+
+#[test]
+fn compiles_every_example_of_a_page() {
+    let doc_tested = doc_tested_pages();
+    let mut uncompiled = Vec::new();
+    for (page, text) in pages() {
+        for Example { line, is_ignored, is_quoted } in examples(&text) {
+            if !is_quoted && (is_ignored || !doc_tested.contains(&page)) {
+                uncompiled.push(format!("{}:{line}", page.display()));
+            }
+        }
+    }
+    assert_eq!(
+        uncompiled, [""; 0],
+        "add the page to examples/lib.rs, or quote compiled code below `<!-- from FILE -->`"
+    );
+}
+
+#[test]
+fn compiles_every_example_of_the_attribute() {
+    let source = fs::read_to_string(root().join("lock-macros/src/lib.rs")).unwrap();
+    let lines = source.lines().filter_map(|line| line.strip_prefix("///"));
+    let documentation = lines.collect::<Vec<_>>().join("\n");
+    let compiled = examples(&documentation).iter().filter(|example| !example.is_ignored).count();
+    assert!(compiled > 0);
+    assert_eq!(documentation.matches("```").count(), 2 * compiled);
+}
+
+/// An example that needs more code than a page can show is quoted from a test or a program.
 #[test]
 fn examples_are_parts_of_their_files() {
-    const MARK: &str = "<!-- from ";
     let mut examples = 0;
     for (page, text) in pages() {
         for part in text.split(MARK).skip(1) {
