@@ -45,4 +45,7 @@ pub fn terminated() -> io::Result<impl Future<Output = ()>> {
 #[doc = include_str!("../docs/shutdown.md")]
 #[doc = include_str!("../docs/time.md")]
 #[doc = include_str!("../docs/which-one.md")]
+#[doc = include_str!("../docs/connecting.md")]
+#[doc = include_str!("../docs/redis.md")]
+#[doc = include_str!("../docs/postgresql.md")]
 struct Guide;

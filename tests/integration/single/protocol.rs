@@ -8,7 +8,8 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use crate::support::{
-    Capture, SOON, clients, in_own_process, is_script, ms, setup, wait_for_waiters, warm_up,
+    Capture, SOON, clients, in_own_process, is_script, ms, plain_permissions, setup,
+    wait_for_waiters, warm_up,
 };
 
 fn is_renewal(entry: &Entry) -> bool {
@@ -65,10 +66,7 @@ async fn f48_works_when_scripts_are_flushed_all_the_time() {
 /// The user has the permissions of the guide.
 #[tokio::test]
 async fn f49_needs_no_permission_to_load_scripts() {
-    let guide = include_str!("../../../docs/redis.md");
-    let (_, rest) = guide.split_once("may do no more than needed: `").unwrap();
-    let (permissions, _) = rest.split_once('`').unwrap();
-    let permissions = permissions.replace('\n', " ");
+    let permissions = plain_permissions();
     let (server, _, mut redis) = setup().await;
     run(&mut redis, &format!("ACL SETUSER app on >pass -@all {permissions}")).await;
     let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();

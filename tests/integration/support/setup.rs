@@ -48,6 +48,15 @@ pub(crate) async fn clients(redis: &mut MultiplexedConnection) -> Vec<String> {
     others.map(str::to_owned).collect()
 }
 
+/// Returns the permissions for plain locks, from the `ACL SETUSER` command in the guide.
+pub(crate) fn plain_permissions() -> String {
+    let guide = include_str!("../../../docs/redis.md");
+    let (_, rest) = guide.split_once("ACL SETUSER app on '>secret'").expect("the guide has it");
+    let (permissions, _) = rest.split_once("```").expect("the block ends");
+    // Removes what is there only for the shell.
+    permissions.replace(['\'', '\\'], "").split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
 /// Returns the permissions in the guide after `what`.
 pub(crate) fn permissions(what: &str) -> String {
     let guide = include_str!("../../../docs/redis.md");
@@ -58,7 +67,7 @@ pub(crate) fn permissions(what: &str) -> String {
 
 /// Connects as a user with the guide's permissions for plain locks, and `further` ones.
 pub(crate) async fn connect_restricted(server: &Server, further: &str) -> LockManager {
-    let plain = permissions("may do no more than needed:");
+    let plain = plain_permissions();
     let user = format!("ACL SETUSER app reset on >secret resetchannels {plain} {further}");
     run(&mut server.connection().await, user.trim_end()).await;
     LockManager::connect(server.url_as("app", "secret")).await.unwrap()

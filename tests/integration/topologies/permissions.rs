@@ -3,9 +3,7 @@
 use harness::{Cluster, Sentinels, Server, redlock_url, run};
 use lock_runtime::{Builder, LockManager, LossCause};
 
-use crate::support::{SOON, ms, permissions};
-
-const ALL: &str = "may do no more than needed:";
+use crate::support::{SOON, ms, permissions, plain_permissions};
 
 /// Runs a command on each of the servers.
 async fn run_on_all(servers: &[Server], command: &str) {
@@ -59,7 +57,7 @@ async fn rotate_password(builder: &Builder, url: &str, servers: &[Server], locks
 #[tokio::test]
 async fn f51_works_with_minimal_permissions_on_one_server() {
     let servers = [Server::start().await];
-    add_user(&servers, &[&permissions(ALL)]).await;
+    add_user(&servers, &[&plain_permissions()]).await;
     let (builder, url) = (LockManager::builder(), servers[0].url());
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
     exercise(&locks).await;
@@ -70,7 +68,7 @@ async fn f51_works_with_minimal_permissions_on_one_server() {
 async fn f51_works_with_minimal_permissions_and_sentinels() {
     let sentinels = Sentinels::start("orders").await;
     let (servers, builder) = (sentinels.servers(), LockManager::builder().replicas(2));
-    add_user(servers, &[&permissions(ALL), &permissions("with `Builder::replicas`:")]).await;
+    add_user(servers, &[&plain_permissions(), &permissions("with `Builder::replicas`:")]).await;
     add_user(sentinels.sentinels(), &[&permissions("a user of the sentinels:")]).await;
     let url = format!("{}?sentinel_username=app&sentinel_password=old", sentinels.url());
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
@@ -88,7 +86,7 @@ async fn f51_works_with_minimal_permissions_and_sentinels() {
 #[tokio::test]
 async fn f51_works_with_minimal_permissions_in_a_cluster() {
     let cluster = Cluster::start().await;
-    add_user(cluster.nodes(), &[&permissions(ALL), &permissions("in a cluster:")]).await;
+    add_user(cluster.nodes(), &[&plain_permissions(), &permissions("in a cluster:")]).await;
     let (builder, url) = (LockManager::builder(), cluster.url());
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
     exercise(&locks).await;
@@ -109,7 +107,7 @@ async fn f51_works_with_minimal_permissions_and_redlock() {
     for _ in 0..3 {
         servers.push(Server::builder().durable().start().await);
     }
-    add_user(&servers, &[&permissions(ALL), &permissions("with redlock:")]).await;
+    add_user(&servers, &[&plain_permissions(), &permissions("with Redlock:")]).await;
     let (builder, url) = (LockManager::builder(), redlock_url(servers.iter().map(Server::addr)));
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
     exercise(&locks).await;
