@@ -46,7 +46,7 @@ fn acquire(reply: &Value) {
         ) => {
             assert_eq!(queued.poll_in, ms(poll_in).expect("a poll interval"));
             assert_eq!(queued.free_in, ms(free_in));
-            assert_eq!(i64::try_from(queued.place), Ok(place));
+            assert_eq!(i64::try_from(queued.position), Ok(place));
             let (now, ttl) = (Instant::now(), Duration::from_secs(30));
             let fence_above = Some(Fence::new(0));
             let terms = WaitTerms { ttl, fence_above, wait_until: None, trusts_messages: true };

@@ -27,7 +27,7 @@ pub struct Queued {
     /// waiter that need not know.
     pub free_in: Option<Duration>,
     /// Identifies this stay of the token in the queue.
-    pub place: u64,
+    pub position: u64,
 }
 
 /// An event for a waiter between its polls.
@@ -35,8 +35,8 @@ pub struct Queued {
 pub enum Message {
     /// The lock was handed over.
     Held {
-        /// The place in the queue that the token had.
-        place: u64,
+        /// The position in the queue that the token had.
+        position: u64,
         /// The number of the grant; 0 if there is none.
         fence: Fence,
     },
@@ -51,7 +51,7 @@ pub enum Message {
 pub struct Waiter {
     terms: WaitTerms,
     poll_at: Instant,
-    /// When the last request with a reply was sent, and the place in the queue at that time.
+    /// When the last request with a reply was sent, and the position in the queue at that time.
     queued: Option<(Instant, u64)>,
     /// Spreads the polls.
     jitter: Jitter,
@@ -94,7 +94,7 @@ impl Waiter {
 
     /// Applies the reply to the request that was sent after `sent`.
     pub fn queued(&mut self, sent: Instant, reply: Queued, now: Instant) {
-        self.queued = Some((sent, reply.place));
+        self.queued = Some((sent, reply.position));
         let poll_in = reply.poll_in + self.jitter.up_to(reply.poll_in / 4);
         let spread = self.jitter.up_to(FREE_SPREAD);
         let free_in = reply.free_in.map(|free_in| free_in + ROUNDING + spread);
@@ -105,14 +105,14 @@ impl Waiter {
     /// and its fence.
     ///
     /// The lock was handed over after the last request was executed, hence also after it was sent, if
-    /// the message names the place that the request found: a token never has the same place twice.
+    /// the message names the position that the request found: a token never has the same position twice.
     pub fn receive(&mut self, message: Message, now: Instant) -> Option<(Instant, Fence)> {
         match (message, self.queued) {
-            (Message::Held { place, fence }, Some((sent, current))) => {
+            (Message::Held { position, fence }, Some((sent, current))) => {
                 let WaitTerms { ttl, fence_above, trusts_messages, .. } = self.terms;
                 let is_fresh = now.saturating_duration_since(sent) < ttl / FRESH;
                 let is_complete = fence_above.is_none_or(|floor| fence > floor);
-                if trusts_messages && is_fresh && is_complete && place == current {
+                if trusts_messages && is_fresh && is_complete && position == current {
                     return Some((sent, fence));
                 }
                 self.poll_at = now;
@@ -142,12 +142,12 @@ mod tests {
         (Waiter::new(terms, now, jitter), now)
     }
 
-    fn reply(poll_in: u32, free_in: Option<u32>, place: u64) -> Queued {
-        Queued { poll_in: MS * poll_in, free_in: free_in.map(|ms| MS * ms), place }
+    fn reply(poll_in: u32, free_in: Option<u32>, position: u64) -> Queued {
+        Queued { poll_in: MS * poll_in, free_in: free_in.map(|ms| MS * ms), position }
     }
 
-    fn held(place: u64, fence: u64) -> Message {
-        Message::Held { place, fence: Fence::new(fence) }
+    fn held(position: u64, fence: u64) -> Message {
+        Message::Held { position, fence: Fence::new(fence) }
     }
 
     #[test]
@@ -240,12 +240,12 @@ mod tests {
     }
 
     #[test]
-    fn message_for_another_place_proves_nothing() {
+    fn message_for_another_position_proves_nothing() {
         let (mut waiter, start) = waiter(3_000, None, 0);
         assert_eq!(waiter.receive(held(8, 8), start), None, "there was no reply yet");
         waiter.queued(start, reply(1_000, None, 8), start);
-        for place in [7, 9] {
-            assert_eq!(waiter.receive(held(place, 8), start + MS), None);
+        for position in [7, 9] {
+            assert_eq!(waiter.receive(held(position, 8), start + MS), None);
             assert_eq!(waiter.poll_at(), start + MS);
         }
     }
@@ -270,10 +270,10 @@ mod tests {
                     0 => {
                         let sent =
                             now.checked_sub(Duration::from_millis(below(100))).unwrap().max(start);
-                        let place = below(4);
+                        let position = below(4);
                         let free_in = (below(2) == 0).then_some(delay / 2);
-                        waiter.queued(sent, Queued { poll_in: delay, free_in, place }, now);
-                        request = Some((sent, place));
+                        waiter.queued(sent, Queued { poll_in: delay, free_in, position }, now);
+                        request = Some((sent, position));
                         assert!(waiter.poll_at() <= now + delay * 5 / 4, "polls too late");
                         let free = free_in.map(|free| now + free + ROUNDING + FREE_SPREAD);
                         assert!(free.is_none_or(|free| waiter.poll_at() <= free));
@@ -284,9 +284,9 @@ mod tests {
                     }
                     2 => assert_eq!(waiter.receive(Message::Free(delay), now), None),
                     _ => {
-                        let (place, fence) = (below(4), Fence::new(below(2)));
-                        let granted = waiter.receive(Message::Held { place, fence }, now);
-                        let named = request.filter(|(_, current)| place == *current);
+                        let (position, fence) = (below(4), Fence::new(below(2)));
+                        let granted = waiter.receive(Message::Held { position, fence }, now);
+                        let named = request.filter(|(_, current)| position == *current);
                         let fresh = named.filter(|(sent, _)| now - *sent < ttl / FRESH);
                         let proved = fresh.filter(|_| fence.get() > 0 || !fenced);
                         assert_eq!(granted, proved.map(|(sent, _)| (sent, fence)));

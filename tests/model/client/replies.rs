@@ -73,7 +73,8 @@ impl Client {
             Reply::Queued { poll_in, free_in, place } => {
                 let [poll_in, free_in] =
                     [Some(poll_in), free_in].map(|ms| ms.map(Duration::from_millis));
-                let reply = Queued { poll_in: poll_in.unwrap_or_default(), free_in, place };
+                let reply =
+                    Queued { poll_in: poll_in.unwrap_or_default(), free_in, position: place };
                 waiter.queued(at(sent), reply, at(tick));
                 self.phase = Phase::Waiting(waiter.clone());
                 if let Some((message, flushes)) = message {
@@ -90,7 +91,7 @@ impl Client {
             Phase::Waiting(waiter) => {
                 let message = match message {
                     Message::Held { place, fence } => {
-                        waiter::Message::Held { place, fence: Fence::new(fence) }
+                        waiter::Message::Held { position: place, fence: Fence::new(fence) }
                     }
                     Message::Free(ms) => waiter::Message::Free(Duration::from_millis(ms)),
                 };

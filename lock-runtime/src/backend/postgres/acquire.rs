@@ -119,7 +119,7 @@ fn read_queued(row: &Row) -> Result<Queued, StoreError> {
     Ok(Queued {
         poll_in: duration(read(row, "poll_in_ms")?),
         free_in: read::<Option<_>>(row, "free_in_ms")?.map(duration),
-        place: read::<i64>(row, "seat")?.unsigned_abs(),
+        position: read::<i64>(row, "seat")?.unsigned_abs(),
     })
 }
 

@@ -70,7 +70,7 @@ impl Subscription<'_> {
         self.wake.notified().await;
         if self.listener.is_listening() {
             // The next poll receives place and fence.
-            Message::Held { place: 0, fence: Fence::new(0) }
+            Message::Held { position: 0, fence: Fence::new(0) }
         } else {
             Message::Disconnected
         }

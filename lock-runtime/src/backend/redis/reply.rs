@@ -23,7 +23,7 @@ pub enum Acquisition {
         /// A new report of a cluster node.
         epoch: Option<NodeEpoch>,
     },
-    /// The token has a place in the queue.
+    /// The token has a position in the queue.
     Queued(Queued),
     /// Another holder has the lock.
     Busy {
@@ -78,9 +78,9 @@ impl Acquisition {
                 };
                 Some(Self::Granted { fence: fence(*number)?, contended, epoch })
             }
-            (1, [Value::Int(poll_in), Value::Int(free_in), Value::Int(place)]) => {
-                let (poll_in, place) = (duration(*poll_in)?, (*place).try_into().ok()?);
-                Some(Self::Queued(Queued { poll_in, free_in: duration(*free_in), place }))
+            (1, [Value::Int(poll_in), Value::Int(free_in), Value::Int(position)]) => {
+                let (poll_in, position) = (duration(*poll_in)?, (*position).try_into().ok()?);
+                Some(Self::Queued(Queued { poll_in, free_in: duration(*free_in), position }))
             }
             (2, [holder, Value::Int(free_in)]) => {
                 Some(Self::Busy { holder: text(holder)?, free_in: duration(*free_in) })
@@ -160,7 +160,7 @@ mod tests {
         );
         assert_eq!(
             read(&[int(1), int(100), int(-1), int(16)]),
-            Some(Acquisition::Queued(Queued { poll_in: ms(100), free_in: None, place: 16 }))
+            Some(Acquisition::Queued(Queued { poll_in: ms(100), free_in: None, position: 16 }))
         );
         assert_eq!(
             read(&[int(2), text("other"), int(5)]),

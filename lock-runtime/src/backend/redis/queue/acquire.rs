@@ -19,8 +19,8 @@ use crate::fence::Fence;
 use crate::jitter::Jitter;
 use crate::store::{Acquired, Claim, Limit, StoreError};
 
-/// The place of a waiter that could not join the queue.
-const NO_PLACE: u64 = 0;
+/// The position of a waiter that could not join the queue.
+const NO_POSITION: u64 = 0;
 
 /// The reply to a poll.
 struct Polled {
@@ -121,7 +121,7 @@ impl QueueStore {
                 Acquisition::NotALock { kind } => return Ok(Acquired::NotALock { kind }),
                 Acquisition::Queued(queued) => queued,
             };
-            if queued.place == NO_PLACE && !claim.has_waited() {
+            if queued.position == NO_POSITION && !claim.has_waited() {
                 tracing::warn!(
                     key = %claim.key.logged(),
                     "the waiter polls, and may be overtaken, because a key of the lock's queue \
@@ -141,7 +141,7 @@ impl QueueStore {
         }
     }
 
-    /// Polls, and polls again after a failure: the place in the queue belongs to the token.
+    /// Polls, and polls again after a failure: the position in the queue belongs to the token.
     async fn poll(
         &self,
         claim: &Claim,

@@ -109,7 +109,7 @@ impl Pending {
         timeout_at(until.into(), next).await.ok()
     }
 
-    /// Delivers a push message: `<word> held <place> <fence>` or `<word> free <milliseconds>`. Ignores any
+    /// Delivers a push message: `<word> held <position> <fence>` or `<word> free <milliseconds>`. Ignores any
     /// other payload, and what arrives on an earlier connection of the waiter: it may come from a server
     /// that is no longer the master.
     pub(super) fn deliver(&self, channel: &[u8], payload: &[u8]) {
@@ -169,9 +169,9 @@ impl Drop for Unsent<'_> {
 fn parse(payload: &[u8]) -> Option<(Token, Message)> {
     let parts: Vec<_> = std::str::from_utf8(payload).ok()?.split(' ').collect();
     let (word, message) = match parts[..] {
-        [word, "held", place, fence] => {
+        [word, "held", position, fence] => {
             let fence = Fence::new(fence.parse().ok()?);
-            (word, Message::Held { place: place.parse().ok()?, fence })
+            (word, Message::Held { position: position.parse().ok()?, fence })
         }
         [word, "free", ms] => (word, Message::Free(Duration::from_millis(ms.parse().ok()?))),
         _ => return None,
@@ -192,8 +192,8 @@ mod tests {
                 message
             })
         };
-        let (place, fence) = (1 << 52, Fence::new(17));
-        assert_eq!(read("held 4503599627370496 17"), Some(Message::Held { place, fence }));
+        let (position, fence) = (1 << 52, Fence::new(17));
+        assert_eq!(read("held 4503599627370496 17"), Some(Message::Held { position, fence }));
         assert_eq!(read("free 5"), Some(Message::Free(Duration::from_millis(5))));
         for other in ["", "held", "held 1", "held 1 x", "held 1 -1", "held 1 1 1", "gone 5"] {
             assert_eq!(read(other), None, "{other}");
