@@ -1,4 +1,7 @@
 //! The clock of Tokio's timers, which a runtime may lack and a test may pause.
+//!
+//! Waits and timeouts use [`now`] of this module rather than `Instant::now`, so that they follow a paused clock.
+//! Leases have a clock of their own, in [`lease`].
 
 pub(crate) mod lease;
 
@@ -17,6 +20,7 @@ pub(crate) fn now() -> Instant {
 pub(crate) fn is_paused() -> bool {
     let before = Instant::now();
     let timer = now();
+    // Tokio's clock is the system's unless it is paused, so it normally lies between two readings of the latter.
     timer < before || timer > Instant::now()
 }
 
@@ -36,7 +40,8 @@ pub(crate) fn runtime_with_timers() -> Result<runtime::Handle, &'static str> {
         .map_err(|_| "this needs a Tokio runtime, and none is running here")?;
     let has_timers = match CHECKED.get() {
         Some((id, has_timers)) if id == runtime.id() => has_timers,
-        // The panic is the only way in which Tokio reports this.
+        // Tokio has no method that says whether timers are enabled, so provoke its panic. The result is cached for the
+        // thread.
         _ => panic::catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).is_ok(),
     };
     CHECKED.set(Some((runtime.id(), has_timers)));

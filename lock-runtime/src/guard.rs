@@ -1,4 +1,12 @@
-//! [`LockGuard`]: a held lock.
+//! [`LockGuard`]: a held lock, as its holder sees it.
+//!
+//! A guard owns a [`GrantedLease`], which the watchdog renews, and is the only value that can release it. With several
+//! keys, the guard of the first key owns the guards of the others.
+//!
+//! This file polls work under the lease, and stops it at a loss. [`release`] ends the hold, awaited or on drop, and
+//! [`stream`] holds the lock for a streamed response.
+//!
+//! A guard never relies on the watchdog to learn that time is up: it reads the clock before each poll of the work.
 
 mod release;
 mod stream;
@@ -16,8 +24,8 @@ use crate::error::{LockError, LossCause};
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::lease::Lease;
+use crate::lease::granted::GrantedLease;
 use crate::lease::reentry;
-use crate::lease::shared::SharedLease;
 use crate::lease::terms::Terms;
 use crate::manager::LockManager;
 use crate::store::BoxFuture;
@@ -44,17 +52,19 @@ use crate::store::BoxFuture;
 #[must_use = "the lock is released when this is dropped"]
 pub struct LockGuard {
     manager: LockManager,
-    lease: Arc<SharedLease>,
+    lease: Arc<GrantedLease>,
     /// One guard for each further key.
     others: Box<[LockGuard]>,
     /// Whether dropping the guard has to release the lock.
     release_on_drop: bool,
-    /// Dropped last, when the release is queued: a shutdown waits for it.
+    /// Makes a shutdown wait for this guard. It is dropped after `Drop` has queued the release, so a shutdown always
+    /// finds either the guard or its release.
     _in_use: TaskTrackerToken,
 }
 
 impl LockGuard {
-    pub(crate) fn new(manager: LockManager, lease: Arc<SharedLease>) -> Self {
+    /// Creates the guard of a grant. From here on, the watchdog renews the lease.
+    pub(crate) fn new(manager: LockManager, lease: Arc<GrantedLease>) -> Self {
         manager.watchdog().watch(&lease);
         let in_use = manager.activity().add_guard();
         Self { manager, lease, others: Box::default(), release_on_drop: true, _in_use: in_use }
@@ -70,7 +80,8 @@ impl LockGuard {
         self
     }
 
-    /// Begins the hold, and attaches the view of the lease that the holder already has.
+    /// Begins the hold, and fills in the view of the lease that the body already has. Until now, the request could
+    /// still fail, so the lock did not count as held in metrics, and `min_hold` did not apply.
     pub(crate) fn begin(&self, view: Option<&Lease>) {
         if let Some(view) = view {
             view.begin(self.leases());
@@ -78,7 +89,7 @@ impl LockGuard {
         self.leases().for_each(|lease| lease.begin());
     }
 
-    fn leases(&self) -> impl Iterator<Item = &Arc<SharedLease>> {
+    fn leases(&self) -> impl Iterator<Item = &Arc<GrantedLease>> {
         iter::once(&self.lease).chain(self.others.iter().map(|other| &other.lease))
     }
 
@@ -164,8 +175,8 @@ impl LockGuard {
         self.check_held().map(|()| output)
     }
 
-    /// Fails if a lease is lost. The clock decides, because the watchdog may be late, for example after a suspension
-    /// of the process.
+    /// Fails if a lease is lost. This reads the clock, because the watchdog may be late: after a suspension of the
+    /// process, the body may be polled before the watchdog wakes up.
     pub(crate) fn check_held(&self) -> Result<(), LockError> {
         self.leases()
             .try_for_each(|lease| lease.loss().map_or(Ok(()), |cause| Err(lease.lost_error(cause))))
@@ -181,6 +192,8 @@ impl LockGuard {
         self.check_held()?;
         let _entered = self.lease.enter();
         let output = reentry::while_holding(self.manager.id(), self.keys(), || body.poll(cx));
+        // The body may now sleep for a long time, so a loss has to wake its task. The signal is created only here,
+        // which saves an allocation for bodies that never wait.
         if output.is_pending()
             && loss.get_or_insert_with(|| self.loss_signal()).as_mut().poll(cx).is_ready()
         {

@@ -1,4 +1,7 @@
-//! [`Key`]: the name of a lock. The escaping of values that go into a key is in [`escaping`].
+//! [`Key`]: the name of a lock. [`escaping`] builds one from a template and its values.
+//!
+//! Building a key never fails, so that `key!` is a plain expression. If a value is empty or too long, the key remembers
+//! that, and the request for it fails with [`LockError::InvalidKey`](crate::LockError::InvalidKey).
 
 pub(crate) mod escaping;
 
@@ -10,7 +13,7 @@ use std::{cmp, fmt};
 use crate::sync::lock;
 use crate::text::{SHOWN, printable, quoted};
 
-/// Longest key, in bytes.
+/// Longest key, in bytes. Keys often contain a client's input, which must not fill the store.
 const MAX_KEY: usize = 4096;
 /// Longest value of one placeholder, in bytes before escaping.
 const MAX_VALUE: usize = 512;

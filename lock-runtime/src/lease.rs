@@ -1,10 +1,25 @@
-//! [`Lease`]: the view of a held lock that can be cloned and shared.
+//! Leases: for how long a holder may act, and the thread that keeps extending that time.
+//!
+//! A lock in the store expires after its ttl, so that a dead holder cannot keep it. A *lease* is the holder's side of
+//! that: a local deadline, always earlier than the expiry in the store, which only a confirmed renewal moves. The
+//! holder stops at the deadline, so it has stopped before the store can grant the lock to another client.
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`terms`], [`spec`] | what a request asks for, and how much of a ttl the holder may use |
+//! | [`state`] | the rules, as a state machine without clock or I/O. Start reading here. |
+//! | [`granted`] | one lease: that state behind a mutex, shared by the guard, its views and the watchdog |
+//! | [`watchdog`], [`schedule`] | the manager's thread, and its list of which lease is due when |
+//! | [`backlog`], [`release`] | releases that no caller waits for, on the same thread |
+//! | [`reentry`] | detects a call that would wait for its own lock |
+//!
+//! This file has [`Lease`], the read-only view that applications get.
 
 mod backlog;
+pub(crate) mod granted;
 pub(crate) mod reentry;
 pub(crate) mod release;
 mod schedule;
-pub(crate) mod shared;
 pub(crate) mod spec;
 pub(crate) mod state;
 pub(crate) mod terms;
@@ -17,7 +32,7 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 
-use self::shared::SharedLease;
+use self::granted::GrantedLease;
 use crate::error::LossCause;
 use crate::fence::Fence;
 use crate::key::Key;
@@ -43,7 +58,9 @@ use crate::token::Token;
 #[derive(Clone)]
 pub struct Lease {
     key: Key,
-    granted: Arc<OnceLock<Box<[Arc<SharedLease>]>>>,
+    /// One lease for each key. Empty at first, because the body of a locked function captures its view before the
+    /// grant.
+    granted: Arc<OnceLock<Box<[Arc<GrantedLease>]>>>,
 }
 
 impl Lease {
@@ -53,12 +70,12 @@ impl Lease {
     }
 
     /// Attaches the view to the leases that were granted.
-    pub(crate) fn begin<'a>(&self, leases: impl Iterator<Item = &'a Arc<SharedLease>>) {
+    pub(crate) fn begin<'a>(&self, leases: impl Iterator<Item = &'a Arc<GrantedLease>>) {
         let _ = self.granted.set(leases.cloned().collect());
     }
 
     /// The lease of each key, in order; none before the grant.
-    pub(crate) fn grants(&self) -> impl Iterator<Item = &SharedLease> {
+    pub(crate) fn grants(&self) -> impl Iterator<Item = &GrantedLease> {
         self.granted.get().into_iter().flatten().map(|lease| &**lease)
     }
 
@@ -116,7 +133,7 @@ impl Lease {
     /// or released.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.grants().map(SharedLease::remaining).min().unwrap_or_default()
+        self.grants().map(GrantedLease::remaining).min().unwrap_or_default()
     }
 
     /// Whether the lock is not held: not granted yet, lost, or released by its holder. Checks the clock as

@@ -18,10 +18,18 @@
 //! # }
 //! ```
 
-// Which helpers are used depends on the stores that are compiled in. A gate on each helper would bury the code, so
+// Which helpers are used depends on the features that are on. A gate on each helper would bury the code, so
 // only modules have gates, and the build with all features reports the code that is really dead.
 #![cfg_attr(
-    not(all(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper")),
+    not(all(
+        feature = "redis",
+        feature = "postgres",
+        feature = "etcd",
+        feature = "zookeeper",
+        feature = "axum",
+        feature = "actix-web",
+        feature = "test-util"
+    )),
     allow(dead_code, reason = "another feature uses it")
 )]
 

@@ -1,6 +1,18 @@
-//! [`LockManager`]: one store, and what the requests for its locks share.
+//! [`LockManager`]: one store, and everything that the requests for its locks share.
+//!
+//! A manager holds the store, the watchdog's thread, the counts for metrics, and a queue for each contended key. It has
+//! little logic of its own. Its public methods stand with their subjects:
+//!
+//! | file | methods |
+//! | --- | --- |
+//! | `builder.rs` | `connect` and the other ways to create a manager. Only that file knows the built-in stores. |
+//! | `request.rs` | `lock` and `lock_all` |
+//! | [`installed`] | `install`, `scope` and `current`: how a locked function finds its manager |
+//! | [`inspect`] | look-ups and `force_release`, for operators |
+//! | [`shutdown`] | `shutdown`, and the counts of what it waits for |
+//!
+//! [`turns`] is the queue inside the process.
 
-mod activity;
 pub(crate) mod inspect;
 mod installed;
 mod shutdown;
@@ -10,7 +22,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::activity::Activity;
+use self::shutdown::Activity;
 use self::turns::Turns;
 use crate::clock::lease::Clock;
 use crate::error::{LockError, Step};
@@ -36,9 +48,9 @@ use crate::store::{Store, StoreError};
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct LockManager(Arc<Inner>);
+pub struct LockManager(Arc<ManagerParts>);
 
-struct Inner {
+struct ManagerParts {
     store: Arc<dyn Store>,
     store_name: Arc<str>,
     watchdog: Watchdog,
@@ -51,10 +63,11 @@ struct Inner {
 
 impl LockManager {
     pub(crate) fn new(store: Arc<dyn Store>, timeout: Duration, key_prefix: Box<str>) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(ManagerParts {
             store_name: store.name().into(),
             meter: Arc::new(Meter::new(store.name())),
             watchdog: Watchdog::new(Arc::clone(&store), Clock::of_runtime()),
+            // Without a queue in the store, requests of one process would only take votes from each other.
             turns: Turns::new(if store.has_queue() { store.max_waiters() } else { 1 }),
             store,
             timeout,
@@ -84,7 +97,8 @@ impl LockManager {
         self.0.activity.check_open()
     }
 
-    /// Fails in a forked child of the process that created the manager.
+    /// Fails in a forked child of the process that created the manager. A fork copies no threads, so the child's locks
+    /// would never be renewed, and it would read replies from its parent's sockets.
     pub(crate) fn check_process(&self) -> Result<(), LockError> {
         if self.is_inherited() {
             return Err(LockError::not_configured(

@@ -1,4 +1,8 @@
-//! [`Meter`]: counts what happens to the locks of a manager, for [`Stats`] and for the `metrics` facade.
+//! [`Meter`]: counts what happens to the locks of a manager.
+//!
+//! Every event is counted twice: in a few atomics, which [`Stats`] reads in every build, and through `facade` with
+//! labels, for an exporter such as Prometheus. Without the feature `metrics`, `facade` is an empty stand-in, so that
+//! the callers need no feature gates.
 
 #[cfg(feature = "metrics")]
 mod facade;
@@ -113,7 +117,7 @@ impl Meter {
     }
 }
 
-/// A request under way.
+/// A request under way. It is counted when this is dropped, so that a cancelled request is counted too.
 #[derive(Debug)]
 pub(crate) struct Waiting<'a> {
     meter: &'a Meter,

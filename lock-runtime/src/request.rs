@@ -1,9 +1,21 @@
-//! [`LockRequest`]: the options of one request for a lock.
+//! [`LockRequest`]: one call's request for a lock, from its options to its guard.
+//!
+//! This file is the builder. When a request is awaited, it passes these parts in order:
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`acquire`] | checks the options, and counts and logs the request |
+//! | [`keys`] | takes several keys one after another. A plain lock skips this part and the next. |
+//! | [`once`] | reads the record of `once` |
+//! | [`attempts`] | asks the store for one key, and repeats that after a failure |
+//!
+//! Two rules hold throughout. A request can be dropped at any await, so whatever it may own in the store is in a value
+//! that releases it on drop. And the builder's methods cannot fail: a mistake is kept, and returned by the await.
 
+mod acquire;
 mod attempts;
 mod keys;
 mod once;
-mod options;
 #[cfg(all(test, feature = "test-util"))]
 mod tests;
 
@@ -13,8 +25,8 @@ use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::time::Duration;
 
+use self::acquire::RequestOptions;
 use self::keys::MAX_KEYS;
-use self::options::Options;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::key::Key;
@@ -53,7 +65,7 @@ use crate::store::Limit;
 ///
 /// When the future is dropped, a lock that it has taken or may have taken is released.
 #[must_use = "a lock is requested when this is awaited"]
-pub struct LockRequest(Box<Options>);
+pub struct LockRequest(Box<RequestOptions>);
 
 impl LockManager {
     /// Requests the lock `key`: set the options of the request, then await it.
@@ -89,7 +101,7 @@ impl LockRequest {
             Err(_) => key,
         };
         let (wait, spec) = (Some(Duration::ZERO), Spec::default());
-        Self(Box::new(Options { manager, key, keys: Vec::new(), wait, spec, lease: None }))
+        Self(Box::new(RequestOptions { manager, key, keys: Vec::new(), wait, spec, lease: None }))
     }
 
     pub(crate) fn of_all(
@@ -97,6 +109,8 @@ impl LockRequest {
         keys: impl IntoIterator<Item: Into<Key>>,
     ) -> Self {
         let Ok(locks) = &manager else { return Self::new(manager, "".into()) };
+        // Sorted by the full name in the store, because all clients have to agree on the order, whatever their prefixes
+        // are. The limit is checked for each key, so that an endless iterator ends with an error.
         let mut sorted = BTreeSet::new();
         for key in keys {
             let key = locks.prefixed(key.into());
@@ -240,7 +254,7 @@ impl LockRequest {
         self
     }
 
-    /// A view of the lease that this request will be granted.
+    /// Returns an empty view of the lease, which the grant of this request will fill in.
     pub(crate) fn lease(&mut self) -> Lease {
         self.0.lease.insert(Lease::of(self.0.key.clone())).clone()
     }

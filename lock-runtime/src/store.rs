@@ -4,7 +4,7 @@ mod claim;
 mod holder;
 mod limit;
 pub(crate) mod memory;
-pub(crate) mod once_more;
+pub(crate) mod reconnect;
 mod release;
 pub(crate) mod retry;
 pub(crate) mod send_count;

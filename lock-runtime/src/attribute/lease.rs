@@ -1,4 +1,7 @@
-//! What `lease = name` binds.
+//! The value that `lease = name` binds in the body.
+//!
+//! The body is created before the lock is requested, so it gets an empty [`Lease`], which the grant fills in later.
+//! The body never sees it empty, because it is first polled after the grant.
 
 use std::ops::Deref;
 

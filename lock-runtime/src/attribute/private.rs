@@ -176,6 +176,9 @@ pub fn run<F: Future, E>(
 }
 
 /// Takes the lock of a function with `once`; `None` for a duplicate.
+///
+/// This is a step of its own because generated code has to evaluate the `done` expression for a duplicate, and only
+/// then.
 pub async fn acquire_unless_done(request: LockRequest) -> Option<Acquiring> {
     match request.await {
         Err(LockError::Done { .. }) => None,

@@ -1,4 +1,12 @@
-//! [`Probe`]: which outputs of a body are failures, by the most specific rule that fits their type.
+//! [`Probe`]: decides which outputs of a body are failures, by the most specific rule that fits their type.
+//!
+//! This matters when the lock is lost just as the body ends. The body's own failure is then returned as it is, while
+//! a success is replaced by [`LockError::Lost`](crate::LockError::Lost). With `or_else`, the return type can be
+//! anything, so there is no single trait to ask.
+//!
+//! Stable Rust has no specialisation, but method lookup has the same effect: it prefers an inherent method to that of
+//! a trait, and a receiver as written to one that needs another `&`. Generated code calls `is_failure` on a `Probe` of
+//! the concrete return type, and so gets the first rule that applies: `Result`, then [`Outcome`], then "never".
 
 use std::marker::PhantomData;
 use std::pin::Pin;

@@ -1,4 +1,8 @@
-//! [`Run`]: the future that a locked function awaits, a body under a lock.
+//! [`Run`]: the future that a locked function awaits. It takes the lock, polls the body, and releases the lock.
+//!
+//! Its one rule: **the body is dropped before the lock is released**, on every path, including a loss and a
+//! cancellation. The destructors of the body's values, such as the rollback of a transaction, are part of the
+//! protected work, and must not run beside the next holder.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -25,7 +29,9 @@ impl<E, R> OnFailure<E, R> {
     /// The function's return value after the body.
     fn finished(self, output: R, released: Result<(), LockError>) -> R {
         match released {
-            // A failed release goes on in the background, and does not affect the output.
+            // The body has ended within its lease, so its output is valid even if the store does not confirm the
+            // release. An error here would make the caller repeat a payment that was made. The release goes on in the
+            // background.
             Ok(()) | Err(LockError::Unavailable { .. }) => output,
             Err(error) => (self.make)(self.or_else, Some(output), error),
         }
@@ -34,8 +40,8 @@ impl<E, R> OnFailure<E, R> {
 
 /// Takes the lock, polls the body while it is held, and releases it.
 ///
-/// Written by hand, because it is part of the future of every locked function: an `async fn` of the
-/// same steps takes three times the space, for variables that it keeps longer than necessary.
+/// This is a hand-written future because every locked function contains one. An `async fn` with the same steps takes
+/// three times the space, since the compiler keeps its variables longer than necessary.
 pub(crate) struct Run<'a, F: Future, E, S> {
     body: Pin<&'a mut Option<F>>,
     /// Whether an output is recorded as done. Takes no space without `once`.
@@ -50,6 +56,7 @@ type Running<E, R> = (Phase<R>, OnFailure<E, R>);
 enum Phase<T> {
     Acquiring(Acquiring),
     Holding(LockGuard, LossSignal),
+    /// The output is boxed, so that a large return type does not enlarge the future in all other phases.
     Releasing(BoxFuture<'static, Result<(), LockError>>, Box<T>),
 }
 
@@ -86,14 +93,16 @@ impl<F: Future, E, S: Fn(&F::Output) -> bool> Future for Run<'_, F, E, S> {
                         phase = Phase::Holding(guard, loss);
                         break;
                     };
-                    // In the same poll, so that no cancellation comes between a success and its record.
+                    // Marked in the same poll in which the body has ended. With an await in between, a cancellation
+                    // could drop a success without its record, and the work would run again.
                     if output.as_ref().is_ok_and(&self.is_done) {
                         guard.mark_done();
                     }
-                    // Everything that belongs to the body is dropped before the lock is released.
+                    // Runs the body's destructors while the lock is still held.
                     self.body.set(None);
                     match output {
                         Ok(output) => Phase::Releasing(Box::pin(guard.release()), Box::new(output)),
+                        // The lease is lost. The guard is dropped here, and cleans up in the background.
                         Err(error) => return Poll::Ready(on_failure.failed(error)),
                     }
                 }
@@ -121,8 +130,8 @@ fn polled_after_return() -> ! {
 /// No field is pinned in place: the body is pinned in the frame that it is borrowed from.
 impl<F: Future, E, S> Unpin for Run<'_, F, E, S> {}
 
-/// Drops the body before the guard, even when this is dropped midway: no part of the body runs once
-/// the next holder may have started.
+/// Drops the body first when the call is cancelled. The body lives in the caller's frame, so it would otherwise be
+/// dropped after the guard, when the next holder may have started.
 impl<F: Future, E, S> Drop for Run<'_, F, E, S> {
     fn drop(&mut self) {
         self.body.set(None);

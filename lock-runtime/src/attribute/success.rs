@@ -1,7 +1,10 @@
-//! Which outputs `once` records as a success.
+//! Decides which outputs `once` records as a success.
 //!
-//! Three traits give a [`Probe`] the same method. Rust tries the receivers `self`, `&self` and `&mut self` in
-//! this order, and so picks the most specific rule that fits the return type.
+//! A wrong "yes" loses work: the sender of a webhook repeats it after a 503, and the repetition would be skipped as a
+//! duplicate. So an error status counts as a failure even inside `Ok`.
+//!
+//! Three traits give a [`Probe`] the same method. Rust tries the receivers `self`, `&self` and `&mut self` in this
+//! order, and so picks the most specific rule that fits the return type.
 
 use crate::attribute::outcome::Outcome;
 use crate::attribute::probe::Probe;

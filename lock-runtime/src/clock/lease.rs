@@ -1,5 +1,8 @@
-//! [`Clock`]: the clock of leases. On Linux, `Instant` stands still while the machine is suspended, but the
-//! server keeps counting. So does the clock of leases.
+//! [`Clock`]: the clock on which leases count.
+//!
+//! On Linux, `Instant` stands still while the machine is suspended, but the server goes on counting. A holder would wake
+//! up after an hour and believe that its lease has twenty seconds left. So leases use `CLOCK_BOOTTIME`, which includes
+//! suspensions. Its readings are expressed as `Instant`s, but must not be compared with those of another clock.
 
 use std::time::Instant;
 

@@ -1,4 +1,8 @@
-//! The end of a hold: the record of `once`, and then the release of each key.
+//! The end of a hold: first the record of `once`, and then the release of each key.
+//!
+//! [`LockGuard::release`] does this on the caller's task, and reports whether the lock was held to the end. `Drop` is
+//! the safety net below it. `release_on_drop` is cleared only when the store has replied, so after a failure or a
+//! cancellation, the watchdog takes over what is left.
 
 use std::time::Duration;
 use std::{iter, mem};
@@ -10,7 +14,7 @@ use super::LockGuard;
 use crate::clock::runtime_with_timers;
 use crate::error::{LockError, LossCause, Step};
 use crate::lease::release::ReleaseJob;
-use crate::store::once_more;
+use crate::store::reconnect;
 
 impl LockGuard {
     /// Releases the lock, and reports whether it was held until now.
@@ -25,10 +29,11 @@ impl LockGuard {
     /// Once the release has begun, the lock is released even if this future is dropped.
     pub async fn release(mut self) -> Result<(), LockError> {
         if self.manager.is_inherited() {
-            self.release_on_drop = false; // the lock belongs to the parent
+            // This is a forked child with a copy of the guard. The parent still works under the lock.
+            self.release_on_drop = false;
             return self.manager.check_process();
         }
-        // The rare ways are boxed, because they would be part of the future of each release.
+        // The two rare paths are boxed, or they would enlarge the future of every release.
         match self.lease.owed_record() {
             Some(keep) => Box::pin(self.record_and_release(keep)).await,
             None if self.others.is_empty() => self.release_own().await,
@@ -36,11 +41,12 @@ impl LockGuard {
         }
     }
 
-    /// The lease is renewed until the record is written, so that a duplicate finds either the lock or the record.
+    /// Writes the record, and releases the lock only when the store has confirmed it. So a duplicate finds either the
+    /// lock or the record. If the write fails, the watchdog repeats both steps in the same order.
     async fn record_and_release(&mut self, keep: Duration) -> Result<(), LockError> {
         let (held, key) = (self.check_held(), self.key());
         if let Err(source) =
-            once_more::once_more(|| self.manager.store().set_record(key, keep)).await
+            reconnect::repeat_once(|| self.manager.store().set_record(key, keep)).await
         {
             self.lease.report_failed_release(&source, &self.manager.store_name());
             return held.and(Err(self.manager.unavailable(
@@ -51,13 +57,16 @@ impl LockGuard {
         }
         self.lease.set_owes_record(false);
         match self.release_own().await {
-            // Time that ran out after the work does not count against it.
+            // The lease may have run out while the record was written. The work had ended by then, so what counts is
+            // whether the lock was held at that moment. `Taken` is reported, because it may have happened during the
+            // work.
             Err(LockError::Lost { cause, .. }) if cause != LossCause::Taken => held,
             released => released,
         }
     }
 
-    /// Releases all keys at once. A loss takes precedence over other errors.
+    /// Releases all keys at once. A loss is reported in preference to other errors, because only a loss puts the work
+    /// in doubt.
     async fn release_together(&mut self) -> Result<(), LockError> {
         let mut others = mem::take(&mut self.others);
         let results = join_all(iter::once(self).chain(&mut others).map(Self::release_own)).await;
@@ -65,15 +74,19 @@ impl LockGuard {
         errors.min_by_key(|error| !error.is_lost()).map_or(Ok(()), Err)
     }
 
+    /// Releases this guard's own key.
     async fn release_own(&mut self) -> Result<(), LockError> {
         self.lease.end().map_err(|cause| self.lease.lost_error(cause))?;
-        // A renewal in flight must not arrive after the release.
+        // Renewals travel on the watchdog's connection, so this release could overtake one. A store may keep the token
+        // in the key for `min_hold`, and the late renewal would then extend it by a whole ttl.
         if self.lease.renewal_in_flight() && runtime_with_timers().is_ok() {
             let _ = Box::pin(timeout(self.manager.timeout(), self.lease.renewals_finished())).await;
         }
-        let released = once_more::release(self.manager.store(), &self.lease.release()).await;
+        let released = reconnect::release(self.manager.store(), &self.lease.release()).await;
         self.manager.watchdog().forget(&self.lease);
         match released {
+            // The key did not hold the token although the lease should still last: it was deleted, or the store has
+            // lost it. Another holder may have worked at the same time.
             Ok(Some(false)) if !self.lease.is_overdue() => {
                 self.release_on_drop = false;
                 self.lease.stop_holder(LossCause::Taken);
@@ -83,10 +96,10 @@ impl LockGuard {
                 self.release_on_drop = false;
                 self.lease.report_unconfirmed_release();
                 let key = Some(self.key().clone());
-                Err(self.manager.unavailable(key, Step::Release, once_more::unconfirmed()))
+                Err(self.manager.unavailable(key, Step::Release, reconnect::unconfirmed()))
             }
-            // A key that expired while the release was in flight counts as released: the holder
-            // finished in time.
+            // This includes a key that expired while the release was in flight. The holder had finished in time, which
+            // `end` has checked above.
             Ok(_) => {
                 self.release_on_drop = false;
                 self.lease.report_release();
@@ -103,12 +116,14 @@ impl LockGuard {
 /// The fallback for guards that were not [released](LockGuard::release).
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        // After a fork, the lock belongs to the parent.
+        // A forked child has a copy of the guard, but the lock belongs to the parent.
         if !self.release_on_drop || self.manager.is_inherited() {
             return;
         }
         let ended = self.lease.end();
         self.manager.watchdog().forget(&self.lease);
+        // After `Taken`, the key no longer holds the token, so there is nothing to release. After any other loss it
+        // may, because the local deadline is earlier than the expiry in the store. A record is written in any case.
         if ended != Err(LossCause::Taken) || self.lease.owed_record().is_some() {
             self.manager.watchdog().release(ReleaseJob::of(&self.lease));
         }

@@ -1,10 +1,14 @@
 //! [`KeyParts`]: how generated code builds a key, and escapes the values in it.
+//!
+//! Without escaping, `"<tenant>:<user>"` would give the same key for `("a:b", "c")` and `("a", "b:c")`, and one
+//! customer could block another. Braces are escaped because they choose the slot in a Redis Cluster, `%` because it is
+//! the escape character, and control characters because keys appear in logs and terminals.
 
 use std::fmt::{self, Write as _};
 
 use super::{InvalidValue, Key, MAX_VALUE, Problem};
 
-/// Room for most keys, such as one with three UUIDs.
+/// Room for most keys, such as one with three UUIDs, so that building one allocates only once.
 const USUAL_KEY: usize = 160;
 
 /// Builds a key from the text and the values of a template, one part after the other.
@@ -54,6 +58,7 @@ impl KeyParts {
         let problem = match written {
             _ if length > MAX_VALUE => Problem::TooLong,
             Err(_) => Problem::Unformatted,
+            // An empty value is usually a missing id, and all such calls would share one lock.
             Ok(()) if self.key.len() == start => Problem::Empty,
             Ok(()) => return self,
         };

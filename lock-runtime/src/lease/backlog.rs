@@ -1,5 +1,8 @@
-//! [`Backlog`]: the background releases of a manager. They share a thread with the renewals, so only a bounded
-//! number run at a time.
+//! [`Backlog`]: the queue of a manager's background releases.
+//!
+//! They run on the watchdog's thread and connection, like the renewals. If 100,000 guards are dropped at once, a task
+//! for each would delay the renewals until other leases are lost. So releases wait in a queue, and only a bounded number
+//! are in flight. There is one queue for each server (*shard*), so that a server that is down holds up no other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -12,13 +15,13 @@ use super::release::ReleaseJob;
 use crate::store::Store;
 use crate::sync::lock;
 
-/// How many first tries run at a time for one shard. Retries have places of their own, so that they delay no
-/// first try.
-const AT_ONCE: usize = 256;
+/// How many first tries are in flight at a time for one shard. Retries have as many slots of their own, or the releases
+/// of an outage would hold up every new one.
+const MAX_IN_FLIGHT: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct Backlog {
-    state: Mutex<State>,
+    state: Mutex<BacklogState>,
     retries: Semaphore,
     /// Notified when a queued release may be able to start.
     wake: Notify,
@@ -26,8 +29,8 @@ pub(crate) struct Backlog {
 }
 
 #[derive(Debug, Default)]
-struct State {
-    shards: BTreeMap<u64, Shard>,
+struct BacklogState {
+    shards: BTreeMap<u64, ShardQueue>,
     /// How many releases are queued, in flight, or waiting for a retry.
     pending: usize,
     /// How many of those came with a record.
@@ -38,27 +41,34 @@ struct State {
 
 /// The first tries for one server, so that a silent server delays no other.
 #[derive(Debug, Default)]
-struct Shard {
+struct ShardQueue {
     queued: VecDeque<ReleaseJob>,
     running: usize,
 }
 
 impl Backlog {
     pub(super) fn new() -> Self {
-        let (state, wake, emptied) = Default::default();
-        Self { state, retries: Semaphore::new(AT_ONCE), wake, emptied }
+        Self {
+            state: Mutex::default(),
+            retries: Semaphore::new(MAX_IN_FLIGHT),
+            wake: Notify::new(),
+            emptied: Notify::new(),
+        }
     }
 
-    /// Adds a release. It goes first if a caller may wait for it.
+    /// Adds a release. The clean-up of a failed attempt goes to the front, because its call waits for it before it
+    /// tries again.
     pub(super) fn add(&self, shard: u64, job: ReleaseJob) {
         let mut state = lock(&self.state);
         state.pending += 1;
         state.records += usize::from(job.record.is_some());
         let queued = &mut state.shards.entry(shard).or_default().queued;
-        match job.first {
+        match job.first_try {
             Some(_) => queued.push_front(job),
             None => queued.push_back(job),
         }
+        // If other releases are queued, the loop has been woken already, or waits for a slot and is woken by
+        // `FirstTry`.
         if queued.len() == 1 {
             self.wake.notify_one();
         }
@@ -74,12 +84,12 @@ impl Backlog {
         lock(&self.state).records
     }
 
-    /// Waits until all releases are done, or the store has confirmed none for `patience`.
-    pub(crate) async fn drain(&self, patience: Duration) {
+    /// Waits until all releases are done, or the store has confirmed none for `limit`. So a long backlog is worked off
+    /// completely, while a dead store does not hold up a shutdown.
+    pub(crate) async fn drain(&self, limit: Duration) {
         loop {
             let before = lock(&self.state).confirmed;
-            if timeout(patience, self.emptied()).await.is_ok()
-                || lock(&self.state).confirmed == before
+            if timeout(limit, self.emptied()).await.is_ok() || lock(&self.state).confirmed == before
             {
                 return;
             }
@@ -101,8 +111,10 @@ impl Backlog {
     pub(super) async fn run(self: &Arc<Self>, store: &Arc<dyn Store>) {
         loop {
             for (shard, mut job) in self.take_startable() {
+                // Both counts are values that the task owns, so they stay right even if the task panics or is never
+                // polled.
                 let (pending, store) =
-                    (Pending(Arc::clone(self), job.record.is_some()), Arc::clone(store));
+                    (PendingRelease(Arc::clone(self), job.record.is_some()), Arc::clone(store));
                 let first_try = FirstTry(Arc::clone(self), shard);
                 tokio::spawn(async move {
                     let has_replied = job.attempt(&*store).await;
@@ -116,11 +128,11 @@ impl Backlog {
         }
     }
 
-    /// Takes the releases for which there is a place, each with its shard.
+    /// Takes the releases for which there is a free slot, each with its shard.
     fn take_startable(&self) -> Vec<(u64, ReleaseJob)> {
         let mut jobs = Vec::new();
-        lock(&self.state).shards.retain(|&shard, Shard { queued, running }| {
-            let count = queued.len().min(AT_ONCE - *running);
+        lock(&self.state).shards.retain(|&shard, ShardQueue { queued, running }| {
+            let count = queued.len().min(MAX_IN_FLIGHT - *running);
             jobs.extend(queued.drain(..count).map(|job| (shard, job)));
             *running += count;
             *running > 0
@@ -131,12 +143,12 @@ impl Backlog {
     /// Ends the wait of callers for queued releases, when no thread is left to carry them out.
     pub(super) fn dismiss_callers(&self) {
         for shard in lock(&self.state).shards.values_mut() {
-            shard.queued.iter_mut().for_each(|job| job.first = None);
+            shard.queued.iter_mut().for_each(|job| job.first_try = None);
         }
     }
 }
 
-/// Takes a place of a shard until it is dropped.
+/// Occupies a slot of a shard until it is dropped.
 struct FirstTry(Arc<Backlog>, u64);
 
 impl Drop for FirstTry {
@@ -147,9 +159,9 @@ impl Drop for FirstTry {
 }
 
 /// Counts a release, and its record if it has one, as pending until it is dropped.
-struct Pending(Arc<Backlog>, bool);
+struct PendingRelease(Arc<Backlog>, bool);
 
-impl Drop for Pending {
+impl Drop for PendingRelease {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
         state.pending -= 1;
@@ -208,7 +220,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn releases_beside_a_silent_shard() {
         let locks = LockManager::builder().store(HalfSilent::default());
-        for n in 0..AT_ONCE * 2 {
+        for n in 0..MAX_IN_FLIGHT * 2 {
             drop(locks.lock(format!("silent:{n}")).await.unwrap());
         }
         drop(locks.lock("healthy").await.unwrap());

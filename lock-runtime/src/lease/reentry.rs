@@ -1,4 +1,10 @@
-//! The locks that the running call chain holds, so that it does not wait for itself.
+//! Detects a call that requests a lock which its own call chain holds. It would otherwise wait for itself.
+//!
+//! A nested call runs inside the `poll` of the outer body, on the same thread. So it is enough to list the held keys in
+//! a thread-local for the duration of each poll. A task-local would be wrong: two calls that are joined in one task are
+//! independent, and one of them may wait for the other.
+//!
+//! `try_with` is used throughout, because a future may be polled or dropped while its thread's locals are destroyed.
 
 use std::cell::RefCell;
 

@@ -1,10 +1,13 @@
-//! [`Schedule`]: which lease is due when.
+//! [`Schedule`]: the leases of a manager, ordered by when the watchdog has to look at each of them next.
+//!
+//! That instant is a lease's *tick*: its next renewal, or else its deadline. Each lease remembers the tick under which
+//! it is filed, so that a release can remove it without a search.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::shared::SharedLease;
+use super::granted::GrantedLease;
 use super::state::{Action, Event};
 use crate::error::LossCause;
 use crate::sync::lock;
@@ -12,32 +15,32 @@ use crate::sync::lock;
 /// The leases of a manager, in the order of their next ticks.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
-    leases: BTreeMap<(Instant, usize), Arc<SharedLease>>,
+    leases: BTreeMap<(Instant, usize), Arc<GrantedLease>>,
 }
 
 /// The leases that need a reaction now.
 #[derive(Debug, Default)]
 pub(super) struct Due {
-    pub(super) renewals: Vec<Arc<SharedLease>>,
-    pub(super) lost: Vec<(Arc<SharedLease>, LossCause)>,
+    pub(super) renewals: Vec<Arc<GrantedLease>>,
+    pub(super) lost: Vec<(Arc<GrantedLease>, LossCause)>,
 }
 
 impl Schedule {
     /// Adds a lease, and returns when it is due; `None` if it has ended.
-    pub(super) fn add(&mut self, lease: &Arc<SharedLease>) -> Option<Instant> {
+    pub(super) fn add(&mut self, lease: &Arc<GrantedLease>) -> Option<Instant> {
         let tick = lease.next_tick()?;
         *lock(&lease.scheduled) = Some(tick);
         self.leases.insert((tick, lease.id), Arc::clone(lease));
         Some(tick)
     }
 
-    pub(super) fn remove(&mut self, lease: &SharedLease) -> Option<Arc<SharedLease>> {
+    pub(super) fn remove(&mut self, lease: &GrantedLease) -> Option<Arc<GrantedLease>> {
         let tick = lock(&lease.scheduled).take()?;
         self.leases.remove(&(tick, lease.id))
     }
 
     /// Moves a lease to its next tick, and returns that. Removes the lease if it has ended.
-    pub(super) fn advance(&mut self, lease: &SharedLease) -> Option<Instant> {
+    pub(super) fn advance(&mut self, lease: &GrantedLease) -> Option<Instant> {
         let lease = self.remove(lease)?;
         self.add(&lease)
     }
@@ -47,7 +50,7 @@ impl Schedule {
         self.leases.first_key_value().map(|((tick, _), _)| *tick)
     }
 
-    pub(super) fn leases(&self) -> Vec<Arc<SharedLease>> {
+    pub(super) fn leases(&self) -> Vec<Arc<GrantedLease>> {
         self.leases.values().map(Arc::clone).collect()
     }
 
@@ -67,17 +70,23 @@ impl Schedule {
         due
     }
 
-    /// Adds the leases to `renewals` that are due within this part of the longest ttl; 1 for all leases.
-    pub(super) fn gather(&mut self, now: Instant, part: u32, renewals: &mut Vec<Arc<SharedLease>>) {
+    /// Adds the leases to `renewals` that are due soon anyway, so that they share a request. "Soon" is the longest ttl
+    /// divided by `divisor`. A divisor of 1 adds all leases.
+    pub(super) fn add_early_renewals(
+        &mut self,
+        now: Instant,
+        divisor: u32,
+        renewals: &mut Vec<Arc<GrantedLease>>,
+    ) {
         let longest = renewals.iter().map(|lease| lease.terms.ttl).max().unwrap_or_default();
-        let soon = now + longest / part;
-        let is_soon = |(tick, _): &(&(Instant, usize), _)| part == 1 || tick.0 < soon;
-        let mut gathered: Vec<_> =
+        let soon = now + longest / divisor;
+        let is_soon = |(tick, _): &(&(Instant, usize), _)| divisor == 1 || tick.0 < soon;
+        let mut early: Vec<_> =
             self.leases.iter().take_while(is_soon).map(|(_, lease)| Arc::clone(lease)).collect();
-        gathered.retain(|lease| lease.step(Event::Gather { part }, now) == Action::Renew);
-        for lease in &gathered {
+        early.retain(|lease| lease.step(Event::RenewEarly { divisor }, now) == Action::Renew);
+        for lease in &early {
             self.advance(lease);
         }
-        renewals.append(&mut gathered);
+        renewals.append(&mut early);
     }
 }

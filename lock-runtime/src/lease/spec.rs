@@ -6,7 +6,7 @@ use super::terms::Terms;
 use crate::store::{Limit, Store};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
-/// For how long the record of `once` can be kept.
+/// The longest time for which `once` keeps a record: enough for a yearly job, with some margin.
 const MAX_ONCE: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 /// The options of a request, apart from its keys and its wait.
@@ -36,6 +36,8 @@ impl Spec {
             |option| Some(format!("the store {} does not support `{option}`", store.name()));
         if self.limit != Limit::ONE {
             let option = if self.limit == Limit::SHARED { "shared" } else { "permits" };
+            // Each of these assumes that no other holder works at the same time: a fence orders writers, and `min_hold`
+            // and `once` keep a second run out.
             let exclusive = [
                 ("fenced", self.fenced),
                 ("min_hold", !self.terms.min_hold.is_zero()),

@@ -1,10 +1,14 @@
-//! [`LeaseState`]: the state machine of a lease, with its renewal schedule. Pure: `step(event, now)`,
-//! without clock and I/O.
+//! [`LeaseState`]: the rules of a lease, as a state machine. It reads no clock and does no I/O, so the model checker
+//! in `tests/model` runs this very code.
 //!
-//! All instants belong to one clock, which also counts while the machine is suspended. A lease
-//! counts from the instant *before* the confirmed request was sent: the store cannot have started
-//! counting earlier, so no other client can have been granted the lock before
-//! [`deadline`](LeaseState::deadline).
+//! A lease counts from the instant *before* the confirmed request was sent. The store cannot have started counting
+//! earlier, so no other client can be granted the lock before the [`deadline`](LeaseState::deadline). Counting from the
+//! reply would be unsafe: after a reply that took ten seconds, the lease would outlast the key by as much.
+//!
+//! With a ttl of 30 s, the deadline is 28.2 s after the request. A renewal is due after about 19 s. If it fails, it is
+//! repeated within about a second, and if it has no reply after 2.35 s, another one is sent beside it.
+//!
+//! A lost lease stays lost. All instants belong to one clock, which also counts while the machine is suspended.
 
 #![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
 
@@ -14,7 +18,8 @@ use super::terms::{Terms, validity};
 use crate::error::LossCause;
 use crate::jitter::Jitter;
 
-/// How many round trips there is time for when a renewal is due.
+/// How many round trips must still fit into the lease when a renewal is due, so that a slow link leaves time for a
+/// retry.
 const ROUND_TRIPS: u32 = 3;
 
 /// An event in the life of a lease.
@@ -24,11 +29,10 @@ pub enum Event {
     Check,
     /// The time of [`LeaseState::next_tick`] has come.
     Tick,
-    /// Other leases are being renewed, and this one could be renewed with them if it is due within this part
-    /// of its validity.
-    Gather {
-        /// The divisor: 100 for a hundredth, 1 for any time.
-        part: u32,
+    /// Other leases are being renewed now. This one joins their request if it is due soon anyway, which saves a request.
+    RenewEarly {
+        /// What "soon" means: within `validity / divisor`. With 1, the lease is renewed whenever it is due.
+        divisor: u32,
     },
     /// The store confirmed the renewal that was sent after this instant.
     Renewed {
@@ -70,9 +74,9 @@ pub struct LeaseState {
     phase: Phase,
     /// When the lease runs out, unless a renewal is confirmed.
     expires_at: Instant,
-    /// When the holder must stop because of `max_hold`.
+    /// When the holder must stop, whatever is renewed: because of `max_hold`, or at the end of the last ttl.
     limit: Option<Instant>,
-    /// Whether renewals end once the lease lasts until `limit`.
+    /// Whether renewals end once the lease lasts until `limit`; see [`begin_hold`](Self::begin_hold).
     is_last_ttl: bool,
     /// When the next renewal is due.
     renew_at: Instant,
@@ -105,6 +109,7 @@ impl LeaseState {
     pub(crate) fn begin_hold(&mut self, terms: Terms, now: Instant) {
         let unrenewed = (!terms.renew).then(|| validity(terms.ttl));
         let limit = terms.max_hold.into_iter().chain(unrenewed).min();
+        // `max_hold` is kept only if it is the limit that ends the hold, so that the loss names the right cause.
         self.terms.max_hold = terms.max_hold.filter(|max_hold| Some(*max_hold) == limit);
         self.limit = limit.map(|limit| now + limit);
         self.is_last_ttl = !terms.renew;
@@ -160,8 +165,10 @@ impl LeaseState {
         self.in_flight > 0
     }
 
-    /// How long a renewal may stay without a reply before another is sent in parallel.
-    pub fn patience(&self) -> Duration {
+    /// Returns how long a renewal may stay without a reply before another one is sent beside it. A twelfth of the
+    /// validity leaves room for about four tries. It is longer than the last round trip, or a slow link would get every
+    /// renewal twice.
+    pub fn reply_timeout(&self) -> Duration {
         (validity(self.terms.ttl) / 12).max(self.round_trip * 5 / 4)
     }
 
@@ -176,14 +183,15 @@ impl LeaseState {
 
     /// Applies an event and returns the reaction to it.
     pub fn step(&mut self, event: Event, now: Instant) -> Action {
+        // Counted even after the lease has ended, because a release waits for the renewals in flight.
         if matches!(event, Event::Renewed { .. } | Event::NotOurs | Event::RenewalFailed) {
             self.in_flight = self.in_flight.saturating_sub(1);
         }
         if self.phase != Phase::Held {
             return Action::Nothing;
         }
-        // Before anything else: a confirmation after the deadline does not revive the lease,
-        // because the holder has already been stopped.
+        // The deadline is checked before the event. A confirmation that arrives after it must not revive the lease,
+        // because the holder may have seen the loss and stopped half way.
         if now >= self.deadline() {
             let limit_reached = self.terms.max_hold.is_some()
                 && self.limit.is_some_and(|limit| limit <= self.expires_at);
@@ -191,16 +199,17 @@ impl LeaseState {
         }
         match event {
             Event::Tick if self.terms.renew && now >= self.renew_at => self.renew(now),
-            Event::Gather { part }
+            Event::RenewEarly { divisor }
                 if self.terms.renew
                     && self.in_flight == 0
-                    && now + validity(self.terms.ttl) / part >= self.renew_at =>
+                    && now + validity(self.terms.ttl) / divisor >= self.renew_at =>
             {
                 self.renew(now)
             }
-            Event::Check | Event::Tick | Event::Gather { .. } => Action::Nothing,
+            Event::Check | Event::Tick | Event::RenewEarly { .. } => Action::Nothing,
             Event::Renewed { sent } => {
                 let expires_at = sent + validity(self.terms.ttl);
+                // Two renewals may be in flight, and the reply to the older one may come last.
                 if expires_at > self.expires_at {
                     self.expires_at = expires_at;
                     self.terms.renew &= self.end_of_last_ttl().is_none_or(|end| expires_at < end);
@@ -213,6 +222,8 @@ impl LeaseState {
             Event::NotOurs => self.lose(LossCause::Taken),
             Event::ShutDown => self.lose(LossCause::ShutDown),
             Event::RenewalFailed => {
+                // A failure is not a loss: the key may well be there. Try again soon, after 2 to 4 % of the validity,
+                // so that about ten tries fit before the deadline.
                 let delay = validity(self.terms.ttl) / 50;
                 self.renew_at = self.renew_at.min(now + delay + self.jitter.up_to(delay));
                 Action::Nothing
@@ -226,7 +237,8 @@ impl LeaseState {
 
     fn renew(&mut self, now: Instant) -> Action {
         self.in_flight += 1;
-        self.renew_at = now + self.patience();
+        // If no reply has moved this by then, the next tick sends another renewal.
+        self.renew_at = now + self.reply_timeout();
         Action::Renew
     }
 
@@ -289,7 +301,7 @@ mod tests {
         ] {
             let (mut lease, granted) = lease(terms(ttl));
             lease.begin_hold(Terms { renew, max_hold, ..terms(ttl) }, granted + waited);
-            assert_eq!(lease.step(Event::Gather { part: 1 }, granted + waited), expected);
+            assert_eq!(lease.step(Event::RenewEarly { divisor: 1 }, granted + waited), expected);
         }
     }
 
@@ -299,10 +311,10 @@ mod tests {
         let began = granted + MS * 600;
         lease.begin_hold(Terms { renew: false, ..terms(MS * 1_000) }, began);
         for sent in [granted + MS * 599, began] {
-            assert_eq!(lease.step(Event::Gather { part: 1 }, began), Action::Renew);
+            assert_eq!(lease.step(Event::RenewEarly { divisor: 1 }, began), Action::Renew);
             lease.step(Event::Renewed { sent }, began);
         }
-        assert_eq!(lease.step(Event::Gather { part: 1 }, began), Action::Nothing);
+        assert_eq!(lease.step(Event::RenewEarly { divisor: 1 }, began), Action::Nothing);
     }
 
     #[test]
@@ -372,16 +384,16 @@ mod tests {
     }
 
     #[test]
-    fn renewal_without_a_reply_is_repeated_after_the_patience() {
+    fn renewal_without_a_reply_is_repeated_after_its_timeout() {
         let (mut lease, sent) = lease(terms(MS * 1_000));
-        assert_eq!(lease.patience(), validity(MS * 1_000) / 12);
+        assert_eq!(lease.reply_timeout(), validity(MS * 1_000) / 12);
         let tick = lease.next_tick().unwrap();
         assert_eq!(lease.step(Event::Tick, sent), Action::Nothing);
         assert_eq!(lease.step(Event::Tick, tick), Action::Renew);
-        assert_eq!(lease.next_tick().unwrap(), tick + lease.patience());
+        assert_eq!(lease.next_tick().unwrap(), tick + lease.reply_timeout());
 
         let slow = LeaseState::granted(terms(MS * 1_000), sent, sent + MS * 200, 7);
-        assert_eq!(slow.patience(), MS * 250);
+        assert_eq!(slow.reply_timeout(), MS * 250);
         let left = slow.deadline() - slow.next_tick().unwrap();
         assert_eq!(left, MS * 600, "time for three round trips");
     }
@@ -389,9 +401,13 @@ mod tests {
     #[test]
     fn renewal_that_is_due_soon_is_sent_with_others() {
         let (mut lease, sent) = lease(terms(MS * 1_000));
-        assert_eq!(lease.step(Event::Gather { part: 10 }, sent), Action::Nothing);
-        assert_eq!(lease.step(Event::Gather { part: 1 }, sent), Action::Renew);
-        assert_eq!(lease.step(Event::Gather { part: 1 }, sent), Action::Nothing, "in flight");
+        assert_eq!(lease.step(Event::RenewEarly { divisor: 10 }, sent), Action::Nothing);
+        assert_eq!(lease.step(Event::RenewEarly { divisor: 1 }, sent), Action::Renew);
+        assert_eq!(
+            lease.step(Event::RenewEarly { divisor: 1 }, sent),
+            Action::Nothing,
+            "in flight"
+        );
     }
 
     #[test]
@@ -474,7 +490,7 @@ mod tests {
         let (mut lease, sent) = lease(Terms { renew: false, ..terms(MS * 200) });
         let end = lease.next_tick().unwrap();
         assert_eq!(end, lease.deadline());
-        assert_eq!(lease.step(Event::Gather { part: 1 }, sent), Action::Nothing);
+        assert_eq!(lease.step(Event::RenewEarly { divisor: 1 }, sent), Action::Nothing);
         assert_eq!(lease.step(Event::Tick, end), Action::Stop(LossCause::Expired));
     }
 

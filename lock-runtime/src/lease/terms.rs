@@ -7,14 +7,17 @@ use std::time::Duration;
 /// Shortest ttl of a lease with renewal: below it, there is no room for two retries of a failed
 /// renewal.
 const MIN_TTL: Duration = Duration::from_millis(250);
-/// Shortest ttl of a lease without renewal.
+/// Shortest ttl of a lease without renewal. [`validity`] takes about half of it.
 const MIN_TTL_UNRENEWED: Duration = Duration::from_millis(100);
-/// Upper bound of all durations except `wait`.
+/// Upper bound of all durations except `wait`. A longer one is almost certainly a wrong unit, and a crashed holder
+/// would keep its lock for that long.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long a lease counts as held after its request was sent: the ttl, less the allowed clock
-/// drift between client and server (1 %, and 2 ms for rounding), less the time it takes to stop the
-/// holder.
+/// Returns for how long a holder may act after its request was sent. With a ttl of 30 s, that is 28.2 s.
+///
+/// Two margins come off the ttl. The server's clock may run up to 1 % faster than ours, and it rounds to milliseconds.
+/// And a body does not stop the instant its deadline passes: its task has to be woken and dropped, for which 5 %, and
+/// at least 50 ms, are set aside.
 pub fn validity(ttl: Duration) -> Duration {
     let clocks = ttl / 100 + Duration::from_millis(2);
     let stopping = (ttl / 20).max(Duration::from_millis(50));
@@ -54,7 +57,8 @@ impl Terms {
         } else if max_hold.is_some_and(|limit| limit < min_hold) {
             "`min_hold` is longer than `max_hold`".into()
         } else if ttl < min_hold {
-            "`min_hold` is longer than `ttl`".into() // it would end early if the holder crashed
+            // If the holder crashed, the key would expire before `min_hold` is over.
+            "`min_hold` is longer than `ttl`".into()
         } else {
             return None;
         })

@@ -1,39 +1,53 @@
-//! The watchdog: the manager's own thread for renewals, deadlines and background releases.
+//! The watchdog: the manager's own thread, which renews leases, watches their deadlines, and releases in the background.
 //!
-//! It has its own runtime and connection, so a blocked executor does not lose locks. Leases are
-//! entries in a timer queue, without a task per lease. Taking and releasing a lock costs one entry
-//! in that queue, and wakes the thread only if it would otherwise sleep too long.
+//! It is a thread with its own runtime and its own connections, not a task. A body that blocks the application's
+//! executor, or a burst that keeps it busy, would starve a task, and every held lock would be lost.
+//!
+//! There is no task or timer for each lease, because most locks are released long before their first renewal. A lease
+//! is one entry in the [`Schedule`], and the thread sleeps until the first entry is due. Taking a lock wakes the thread
+//! only if it would otherwise sleep too long.
+//!
+//! From top to bottom: [`Watchdog`] is the handle that callers use, [`Worker`] is what they share with the thread and
+//! does the renewals, and [`start_thread`] and [`run`] are the thread itself.
 
-mod shared;
 #[cfg(test)]
 mod tests;
-mod thread;
 
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
-use std::{io, mem, process};
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::time::{Duration, Instant};
+use std::{io, mem, process, thread};
 
+use tokio::runtime;
 use tokio::sync::Notify;
 
-use self::shared::Shared;
 use super::backlog::Backlog;
+use super::granted::GrantedLease;
 use super::release::ReleaseJob;
-use super::shared::SharedLease;
+use super::schedule::{Due, Schedule};
 use super::state::{Action, Event};
 use crate::clock::lease::Clock;
-use crate::store::{BoxFuture, Store};
+use crate::store::{Alarm, BoxFuture, Owned, Renewal, Renewed, Store};
+use crate::sync::lock;
+
+/// How often the store is probed while locks are held. Without probes, a holder would learn only at its next renewal
+/// that a restarted server has forgotten its lock, which is 19 s later with a ttl of 30 s.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The handle of the thread, which ends when this is dropped and no release is pending.
-pub(crate) struct Watchdog(Arc<Shared>);
+pub(crate) struct Watchdog(Arc<Worker>);
 
 impl Watchdog {
     pub(crate) fn new(store: Arc<dyn Store>, clock: Clock) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(Worker {
             store,
             clock,
             process: process::id(),
             running: AtomicBool::new(false),
-            state: Mutex::default(),
+            agenda: Mutex::default(),
             wake: Notify::new(),
             resume_probes: Notify::new(),
             backlog: Arc::new(Backlog::new()),
@@ -57,31 +71,31 @@ impl Watchdog {
 
     /// Starts the thread unless it is running.
     pub(crate) fn start(&self) -> io::Result<()> {
-        thread::start(&self.0)
+        start_thread(&self.0)
     }
 
     /// Renews a lease and watches its deadline until it is forgotten.
-    pub(crate) fn watch(&self, lease: &Arc<SharedLease>) {
-        let mut state = self.0.state();
-        if mem::take(&mut state.is_idle) {
+    pub(crate) fn watch(&self, lease: &Arc<GrantedLease>) {
+        let mut agenda = self.0.agenda();
+        if mem::take(&mut agenda.is_idle) {
             self.0.resume_probes.notify_one();
         }
-        if let Some(tick) = state.schedule.add(lease)
-            && state.sleeps_beyond(tick, self.0.clock)
+        if let Some(tick) = agenda.schedule.add(lease)
+            && agenda.sleeps_beyond(tick, self.0.clock)
         {
-            state.asleep_until = Some(tick);
+            agenda.asleep_until = Some(tick);
             self.0.wake.notify_one();
         }
     }
 
     /// Follows a change of the deadline of a lease.
-    pub(crate) fn reschedule(&self, lease: &SharedLease) {
+    pub(crate) fn reschedule(&self, lease: &GrantedLease) {
         self.0.reschedule(lease);
     }
 
     /// Stops watching a lease.
-    pub(crate) fn forget(&self, lease: &SharedLease) {
-        self.0.state().schedule.remove(lease);
+    pub(crate) fn forget(&self, lease: &GrantedLease) {
+        self.0.agenda().schedule.remove(lease);
     }
 
     /// Releases a lock in the background, and retries until the store has replied.
@@ -91,13 +105,13 @@ impl Watchdog {
 
     /// Runs a task on the thread, which has timers wherever this is called.
     pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.0.state().tasks.push(task);
+        self.0.agenda().tasks.push(task);
         self.0.wake.notify_one();
     }
 
-    /// Stops all holders, and returns their leases.
-    pub(crate) fn stop_holders(&self) -> Vec<Arc<SharedLease>> {
-        let mut leases = self.0.state().schedule.leases();
+    /// Stops all holders for a shutdown, and returns their leases.
+    pub(crate) fn stop_holders(&self) -> Vec<Arc<GrantedLease>> {
+        let mut leases = self.0.agenda().schedule.leases();
         leases.retain(|lease| {
             let action = lease.step(Event::ShutDown, self.0.clock.now());
             if let Action::Stop(cause) = action {
@@ -121,7 +135,280 @@ impl Drop for Watchdog {
         if self.0.is_inherited() {
             return;
         }
-        self.0.state().closed = true;
+        self.0.agenda().closed = true;
         self.0.wake.notify_one();
+    }
+}
+
+/// What the callers and the thread share.
+struct Worker {
+    store: Arc<dyn Store>,
+    clock: Clock,
+    /// The process that created the manager. A forked child has neither its thread nor its connections.
+    process: u32,
+    running: AtomicBool,
+    agenda: Mutex<Agenda>,
+    /// Notified when the thread has to wake earlier than planned.
+    wake: Notify,
+    /// Notified when a lease begins while probes are suspended.
+    resume_probes: Notify,
+    backlog: Arc<Backlog>,
+}
+
+/// What the thread has to do, and when it plans to wake.
+#[derive(Default)]
+struct Agenda {
+    /// Whether the manager has been dropped. The thread then finishes the pending releases, and ends.
+    closed: bool,
+    /// Whether to renew all leases at once, because the store may have lost them.
+    alarm: bool,
+    schedule: Schedule,
+    /// Whether probes are suspended, because no lock is held.
+    is_idle: bool,
+    /// Work that other tasks have handed to the thread.
+    tasks: Vec<BoxFuture<'static, ()>>,
+    /// When the thread plans to wake; `None`: not at all.
+    asleep_until: Option<Instant>,
+}
+
+impl Agenda {
+    /// Whether the thread has to be woken for a lease that is due at `tick`. A plan in the past counts as too late:
+    /// while the machine is suspended, the thread's timer stands still but the clock of leases goes on.
+    fn sleeps_beyond(&self, tick: Instant, clock: Clock) -> bool {
+        self.asleep_until.is_none_or(|until| tick < until || until <= clock.now())
+    }
+}
+
+impl Worker {
+    fn is_inherited(&self) -> bool {
+        self.process != process::id()
+    }
+
+    fn agenda(&self) -> MutexGuard<'_, Agenda> {
+        lock(&self.agenda)
+    }
+
+    /// Returns the leases to renew now, and those that have run out.
+    fn due(&self, now: Instant) -> Due {
+        let mut agenda = self.agenda();
+        let mut due = agenda.schedule.due(now);
+        if mem::take(&mut agenda.alarm) {
+            agenda.schedule.add_early_renewals(now, 1, &mut due.renewals);
+        } else if !due.renewals.is_empty() {
+            agenda.schedule.add_early_renewals(now, self.store.batching().early, &mut due.renewals);
+        }
+        due
+    }
+
+    /// Sends renewals, and applies the result of each as soon as it is known.
+    async fn renew(self: Arc<Self>, leases: Vec<Arc<GrantedLease>>) {
+        let renewals: Vec<Renewal> = leases.iter().map(|lease| lease.renewal()).collect();
+        // Read before the request, because the lease counts from here.
+        let sent = self.clock.now();
+        let report = |index: usize, result| self.finish_renewal(&leases[index], sent, result);
+        self.store.renew(&renewals, &report).await;
+    }
+
+    fn finish_renewal(&self, lease: &GrantedLease, sent: Instant, result: Renewed) {
+        // Read before the renewal is applied, to report how close the lease came to a loss.
+        let margin = lease.margin();
+        let event = match result {
+            Ok(Owned::Yes) => Event::Renewed { sent },
+            Ok(Owned::Contended) => {
+                lease.note_contention();
+                Event::Renewed { sent }
+            }
+            Ok(Owned::No) => Event::NotOurs,
+            Err(error) => {
+                lease.report_failed_renewal(&error, self.store.name());
+                Event::RenewalFailed
+            }
+        };
+        if let Action::Stop(cause) = lease.finish_renewal(event, self.clock.now()) {
+            lease.stop_holder(cause);
+        } else if event == (Event::Renewed { sent }) && !margin.is_zero() {
+            lease.report_renewal(margin);
+        }
+        self.reschedule(lease);
+    }
+
+    fn reschedule(&self, lease: &GrantedLease) {
+        let mut agenda = self.agenda();
+        if let Some(tick) = agenda.schedule.advance(lease)
+            && agenda.sleeps_beyond(tick, self.clock)
+        {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Starts the renewals and the tasks that are due. Returns when to wake next, or `None` when
+    /// the manager is gone.
+    fn start_due(self: &Arc<Self>) -> Option<Wake> {
+        let Due { renewals, lost } = self.due(self.clock.now());
+        for (lease, cause) in lost {
+            // In a task of its own, because dropping the last reference to a lease closes its span. That runs a
+            // subscriber, whose panic must not skip the remaining leases.
+            tokio::spawn(async move { lease.stop_holder(cause) });
+        }
+        // One task for each server and batch, so that a server that does not reply delays no other renewal.
+        let mut shards = BTreeMap::<_, Vec<_>>::new();
+        for lease in renewals {
+            shards.entry(self.store.shard(&lease.key)).or_default().push(lease);
+        }
+        for batch in shards.values().flat_map(|shard| shard.chunks(self.store.batching().size)) {
+            tokio::spawn(Arc::clone(self).renew(batch.to_vec()));
+        }
+        let (tasks, next) = {
+            let mut agenda = self.agenda();
+            if agenda.closed {
+                return None;
+            }
+            // Keep the planned wake-up even if its lease has been released. Short locks would otherwise leave the
+            // thread without a plan, and each new lock would have to wake it, at the cost of a thread switch.
+            let planned = agenda.asleep_until.filter(|until| *until > self.clock.now());
+            agenda.asleep_until = agenda.schedule.next().into_iter().chain(planned).min();
+            (mem::take(&mut agenda.tasks), agenda.asleep_until)
+        };
+        for task in tasks {
+            tokio::spawn(task);
+        }
+        Some(Wake { next, clock: self.clock })
+    }
+}
+
+/// When the thread wakes next; `None`: when it is notified.
+struct Wake {
+    next: Option<Instant>,
+    clock: Clock,
+}
+
+impl Wake {
+    async fn sleep(self) {
+        match self.next {
+            Some(next) => {
+                let left = next.saturating_duration_since(self.clock.now());
+                tokio::time::sleep(left).await;
+            }
+            None => pending().await,
+        }
+    }
+}
+
+/// Starts the thread unless it is running. If a test has paused the clock, a task of its runtime takes
+/// the place of the thread, so that leases follow that clock.
+///
+/// # Errors
+///
+/// An error of the operating system that prevents the start of a thread.
+fn start_thread(worker: &Arc<Worker>) -> io::Result<()> {
+    if worker.running.load(Ordering::Acquire) {
+        return Ok(());
+    }
+    // Held until the thread runs, so that two first calls do not start two threads.
+    let agenda = worker.agenda();
+    if worker.running.load(Ordering::Acquire) {
+        return Ok(());
+    }
+    let watchdog = Arc::clone(worker);
+    if worker.clock == Clock::Timers
+        && let Ok(runtime) = runtime::Handle::try_current()
+    {
+        let running = Running::begin(watchdog);
+        // A runtime that is shutting down drops the task right here, so no mutex may be held.
+        drop(agenda);
+        runtime.spawn(async move {
+            let follow = async {
+                running.0.store.start(alarm(&running.0)).await;
+                pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = follow => {}
+                () = run(&running.0) => {}
+            }
+        });
+        return Ok(());
+    }
+    let (report, started) = mpsc::channel();
+    thread::Builder::new().name("lock-watchdog".into()).spawn(move || {
+        match runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let running = Running::begin(watchdog);
+                let _ = report.send(Ok(()));
+                let starting = Arc::clone(&running.0);
+                runtime.spawn(async move { starting.store.start(alarm(&starting)).await });
+                runtime.spawn(probe(Arc::clone(&running.0)));
+                // A subscriber of log events, or a waker, may panic. All leases depend on this thread, so it starts its
+                // loop again.
+                let watch = || runtime.block_on(run(&running.0));
+                while panic::catch_unwind(AssertUnwindSafe(watch)).is_err() {}
+            }
+            Err(error) => drop(report.send(Err(error))),
+        }
+    })?;
+    // Wait for the thread. If it cannot start, the call has to fail rather than hold a lock that is never renewed.
+    started.recv().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+}
+
+/// Marks the watchdog as running until it is dropped. On a paused clock, the watchdog is a task that ends with its
+/// runtime, and the next call then starts another.
+struct Running(Arc<Worker>);
+
+impl Running {
+    fn begin(worker: Arc<Worker>) -> Self {
+        worker.running.store(true, Ordering::Release);
+        Self(worker)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.running.store(false, Ordering::Release);
+        self.0.backlog.dismiss_callers();
+    }
+}
+
+/// What the store calls when leases may be lost.
+fn alarm(worker: &Arc<Worker>) -> Alarm {
+    let worker = Arc::clone(worker);
+    Arc::new(move || {
+        worker.agenda().alarm = true;
+        worker.wake.notify_one();
+    })
+}
+
+/// Probes the store while locks are held. An idle manager sends nothing, so that a serverless database can sleep.
+async fn probe(worker: Arc<Worker>) {
+    let alarm = alarm(&worker);
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let is_idle = {
+            let mut agenda = worker.agenda();
+            agenda.is_idle = agenda.schedule.next().is_none();
+            agenda.is_idle
+        };
+        if is_idle {
+            worker.resume_probes.notified().await;
+        } else {
+            worker.store.probe(&alarm).await;
+        }
+    }
+}
+
+/// Runs until the manager is gone and no release is pending.
+async fn run(worker: &Arc<Worker>) {
+    let leases = async {
+        while let Some(next) = worker.start_due() {
+            tokio::select! {
+                () = worker.wake.notified() => {}
+                () = next.sleep() => {}
+            }
+        }
+        worker.backlog.emptied().await;
+    };
+    tokio::select! {
+        biased;
+        () = leases => {}
+        () = worker.backlog.run(&worker.store) => {}
     }
 }

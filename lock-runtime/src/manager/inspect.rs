@@ -1,4 +1,7 @@
-//! Looking at locks, and releasing them by force.
+//! What operators do with locks: look at them, list them, and release them by force. `lockctl` is built on this.
+//!
+//! No lock depends on these results, which may be outdated when they arrive. The one exception is
+//! [`LockManager::record`], which `once` reads while it holds the lock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,12 +12,13 @@ use crate::clock::runtime_with_timers;
 use crate::error::{LockError, Step};
 use crate::key::Key;
 use crate::manager::LockManager;
-use crate::store::once_more::{self, once_more};
+use crate::store::reconnect::{self, repeat_once};
 use crate::store::{Holder, Release, Standing, StoreError};
 use crate::text::quoted;
 use crate::token::Token;
 
-/// How many holders [`LockManager::list`] looks up at the same time.
+/// How many holders [`LockManager::list`] looks up at the same time. One by one would cost a round trip for each lock,
+/// and all at once would delay the requests of the application on the same connection.
 const AT_ONCE: usize = 64;
 
 /// What is known about a held lock, as [`LockManager::inspect`] returns it.
@@ -57,7 +61,7 @@ impl LockManager {
     /// Cancel safe.
     pub async fn holder(&self, key: impl Into<Key>) -> Result<Option<Holder>, LockError> {
         let key = self.usable(key)?;
-        let holder = once_more(|| self.store().holder(&key)).await;
+        let holder = repeat_once(|| self.store().holder(&key)).await;
         holder.map_err(|source| self.unavailable(Some(key), Step::Inspect, source))
     }
 
@@ -88,9 +92,10 @@ impl LockManager {
         let Some(holder) = self.holder(&key).await? else {
             return Ok(None);
         };
-        let waiters = once_more(|| self.store().waiters(&key)).await.map_err(failed)?;
+        let waiters = repeat_once(|| self.store().waiters(&key)).await.map_err(failed)?;
         let address = self.store().address(&key, &holder.token).await;
         let members = match self.members(&key).await {
+            // A user who may see the lock need not have access to its members. The rest is still worth showing.
             Err(StoreError::Refused(_)) => None,
             members => Some(members.map_err(failed)?),
         };
@@ -111,7 +116,7 @@ impl LockManager {
         if !self.store().has_groups() {
             return Ok(Vec::new());
         }
-        once_more(|| self.store().members(key)).await
+        repeat_once(|| self.store().members(key)).await
     }
 
     /// Returns for how much longer [`once`](crate::LockRequest::once) remembers that the work of a lock is done;
@@ -129,7 +134,7 @@ impl LockManager {
         if !self.store().has_records() {
             return Ok(None);
         }
-        let record = once_more(|| self.store().record(&key)).await;
+        let record = repeat_once(|| self.store().record(&key)).await;
         record.map_err(|source| self.unavailable(Some(key), Step::Record, source))
     }
 
@@ -147,7 +152,7 @@ impl LockManager {
         if self.record(&key).await?.is_none() {
             return Ok(false);
         }
-        let deleted = once_more(|| self.store().set_record(&key, Duration::ZERO)).await;
+        let deleted = repeat_once(|| self.store().set_record(&key, Duration::ZERO)).await;
         deleted.map(|()| true).map_err(|source| self.unavailable(Some(key), Step::Record, source))
     }
 
@@ -181,7 +186,7 @@ impl LockManager {
         let own = self.prefixed("".into());
         let prefix = format!("{own}{prefix}");
         let found = match runtime_with_timers() {
-            Ok(_) => once_more(|| self.store().keys(&prefix)).await,
+            Ok(_) => repeat_once(|| self.store().keys(&prefix)).await,
             Err(why) => Err(StoreError::Refused(why.into())),
         };
         let mut keys =
@@ -190,11 +195,13 @@ impl LockManager {
         loop {
             for key in keys.by_ref().take(AT_ONCE - look_ups.len()) {
                 let manager = self.clone();
-                look_ups
-                    .spawn(async move { (once_more(|| manager.store().holder(&key)).await, key) });
+                look_ups.spawn(
+                    async move { (repeat_once(|| manager.store().holder(&key)).await, key) },
+                );
             }
             match look_ups.join_next().await {
                 None => return Ok(held.into_iter().collect()),
+                // Released since the keys were listed.
                 Some(Ok((Ok(None), _))) => {}
                 Some(Err(interrupted)) => {
                     let source = StoreError::Unknown(interrupted.into());
@@ -234,7 +241,8 @@ impl LockManager {
             return Err(LockError::invalid_key(key, reason));
         };
         let released = self.revoke(&key, token).await;
-        // After a reply of any kind, the lock may still be kept.
+        // In PostgreSQL, an open transaction keeps a lock beyond any release. The operator needs to see that, rather
+        // than a success or a general error.
         if !released.as_ref().is_err_and(StoreError::may_have_run)
             && let Ok(Some(Holder { token: holder, kept_by: kept_by @ Some(_), .. })) =
                 self.store().holder(&key).await
@@ -243,21 +251,22 @@ impl LockManager {
             let (waited, holder) = (Duration::ZERO, Some(holder));
             return Err(LockError::Busy { key, waited, holder, retry_after: None, kept_by });
         }
-        let released = released.and_then(|was_held| was_held.ok_or_else(once_more::unconfirmed));
+        let released = released.and_then(|was_held| was_held.ok_or_else(reconnect::unconfirmed));
         released.map_err(|source| self.unavailable(Some(key), Step::Release, source))
     }
 
-    /// Revokes a holder, a group, or else a member of one. The result is that of [`once_more::release`].
+    /// Revokes a holder, a group, or else a member of one. The result is that of [`reconnect::release`].
     async fn revoke(&self, key: &Key, token: Token) -> Result<Option<bool>, StoreError> {
         let release = Release::new(key.clone(), token, Standing::Revoked);
-        let released = once_more::release(self.store(), &release).await?;
+        let released = reconnect::release(self.store(), &release).await?;
         if released == Some(true) {
             return Ok(released);
         }
+        // The token may be that of one member of a group. Its release has to name the limit of its claim.
         let members = self.members(key).await?;
         match members.iter().find(|member| member.token.as_bytes() == token.as_bytes()) {
             Some(member) => {
-                once_more::release(self.store(), &Release { limit: member.limit, ..release }).await
+                reconnect::release(self.store(), &Release { limit: member.limit, ..release }).await
             }
             None => Ok(released),
         }
@@ -274,6 +283,7 @@ impl LockManager {
     fn usable(&self, key: impl Into<Key>) -> Result<Key, LockError> {
         self.prepare()?;
         let key = self.prefixed(key.into());
+        // Laxer than the check of a request: a key that is too long to take can still be looked at.
         match key.value_error().or_else(|| self.store().key_error(&key)) {
             Some(reason) => Err(LockError::invalid_key(key, reason)),
             None => Ok(key),

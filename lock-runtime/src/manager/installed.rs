@@ -1,4 +1,5 @@
-//! The manager of locked functions that do not name one.
+//! How a locked function finds its manager if it does not name one: that of the current scope, or else the one that is
+//! installed for the whole process.
 
 use std::sync::Mutex;
 
@@ -47,7 +48,6 @@ impl LockManager {
     }
 
     /// Carries the current scope, if there is one, over to `work`.
-    #[cfg(any(feature = "tower", feature = "actix-web"))]
     pub(crate) fn in_current_scope<F: Future>(work: F) -> impl Future<Output = F::Output> {
         use futures_util::future::Either;
 

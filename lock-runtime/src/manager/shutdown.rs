@@ -1,11 +1,21 @@
-//! [`LockManager::shutdown`]: the end of a manager, after that of its requests and holders.
+//! [`LockManager::shutdown`], and the [`Activity`] that it waits for.
+//!
+//! A process that just exits leaves its locks taken until they expire. A shutdown avoids that in four steps, each with
+//! a time limit, because one call that hangs must not keep the process alive:
+//!
+//! 1. Handlers inside `RunToEnd` finish. They may still take locks.
+//! 2. The manager closes: new requests are refused, and waiting ones fail.
+//! 3. Holders finish, or are stopped.
+//! 4. The background releases are sent.
 
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::activity::Activity;
+use crate::error::LockError;
 use crate::lease::release::ReleaseJob;
 use crate::manager::LockManager;
 
@@ -37,6 +47,8 @@ impl LockManager {
         let activity = self.activity();
         activity.handlers.close();
         let has_handlers = !activity.handlers.is_empty();
+        // Closed here rather than on the watchdog's thread, so that no request gets through after the first poll of
+        // this future.
         if !has_handlers {
             activity.close();
         }
@@ -46,7 +58,8 @@ impl LockManager {
             activity.close();
             return;
         }
-        // On the thread of the watchdog, because there may be no timers here.
+        // The rest runs on the watchdog's thread. This may be called on a runtime without timers, and the releases have
+        // to go on if this future is dropped.
         let (manager, (done, finished)) = (self.clone(), oneshot::channel::<()>());
         self.watchdog().spawn(Box::pin(async move {
             manager.release_all().await;
@@ -62,12 +75,15 @@ impl LockManager {
             tracing::warn!(left = handlers.len(), "shutting down while handlers are still running");
         }
         self.activity().close();
-        // Requests fail at once, but those that are not polled cannot.
+        // Waiting requests fail at their next poll, and queue their clean-up. One that is never polled cannot, hence
+        // the limit.
         let _ = timeout(FOR_STOPPING, requests.wait()).await;
         if timeout(FOR_HOLDERS, guards.wait()).await.is_err() {
             let stopped = watchdog.stop_holders();
             if timeout(FOR_STOPPING, guards.wait()).await.is_err() {
-                // Those whose guards are gone are released twice, which does no harm.
+                // Some holders are not being polled, so their guards will not be dropped. Release their locks for them.
+                // A lock whose guard is gone by now is released twice, which is harmless because a release compares the
+                // token.
                 for lease in stopped {
                     watchdog.release(ReleaseJob::of(&lease));
                 }
@@ -82,4 +98,65 @@ impl LockManager {
             tracing::error!(left, %store, "shut down with work that is done but not recorded, and may run again");
         }
     }
+}
+
+/// Counts the handlers, requests and guards of a manager, so that a shutdown can wait until they are gone.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    /// The handlers inside `RunToEnd`.
+    handlers: TaskTracker,
+    requests: TaskTracker,
+    guards: TaskTracker,
+    /// Notified when the manager is shut down.
+    closed: Notify,
+}
+
+impl Activity {
+    /// Adds a handler, until its future is dropped.
+    pub(crate) fn add_handler<F: Future>(
+        &self,
+        handler: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        self.handlers.track_future(handler)
+    }
+
+    /// Fails once a shutdown has begun.
+    pub(crate) fn check_serving(&self) -> Result<(), LockError> {
+        if self.handlers.is_closed() { Err(shut_down()) } else { Ok(()) }
+    }
+
+    /// Adds a request, until the token is dropped.
+    pub(crate) fn add_request(&self) -> TaskTrackerToken {
+        self.requests.token()
+    }
+
+    /// Adds a guard, until the token is dropped.
+    pub(crate) fn add_guard(&self) -> TaskTrackerToken {
+        self.guards.token()
+    }
+
+    /// Refuses new requests, and ends those that wait.
+    fn close(&self) {
+        self.guards.close();
+        self.requests.close();
+        self.closed.notify_waiters();
+    }
+
+    /// Fails once the manager was shut down.
+    pub(super) fn check_open(&self) -> Result<(), LockError> {
+        if self.requests.is_closed() { Err(shut_down()) } else { Ok(()) }
+    }
+
+    /// Waits until the manager is shut down, and returns the error for its requests.
+    pub(crate) async fn closed(&self) -> LockError {
+        let closed = self.closed.notified();
+        if !self.requests.is_closed() {
+            closed.await;
+        }
+        shut_down()
+    }
+}
+
+fn shut_down() -> LockError {
+    LockError::not_configured("the manager was shut down")
 }

@@ -1,4 +1,13 @@
-//! [`Turns`]: the order of the requests of one process, for stores that have no queue, or only a short one.
+//! [`Turns`]: a queue inside the process, in front of the store's own.
+//!
+//! If 10,000 tasks want one key, only one of them can get it, but all of them would load the store. With Redlock, which
+//! has no queue, they would split its votes. In PostgreSQL, etcd and ZooKeeper, a long queue makes each hand-over
+//! slower. So only a few requests for a key go to the store at a time: they *have their turn*. The others wait here, in
+//! order of arrival, at a fair semaphore. [`Store::max_waiters`](crate::store::Store::max_waiters) says how many.
+//!
+//! A turn belongs to a future, and an application may keep a future without ever polling it again. Its position in
+//! the store expires, but its turn would block the key for the whole process. So requests record that they are polled,
+//! and when none of those with a turn has been for two seconds, the waiting ones add more turns.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -13,41 +22,41 @@ use crate::key::Key;
 use crate::sync::lock;
 
 /// How long the requests whose turn it is may go without a poll before more are let in.
-const MAX_PARKED: Duration = Duration::from_secs(2);
+const MAX_UNPOLLED: Duration = Duration::from_secs(2);
 
-/// One fair queue for each lock that requests wait for. Without it, all requests of a process would compete
-/// with each other for a lock that only one of them can get.
+/// One fair queue for each key that requests of this manager wait for.
 #[derive(Debug)]
 pub(crate) struct Turns {
-    queues: Mutex<HashMap<Key, Queue>>,
+    queues: Mutex<HashMap<Key, KeyQueue>>,
     /// How many requests for one lock have their turn at a time, unless some are not polled.
     width: usize,
 }
 
 #[derive(Debug)]
-struct Queue {
-    gate: Arc<Semaphore>,
+struct KeyQueue {
+    semaphore: Arc<Semaphore>,
     /// How many requests may have their turn at a time.
     width: usize,
     /// When a request was last polled in its turn.
     polled: Instant,
     /// How many requests wait for their turn, or have it.
-    places: usize,
+    requests: usize,
 }
 
-impl Queue {
-    fn new(width: usize, places: usize) -> Self {
-        Self { gate: Arc::new(Semaphore::new(width)), width, polled: now(), places }
+impl KeyQueue {
+    fn new(width: usize, requests: usize) -> Self {
+        Self { semaphore: Arc::new(Semaphore::new(width)), width, polled: now(), requests }
     }
 
-    /// Lets twice as many requests in if those whose turn it is are not polled. Returns when to check again.
-    fn pass_parked(&mut self) -> Instant {
-        if now() >= self.polled + MAX_PARKED {
-            let more = self.width.min(self.places);
-            self.gate.add_permits(more);
+    /// Doubles the number of turns if no request with a turn is being polled, and returns when to check again. The next
+    /// requests may be unpolled too, and doubling gets past a thousand of them in ten steps.
+    fn widen_if_unpolled(&mut self) -> Instant {
+        if now() >= self.polled + MAX_UNPOLLED {
+            let more = self.width.min(self.requests);
+            self.semaphore.add_permits(more);
             (self.width, self.polled) = (self.width + more, now());
         }
-        self.polled + MAX_PARKED
+        self.polled + MAX_UNPOLLED
     }
 }
 
@@ -55,12 +64,13 @@ impl Queue {
 #[derive(Debug)]
 pub(crate) struct Turn<'a> {
     _permit: OwnedSemaphorePermit,
-    place: Place<'a>,
+    registration: Registration<'a>,
 }
 
-/// A request that waits for its turn, or has it.
+/// Keeps the queue of a key alive while a request waits for its turn, or has it. The last one removes the queue, or the
+/// map would grow with every key that was ever contended.
 #[derive(Debug)]
-struct Place<'a> {
+struct Registration<'a> {
     turns: &'a Turns,
     key: &'a Key,
 }
@@ -70,8 +80,9 @@ impl Turns {
         Self { queues: Mutex::default(), width: width.max(1) }
     }
 
-    /// Whether a request needs a turn while this many are under way, itself included. Below the width, no request
-    /// waits for a turn, so none can be overtaken.
+    /// Whether a request needs a turn while the manager has this many requests under way, for all keys together. With
+    /// fewer than there are turns, no request can be waiting for one. A new request then overtakes none, and saves the
+    /// map and its mutex.
     pub(crate) fn are_needed(&self, requests: u64) -> bool {
         requests >= self.width as u64
     }
@@ -88,16 +99,16 @@ impl Turns {
     ) -> Option<Turn<'a>> {
         let mut permit = pin!({
             let mut queues = lock(&self.queues);
-            let queue = queues.entry(key.clone()).or_insert_with(|| Queue::new(self.width, 0));
-            queue.places += 1;
-            Arc::clone(&queue.gate).acquire_owned()
+            let queue = queues.entry(key.clone()).or_insert_with(|| KeyQueue::new(self.width, 0));
+            queue.requests += 1;
+            Arc::clone(&queue.semaphore).acquire_owned()
         });
-        let place = Place { turns: self, key };
+        let registration = Registration { turns: self, key };
         while limit.is_none_or(|limit| now() < limit) {
-            let check = place.change(Queue::pass_parked)?;
+            let check = registration.change(KeyQueue::widen_if_unpolled)?;
             let until = limit.map_or(check, |limit| limit.min(check));
             if let Ok(permit) = timeout_at(until.into(), permit.as_mut()).await {
-                return Some(Turn { _permit: permit.ok()?, place });
+                return Some(Turn { _permit: permit.ok()?, registration });
             }
         }
         None
@@ -109,34 +120,36 @@ impl Turn<'_> {
     pub(crate) async fn run<F: Future>(&self, request: F) -> F::Output {
         let mut request = pin!(request);
         loop {
-            self.place.change(|queue| queue.polled = now());
-            if let Ok(output) = timeout(MAX_PARKED / 4, request.as_mut()).await {
+            self.registration.change(|queue| queue.polled = now());
+            // The timeout wakes the task. Without it, a request that waits quietly for the store would look like one
+            // that is never polled.
+            if let Ok(output) = timeout(MAX_UNPOLLED / 4, request.as_mut()).await {
                 return output;
             }
         }
     }
 
-    /// Ends the wait of all requests that are waiting for their turn now.
+    /// Ends the wait of all requests that are waiting for their turn now. Later requests get a new semaphore.
     pub(crate) fn dismiss_others(self) {
-        self.place.change(|queue| {
-            queue.gate.close();
-            *queue = Queue::new(self.place.turns.width, queue.places);
+        self.registration.change(|queue| {
+            queue.semaphore.close();
+            *queue = KeyQueue::new(self.registration.turns.width, queue.requests);
         });
     }
 }
 
-impl Place<'_> {
-    fn change<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> Option<T> {
+impl Registration<'_> {
+    fn change<T>(&self, change: impl FnOnce(&mut KeyQueue) -> T) -> Option<T> {
         lock(&self.turns.queues).get_mut(self.key).map(change)
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut queues = lock(&self.turns.queues);
         if let Some(queue) = queues.get_mut(self.key) {
-            queue.places -= 1;
-            if queue.places == 0 {
+            queue.requests -= 1;
+            if queue.requests == 0 {
                 queues.remove(self.key);
             }
         }
@@ -164,7 +177,7 @@ mod tests {
     async fn passes_a_turn_only_if_it_is_not_polled() {
         let (turns, key) = (Turns::new(1), Key::from("k"));
         let first = turns.wait(&key, None).await.unwrap();
-        let limit = || Some(now() + MAX_PARKED * 10);
+        let limit = || Some(now() + MAX_UNPOLLED * 10);
         assert!(first.run(turns.wait(&key, limit())).await.is_none());
         assert!(turns.wait(&key, limit()).await.is_some());
     }

@@ -1,8 +1,18 @@
-//! [`Attempts`]: the attempts of one request, and the clean-up after an unknown outcome.
+//! [`Attempts`]: asks the store for one key until it is granted, busy, or cannot be had.
 //!
-//! - Each attempt is one [`Claim`] under a new token. The store does the waiting.
-//! - An attempt that is dropped, or whose outcome is unknown, is released in the background.
-//! - A broken connection gets one more attempt. A request that may wait also outlasts a short outage.
+//! An *attempt* is one call of [`Store::acquire`](crate::store::Store::acquire), with a [`Claim`] under a new token.
+//! The store does the waiting, so most calls make exactly one attempt. Further ones follow when the store says
+//! [`Acquired::Again`], as Redlock does after a lost round, or when an attempt fails and the [`retry`] policy allows it.
+//!
+//! **An attempt without a known outcome is released.** If its reply is lost or its future is dropped, the store may
+//! have granted the lock all the same, and no body would ever use it. [`OpenAttempt`] hands such a token to the
+//! watchdog, which releases it in the background; this file calls that the *clean-up*.
+//!
+//! **Each attempt has a new token.** The clean-up of an earlier attempt may arrive late. Under the same token, it would
+//! release the lock that a later attempt has just been granted, while the body runs.
+//!
+//! From top to bottom: `run` and `compete_in_turn` decide whether the call first queues inside this process, `compete`
+//! is the normal path, `recover` and its helpers follow a failure, and `attempt` talks to the store.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,15 +25,16 @@ use crate::clock::{now, runtime_with_timers};
 use crate::error::{LockError, Step};
 use crate::guard::LockGuard;
 use crate::key::Key;
+use crate::lease::granted::{Grant, GrantedLease};
 use crate::lease::release::ReleaseJob;
-use crate::lease::shared::{Grant, SharedLease};
 use crate::lease::spec::Spec;
 use crate::manager::LockManager;
 use crate::store::retry::{self, MAX_OUTAGE, Retry, Situation};
 use crate::store::{Acquired, Claim, StoreError};
 use crate::token::Token;
 
-/// How long a request may take beyond its wait, in timeouts.
+/// How long retries may go on beyond the end of the wait, in multiples of the manager's timeout. An attempt that begins
+/// just before the end still needs time to connect and to get its reply.
 const MAX_OVERRUN: u32 = 3;
 
 /// The outcome of one attempt that has not failed for good.
@@ -37,11 +48,12 @@ enum Attempted {
 /// Why an attempt failed.
 struct Failure {
     error: StoreError,
-    /// When the outage began, if the store has replied since the request began to wait.
+    /// When the current outage began; `None` if the store has never replied to this attempt. Without it, the first
+    /// hiccup after a wait of an hour would count as an outage of an hour.
     failing_since: Option<Instant>,
-    /// Whether the grant arrived too late.
-    late: bool,
-    /// Closed after the first try to release what the attempt may have taken.
+    /// Whether the lock was granted, but the reply arrived after the lease had run out.
+    is_late: bool,
+    /// Closed when the watchdog has tried once to release what the attempt may have taken.
     clean_up: Option<oneshot::Receiver<()>>,
 }
 
@@ -67,10 +79,11 @@ pub(crate) struct Attempts<'a> {
 }
 
 impl Attempts<'_> {
-    /// Makes attempts until the store has granted the lock or refused it for good. The retries take
-    /// no longer than [`MAX_OVERRUN`] beyond the wait. An outage at the first attempt counts from `since`.
+    /// Makes attempts until the store has granted the lock, or the call has to fail. If the first attempt fails without
+    /// any reply, the outage counts from `since`.
     pub(crate) async fn run(&self, since: Instant) -> Result<LockGuard, LockError> {
         self.manager.start().map_err(|error| self.failed(error))?;
+        // A call without a wait never queues in the process: it has to ask the store now, and is gone a moment later.
         if !self.manager.turns().are_needed(self.manager.meter().waiting()) || !self.can_wait() {
             self.compete(since).await
         } else {
@@ -78,23 +91,28 @@ impl Attempts<'_> {
         }
     }
 
-    /// Competes when it is the turn of this request among those of the process.
+    /// Waits in the manager's own queue for this key, and then competes in the store.
     async fn compete_in_turn(&self) -> Result<LockGuard, LockError> {
         let max_outage = self.max_outage();
         let turn = loop {
             match self.manager.turns().wait(self.key, self.wait_until).await {
                 Some(turn) => break turn,
+                // The wait is over. One try without waiting remains, because only the store can say who holds the lock,
+                // and whether it has just become free.
                 None if !self.has_time() => return self.compete(now()).await,
+                // Dismissed because of an outage (see below). This call is too young to have seen all of it, so it
+                // queues again.
                 None if now() - self.started < max_outage => {}
                 None => {
                     let what = format!("requests for this lock have failed for {max_outage:?}");
-                    return Err(self.failed(StoreError::NotExecuted(what.into())));
+                    return Err(self.failed(StoreError::not_executed(what)));
                 }
             }
         };
         let since = now();
         let result = turn.run(self.compete(since)).await;
-        // It has ended because of a long outage, which each of the others would wait out in its turn.
+        // The store was down for the whole outage limit. Fail the requests queued behind this one too, or they would
+        // sit out the same outage one after another.
         let is_outage = now() - since >= max_outage && retry::has_time(self.wait_left());
         if is_outage && result.as_ref().is_err_and(LockError::is_unavailable) {
             turn.dismiss_others();
@@ -105,16 +123,17 @@ impl Attempts<'_> {
     async fn compete(&self, since: Instant) -> Result<LockGuard, LockError> {
         match self.attempt_until_failure().await? {
             Ok(guard) => Ok(guard),
-            // Boxed, because few requests fail, and this would be part of the future of each.
+            // Boxed, because few requests fail, and the recovery would otherwise enlarge the future of every request.
             Err(failure) => Box::pin(self.recover(failure, since)).await,
         }
     }
 
+    /// Follows the retry policy after the first failure.
     async fn recover(&self, mut failure: Failure, since: Instant) -> Result<LockGuard, LockError> {
         let since = failure.failing_since.unwrap_or(since);
         let first = Situation { is_first_failure: true, ..self.situation(since) };
         if retry::decide(&failure.error, first) == Retry::AtOnce {
-            failure = match self.reconnect(failure).await? {
+            failure = match self.retry_at_once(failure).await? {
                 Ok(guard) => return Ok(guard),
                 Err(failure) => failure,
             };
@@ -124,44 +143,47 @@ impl Attempts<'_> {
         }
         let overrun = self.manager.timeout() * MAX_OVERRUN;
         let Some(limit) = self.wait_until.and_then(|until| until.checked_add(overrun)) else {
-            return self.retry(failure, since).await;
+            return self.retry_while_waiting(failure, since).await;
         };
-        let granted = timeout_at(limit.into(), self.retry(failure, since)).await;
+        let granted = timeout_at(limit.into(), self.retry_while_waiting(failure, since)).await;
         granted.unwrap_or_else(|_| Err(self.failed(StoreError::no_reply())))
     }
 
-    /// Tries once more, even without time to wait. The connection may have been dead for a long time, and only a
-    /// new one shows whether the server is dead as well.
-    async fn reconnect(&self, mut first: Failure) -> Result<Result<LockGuard, Failure>, LockError> {
-        // The clean-up may meet dead connections too, and matters only if the first attempt took the lock.
+    /// Makes one more attempt after a broken connection.
+    async fn retry_at_once(
+        &self,
+        mut first: Failure,
+    ) -> Result<Result<LockGuard, Failure>, LockError> {
+        // If the first attempt took the lock, the second would find it busy, so the clean-up should go first. But it
+        // may meet dead connections as well, and usually has nothing to release. So it gets only a short head start.
         if runtime_with_timers().is_ok() {
             let _ = timeout(self.manager.timeout() / 4, first.cleaned_up()).await;
         }
         loop {
             self.manager.check_open()?;
             match self.attempt_until_failure().await {
+                // The holder may be our own first attempt. `Busy` is believed only once that has been cleaned up.
                 Err(LockError::Busy { .. }) if first.clean_up.is_some() => first.cleaned_up().await,
                 outcome => return outcome,
             }
         }
     }
 
-    /// Repeats a failed attempt while there is time to wait, and the outage is short enough.
-    async fn retry(
+    /// Repeats a failed attempt for as long as the retry policy allows it.
+    async fn retry_while_waiting(
         &self,
         mut failure: Failure,
         mut failing_since: Instant,
     ) -> Result<LockGuard, LockError> {
-        let mut late_in_a_row = 0;
+        let mut late_grants = 0;
         loop {
             if self.has_time() {
                 failure.cleaned_up().await;
             }
-            // A reply to a request that waits ends the previous outage.
+            // If the store has replied to the last attempt, the earlier outage was over, and a new one has begun.
             failing_since = failure.failing_since.unwrap_or(failing_since);
-            late_in_a_row = if failure.late { late_in_a_row + 1 } else { 0 };
-            let situation =
-                Situation { late_grants: late_in_a_row, ..self.situation(failing_since) };
+            late_grants = if failure.is_late { late_grants + 1 } else { 0 };
+            let situation = Situation { late_grants, ..self.situation(failing_since) };
             if retry::decide(&failure.error, situation) == Retry::Never {
                 return Err(self.failed(failure.error));
             }
@@ -182,6 +204,7 @@ impl Attempts<'_> {
             match self.attempt(earlier).await? {
                 Attempted::Granted(guard) => return Ok(Ok(guard)),
                 Attempted::Again => {
+                    // `Again` is a reply, so an outage can only have begun after it.
                     (earlier, failing_since) = (earlier.saturating_add(1), Some(now()));
                 }
                 Attempted::Failed(failure) => {
@@ -196,22 +219,27 @@ impl Attempts<'_> {
     /// Makes one attempt, after `earlier` ones that ended with [`Attempted::Again`].
     async fn attempt(&self, earlier: u32) -> Result<Attempted, LockError> {
         let Self { manager, key, spec, started, wait_until } = *self;
-        // Each attempt has its own token, because an abandoned request may still arrive.
         let token =
             Token::random_in(manager.watchdog().process()).map_err(|error| self.failed(error))?;
         let mut claim =
             Claim::new(key.clone(), token, spec.terms.ttl, wait_until, self.max_outage());
         (claim.attempt, claim.fenced, claim.limit) = (earlier, spec.fenced, spec.limit);
         let clock = manager.watchdog().clock();
+        // The store reports `sent` on the clock of timers, and the lease counts on a clock that goes on during a
+        // suspension of the machine. Reading both *before* the request keeps the conversion on the safe side.
         let begun = Moment::now(clock);
-        let attempt = Attempt { request: self, claim: &claim, open: true };
-        let (error, late) = match manager.store().acquire(&claim).await {
+        let attempt = OpenAttempt { request: self, claim: &claim, is_open: true };
+        let (error, is_late) = match manager.store().acquire(&claim).await {
             Ok(Acquired::Granted { sent, fence, contended }) => {
+                // Some stores always have a fence. Hiding it makes a forgotten `.fenced()` show on every store alike.
                 let fence = fence.filter(|_| spec.fenced);
                 let grant = Grant { token, fence, contended, sent: begun.convert(sent), clock };
                 let meter = Arc::clone(manager.meter());
-                let lease = Arc::new(SharedLease::new(key.clone(), spec, grant, started, meter));
+                let lease = Arc::new(GrantedLease::new(key.clone(), spec, grant, started, meter));
+                // The lease counts from before the request was sent. After a very slow reply it may be over already,
+                // and another client may hold the lock.
                 if !lease.is_overdue() {
+                    // The guard takes over before the attempt is settled, so that one of them always releases the lock.
                     let guard = LockGuard::new(manager.clone(), lease);
                     attempt.settle();
                     if claim.has_waited() {
@@ -222,13 +250,14 @@ impl Attempts<'_> {
                 }
                 let ttl = spec.terms.ttl;
                 let error = format!("the reply came after the lease of {ttl:?} had run out");
-                (StoreError::Unknown(error.into()), true)
+                (StoreError::unknown(error), true)
             }
             Ok(Acquired::Busy { holder, expires_in: retry_after }) => {
                 attempt.settle();
                 let waits = wait_until.is_none_or(|until| until > started);
                 let waited = if waits { now() - started } else { Duration::ZERO };
                 let (key, kept_by) = (key.clone(), claim.keeper.get().cloned());
+                // A lock that a transaction keeps beyond its lease has no known end.
                 let retry_after = retry_after.filter(|_| kept_by.is_none());
                 return Err(LockError::Busy { key, waited, holder, retry_after, kept_by });
             }
@@ -247,17 +276,18 @@ impl Attempts<'_> {
             return Err(LockError::invalid_key(key.clone(), reason.clone()));
         }
         let failing_since = claim.has_waited().then(|| claim.note_failure());
-        // After a reply, the claim has a place in the queue, and must not be handed the lock there.
+        // A claim that has waited has a position in the queue, even if its last request was never executed. Left there,
+        // it would be handed the lock.
         let clean_up = if error.may_have_run() || claim.has_waited() {
             Some(attempt.abandon())
         } else {
             attempt.settle();
             None
         };
-        Ok(Attempted::Failed(Failure { error, failing_since, late, clean_up }))
+        Ok(Attempted::Failed(Failure { error, failing_since, is_late, clean_up }))
     }
 
-    /// Whether the wait has not ended, and there are timers for it.
+    /// Whether the wait has not ended, and the runtime has timers. Without them, Tokio would panic at the first sleep.
     pub(super) fn can_wait(&self) -> bool {
         self.has_time() && runtime_with_timers().is_ok()
     }
@@ -290,29 +320,31 @@ impl Attempts<'_> {
     }
 }
 
-/// An attempt that may have taken the lock. Dropped before it is settled, it releases the lock.
-struct Attempt<'a> {
+/// An attempt that may have taken the lock. If it is dropped before it is settled, it starts the clean-up.
+struct OpenAttempt<'a> {
     request: &'a Attempts<'a>,
     claim: &'a Claim,
-    open: bool,
+    is_open: bool,
 }
 
-impl Attempt<'_> {
+impl OpenAttempt<'_> {
     /// Ends the attempt with a known outcome.
     fn settle(mut self) {
-        self.open = false;
+        self.is_open = false;
     }
 
     /// Ends the attempt with an unknown outcome: releases the lock in the background. The receiver
     /// is closed after the first try.
     fn abandon(mut self) -> oneshot::Receiver<()> {
-        self.open = false;
-        let (first, released) = oneshot::channel();
-        self.release(Some(first));
-        released
+        self.is_open = false;
+        let (first_try, tried) = oneshot::channel();
+        self.release(Some(first_try));
+        tried
     }
 
-    fn release(&self, first: Option<oneshot::Sender<()>>) {
+    fn release(&self, first_try: Option<oneshot::Sender<()>>) {
+        // No request has left the process. When a burst of calls times out in the send queue, a release for each of
+        // them would double the load on a store that is already behind.
         if self.claim.send_count.is_empty() {
             return;
         }
@@ -320,24 +352,25 @@ impl Attempt<'_> {
             *self.request;
         let waited = now() - started;
         let release = self.claim.abandon();
+        // After a ttl, a lock that the attempt has taken has expired, and further tries are pointless.
         let until = now() + terms.ttl;
-        // Before the events, because a subscriber may panic.
+        // Queued before the log event, because a subscriber of events may panic.
         manager.watchdog().release(ReleaseJob {
             release,
             record: None,
             template,
             waited,
             until,
-            first,
+            first_try,
         });
         tracing::info!(key = %key.logged(), template, ?waited, "abandoned");
         manager.meter().abandoned(template);
     }
 }
 
-impl Drop for Attempt<'_> {
+impl Drop for OpenAttempt<'_> {
     fn drop(&mut self) {
-        if self.open {
+        if self.is_open {
             self.release(None);
         }
     }

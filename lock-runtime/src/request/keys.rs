@@ -1,8 +1,11 @@
-//! Several keys: one request and one token for each.
+//! Takes several keys for one call, each with its own attempts and its own token.
 //!
-//! All clients take their keys in the order of the bytes, and keep the earlier ones while they wait, so they never
-//! deadlock each other. If a key is lost before the last one is granted, all are released, and the request begins again.
-//! The single key of `once` is taken in the same way, because it may be lost while its record is read.
+//! All clients take their keys in the same order, that of the bytes, and keep the earlier keys while they wait for a
+//! later one. So a transfer from a to b and one from b to a both begin with a, and cannot deadlock each other.
+//!
+//! A key may be lost before the last one is granted. Taking it again while holding later keys would break the order,
+//! so all keys are released, and the request begins again. A request with `once` comes through here as well, because
+//! its single key may be lost in the same way while the record is read.
 
 use std::future::pending;
 
@@ -17,26 +20,30 @@ use crate::lease::spec::Spec;
 use crate::lease::terms::Terms;
 use crate::store::{StoreError, retry};
 
-/// The most keys of one request.
+/// The most keys of one request. Each is a lease to renew, and the list often comes from a client, as a cart does.
 pub(super) const MAX_KEYS: usize = 256;
 
 /// Takes `keys`, which are sorted, distinct and at least one.
 pub(super) async fn acquire(attempts: &Attempts<'_>, keys: &[Key]) -> Result<LockGuard, LockError> {
     let terms = attempts.spec.terms;
+    // The wait for later keys must not use up the time of the body. So each key is renewed without a limit for now, and
+    // `join` applies the real terms when the last one is granted.
     let spec = &Spec { terms: Terms { renew: true, max_hold: None, ..terms }, ..*attempts.spec };
     loop {
         let mut held = Vec::with_capacity(keys.len());
         let error = match take_in_order(Attempts { spec, ..*attempts }, keys, &mut held).await {
             Ok(()) => return Ok(held.remove(0).join(held, terms)),
+            // Releases would only wait for the same unreachable store. The dropped guards release in the background.
             Err(error) if error.is_unavailable() => return Err(error),
             Err(error) => error,
         };
+        // Awaited, so that a caller that tries again at once does not find its own keys busy.
         join_all(held.into_iter().map(LockGuard::release)).await;
         let LockError::Lost { key, cause } = &error else { return Err(error) };
         if !attempts.can_wait() {
-            // `Lost` would say that the body may have run.
+            // `Lost` would tell the caller that the body may have run, and it has not.
             let what = format!("the lock was lost before the work could begin: {cause}");
-            return Err(Attempts { key, ..*attempts }.failed(StoreError::NotExecuted(what.into())));
+            return Err(Attempts { key, ..*attempts }.failed(StoreError::not_executed(what)));
         }
         retry::delay().await;
     }
@@ -56,9 +63,11 @@ async fn take_in_order(
         };
         held.push(guard);
     }
+    // The `select!` prefers a grant to a loss, so the last grant may have hidden one.
     held.iter().try_for_each(LockGuard::check_held)
 }
 
+/// Waits until one of the keys is lost, and returns its error.
 async fn first_loss(held: &[LockGuard]) -> LockError {
     if held.is_empty() {
         return pending().await;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::error::LossCause;
-use crate::lease::shared::Grant;
+use crate::lease::granted::Grant;
 use crate::lease::spec::Spec;
 use crate::lease::terms::{Terms, validity};
 use crate::meter::Meter;
@@ -14,7 +14,7 @@ use crate::token::Token;
 const MS: Duration = Duration::from_millis(1);
 
 /// A watchdog with leases that were granted at the same instant.
-fn watched(count: usize, ttl: Duration) -> (Watchdog, Vec<Arc<SharedLease>>, Instant) {
+fn watched(count: usize, ttl: Duration) -> (Watchdog, Vec<Arc<GrantedLease>>, Instant) {
     let (watchdog, start) =
         (Watchdog::new(Arc::new(MemoryStore::default()), Clock::Machine), Clock::Machine.now());
     let terms = Terms { ttl, renew: true, max_hold: None, min_hold: Duration::ZERO };
@@ -25,7 +25,7 @@ fn watched(count: usize, ttl: Duration) -> (Watchdog, Vec<Arc<SharedLease>>, Ins
             let clock = Clock::Machine;
             let grant = Grant { token, fence: None, contended: false, sent: start, clock };
             let meter = Arc::new(Meter::new("memory://"));
-            let lease = SharedLease::new("k".into(), &spec, grant, Instant::now(), meter);
+            let lease = GrantedLease::new("k".into(), &spec, grant, Instant::now(), meter);
             Arc::new(lease)
         })
         .collect();
@@ -36,12 +36,12 @@ fn watched(count: usize, ttl: Duration) -> (Watchdog, Vec<Arc<SharedLease>>, Ins
 }
 
 /// Renews the leases that are due, and returns how many there were.
-fn renew(shared: &Shared, now: Instant) -> usize {
-    let due = shared.due(now).renewals;
+fn renew(worker: &Worker, now: Instant) -> usize {
+    let due = worker.due(now).renewals;
     for lease in &due {
         let action = lease.finish_renewal(Event::Renewed { sent: now }, now + MS);
         assert_eq!(action, Action::Nothing);
-        shared.reschedule(lease);
+        worker.reschedule(lease);
     }
     due.len()
 }
@@ -66,17 +66,17 @@ fn f103_leases_taken_together_are_renewed_apart() {
 /// How many requests renew the leases of a minute, if each is sent as soon as a lease is due.
 fn requests(part: u32) -> usize {
     let (watchdog, _leases, start) = watched(1_000, MS * 10_000);
-    let shared = &watchdog.0;
+    let worker = &watchdog.0;
     let mut requests = 0;
     for ms in 0..60_000 {
-        let (now, mut due) = (start + MS * ms, shared.due(start + MS * ms).renewals);
+        let (now, mut due) = (start + MS * ms, worker.due(start + MS * ms).renewals);
         if !due.is_empty() {
-            shared.state().schedule.gather(now, part, &mut due);
+            worker.agenda().schedule.add_early_renewals(now, part, &mut due);
             requests += 1;
         }
         for lease in &due {
             lease.finish_renewal(Event::Renewed { sent: now }, now + MS);
-            shared.reschedule(lease);
+            worker.reschedule(lease);
         }
     }
     requests
@@ -100,28 +100,28 @@ fn keeps_its_plan_when_a_lease_ends_early() {
 #[test]
 fn f29_long_pause_causes_one_renewal_per_lease() {
     let (watchdog, _leases, start) = watched(100, MS * 90_000);
-    let shared = &watchdog.0;
+    let worker = &watchdog.0;
     let later = start + MS * 80_000; // long after the first renewals were due
-    assert_eq!(renew(shared, later), 100);
+    assert_eq!(renew(worker, later), 100);
     for ms in 0..1_000 {
-        assert_eq!(shared.due(later + MS * ms).renewals.len(), 0, "{ms} ms later");
+        assert_eq!(worker.due(later + MS * ms).renewals.len(), 0, "{ms} ms later");
     }
 }
 
 #[test]
 fn f08_lease_without_replies_ends_at_its_deadline() {
     let (watchdog, leases, start) = watched(1, MS * 1_000);
-    let (shared, lease) = (&watchdog.0, &leases[0]);
+    let (worker, lease) = (&watchdog.0, &leases[0]);
     let deadline = start + validity(MS * 1_000);
     let mut renewals = 0;
     let mut now = start;
     while let Some(tick) = lease.next_tick() {
         assert!(tick > now, "time stands still");
         now = tick;
-        renewals += shared.due(now).renewals.len();
+        renewals += worker.due(now).renewals.len();
     }
     assert!(renewals >= 3, "{renewals}");
     assert!(now <= deadline + MS * 10 && now + MS * 10 >= deadline, "{:?}", now - start);
     assert_eq!(lease.loss(), Some(LossCause::Expired));
-    assert_eq!(shared.state().schedule.next(), None);
+    assert_eq!(worker.agenda().schedule.next(), None);
 }

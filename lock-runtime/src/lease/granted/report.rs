@@ -7,13 +7,13 @@ use std::time::Duration;
 use tracing::Span;
 use tracing::span::Entered;
 
-use super::SharedLease;
+use super::GrantedLease;
 use crate::clock::now;
 use crate::error::LossCause;
 use crate::fence::Fence;
 use crate::store::StoreError;
 
-impl SharedLease {
+impl GrantedLease {
     fn held_for(&self) -> Duration {
         now() - self.granted
     }
@@ -53,6 +53,8 @@ impl SharedLease {
         let held = self.held_for();
         self.report(|| {
             self.meter.renewed(*template, Some(margin));
+            // A healthy renewal has about a third of the ttl left. This one was close to a loss, so the operator should
+            // know.
             if margin < self.terms.ttl / 10 {
                 tracing::warn!(key = %key.logged(), template, ?waited, ?held, ?margin, "renewed late");
             } else {
@@ -111,8 +113,8 @@ impl SharedLease {
     }
 }
 
-/// Runs code of the application, such as a subscriber of events. If it panics, other leases still have to be renewed, and
-/// other holders to be stopped.
+/// Runs code of the application, such as a subscriber of log events or a waker, and ignores its panic. This mostly runs
+/// on the watchdog's thread, where a panic would keep other leases from being renewed.
 fn contain_panic(work: impl FnOnce()) {
     let _ = panic::catch_unwind(AssertUnwindSafe(work));
 }

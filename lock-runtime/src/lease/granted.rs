@@ -1,4 +1,9 @@
-//! [`SharedLease`]: one granted lease, as its guard, its views and the watchdog share it.
+//! [`GrantedLease`]: the lease of one key, shared by its guard, its views and the watchdog.
+//!
+//! It wraps the pure [`LeaseState`] with a mutex, a clock and wake-ups. Any of the three may be the first to notice
+//! that the deadline has passed. The state machine returns [`Action::Stop`] exactly once, and the thread that gets it
+//! calls `stop_holder`, always after it has unlocked the state: waking a task and logging run the application's code,
+//! which may look at the lease again.
 
 mod report;
 
@@ -35,8 +40,9 @@ pub(crate) struct Grant {
 
 /// One lease that was granted.
 #[derive(Debug)]
-pub(crate) struct SharedLease {
-    /// Identifies the lease within the process.
+pub(crate) struct GrantedLease {
+    /// Identifies the lease within the process. It keeps two leases that are due at the same instant apart in the
+    /// schedule.
     pub(crate) id: usize,
     pub(crate) key: Key,
     /// The template of the key, such as `order:<id>`.
@@ -56,23 +62,25 @@ pub(crate) struct SharedLease {
     granted: Instant,
     clock: Clock,
     meter: Arc<Meter>,
-    /// Whether the lock counts as held.
+    /// Whether the metrics count the lock as held. Both a loss and a release end that, and only the first may subtract
+    /// it.
     is_counted: AtomicBool,
     /// The parent of all spans of the holder's work.
     span: OnceLock<Span>,
-    /// Whether other clients were seen waiting for the lock.
+    /// Whether other clients were seen waiting for the lock. The store can then skip its cheap release, which would not
+    /// hand the lock over.
     contended: AtomicBool,
     state: Mutex<LeaseState>,
     /// The tick under which the watchdog's schedule keeps the lease.
     pub(super) scheduled: Mutex<Option<Instant>>,
     /// Notified when the lease is lost or released.
     ended: Notify,
-    /// Notified when the reply to a renewal has arrived; separate, because it need not wake the
-    /// holder.
+    /// Notified when the reply to a renewal has arrived. It is separate from `ended`, so that a renewal does not wake
+    /// the body.
     renewed: Notify,
 }
 
-impl SharedLease {
+impl GrantedLease {
     /// The lease of a request that began at `started`.
     pub(crate) fn new(
         key: Key,
@@ -141,7 +149,7 @@ impl SharedLease {
         }
     }
 
-    /// Ends the lease on the holder's side.
+    /// Ends the lease because the holder is done. Fails if the lease was lost before that.
     pub(crate) fn end(&self) -> Result<(), LossCause> {
         let mut state = self.state();
         let action = state.step(Event::Release, self.clock.now());
@@ -175,6 +183,7 @@ impl SharedLease {
     /// Waits until the lease is lost or released.
     pub(crate) async fn ended(&self) -> LossCause {
         loop {
+            // Created before the check, or an end between the check and the wait would be missed.
             let ended = self.ended.notified();
             if let Some(cause) = self.end_cause() {
                 return cause;
@@ -242,12 +251,11 @@ impl SharedLease {
     }
 
     pub(crate) fn renewal(&self) -> Renewal {
-        let patience = self.state().patience();
         Renewal {
             key: self.key.clone(),
             token: self.token,
             ttl: self.terms.ttl,
-            patience,
+            patience: self.state().reply_timeout(),
             limit: self.limit,
         }
     }

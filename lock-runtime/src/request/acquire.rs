@@ -1,4 +1,4 @@
-//! [`Options`]: a request on its way from its checks to its guard.
+//! What happens when a request is awaited: its checks, its counts and logs, and the beginning of the hold.
 
 use std::slice;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::lease::{Lease, reentry};
 use crate::manager::LockManager;
 use crate::text::{SHOWN, printable};
 
-pub(super) struct Options {
+/// Everything that the builder has collected.
+pub(super) struct RequestOptions {
     /// The manager, or the first mistake that was made while the request was built.
     pub(super) manager: Result<LockManager, LockError>,
     /// The key; of several, the first.
@@ -27,11 +28,11 @@ pub(super) struct Options {
     /// How long to wait while the lock is busy; `None`: without a limit.
     pub(super) wait: Option<Duration>,
     pub(super) spec: Spec,
-    /// The view that the holder has before the grant.
+    /// The view of the lease that the body of a locked function already has, and that the grant has to fill in.
     pub(super) lease: Option<Lease>,
 }
 
-impl Options {
+impl RequestOptions {
     pub(super) async fn acquire(self: Box<Self>) -> Result<LockGuard, LockError> {
         let (key, spec) = (&self.key, &self.spec);
         let failed = |error, waited| {
@@ -42,14 +43,18 @@ impl Options {
             Ok(ref manager) => manager,
             Err(error) => return Err(failed(error, Duration::ZERO)),
         };
+        // Registered before the check. In the other order, a shutdown could begin in between, find no request to wait
+        // for, and return while this one takes a lock.
         let _in_use = manager.activity().add_request();
         self.check(manager).map_err(|error| failed(error, Duration::ZERO))?;
 
         let started = now();
+        // A wait that is too long for an `Instant`, such as `Duration::MAX`, means "for ever".
         let wait_until = self.wait.and_then(|limit| started.checked_add(limit));
         let attempts = Attempts { manager, key, spec, started, wait_until };
         let waiting = manager.meter().request(spec.template, started);
         let span = tracing::info_span!("lock.acquire", template = spec.template);
+        // A shutdown ends the wait at once. That drops the attempt, which releases its position in the queue.
         let result = tokio::select! {
             biased;
             result = self.take(&attempts).instrument(span) => result,
@@ -57,12 +62,14 @@ impl Options {
         };
         waiting.end(&result);
         let guard = result.map_err(|error| failed(error, now() - started))?;
-        manager.check_open()?; // it may have been shut down in the meantime
+        // A shutdown may have begun just as the grant arrived. No body starts then, and the guard is dropped.
+        manager.check_open()?;
         guard.begin(self.lease.as_ref());
         Ok(guard)
     }
 
-    /// The rare way is boxed, because it would be part of the future of each request.
+    /// Takes the keys. The path for several keys and `once` is boxed, or it would enlarge the future of every plain
+    /// lock.
     async fn take(&self, attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
         if self.keys.len() > 1 || self.spec.once.is_some() {
             Box::pin(keys::acquire(attempts, self.keys())).await
@@ -95,6 +102,7 @@ impl Options {
     }
 }
 
+/// Logs a failed request. `Busy` and `Done` are the lock doing its job, so they are no warnings.
 fn report_failure(error: &LockError, key: &Key, template: Option<&'static str>, waited: Duration) {
     let key = error.key().unwrap_or(key);
     match error {

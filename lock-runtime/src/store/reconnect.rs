@@ -1,0 +1,39 @@
+//! One more try after a broken connection, for every request except an acquire.
+//!
+//! A connection may have been dead for an hour without anybody noticing, for example because a firewall has forgotten
+//! it. Only a new connection shows whether the server is dead as well. Acquires follow the same rule in
+//! [`retry`](super::retry), but cannot simply be sent again, because each attempt needs a new token.
+
+use super::{BoxFuture, Owned, Release, Store, StoreError};
+
+/// Makes a request, and repeats it once if the connection broke. It must be safe to execute the request twice.
+pub(crate) async fn repeat_once<'a, T>(
+    request: impl Fn() -> BoxFuture<'a, Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    match request().await {
+        Err(StoreError::Disconnected(_)) => {}
+        result => return result,
+    }
+    request().await
+}
+
+/// Releases a lock, and returns whether the token held it until now.
+///
+/// Returns `None` if only the second try has a reply, and finds the token gone. The first try may have released the
+/// lock, or the lock may have been lost earlier, and either "yes" or "no" would be a guess.
+pub(crate) async fn release(
+    store: &dyn Store,
+    release: &Release,
+) -> Result<Option<bool>, StoreError> {
+    match store.release(release).await {
+        Err(StoreError::Disconnected(_)) => {}
+        result => return Ok(Some(result? != Owned::No)),
+    }
+    Ok((store.release(release).await? != Owned::No).then_some(true))
+}
+
+/// Returns the error for a [`release`] that returned `None`.
+pub(crate) fn unconfirmed() -> StoreError {
+    let what = "the connection broke; the token no longer holds the lock, and whether it did until now is unknown";
+    StoreError::unknown(what)
+}
