@@ -1,6 +1,6 @@
-//! Processes of the last release beside current ones, with no more permissions than that release documents.
+//! Processes of a release beside current ones, with no more permissions than that release documents.
 //!
-//! `.ci/compat` builds the release and runs these tests. Those of `cases` need only current processes.
+//! `.ci/compat` builds each release, and runs these tests with it. Those of `cases` need only current processes.
 
 mod cases;
 mod process;
@@ -10,14 +10,15 @@ mod shapes;
 use stores::backends::{self, Postgres};
 use stores::{Backend as _, Restrict as _};
 
-use process::Version::{Current, Released, Shapes};
+use process::Version::{Current, Released, ReleasedShapes, Shapes};
+use process::release_has_shapes;
 use promises::check_all;
-use shapes::{check_shapes, exclude_on_each_key};
+use shapes::{check_shapes, exclude_on_each_key, share_shapes};
 
 macro_rules! stores {
     ($($test:ident: $backend:ident,)*) => {$(
         #[tokio::test]
-        #[ignore = "needs the last release: run `.ci/compat`"]
+        #[ignore = "needs a release: run `.ci/compat`"]
         async fn $test() {
             let store = backends::$backend::start().await;
             let url = store.restrict().await;
@@ -40,26 +41,29 @@ stores! {
 }
 
 #[tokio::test]
-#[ignore = "needs the last release: run `.ci/compat`"]
+#[ignore = "needs a release: run `.ci/compat`"]
 async fn shares_a_database_that_it_may_not_migrate() {
     let (database, url) = released_database().await;
     let before = version(&database).await;
     check_all::<Postgres>(&url).await;
     let mut new = Shapes.connect(&url).await;
     exclude_on_each_key(&mut Released.connect(&url).await, &mut new).await;
-    for option in ["once", "shared", "permits=3"] {
-        new.send(&format!("wait job {option}")).await;
-        let reply = new.reply().await;
-        assert!(reply.starts_with("error") && reply.contains("schema"), "{reply}");
+    if release_has_shapes() {
+        share_shapes::<Postgres>(&mut ReleasedShapes.connect(&url).await, &mut new).await;
+    } else {
+        for option in ["once", "shared", "permits=3"] {
+            new.send(&format!("wait job {option}")).await;
+            let reply = new.reply().await;
+            assert!(reply.starts_with("error") && reply.contains("schema"), "{reply}");
+        }
     }
     assert_eq!(version(&database).await, before);
 }
 
 #[tokio::test]
-#[ignore = "needs the last release: run `.ci/compat`"]
+#[ignore = "needs a release: run `.ci/compat`"]
 async fn migrates_a_database_while_locks_are_held() {
     let (database, url) = released_database().await;
-    let before = version(&database).await;
     let mut holder = Released.connect(&url).await;
     let mut waiters = [Current.connect(&url).await, Released.connect(&url).await];
     holder.check("wait-fenced held", "granted").await;
@@ -71,7 +75,7 @@ async fn migrates_a_database_while_locks_are_held() {
 
     let mut owner = Current.connect(&database.url()).await;
     let migrated = version(&database).await;
-    assert!(migrated > before, "the schema still has version {migrated}");
+    assert_eq!(migrated, current_version().await);
 
     owner.check("try held", "busy").await;
     holder.check("outlast-ttl held", "held").await;
@@ -94,6 +98,13 @@ async fn released_database() -> (Postgres, String) {
     Released.connect(&database.url()).await;
     let url = database.add_user().await;
     (database, url)
+}
+
+/// Returns the version of the schema in a database that a current process has set up.
+async fn current_version() -> u32 {
+    let database = Postgres::start().await;
+    Current.connect(&database.url()).await;
+    version(&database).await
 }
 
 async fn version(database: &Postgres) -> u32 {

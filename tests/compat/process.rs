@@ -16,6 +16,13 @@ pub(crate) enum Version {
     Current,
     /// The current version, with the commands of `shapes_peer.rs`.
     Shapes,
+    /// The release, with the commands of `shapes_peer.rs`. Only if [`release_has_shapes`].
+    ReleasedShapes,
+}
+
+/// Whether the release under test has `keys`, `once`, `permits` and `shared`.
+pub(crate) fn release_has_shapes() -> bool {
+    env::var_os("RELEASED_SHAPES_PEER").is_some()
 }
 
 /// A connected process, killed on drop.
@@ -33,6 +40,7 @@ impl Version {
     pub(crate) async fn connect(self, url: &str) -> Peer {
         let mut command = Command::new(match self {
             Self::Released => env::var("RELEASED_PEER").expect("`.ci/compat` names the program"),
+            Self::ReleasedShapes => env::var("RELEASED_SHAPES_PEER").unwrap(),
             Self::Current => env!("CARGO_BIN_EXE_peer").to_owned(),
             Self::Shapes => env!("CARGO_BIN_EXE_shapes-peer").to_owned(),
         });

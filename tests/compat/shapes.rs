@@ -1,9 +1,9 @@
-//! A process of the last release against current ones that share a key, hold several, or use `once`.
+//! A process of a release against current ones that share a key, hold several, or use `once`.
 
 use stores::Backend;
 
-use crate::process::Peer;
-use crate::process::Version::{Released, Shapes};
+use crate::process::Version::{Released, ReleasedShapes, Shapes};
+use crate::process::{Peer, release_has_shapes};
 
 pub(crate) fn has_groups<B: Backend>() -> bool {
     B::SCHEME != "redlock"
@@ -24,6 +24,35 @@ pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
     if has_groups::<B>() {
         take_turns_with_a_group(&mut old, &mut new, "shared").await;
         take_turns_with_a_group(&mut old, &mut new, "permits=3").await;
+    }
+    if release_has_shapes() {
+        let [mut new, ..] = new;
+        share_shapes::<B>(&mut ReleasedShapes.connect(new_url).await, &mut new).await;
+    }
+}
+
+/// Both versions read each other's records, and join each other's groups.
+pub(crate) async fn share_shapes<B: Backend>(old: &mut Peer, new: &mut Peer) {
+    let (mut first, mut second) = (old, new);
+    for round in ["old-first", "new-first"] {
+        if has_records::<B>() {
+            first.check(&format!("try job-{round} once"), "granted").await;
+            second.check(&format!("try job-{round} once"), "busy").await;
+            first.check("succeed", "released").await;
+            second.check(&format!("try job-{round} once"), "done").await;
+        }
+        if has_groups::<B>() {
+            first.check(&format!("try {round} permits=2"), "granted").await;
+            second.check(&format!("try {round}"), "busy").await;
+            second.check(&format!("try {round} shared"), "granted").await;
+            first.check("release", "released").await;
+            first.send(&format!("wait {round}")).await;
+            second.until_queued(round, 1).await;
+            second.check("release", "released").await;
+            first.expect("granted").await;
+            first.check("release", "released").await;
+        }
+        (first, second) = (second, first);
     }
 }
 
