@@ -24,15 +24,17 @@ use crate::support::SOON;
 
 /// `postgres::SCHEMA` of the release with version 3.
 const VERSION_3: &str = include_str!("postgres/version_3.sql");
+/// `postgres::SCHEMA` of the release with version 5. Like that of version 3, this copy never changes.
+const VERSION_5: &str = include_str!("postgres/version_5.sql");
 const APP: &str = "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA lock_runtime TO app";
 const LEASES: &str = "SELECT count(*) FROM lock_runtime.lease";
 const MEMBERS: &str = "SELECT count(*) FROM lock_runtime.member";
 const RECORDS: &str = "SELECT count(*) FROM lock_runtime.done";
 const WAITERS: &str = "SELECT count(*) FROM lock_runtime.waiter";
 
-/// Returns `postgres::SCHEMA` without the migrations after version 4.
+/// Returns the script of version 4, which existed between two releases. That of version 5 only appended a step to it.
 fn version_4() -> String {
-    let (released, _) = lock_runtime::postgres::SCHEMA.split_once("IF installed < 5").unwrap();
+    let (released, _) = VERSION_5.split_once("IF installed < 5").unwrap();
     format!("{released} END $migrations$")
 }
 

@@ -1,16 +1,155 @@
 //! Migrations of the schema.
 
-use harness::eventually;
+use std::collections::BTreeSet;
+
+use harness::{Postgres, eventually};
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
+use tokio_postgres::Client;
 
 use super::{
-    APP, VERSION_3, WAITERS, client, count, prepare, release_all, run_once, take_all, until,
-    url_as, version_4,
+    APP, VERSION_3, VERSION_5, WAITERS, client, count, prepare, release_all, run_once, take_all,
+    until, url_as, version_4,
 };
 use crate::support::{Capture, SOON, in_own_process, ms};
 
 const VERSION: &str = "SELECT lock_runtime.version()::bigint";
+
+/// Returns the scripts with which an existing database may have been set up, each with a name for that database.
+fn earlier_scripts() -> [(&'static str, String); 4] {
+    [
+        ("version_3", VERSION_3.to_owned()),
+        ("version_4", version_4()),
+        ("version_5", VERSION_5.to_owned()),
+        ("version_5_then_3", format!("{VERSION_5}{VERSION_3}")),
+    ]
+}
+
+/// Creates a database, and returns its URL and a connection of the superuser.
+async fn create_database(server: &Postgres, name: &str) -> (String, Client) {
+    let create = format!("CREATE DATABASE {name}");
+    client(&server.url()).await.batch_execute(&create).await.unwrap();
+    let url = format!("postgres://postgres@{}/{name}", server.addr());
+    let superuser = client(&url).await;
+    (url, superuser)
+}
+
+/// Returns a line for each fact about the schema.
+async fn describe(database: &Client) -> BTreeSet<String> {
+    let rows = database.query(include_str!("describe_schema.sql"), &[]).await.unwrap();
+    rows.iter().map(|row| row.get(0)).collect()
+}
+
+/// Installs each earlier version and a new schema between these statements, and compares them after an upgrade.
+async fn assert_upgrades_equal_a_new_schema(server: &Postgres, before: &str, after: &str) {
+    let (_, new) = create_database(server, "new").await;
+    new.batch_execute(&format!("{before}; {}; {after}", postgres::SCHEMA)).await.unwrap();
+    let expected = describe(&new).await;
+    for kind in ["schema", "relation", "column", "constraint", "index", "sequence", "function"] {
+        assert!(expected.iter().any(|line| line.starts_with(kind)), "no {kind} is described");
+    }
+
+    for (name, script) in earlier_scripts() {
+        let (_, old) = create_database(server, name).await;
+        old.batch_execute(&format!("{before}; {script}; {after}")).await.unwrap();
+        for run in ["first", "second"] {
+            old.batch_execute(postgres::SCHEMA).await.unwrap();
+            let found = describe(&old).await;
+            let missing: Vec<_> = expected.difference(&found).collect();
+            let extra: Vec<_> = found.difference(&expected).collect();
+            assert!(
+                found == expected,
+                "{name} after the {run} run lacks {missing:#?}\nand has {extra:#?}"
+            );
+        }
+    }
+}
+
+/// A database that has the current version is not upgraded. So this also fails if the code of a function changes
+/// without a new version.
+#[tokio::test]
+async fn upgrades_each_version_to_the_schema_of_a_new_database() {
+    assert_upgrades_equal_a_new_schema(&Postgres::start().await, "", "").await;
+}
+
+#[tokio::test]
+async fn upgrades_each_version_with_its_owner_and_grants() {
+    let (server, _) = prepare(&["CREATE ROLE admin; CREATE ROLE app"]).await;
+    let as_admin = "CREATE SCHEMA lock_runtime AUTHORIZATION admin; \
+                    DO $$ BEGIN EXECUTE format('GRANT CREATE ON DATABASE %I TO admin', current_database()); END $$; \
+                    SET ROLE admin";
+    let restrict = "REVOKE ALL ON ALL FUNCTIONS IN SCHEMA lock_runtime FROM PUBLIC; \
+                    GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA lock_runtime TO app; \
+                    GRANT USAGE ON SCHEMA lock_runtime TO app; \
+                    GRANT SELECT ON lock_runtime.lease TO app; \
+                    COMMENT ON FUNCTION lock_runtime.hold IS 'a note of the operator'; \
+                    RESET ROLE";
+    assert_upgrades_equal_a_new_schema(&server, as_admin, restrict).await;
+}
+
+#[tokio::test]
+async fn keeps_holders_waiters_and_fences_of_each_version() {
+    // Far ahead of the clock, which would otherwise hide the loss of the last fence.
+    const FLOOR: i64 = 1 << 62;
+    let server = Postgres::start().await;
+    for (name, script) in earlier_scripts() {
+        let (url, old) = create_database(&server, name).await;
+        let floor =
+            format!("INSERT INTO lock_runtime.fence SELECT generate_series(0, 1023), {FLOOR}");
+        old.batch_execute(&format!("{script}; {floor}")).await.unwrap();
+        let take = |token| {
+            format!(
+                "SELECT number FROM lock_runtime.acquire('k', '{token}', 600000, true, 5000, 'inbox')"
+            )
+        };
+        let release = |token| {
+            format!("SELECT lock_runtime.release('k', '{token}', NULL, false)::int::bigint")
+        };
+        assert_eq!(count(&old, &take("holder")).await, FLOOR + 1);
+        old.batch_execute(&take("waiter")).await.unwrap();
+
+        let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+        assert_eq!(count(&old, VERSION).await, 5, "{name}");
+        assert!(locks.lock("k").await.unwrap_err().is_busy(), "{name}");
+        let holder = locks.holder("k").await.unwrap().unwrap();
+        assert_eq!(holder.fence.unwrap().get(), FLOOR.unsigned_abs() + 1, "{name}");
+
+        assert_eq!(count(&old, &release("holder")).await, 1, "{name}");
+        assert_eq!(&*locks.holder("k").await.unwrap().unwrap().token, "waiter", "{name}");
+        assert_eq!(count(&old, &take("waiter")).await, FLOOR + 2, "{name}");
+        assert_eq!(count(&old, &release("waiter")).await, 1, "{name}");
+        let guard = locks.lock("k").fenced().await.unwrap();
+        assert_eq!(guard.fence().unwrap().get(), FLOOR.unsigned_abs() + 3, "{name}");
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn gives_new_functions_the_grants_of_their_predecessors() {
+    let (_server, owner) = prepare(&[
+        &version_4(),
+        "CREATE ROLE watcher; REVOKE ALL ON ALL FUNCTIONS IN SCHEMA lock_runtime FROM PUBLIC",
+        // `keeper` once followed `holder`, but it exists already, and so keeps its own privileges.
+        "GRANT EXECUTE ON FUNCTION lock_runtime.holder, lock_runtime.inspect TO watcher",
+        postgres::SCHEMA,
+    ])
+    .await;
+    let allowed = "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc \
+                   WHERE pronamespace = 'lock_runtime'::regnamespace \
+                   AND has_function_privilege('watcher', oid, 'EXECUTE')";
+    let allowed: String = owner.query_one(allowed, &[]).await.unwrap().get(0);
+    assert_eq!(allowed, "first_deadline group_of holder inspect members read_records");
+}
+
+#[test]
+fn defines_each_function_once() {
+    let mut names = BTreeSet::new();
+    for definition in postgres::SCHEMA.split("CREATE OR REPLACE FUNCTION ").skip(1) {
+        let (name, _) = definition.split_once('(').unwrap();
+        assert!(names.insert(name), "{name} is defined twice");
+    }
+    assert!(names.contains("lock_runtime.leave"));
+}
 
 #[tokio::test]
 async fn migrates_while_locks_and_transactions_are_open() {
@@ -129,19 +268,21 @@ async fn goes_on_with_version_3_and_warns_once() {
 }
 
 #[tokio::test]
-async fn migrates_version_4_while_its_tables_are_in_use() {
+async fn migrates_while_the_tables_are_in_use() {
     let take = "SELECT lock_runtime.acquire('k', 'old', 60000, true, NULL, '')";
     let open = "BEGIN; SELECT lock_runtime.hold('k', 'old'); \
                 LOCK lock_runtime.lease, lock_runtime.waiter, lock_runtime.fence IN ROW EXCLUSIVE MODE";
-    let (server, old) = prepare(&[&version_4(), take, open]).await;
-    assert_eq!(count(&old, VERSION).await, 4);
-    let locks = LockManager::connect(server.url()).await.unwrap();
-    let reader = tokio::spawn(locks.lock("k").shared().wait(SOON * 4).into_future());
-    until(&old, WAITERS, 1).await;
-    old.batch_execute("COMMIT; SELECT lock_runtime.release('k', 'old', NULL, false)")
-        .await
-        .unwrap();
-    reader.await.unwrap().unwrap().release().await.unwrap();
+    for (version, script) in [(3, VERSION_3), (4, &version_4())] {
+        let (server, old) = prepare(&[script, take, open]).await;
+        assert_eq!(count(&old, VERSION).await, version);
+        let locks = LockManager::connect(server.url()).await.unwrap();
+        let reader = tokio::spawn(locks.lock("k").shared().wait(SOON * 4).into_future());
+        until(&old, WAITERS, 1).await;
+        old.batch_execute("COMMIT; SELECT lock_runtime.release('k', 'old', NULL, false)")
+            .await
+            .unwrap();
+        reader.await.unwrap().unwrap().release().await.unwrap();
+    }
 }
 
 #[tokio::test]

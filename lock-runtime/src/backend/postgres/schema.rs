@@ -1,7 +1,20 @@
-//! The schema `lock_runtime`: its migrations, and the statements for each version.
+//! The schema `lock_runtime`: the script that installs it, and the [`Migrator`] that runs the script.
 //!
-//! A released migration never changes. A new one keeps the functions of the earlier versions working, and takes no
-//! lock on a table: it would wait for a transaction with `hold`, and all renewals would wait behind it.
+//! The files in `schema/` are the parts of one `DO` block, so none of them runs alone:
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `begin.sql` | names the version, locks out other scripts, and stops if the database is up to date |
+//! | `tables/N.sql` | the tables that version N has added; a released step never changes what it creates |
+//! | `functions/` | every function once, in its current form; `common.sql` has the rules that they share |
+//! | `compatibility.sql` | the functions that only older processes call |
+//! | `privileges.sql` | gives new functions and tables the owner and the privileges of the existing ones |
+//! | `end.sql` | records the version |
+//!
+//! An upgrade replaces all functions, whichever version it starts from. It runs beside older processes, so it has to
+//! keep their functions working. It must not block the use of an existing table either: such a lock would wait for a
+//! transaction with `hold`, and all renewals would wait behind it. `docs/postgresql-protocol.md` has the steps for
+//! adding a version.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,28 +28,36 @@ use crate::backend::remote::reply_timer::timeout;
 use crate::clock::now;
 use crate::store::StoreError;
 
-/// The SQL that applies the migrations that a database lacks.
-pub(crate) const SCHEMA: &str = concat!(
-    include_str!("schema/begin.sql"),
-    "\nIF installed < 3 THEN\n",
-    include_str!("schema/3.sql"),
-    "END IF;\n\nIF installed < 4 THEN\n",
-    include_str!("schema/4/common.sql"),
-    include_str!("schema/4/hold.sql"),
-    include_str!("schema/4/acquire.sql"),
-    include_str!("schema/4/renew.sql"),
-    include_str!("schema/4/release.sql"),
-    include_str!("schema/4/compatibility.sql"),
-    "END IF;\n\nIF installed < 5 THEN\n",
-    include_str!("schema/5/tables.sql"),
-    include_str!("schema/5/records.sql"),
-    include_str!("schema/5/queue.sql"),
-    include_str!("schema/5/renew.sql"),
-    include_str!("schema/5/group.sql"),
-    include_str!("schema/5/members.sql"),
-    include_str!("schema/5/privileges.sql"),
-    "END IF;\nEND\n$migrations$;\n",
-);
+/// Joins files of `schema/`, with an empty line after each.
+macro_rules! script {
+    ($($file:literal),* $(,)?) => {
+        concat!($(include_str!(concat!("schema/", $file)), "\n"),*)
+    };
+}
+
+/// The script that creates or upgrades the schema.
+///
+/// The tables come before the functions, which use their row types. `groups.sql` comes before `inspect.sql`, because
+/// the server checks the body of a `LANGUAGE sql` function when it creates that function.
+pub(crate) const SCHEMA: &str = script![
+    "begin.sql",
+    "tables/3.sql",
+    "tables/5.sql",
+    "functions/common.sql",
+    "functions/queue.sql",
+    "functions/acquire.sql",
+    "functions/renew.sql",
+    "functions/release.sql",
+    "functions/hold.sql",
+    "functions/groups.sql",
+    "functions/members.sql",
+    "functions/records.sql",
+    "functions/inspect.sql",
+    "functions/sweep.sql",
+    "compatibility.sql",
+    "privileges.sql",
+    "end.sql",
+];
 
 /// The version that [`SCHEMA`] installs, and the first with groups and records.
 pub(super) const CURRENT: i32 = 5;

@@ -1,36 +1,7 @@
+-- Looking at locks. These functions change nothing, so they also serve read-only roles and standbys.
 
--- Fails unless the token holds the lock. Until the transaction of the caller has ended, no other client gets
--- the lock, even if the lease runs out.
-CREATE OR REPLACE FUNCTION lock_runtime.hold(wanted text, claimant text) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
-DECLARE
-  holds integer := coalesce(nullif(current_setting('lock_runtime.holds', true), ''), '0');
-BEGIN
-  PERFORM lock_runtime.authorize();
-  PERFORM FROM lock_runtime.lease
-  WHERE key = wanted AND token = claimant AND NOT is_released AND expires_at > clock_timestamp()
-  FOR KEY SHARE;
-  IF NOT FOUND THEN
-    RAISE EXCEPTION 'the lock % is no longer held', quote_literal(wanted) USING ERRCODE = 'LK001';
-  END IF;
-  -- `pg_locks` shows no row locks, so an advisory lock marks the transaction. The server has room for few of them.
-  IF holds < 16 THEN
-    PERFORM pg_try_advisory_xact_lock_shared(hashtextextended(claimant, 0)),
-      set_config('lock_runtime.holds', (holds + 1)::text, true);
-  END IF;
-END
-$$;
-
--- Returns the process id of a backend whose transaction `hold` has marked for a token.
-CREATE OR REPLACE FUNCTION lock_runtime.keeper(claimant text) RETURNS integer
-LANGUAGE sql AS $$
-  SELECT min(pid) FROM pg_locks
-  WHERE locktype = 'advisory' AND ((classid::bigint << 32) | objid::bigint) = hashtextextended(claimant, 0)
-$$;
-
--- Returns the holder of a lock, when its lease ends, and its fence. If the lease is over and a transaction keeps
--- the lock, `left_ms` is null.
+-- Returns the holder of a lock, the time left of its lease, and its fence. Returns no row for a free lock. If the lease
+-- is over and a transaction keeps the lock, `left_ms` is null.
 CREATE OR REPLACE FUNCTION lock_runtime.inspect(wanted text)
 RETURNS TABLE (holder text, left_ms bigint, number bigint, keeper integer)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -48,7 +19,9 @@ BEGIN
       RETURN NEXT;
       RETURN;
     END IF;
-    -- Only an attempt to lock the row shows a transaction without a mark. The exception undoes it.
+    -- `hold` does not mark every transaction, and an unmarked one shows only in an attempt to lock the row. The
+    -- exception undoes that attempt, and the commit has no reason to wait for the disk. A read-only transaction cannot
+    -- make the attempt, and reports the lock as free.
     SET LOCAL synchronous_commit = off;
     BEGIN
       PERFORM FROM lock_runtime.lease WHERE token = holder FOR UPDATE;
@@ -61,13 +34,31 @@ BEGIN
 END
 $$;
 
+-- Returns the members of the group that holds a lock.
+CREATE OR REPLACE FUNCTION lock_runtime.members(wanted text)
+RETURNS TABLE (holder text, left_ms bigint, permits integer)
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  SELECT token, ceil(extract(epoch FROM expires_at - clock_timestamp()) * 1000)::bigint, permits
+  FROM lock_runtime.member
+  WHERE group_token = (SELECT lock_runtime.group_of(lease) FROM lock_runtime.lease WHERE key = wanted)
+    AND expires_at > clock_timestamp()
+  ORDER BY expires_at
+$$;
+
+-- Returns the tokens of the live waiters for a lock, in order.
+CREATE OR REPLACE FUNCTION lock_runtime.waiters(wanted text) RETURNS SETOF text
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  SELECT token FROM lock_runtime.waiter WHERE key = wanted AND alive_until >= clock_timestamp() ORDER BY place
+$$;
+
 -- Returns the keys of the locks that are held, or that a transaction may keep.
 CREATE OR REPLACE FUNCTION lock_runtime.keys(prefix text) RETURNS SETOF text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   free text[];
 BEGIN
-  -- As in `inspect`, for all expired rows that were ever locked.
+  -- As in `inspect`, an expired lease is free if its row can be locked, and the exception undoes the locks. A row whose
+  -- `xmax` is 0 is locked by no transaction, and needs no attempt.
   SET LOCAL synchronous_commit = off;
   BEGIN
     free := ARRAY(

@@ -1,6 +1,10 @@
+-- What only processes of version 3 call: a function for each single request. They stay, so that those processes keep
+-- working during a rolling upgrade. Operators also use `release` to free a lock by hand.
+--
+-- `acquire`, `renew` and `release` pass their request on to the current functions, so old and new processes follow one
+-- protocol. Version 3 does not know the outcome `locked`, so they wait for a locked row instead.
 
--- The requests of version 3, for its clients and for operators. They wait for a locked row.
-
+-- Takes a lock, or joins its queue.
 CREATE OR REPLACE FUNCTION lock_runtime.acquire(
   wanted text, claimant text, ttl_ms bigint, is_fenced boolean, interval_ms bigint, inbox text,
   OUT granted boolean, OUT number bigint, OUT holder text, OUT free_in_ms bigint, OUT seat bigint,
@@ -12,6 +16,7 @@ DECLARE
   durability text := current_setting('synchronous_commit');
 BEGIN
   LOOP
+    -- Version 3 expects a time even while a transaction keeps the lock, and gets 100 ms.
     SELECT reply.outcome = 'granted', reply.number, reply.holder,
       coalesce(reply.free_in_ms, CASE WHEN reply.outcome = 'busy' THEN 100 END), reply.seat, reply.poll_in_ms
     INTO granted, number, holder, free_in_ms, seat, poll_in_ms
@@ -21,12 +26,14 @@ BEGIN
     ) AS reply
     WHERE reply.outcome <> 'locked';
     EXIT WHEN FOUND;
+    -- `acquire_all` has granted nothing, and has made the commit asynchronous. The next round may grant the lock.
     PERFORM set_config('synchronous_commit', durability, true);
     PERFORM FROM lock_runtime.lease WHERE key = wanted FOR NO KEY UPDATE;
   END LOOP;
 END
 $$;
 
+-- Renews leases, and returns the tokens that still held their locks.
 CREATE OR REPLACE FUNCTION lock_runtime.renew(keys text[], tokens text[], ttls_ms bigint[]) RETURNS SETOF text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
@@ -36,6 +43,7 @@ BEGIN
 END
 $$;
 
+-- Releases a lock, or leaves its queue. Returns whether the token held the lock, or null if a transaction keeps it.
 CREATE OR REPLACE FUNCTION lock_runtime.release(
   wanted text, claimant text, keep_ms bigint, is_evicted boolean
 ) RETURNS boolean
@@ -50,33 +58,15 @@ BEGIN
 END
 $$;
 
--- A new function gets the owner and the privileges of its predecessor, whichever role runs this, and whatever the
--- default privileges are.
-DECLARE
-  added record;
-  grantee_name text;
-BEGIN
-  FOR added IN
-    SELECT new.oid::regprocedure AS name, old.proowner::regrole AS owner,
-      coalesce(old.proacl, acldefault('f', old.proowner)) AS privileges
-    FROM (VALUES
-      ('acquire', '{acquire_all, contend, authorize, commit_durably, lock_lease}'::name[]),
-      ('renew', '{renew_all}'),
-      ('release', '{release_all, leave, sweep}'),
-      ('holder', '{inspect, keeper}')
-    ) AS succession (predecessor, successors)
-    JOIN pg_proc AS old ON old.proname = predecessor AND old.pronamespace = to_regnamespace('lock_runtime')
-    JOIN pg_proc AS new ON new.proname = ANY (successors) AND new.pronamespace = old.pronamespace
-  LOOP
-    EXECUTE format('ALTER FUNCTION %s OWNER TO %s', added.name, added.owner);
-    EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', added.name);
-    FOR grantee_name IN
-      SELECT coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC') FROM aclexplode(added.privileges)
-    LOOP
-      EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %s', added.name, grantee_name);
-    END LOOP;
-  END LOOP;
-END;
+-- Before version 3, `holder` returned other columns, which `CREATE OR REPLACE` cannot change.
+IF installed < 3 THEN
+  DROP FUNCTION IF EXISTS lock_runtime.holder(text);
+END IF;
 
-CREATE OR REPLACE FUNCTION lock_runtime.version() RETURNS integer
-LANGUAGE sql IMMUTABLE AS 'SELECT 4';
+-- Returns the holder of a lock, the time left of its lease, and its fence if it has one.
+CREATE OR REPLACE FUNCTION lock_runtime.holder(wanted text, OUT holder text, OUT left_ms bigint, OUT number bigint)
+RETURNS SETOF record
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+  SELECT token, (extract(epoch FROM expires_at - clock_timestamp()) * 1000)::bigint, fence
+  FROM lock_runtime.lease WHERE key = wanted AND expires_at > clock_timestamp()
+$$;

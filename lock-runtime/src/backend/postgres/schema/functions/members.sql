@@ -1,10 +1,11 @@
+-- The requests for locks with `permits` or `shared`.
+--
+-- All members of a group need the row of its lease, so that row must not stay locked while a commit waits for the disk.
+-- These requests therefore commit asynchronously. The client trusts a grant or a renewal only after it has called
+-- `flush` in the next transaction of the same backend.
 
--- The requests with a limit above one. All members of a group need the row of its lease, which therefore must not
--- stay locked while a commit waits for the disk. So these requests commit asynchronously, and the client trusts a
--- grant or a renewal only after `flush` in the next transaction of the same backend.
-
--- Makes all earlier commits durable. A commit waits only if its transaction has written to the log, which `setval`
--- does without locking a row.
+-- Makes all earlier commits durable. A commit waits for the disk only if its transaction has written to the log, which
+-- `setval` does without locking a row.
 CREATE OR REPLACE FUNCTION lock_runtime.flush() RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -12,83 +13,8 @@ BEGIN
 END
 $$;
 
--- Serves the requests for one lock. A request that no group admits contends as a plain one, and starts a group if it
--- gets the lock.
-CREATE OR REPLACE FUNCTION lock_runtime.join_group(
-  wanted text, tokens text[], may_wait boolean, ttls_ms bigint[], limits integer[], intervals_ms bigint[], inbox text
-) RETURNS TABLE (claimant text, outcome text, holder text, free_in_ms bigint, seat bigint, poll_in_ms bigint)
-LANGUAGE plpgsql AS $$
-DECLARE
-  -- The requests that write even if they are not admitted.
-  writing text[] := ARRAY(
-    SELECT token FROM unnest(tokens, intervals_ms) AS request (token, interval_ms)
-    WHERE interval_ms IS NOT NULL
-      OR (SELECT true FROM lock_runtime.member WHERE token = request.token)
-      OR (SELECT true FROM lock_runtime.waiter WHERE token = request.token)
-  );
-  held lock_runtime.lease;
-  own_group text;
-  granted text[];
-BEGIN
-  IF writing = '{}' THEN
-    SELECT token, extract(epoch FROM least(expires_at, lock_runtime.first_deadline(token)) - clock_timestamp()) * 1000
-    INTO holder, free_in_ms FROM lock_runtime.lease
-    WHERE key = wanted AND token <> ALL (tokens) AND lock_runtime.is_closed(lease, limits);
-    IF FOUND THEN
-      RETURN QUERY SELECT unnest(tokens), 'busy', holder, free_in_ms, seat, poll_in_ms;
-      RETURN;
-    END IF;
-  END IF;
-
-  held := lock_runtime.lock_lease(wanted, may_wait);
-  own_group := lock_runtime.group_of(held);
-  IF held.key IS NULL THEN
-    INSERT INTO lock_runtime.lease (key, token, expires_at)
-    SELECT wanted, lock_runtime.new_group(), clock_timestamp()
-    WHERE NOT EXISTS (SELECT FROM lock_runtime.lease WHERE key = wanted)
-    ON CONFLICT (key) DO NOTHING
-    RETURNING token INTO own_group;
-    IF NOT FOUND THEN
-      RETURN QUERY
-      SELECT unnest(tokens), * FROM lock_runtime.contend(wanted, NULL, 0, 0, inbox, may_lock => false, may_wait => false);
-      RETURN;
-    END IF;
-  ELSIF own_group IS NULL AND held.expires_at > clock_timestamp() AND NOT held.is_released THEN
-    -- A plain holder hands over a plain lease. If a member has it, others need not wait for its confirmation.
-    UPDATE lock_runtime.member SET group_token = lock_runtime.new_group(), expires_at = held.expires_at
-    WHERE token = held.token RETURNING group_token INTO own_group;
-    UPDATE lock_runtime.lease SET token = own_group WHERE token = held.token AND own_group IS NOT NULL;
-  END IF;
-
-  granted := lock_runtime.update_group(wanted, own_group, tokens, ttls_ms, limits);
-  FOR n IN 1..cardinality(tokens) LOOP
-    claimant := tokens[n];
-    IF claimant = ANY (granted) THEN
-      outcome := 'granted';
-    -- Any other request gets the same `busy` as the one before it.
-    ELSIF outcome IS DISTINCT FROM 'busy' OR claimant = ANY (writing) OR claimant = holder THEN
-      SELECT * INTO outcome, holder, free_in_ms, seat, poll_in_ms
-      FROM lock_runtime.contend(wanted, claimant, ttls_ms[n], intervals_ms[n], inbox, true, false);
-      IF outcome = 'granted' THEN
-        own_group := lock_runtime.new_group();
-        UPDATE lock_runtime.lease SET token = own_group WHERE token = claimant;
-        PERFORM lock_runtime.put_member(wanted, claimant, limits[n], own_group, ttls_ms[n]);
-        granted := lock_runtime.update_group(wanted, own_group, tokens[n + 1:], ttls_ms[n + 1:], limits[n + 1:]);
-      ELSIF outcome = 'queued' THEN
-        PERFORM lock_runtime.put_member(wanted, claimant, limits[n], NULL, 3 * poll_in_ms);
-      ELSE
-        DELETE FROM lock_runtime.member WHERE token = claimant;
-      END IF;
-      IF holder = own_group AND free_in_ms IS NOT NULL THEN
-        free_in_ms := extract(epoch FROM lock_runtime.first_deadline(own_group) - clock_timestamp()) * 1000;
-      END IF;
-    END IF;
-    RETURN NEXT;
-  END LOOP;
-END
-$$;
-
--- Joins groups, or the queues of their locks, with the outcomes of `acquire_all`.
+-- Joins groups, or the queues of their locks, with the outcomes of `acquire_all`. The requests for one key are served
+-- together, so that its group is brought up to date once.
 CREATE OR REPLACE FUNCTION lock_runtime.acquire_members(
   keys text[], tokens text[], may_wait boolean[], ttls_ms bigint[], limits integer[], intervals_ms bigint[], inbox text
 ) RETURNS TABLE (
@@ -112,6 +38,90 @@ BEGIN
   ) AS batch, lock_runtime.join_group(
     batch.key, batch.tokens, batch.may_wait, batch.ttls_ms, batch.limits, batch.intervals_ms, inbox
   ) AS reply;
+END
+$$;
+
+-- Serves the requests for one lock. A request that no group admits contends as a plain one, and starts a group if it
+-- gets the lock.
+CREATE OR REPLACE FUNCTION lock_runtime.join_group(
+  wanted text, tokens text[], may_wait boolean, ttls_ms bigint[], limits integer[], intervals_ms bigint[], inbox text
+) RETURNS TABLE (claimant text, outcome text, holder text, free_in_ms bigint, seat bigint, poll_in_ms bigint)
+LANGUAGE plpgsql AS $$
+DECLARE
+  -- The requests that write even if they are not admitted: they join the queue, or have rows to remove.
+  writing text[] := ARRAY(
+    SELECT token FROM unnest(tokens, intervals_ms) AS request (token, interval_ms)
+    WHERE interval_ms IS NOT NULL
+      OR (SELECT true FROM lock_runtime.member WHERE token = request.token)
+      OR (SELECT true FROM lock_runtime.waiter WHERE token = request.token)
+  );
+  held lock_runtime.lease;
+  own_group text;
+  granted text[];
+BEGIN
+  -- If possible, refuse without locking the row, which the members need for their renewals.
+  IF writing = '{}' THEN
+    SELECT token, extract(epoch FROM least(expires_at, lock_runtime.first_deadline(token)) - clock_timestamp()) * 1000
+    INTO holder, free_in_ms FROM lock_runtime.lease
+    WHERE key = wanted AND token <> ALL (tokens) AND lock_runtime.is_closed(lease, limits);
+    IF FOUND THEN
+      RETURN QUERY SELECT unnest(tokens), 'busy', holder, free_in_ms, seat, poll_in_ms;
+      RETURN;
+    END IF;
+  END IF;
+
+  held := lock_runtime.lock_lease(wanted, may_wait);
+  own_group := lock_runtime.group_of(held);
+  IF held.key IS NULL THEN
+    -- If the lock is free, start an empty group. `update_group` admits its members, and sets the real deadline.
+    INSERT INTO lock_runtime.lease (key, token, expires_at)
+    SELECT wanted, lock_runtime.new_group(), clock_timestamp()
+    WHERE NOT EXISTS (SELECT FROM lock_runtime.lease WHERE key = wanted)
+    ON CONFLICT (key) DO NOTHING
+    RETURNING token INTO own_group;
+    IF NOT FOUND THEN
+      -- The row exists, and another transaction has it. This call only builds the reply `locked`.
+      RETURN QUERY
+      SELECT unnest(tokens), *
+      FROM lock_runtime.contend(wanted, NULL, 0, 0, inbox, may_lock => false, may_wait => false);
+      RETURN;
+    END IF;
+  ELSIF own_group IS NULL AND held.expires_at > clock_timestamp() AND NOT held.is_released THEN
+    -- `hand_over` always writes a plain lease, even for a waiter with `permits` or `shared`. If such a waiter has the
+    -- lease, turn it into a group now, so that others can join before that waiter has confirmed.
+    UPDATE lock_runtime.member SET group_token = lock_runtime.new_group(), expires_at = held.expires_at
+    WHERE token = held.token RETURNING group_token INTO own_group;
+    UPDATE lock_runtime.lease SET token = own_group WHERE token = held.token AND own_group IS NOT NULL;
+  END IF;
+
+  granted := lock_runtime.update_group(wanted, own_group, tokens, ttls_ms, limits);
+  FOR n IN 1..cardinality(tokens) LOOP
+    claimant := tokens[n];
+    IF claimant = ANY (granted) THEN
+      outcome := 'granted';
+    -- After one `busy`, a request that has nothing to write skips this branch, and repeats that reply.
+    ELSIF outcome IS DISTINCT FROM 'busy' OR claimant = ANY (writing) OR claimant = holder THEN
+      SELECT * INTO outcome, holder, free_in_ms, seat, poll_in_ms
+      FROM lock_runtime.contend(wanted, claimant, ttls_ms[n], intervals_ms[n], inbox, true, false);
+      IF outcome = 'granted' THEN
+        -- The request has taken over a plain or expired lease. It becomes the first member of a new group, which the
+        -- rest of the batch may join.
+        own_group := lock_runtime.new_group();
+        UPDATE lock_runtime.lease SET token = own_group WHERE token = claimant;
+        PERFORM lock_runtime.put_member(wanted, claimant, limits[n], own_group, ttls_ms[n]);
+        granted := lock_runtime.update_group(wanted, own_group, tokens[n + 1:], ttls_ms[n + 1:], limits[n + 1:]);
+      ELSIF outcome = 'queued' THEN
+        PERFORM lock_runtime.put_member(wanted, claimant, limits[n], NULL, 3 * poll_in_ms);
+      ELSE
+        DELETE FROM lock_runtime.member WHERE token = claimant;
+      END IF;
+      -- A permit may be free when the first member expires, long before the lease of the group does.
+      IF holder = own_group AND free_in_ms IS NOT NULL THEN
+        free_in_ms := extract(epoch FROM lock_runtime.first_deadline(own_group) - clock_timestamp()) * 1000;
+      END IF;
+    END IF;
+    RETURN NEXT;
+  END LOOP;
 END
 $$;
 
@@ -178,21 +188,11 @@ BEGIN
     END LOOP;
     IF own_group IS NOT NULL THEN
       PERFORM lock_runtime.update_group(batch.key, own_group, NULL, NULL, NULL);
-    -- A plain holder hands over a plain lease.
+    -- Without a group, there may still be a lease to pass on: a plain one that was handed over to one of these waiters,
+    -- or an expired one.
     ELSIF held.token = ANY (batch.tokens) OR held.expires_at <= clock_timestamp() THEN
       PERFORM lock_runtime.leave(batch.key, held.token, NULL, false, false);
     END IF;
   END LOOP;
 END
-$$;
-
--- Returns the members of the group that holds a lock.
-CREATE OR REPLACE FUNCTION lock_runtime.members(wanted text)
-RETURNS TABLE (holder text, left_ms bigint, permits integer)
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-  SELECT token, ceil(extract(epoch FROM expires_at - clock_timestamp()) * 1000)::bigint, permits
-  FROM lock_runtime.member
-  WHERE group_token = (SELECT lock_runtime.group_of(lease) FROM lock_runtime.lease WHERE key = wanted)
-    AND expires_at > clock_timestamp()
-  ORDER BY expires_at
 $$;

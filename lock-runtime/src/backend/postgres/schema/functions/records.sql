@@ -1,5 +1,6 @@
+-- The records of `once`. These requests have no token, so the key stands in the column `claimant`.
 
--- Returns a row for each key, with the time for which its record is still kept; null if it has none.
+-- Returns a row for each key, with the time for which its record is still kept, or null if it has none.
 CREATE OR REPLACE FUNCTION lock_runtime.read_records(keys text[])
 RETURNS TABLE (claimant text, outcome text, left_ms bigint)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -15,7 +16,8 @@ BEGIN
 END
 $$;
 
--- Writes records, or deletes those whose time is null. The last request for a key counts.
+-- Writes records, or deletes those whose time is null. The commit is durable, or the work could run again after a
+-- crash.
 CREATE OR REPLACE FUNCTION lock_runtime.write_records(keys text[], keeps_ms bigint[])
 RETURNS TABLE (claimant text, outcome text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -26,6 +28,7 @@ DECLARE
 BEGIN
   PERFORM lock_runtime.authorize(), lock_runtime.commit_durably();
   outcome := 'written';
+  -- In the order of the keys, so that two batches cannot deadlock. Of several requests for a key, the last counts.
   FOR claimant, keep_ms IN
     SELECT key, ms FROM unnest(keys, keeps_ms) WITH ORDINALITY AS batch (key, ms, arrival)
     ORDER BY key COLLATE "C", arrival

@@ -1,0 +1,33 @@
+-- The tables of version 3, the first that was released: leases, their queues, and fences.
+IF installed < 3 THEN
+  -- The locks that are held, or kept for `min_hold`. A free lock has no row, or an expired one.
+  --
+  -- `expires_at` has no index, and the pages have spare room, so that a renewal writes to no index.
+  CREATE TABLE IF NOT EXISTS lock_runtime.lease (
+    key text PRIMARY KEY,
+    -- `hold` locks the row `FOR KEY SHARE`, which blocks changes of unique columns only. So because the token is
+    -- unique, such a transaction blocks a change of the holder, and lets renewals pass.
+    token text NOT NULL UNIQUE,
+    fence bigint,
+    expires_at timestamptz NOT NULL,
+    is_released boolean NOT NULL DEFAULT false -- the holder has left, and the row stays for `min_hold`
+  ) WITH (fillfactor = 70);
+
+  -- The clients that wait for a lock. A function locks the row of the lease before it changes that lock's queue.
+  CREATE TABLE IF NOT EXISTS lock_runtime.waiter (
+    key text NOT NULL,
+    place bigint GENERATED ALWAYS AS IDENTITY, -- the order of arrival
+    token text NOT NULL UNIQUE,
+    channel text NOT NULL, -- where the waiter's manager listens for notifications
+    poll_ms bigint NOT NULL,
+    alive_until timestamptz NOT NULL, -- a waiter that has not polled again by then counts as dead
+    PRIMARY KEY (key, place)
+  );
+
+  -- The last fence of the locks that share a slot. A fence has to outlive its lease, so a row for each key could
+  -- never be deleted. Keys are hashed to 1,024 slots instead.
+  CREATE TABLE IF NOT EXISTS lock_runtime.fence (
+    slot integer PRIMARY KEY,
+    last bigint NOT NULL
+  ) WITH (fillfactor = 50);
+END IF;
