@@ -8,7 +8,6 @@ mod connecting;
 mod etcd;
 mod groups;
 mod network;
-mod overload;
 mod postgres;
 mod records;
 mod redlock;

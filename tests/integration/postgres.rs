@@ -1,6 +1,5 @@
 //! Locks in PostgreSQL.
 
-mod bursts;
 mod durability;
 mod failover;
 mod faults;
@@ -9,7 +8,6 @@ mod idle;
 mod load;
 mod records;
 mod row_locks;
-mod rushes;
 mod settings;
 mod setup;
 mod transactions;

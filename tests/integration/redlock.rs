@@ -7,5 +7,6 @@ mod faults;
 mod identity;
 mod input;
 mod leases;
+mod load;
 mod look_ups;
 mod votes;

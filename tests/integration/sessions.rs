@@ -1,9 +1,9 @@
 //! What etcd and ZooKeeper have in common. `-- sessions:: --ignored --nocapture` shows what many locks and
 //! waiters cost.
 
-mod bursts;
 mod groups;
 mod keys;
+mod load;
 mod server;
 mod stale;
 

@@ -1,57 +1,18 @@
-//! Locks in one server, and in memory.
+//! Locks in one Redis server, and in memory. Most behaviour of the lock is tested here, because one
+//! server is the quickest to start and the easiest to break on purpose.
+//!
+//! Four folders follow the life of a call: `acquiring`, `waiting`, `holding` and `cancellation`.
+//! Each folder opens with what it tests, and `tests/README.md` lists them all.
 
-mod acquire;
-mod bad_input;
-mod bad_servers;
-mod cancel;
-mod classic;
-mod data_loss;
-mod events;
-mod fence_counters;
-mod fence_growth;
-mod foreign_keys;
-mod fork;
-mod growth;
+mod acquiring;
+mod cancellation;
+mod connecting;
+mod faults;
+mod fences;
 mod holding;
-mod hot_key;
-mod independence;
-mod late_record;
-mod lease;
-mod look_ups;
-mod loss;
+mod keys;
+mod load;
 mod manager;
-mod many;
-mod memory;
-mod neighbours;
-mod orphans;
-mod outage;
-mod ownership;
-mod panics;
-mod paused_process;
-mod pay;
-mod polling;
+mod observability;
 mod protocol;
-mod queue;
-mod queue_faults;
-mod queue_order;
-mod queue_races;
-mod recovery;
-mod redis_cli;
-mod reentry;
-mod refusals;
-mod release;
-mod renewal;
-mod routing_proxy;
-mod runtimes;
-mod shutdown;
-mod slow;
-mod soak;
-mod stale;
-mod start;
-mod storm;
-mod sweep;
-mod units;
-mod urls;
-mod values;
 mod waiting;
-mod warnings;

@@ -1,5 +1,5 @@
-//! What every topology has: users, passwords, TLS and bursts.
+//! What every topology has: users, passwords, TLS and load.
 
-mod bursts;
+mod load;
 mod permissions;
 mod tls;

@@ -1,0 +1,38 @@
+//! More guards are dropped than a process can release at once. The other leases are still renewed
+//! in time.
+
+use futures_util::stream::{self, StreamExt as _};
+use harness::eventually;
+
+use crate::support::{count_keys, ms, setup};
+
+async fn drop_guards(count: usize) {
+    let (_server, locks, mut redis) = setup().await;
+    let take = |name: &'static str, count, ttl| {
+        let locks = &locks;
+        let lock = move |n| locks.lock(format!("{name}:{n}")).ttl(ttl).into_future();
+        stream::iter(0..count).map(lock).buffered(64).map(Result::unwrap).collect::<Vec<_>>()
+    };
+    let dropped = take("dropped", count, ms(3_600_000)).await;
+    let held = take("held", 200, ms(2_000)).await;
+    drop(dropped);
+    let are_released =
+        async || redis::cmd("DBSIZE").query_async::<usize>(&mut redis).await.unwrap() < 210;
+    eventually("the dropped locks are released", ms(120_000), are_released).await;
+    for guard in held {
+        guard.release().await.unwrap();
+    }
+    locks.shutdown().await;
+    assert_eq!(count_keys(&mut redis).await, 0);
+}
+
+#[tokio::test]
+async fn keeps_leases_while_many_guards_are_dropped() {
+    drop_guards(30_000).await;
+}
+
+#[tokio::test]
+#[ignore = "nightly: 300,000 locks"]
+async fn nightly_keeps_leases_while_guards_are_dropped() {
+    drop_guards(300_000).await;
+}

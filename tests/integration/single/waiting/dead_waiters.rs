@@ -1,0 +1,64 @@
+//! The queue keeps its order behind waiters whose process has died.
+
+use harness::eventually;
+use redis::AsyncTypedCommands as _;
+use redis::aio::MultiplexedConnection;
+
+use crate::support::{SOON, count_keys, pttl, queued_words, setup, wait_for_waiters};
+
+const QUEUE: &str = "{k}:queue";
+const WAITING: &str = "{k}:waiting";
+
+/// Queues the waiters of a process that was killed a moment ago.
+async fn add_dead_waiters(redis: &mut MultiplexedConnection, count: usize) {
+    let mut commands = redis::pipe();
+    for place in 1..=count {
+        let word = format!("w10123456789ab-{place:032x}");
+        commands.zadd(QUEUE, &word, place);
+        commands.hset(WAITING, &word, "9999999999999 30000 0 lock-runtime:0123456789ab:0");
+    }
+    commands.expire(QUEUE, 60).expire(WAITING, 60).exec_async(redis).await.unwrap();
+}
+
+#[tokio::test]
+async fn hands_over_behind_a_thousand_dead_waiters() {
+    const DEAD: usize = 1_000;
+    let (_server, locks, mut redis) = setup().await;
+    for is_released in [true, false] {
+        let guard = locks.lock("k").await.unwrap();
+        add_dead_waiters(&mut redis, DEAD).await;
+        let waiter = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+        wait_for_waiters(&mut redis, "k", DEAD + 1).await;
+        let alive = queued_words(&mut redis, "k").await.pop();
+
+        if is_released {
+            guard.release().await.unwrap();
+        } else {
+            redis.del("k").await.unwrap();
+            assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
+        }
+
+        assert_eq!(redis.get("k").await.unwrap(), alive);
+        waiter.await.unwrap().unwrap().release().await.unwrap();
+        assert_eq!(count_keys(&mut redis).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn keeps_the_queue_when_its_first_waiter_is_dead() {
+    let (_server, locks, mut redis) = setup().await;
+    let guard = locks.lock("k").await.unwrap();
+    add_dead_waiters(&mut redis, 1).await;
+    let waiter = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+    wait_for_waiters(&mut redis, "k", 2).await;
+
+    // As if half a minute had passed.
+    redis::pipe().expire(QUEUE, 30).expire(WAITING, 30).exec_async(&mut redis).await.unwrap();
+    for key in [QUEUE, WAITING] {
+        eventually("a poll keeps the key", SOON, async || pttl(&mut redis, key).await > 30_000)
+            .await;
+    }
+
+    guard.release().await.unwrap();
+    waiter.await.unwrap().unwrap().release().await.unwrap();
+}
