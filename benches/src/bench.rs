@@ -20,10 +20,10 @@ use crate::contenders::{Contender, Settings};
 use crate::info::Info;
 use crate::machine::{self, CLIENT_CORE, SERVER_CORE};
 use crate::options::Options;
-use crate::scenarios::{Workload, ping};
+use crate::ping;
 use crate::setup::Setup;
 use crate::versions;
-use crate::worker::{DONE, Job, LIMIT, READY, Report};
+use crate::worker::{DONE, Job, LIMIT, NamedWorkload, READY, Report};
 
 /// The server and the options of all scenarios.
 #[derive(Debug)]
@@ -48,6 +48,12 @@ pub(crate) struct Workers {
     overlaps: Rc<Cell<u64>>,
     _dir: TempDir,
 }
+
+/// Names and contenders.
+type Participants = Vec<(&'static str, Contender)>;
+
+/// Names of contenders that are not measured, and the reasons.
+type Excluded = Vec<(&'static str, String)>;
 
 impl Bench {
     pub(crate) async fn start(options: Options) -> Result<Self> {
@@ -94,6 +100,25 @@ impl Bench {
         contenders.iter().copied().filter(is_chosen).collect()
     }
 
+    /// Partitions the contenders by whether they support a scenario. Variants of the lock by hand
+    /// differ for free locks only, and are left out.
+    pub(crate) fn participants(
+        &self,
+        check: impl Fn(Contender) -> Result<(), &'static str>,
+    ) -> (Participants, Excluded) {
+        let (mut participants, mut excluded) = (Vec::new(), Vec::new());
+        for contender in self.chosen(Contender::OF_REDIS) {
+            if matches!(contender, Contender::RawNodelay | Contender::RawNative) {
+                continue;
+            }
+            match check(contender) {
+                Ok(()) => participants.push((contender.name(), contender)),
+                Err(reason) => excluded.push((contender.name(), reason.to_owned())),
+            }
+        }
+        (participants, excluded)
+    }
+
     /// Returns `full`, or `quick` in a quick run.
     pub(crate) fn pick<T>(&self, full: T, quick: T) -> T {
         if self.options.quick { quick } else { full }
@@ -132,7 +157,7 @@ impl Bench {
 
     /// Measures the median latency of a `PING` to the server at `url`, after an idle time.
     pub(crate) async fn ping_at(&self, url: &str, idle: Duration, count: usize) -> Result<f64> {
-        let workload = Workload::Ping(ping::Workload { count, idle });
+        let workload = NamedWorkload::new(ping::NAME, ping::Workload { count, idle });
         let workers =
             self.start_workers_at(url, Contender::Raw, Settings::default(), vec![workload]).await?;
         let [micros] = workers.run().await?;
@@ -154,7 +179,7 @@ impl Bench {
         &self,
         contender: Contender,
         settings: Settings,
-        workloads: Vec<Workload>,
+        workloads: Vec<NamedWorkload>,
     ) -> Result<Workers> {
         let () = self.query(&redis::cmd("FLUSHALL")).await?;
         self.start_workers_at(&self.url(), contender, settings, workloads).await
@@ -166,7 +191,7 @@ impl Bench {
         url: &str,
         contender: Contender,
         settings: Settings,
-        workloads: Vec<Workload>,
+        workloads: Vec<NamedWorkload>,
     ) -> Result<Workers> {
         for server in machine::descendants()? {
             if !self.busy_loops.iter().any(|busy| busy.id() == server) {

@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 
 use crate::contenders::Contender;
-use crate::scenarios::Scenario;
 use crate::setup::Setup;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Scenarios to measure; all by default
-    #[arg(long, value_delimiter = ',')]
-    pub(crate) scenario: Vec<Scenario>,
+    /// Whether no `--scenario` was given.
+    #[arg(skip)]
+    pub(crate) has_all_scenarios: bool,
     /// Contenders to measure beside `raw`; all by default
     #[arg(long, value_delimiter = ',')]
     pub(crate) contender: Vec<Contender>,
@@ -31,9 +30,6 @@ pub(crate) struct Options {
 impl Options {
     /// Whether the run measures everything, at full size.
     pub(crate) fn is_complete(&self) -> bool {
-        self.scenario.is_empty()
-            && self.contender.is_empty()
-            && self.setup.is_empty()
-            && !self.quick
+        self.has_all_scenarios && self.contender.is_empty() && self.setup.is_empty() && !self.quick
     }
 }

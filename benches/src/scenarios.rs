@@ -1,5 +1,8 @@
-//! The scenarios. Each has two parts: `run` in the measuring process, and `Workload` in the
-//! measured processes.
+//! The scenarios. Each has two parts: `run` in the measuring process, and a `Workload` in the
+//! worker processes that are measured.
+//!
+//! This file is the only one that knows all scenarios, and none of them imports it. `link`,
+//! `stores` and `delayed_servers` start the servers that several of them need.
 
 mod burst;
 mod compile_time;
@@ -14,7 +17,6 @@ mod leases;
 mod link;
 mod many_waiters;
 mod permits;
-pub(crate) mod ping;
 mod readers;
 mod shapes;
 mod stores;
@@ -24,16 +26,15 @@ mod uncontended;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
 use crate::bench::Bench;
-use crate::contenders::Contender;
+use crate::ping;
 use crate::rounds::Section;
 use crate::setup::Setup::{self, CurrentThread, Pinned, Unpinned};
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 use stores::Store;
 
 pub(crate) use instructions::count;
@@ -249,67 +250,37 @@ impl Scenario {
     }
 }
 
-/// The workload of one worker.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum Workload {
-    Burst(burst::Workload),
-    Ping(ping::Workload),
-    FreeLocks(free_locks::Workload),
-    Uncontended(uncontended::Workload),
-    Contention(contention::Workload),
-    HandOver(handover::Workload),
-    Leases(leases::Workload),
-    Hold(many_waiters::Hold),
-    Wait(many_waiters::Wait),
-    Failover(failover::Workload),
-    Grants(grants::Workload),
-    Shapes(shapes::Workload),
-    Permits(permits::Workload),
-    Readers(readers::Workload),
-}
-
-impl Workload {
-    pub(crate) async fn run(self, worker: Arc<Worker>, url: &str) -> Result<Value> {
-        Ok(match self {
-            Self::Burst(workload) => to_value(workload.run(&worker).await?)?,
-            Self::Ping(workload) => to_value(workload.run(&worker, url).await?)?,
-            Self::FreeLocks(workload) => to_value(workload.run(&worker, url).await?)?,
-            Self::Uncontended(workload) => to_value(workload.run(&worker).await?)?,
-            Self::Contention(workload) => to_value(workload.run(worker).await?)?,
-            Self::HandOver(workload) => to_value(workload.run(worker).await?)?,
-            Self::Leases(workload) => to_value(workload.run(worker).await?)?,
-            Self::Hold(workload) => to_value(workload.run(worker).await?)?,
-            Self::Wait(workload) => to_value(workload.run(worker).await?)?,
-            Self::Failover(workload) => to_value(workload.run(&worker, url).await?)?,
-            Self::Shapes(workload) => to_value(workload.run(&worker, url).await?)?,
-            Self::Permits(workload) => to_value(workload.run(&worker, url).await?)?,
-            Self::Readers(workload) => to_value(workload.run(&worker, url).await?)?,
-            Self::Grants(workload) => to_value(workload.run(&worker).await?)?,
-        })
-    }
-}
-
-/// Names and contenders.
-type Participants = Vec<(&'static str, Contender)>;
-
-/// Names of contenders that are not measured, and the reasons.
-type Excluded = Vec<(&'static str, String)>;
-
-/// Partitions the contenders by whether they support a scenario. Variants of the lock by hand differ
-/// for free locks only, and are left out.
-fn participants(
-    bench: &Bench,
-    check: impl Fn(Contender) -> Result<(), &'static str>,
-) -> (Participants, Excluded) {
-    let (mut participants, mut excluded) = (Vec::new(), Vec::new());
-    for contender in bench.chosen(Contender::OF_REDIS) {
-        if matches!(contender, Contender::RawNodelay | Contender::RawNative) {
-            continue;
+/// Runs a workload in a worker process, and returns its measurements. A new workload needs a line here.
+pub(crate) async fn run_workload(
+    workload: NamedWorkload,
+    worker: Arc<Worker>,
+    url: String,
+) -> Result<Value> {
+    Ok(match workload.name() {
+        ping::NAME => to_value(workload.parse::<ping::Workload>()?.run(&worker, &url).await?)?,
+        burst::NAME => to_value(workload.parse::<burst::Workload>()?.run(&worker).await?)?,
+        contention::NAME => to_value(workload.parse::<contention::Workload>()?.run(worker).await?)?,
+        failover::NAME => {
+            to_value(workload.parse::<failover::Workload>()?.run(&worker, &url).await?)?
         }
-        match check(contender) {
-            Ok(()) => participants.push((contender.name(), contender)),
-            Err(reason) => excluded.push((contender.name(), reason.to_owned())),
+        free_locks::NAME => {
+            to_value(workload.parse::<free_locks::Workload>()?.run(&worker, &url).await?)?
         }
-    }
-    (participants, excluded)
+        grants::NAME => to_value(workload.parse::<grants::Workload>()?.run(&worker).await?)?,
+        handover::NAME => to_value(workload.parse::<handover::Workload>()?.run(worker).await?)?,
+        leases::NAME => to_value(workload.parse::<leases::Workload>()?.run(worker).await?)?,
+        permits::NAME => {
+            to_value(workload.parse::<permits::Workload>()?.run(&worker, &url).await?)?
+        }
+        readers::NAME => {
+            to_value(workload.parse::<readers::Workload>()?.run(&worker, &url).await?)?
+        }
+        shapes::NAME => to_value(workload.parse::<shapes::Workload>()?.run(&worker, &url).await?)?,
+        uncontended::NAME => {
+            to_value(workload.parse::<uncontended::Workload>()?.run(&worker).await?)?
+        }
+        many_waiters::HOLD => to_value(workload.parse::<many_waiters::Hold>()?.run(worker).await?)?,
+        many_waiters::WAIT => to_value(workload.parse::<many_waiters::Wait>()?.run(worker).await?)?,
+        other => bail!("unknown workload `{other}`"),
+    })
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::task::spawn_blocking;
@@ -18,7 +19,6 @@ use tokio::time::timeout;
 use crate::contenders::{Contender, Lock, Settings};
 use crate::machine;
 use crate::overlap::OverlapDetector;
-use crate::scenarios::Workload;
 use crate::setup::Setup;
 
 /// Prefix of the line of a worker that waits for the start gate.
@@ -48,7 +48,16 @@ pub(crate) struct Job {
     pub(crate) setup: Setup,
     pub(crate) gate: PathBuf,
     pub(crate) body_lock: PathBuf,
-    pub(crate) workload: Workload,
+    pub(crate) workload: NamedWorkload,
+}
+
+/// A workload on its way to a worker process: its name, and its parameters as JSON.
+///
+/// An enum of all workloads would make this module import the scenarios, which import it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct NamedWorkload {
+    name: String,
+    parameters: Value,
 }
 
 /// The connected lock of a worker, its overlap detector and its start gate.
@@ -63,6 +72,21 @@ pub(crate) struct Worker {
 pub(crate) struct Clock {
     pub(crate) started: Instant,
     cpu: Duration,
+}
+
+impl NamedWorkload {
+    pub(crate) fn new(name: &str, workload: impl Serialize) -> Self {
+        let parameters = serde_json::to_value(workload).expect("a workload is valid JSON");
+        Self { name: name.to_owned(), parameters }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn parse<W: DeserializeOwned>(&self) -> Result<W> {
+        Ok(W::deserialize(&self.parameters)?)
+    }
 }
 
 impl Worker {
@@ -90,15 +114,27 @@ impl Clock {
     }
 }
 
-/// Runs a job and prints its report.
-pub(crate) fn run(job: &str) -> Result<()> {
+/// Connects the contender of a job, passes its workload to `run_workload`, and prints the report.
+pub(crate) fn run<F>(
+    job: &str,
+    run_workload: fn(NamedWorkload, Arc<Worker>, String) -> F,
+) -> Result<()>
+where
+    F: Future<Output = Result<Value>> + Send + 'static,
+{
     let job: Job = serde_json::from_str(job)?;
     let overlaps = Arc::new(OverlapDetector::open(&job.body_lock)?);
     let hook_overlaps = Arc::clone(&overlaps);
     panic::set_hook(Box::new(move |panic| report(Err(panic.to_string()), &hook_overlaps)));
     let runtime = job.setup.enter()?;
+    let Job { contender, url, settings, gate, workload, .. } = job;
+    let worker_overlaps = Arc::clone(&overlaps);
     // As a task, like a handler of a service: `block_on` would add a thread hop to each request.
-    let task = runtime.spawn(run_workload(job, Arc::clone(&overlaps)));
+    let task = runtime.spawn(async move {
+        let lock = contender.connect(&url, settings).await?;
+        let worker = Arc::new(Worker { lock, overlaps: worker_overlaps, gate });
+        run_workload(workload, worker, url).await
+    });
     let result = runtime.block_on(async { timeout(LIMIT, task).await });
     let result = match result {
         Ok(result) => result?.map_err(|error| format!("{error:#}")),
@@ -106,12 +142,6 @@ pub(crate) fn run(job: &str) -> Result<()> {
     };
     report(result, &overlaps);
     Ok(())
-}
-
-async fn run_workload(job: Job, overlaps: Arc<OverlapDetector>) -> Result<Value> {
-    let Job { contender, url, settings, gate, workload, .. } = job;
-    let lock = contender.connect(&url, settings).await?;
-    workload.run(Arc::new(Worker { lock, overlaps, gate }), &url).await
 }
 
 fn report(result: Result<Value, String>, overlaps: &OverlapDetector) {

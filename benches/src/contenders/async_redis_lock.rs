@@ -3,7 +3,7 @@
 use anyhow::Result;
 use async_redis_lock::{Locker, Options};
 
-use super::{Body, Call, Lock, MAX_WAIT, Settings};
+use super::lock::{Body, Call, Lock, MAX_WAIT, Settings};
 
 pub(super) struct AsyncRedisLock {
     locker: Locker,

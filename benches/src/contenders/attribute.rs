@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use lock_runtime::{LockError, LockManager, redis_lock};
 
-use super::{Body, Call, Lock, Settings};
+use super::lock::{Body, Call, Lock, Settings};
 
 pub(super) struct Attribute {
     ttl: Duration,

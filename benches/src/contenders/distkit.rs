@@ -8,7 +8,7 @@ use distkit::lock::{LockGuardState, LockOptions, Mutex};
 use redis::Client;
 use redis::aio::ConnectionManager;
 
-use super::{Body, Call, Lock, Settings};
+use super::lock::{Body, Call, Lock, Settings};
 
 pub(super) struct Distkit {
     connection: ConnectionManager,

@@ -4,7 +4,7 @@ use anyhow::Result;
 use distributed_lock_core::prelude::*;
 use distributed_lock_redis::RedisLockProvider;
 
-use super::{Body, Call, Lock, MAX_WAIT, Settings};
+use super::lock::{Body, Call, Lock, MAX_WAIT, Settings};
 
 pub(super) struct DistributedLockRedis {
     provider: RedisLockProvider,

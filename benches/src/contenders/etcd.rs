@@ -8,7 +8,7 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use super::{Body, Call, Lock, token};
+use super::lock::{Body, Call, Lock, token};
 
 pub(super) struct Raw {
     channel: Channel,

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use sqlx::postgres::{PgAdvisoryLock, PgPool, PgPoolOptions};
 use tokio_postgres::{Client, NoTls, Statement};
 
-use super::{Body, Call, Lock, token};
+use super::lock::{Body, Call, Lock, token};
 
 const TABLE: &str = "
     CREATE TABLE IF NOT EXISTS by_hand (key text PRIMARY KEY, token text NOT NULL, expires_at timestamptz NOT NULL)";

@@ -7,7 +7,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{Client, Cmd, IntoConnectionInfo, Value};
 use tokio::time::sleep;
 
-use super::{Body, Call, Lock, Settings, token};
+use super::lock::{Body, Call, Lock, Settings, token};
 
 const RELEASE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";

@@ -5,8 +5,8 @@ use std::sync::Mutex;
 
 use anyhow::{Context, Result};
 
+use super::lock::{Body, Call, Lock, Settings};
 use super::raw::Raw;
-use super::{Body, Call, Lock, Settings};
 
 pub(super) struct RawCluster {
     masters: Vec<Raw>,

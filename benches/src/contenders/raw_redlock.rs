@@ -6,8 +6,8 @@ use std::future::ready;
 use anyhow::Result;
 use futures_util::future::try_join_all;
 
+use super::lock::{Body, Call, Lock, Settings};
 use super::raw::Raw;
-use super::{Body, Call, Lock, Settings};
 
 pub(super) struct RawRedlock {
     servers: Vec<Raw>,

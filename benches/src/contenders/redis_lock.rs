@@ -9,7 +9,7 @@ use redis_0_27::aio::MultiplexedConnection;
 use redis_lock::{LockAcrossOptions, lock_across};
 use tokio::sync::Mutex;
 
-use super::{Body, Call, Lock, MAX_WAIT, Settings};
+use super::lock::{Body, Call, Lock, MAX_WAIT, Settings};
 
 pub(super) struct RedisLock {
     servers: [Arc<Mutex<MultiplexedConnection>>; 1],

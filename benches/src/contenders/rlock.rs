@@ -4,7 +4,7 @@ use anyhow::Result;
 use rlock::AcquireOptions;
 use rlock::async_lock::RLock;
 
-use super::{Body, Call, Lock, Settings};
+use super::lock::{Body, Call, Lock, Settings};
 
 pub(super) struct Rlock {
     locks: RLock,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rslock::LockManager;
 
-use super::{Body, Call, Lock, Settings};
+use super::lock::{Body, Call, Lock, Settings};
 
 pub(super) struct Rslock {
     locks: LockManager,

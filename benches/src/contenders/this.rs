@@ -3,7 +3,7 @@
 use anyhow::Result;
 use lock_runtime::LockManager;
 
-use super::{Body, Call, Lock, Settings};
+use super::lock::{Body, Call, Lock, Settings};
 
 pub(super) struct This {
     locks: LockManager,

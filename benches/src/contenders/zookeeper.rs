@@ -3,7 +3,7 @@
 use anyhow::Result;
 use zookeeper_client::{Acls, Client, CreateMode, LockOptions, LockPrefix};
 
-use super::{Body, Call, Lock, Settings};
+use super::lock::{Body, Call, Lock, Settings};
 
 pub(super) async fn connect(url: &str, settings: Settings) -> Result<Client> {
     let hosts = url.trim_start_matches("zookeeper://");

@@ -14,7 +14,7 @@ use crate::contenders::{Contender, Settings};
 use crate::machine;
 use crate::rounds::{Metric, Sample, Section};
 use crate::stats::float;
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::ratio("until all have returned", "ms"),
@@ -38,7 +38,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Vec<Section>> {
             let title = format!("{}: a burst of {calls} calls", store.name());
             let section = Section::new(title, DESCRIPTION, METRICS, &["raw"]);
             let measured = section.measure(bench, &subjects, async |contender, _| {
-                let workload = vec![super::Workload::Burst(Workload { calls })];
+                let workload = vec![NamedWorkload::new(NAME, Workload { calls })];
                 let workers = bench.start_workers_at(&url, contender, settings, workload).await?;
                 let [sample] = workers.run().await?;
                 Ok(sample)
@@ -48,6 +48,8 @@ pub(super) async fn run(bench: &Bench) -> Result<Vec<Section>> {
     }
     Ok(sections)
 }
+
+pub(super) const NAME: &str = "burst";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

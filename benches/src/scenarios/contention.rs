@@ -7,13 +7,13 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinSet, yield_now};
 
-use super::{link, participants};
+use super::link;
 use crate::bench::{Bench, Workers};
 use crate::contenders::{Contender, Settings};
 use crate::machine::AtomicDuration;
 use crate::rounds::{Metric, Section};
 use crate::stats::{float, quantile};
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 const KEY: &str = "account";
 
@@ -56,7 +56,7 @@ pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
          wait lasts from the call to the beginning of the body. Commands are those that clients send."
     );
     let url = if variant.has_link { link::start(bench)? } else { bench.url() };
-    let (subjects, excluded) = participants(bench, Contender::check_waits);
+    let (subjects, excluded) = bench.participants(Contender::check_waits);
     let mut section = Section::new(variant.title, description, METRICS, &["raw"]);
     section.excluded = excluded;
     section
@@ -107,13 +107,15 @@ impl Variant {
         contender: Contender,
         time: Duration,
     ) -> Result<Workers> {
-        let workload = super::Workload::Contention(Workload { tasks: self.tasks, time });
+        let workload = NamedWorkload::new(NAME, Workload { tasks: self.tasks, time });
         let () = bench.query(&redis::cmd("FLUSHALL")).await?;
         bench
             .start_workers_at(url, contender, Settings::default(), vec![workload; self.processes])
             .await
     }
 }
+
+pub(super) const NAME: &str = "contention";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings, connect_raw};
 use crate::rounds::{Metric, Sample, Section};
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::plain("without a write", "ms"),
@@ -76,6 +76,8 @@ impl Topology {
     }
 }
 
+pub(super) const NAME: &str = "failover";
+
 /// Takes locks and writes until an outage has ended.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {
@@ -101,7 +103,7 @@ impl Workload {
 
     /// Kills the master while a worker runs the workload.
     async fn measure(self, bench: &Bench, url: &str, master: &Server) -> Result<Sample> {
-        let workloads = vec![super::Workload::Failover(self)];
+        let workloads = vec![NamedWorkload::new(NAME, self)];
         let workers =
             bench.start_workers_at(url, Contender::This, Settings::default(), workloads).await?;
         workers.start()?;

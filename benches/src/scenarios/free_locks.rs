@@ -17,7 +17,7 @@ use crate::contenders::{Contender, Lock, Settings, connect_raw};
 use crate::info::Info;
 use crate::rounds::{Metric, Sample, Section};
 use crate::stats::{float, median};
-use crate::worker::{Clock, Worker};
+use crate::worker::{Clock, NamedWorkload, Worker};
 
 const LATENCY: &[Metric] = &[Metric::ratio("p50", "µs"), CLIENT_CPU, SERVER_CPU, READS];
 const THROUGHPUT: &[Metric] = &[Metric::ratio("pairs", "1/s"), CLIENT_CPU, SERVER_CPU, READS];
@@ -78,7 +78,7 @@ async fn measure(
     let rounds = bench.pick(4, 1);
     for process in 0..bench.rounds() {
         let workload = Workload { contenders: contenders.clone(), rounds, block, is_redis };
-        let workload = vec![super::Workload::FreeLocks(workload)];
+        let workload = vec![NamedWorkload::new(NAME, workload)];
         let workers =
             bench.start_workers_at(url, Contender::Raw, Settings::default(), workload).await?;
         let results = workers.run().await.unwrap_or_else(|error| {
@@ -91,6 +91,8 @@ async fn measure(
     }
     Ok(section)
 }
+
+pub(super) const NAME: &str = "free_locks";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

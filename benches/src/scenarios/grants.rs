@@ -13,7 +13,7 @@ use crate::contenders::{Contender, Settings};
 use crate::machine::{self, AtomicDuration};
 use crate::rounds::{Metric, Sample, Section};
 use crate::stats::median;
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] =
     &[Metric::ratio("p50 of a grant", "µs"), Metric::ratio("p50 of a release", "µs")];
@@ -55,11 +55,13 @@ pub(super) async fn round_trips(bench: &Bench) -> Result<Section> {
 }
 
 async fn sample(bench: &Bench, url: &str, settings: Settings, count: usize) -> Result<Sample> {
-    let workloads = vec![super::Workload::Grants(Workload { count })];
+    let workloads = vec![NamedWorkload::new(NAME, Workload { count })];
     let workers = bench.start_workers_at(url, Contender::This, settings, workloads).await?;
     let [Outcome { grants, releases }] = workers.run().await?;
     Ok(vec![median(&grants), median(&releases)])
 }
+
+pub(super) const NAME: &str = "grants";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

@@ -7,13 +7,12 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::participants;
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::machine::{self, AtomicDuration};
 use crate::rounds::{Metric, Section};
 use crate::stats::{median, quantile};
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::ratio("median", "ms"),
@@ -37,14 +36,14 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
          idle for most of {HOLD:?}, which makes a `PING` slower as well: \"after a rest\" is in \
          multiples of a `PING` after {HOLD:?} of idle time."
     );
-    let (subjects, excluded) = participants(bench, Contender::check_waits);
+    let (subjects, excluded) = bench.participants(Contender::check_waits);
     let mut section =
         Section::new("Hand-over from process to process", description, METRICS, &["raw"]);
     section.excluded = excluded;
     let idle_ping = bench.ping_after(HOLD, 20).await?;
     section
         .measure(bench, &subjects, async |contender, ping| {
-            let workload = |first| super::Workload::HandOver(Workload { first, trials });
+            let workload = |first| NamedWorkload::new(NAME, Workload { first, trials });
             let workloads = vec![workload(true), workload(false)];
             let workers = bench.start_workers(contender, Settings::default(), workloads).await?;
             let [first, second]: [Outcome; 2] = workers.run().await?;
@@ -55,6 +54,8 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
         })
         .await
 }
+
+pub(super) const NAME: &str = "handover";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

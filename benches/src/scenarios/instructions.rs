@@ -7,7 +7,6 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use tokio::runtime;
 
-use super::participants;
 use crate::bench::{Bench, this_program};
 use crate::contenders::{Contender, Settings};
 use crate::rounds::{Metric, Section};
@@ -20,7 +19,7 @@ const MANY: u32 = 1_100;
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
     let description = "Instructions of all threads of a client for a free lock, without the kernel \
                        and the server, as valgrind counts them.";
-    let (subjects, _) = participants(bench, |_| Ok(()));
+    let (subjects, _) = bench.participants(|_| Ok(()));
     let title = "Instructions of a client";
     let mut section = Section::new(title, description, METRICS, &["raw"]);
     if Command::new("valgrind").arg("--version").output().is_err() {

@@ -10,13 +10,12 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::participants;
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::info::Info;
 use crate::rounds::{Metric, Section};
 use crate::stats::float;
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::plain("CPU of both", "% of a core"),
@@ -50,13 +49,13 @@ pub(super) async fn run(bench: &Bench, leases: usize) -> Result<Section> {
          on the server or was reported lost to its holder."
     );
     let title = format!("{leases} held leases");
-    let (subjects, excluded) = participants(bench, Contender::check_renews);
+    let (subjects, excluded) = bench.participants(Contender::check_renews);
     let mut section = Section::new(title, description, METRICS, &[]);
     section.excluded = excluded;
     section
         .measure(bench, &subjects, async |contender, _| {
             let settings = Settings { ttl, renewed: true, ..Settings::default() };
-            let workload = super::Workload::Leases(Workload { leases, window });
+            let workload = NamedWorkload::new(NAME, Workload { leases, window });
             let workers = bench.start_workers(contender, settings, vec![workload]).await?;
             let mut sampler = Sampler::begin(bench, ttl).await?;
             workers.start()?;
@@ -116,6 +115,8 @@ impl Sampler {
         Ok(())
     }
 }
+
+pub(super) const NAME: &str = "leases";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

@@ -8,13 +8,12 @@ use serde::{Deserialize, Serialize};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::participants;
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::machine::{self, AtomicDuration};
 use crate::rounds::{Metric, Section};
 use crate::stats::float;
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 const KEY: &str = "concert";
 
@@ -47,14 +46,14 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
          waiter takes it for a body that yields once. Waiters without the lock {drain:?} after the \
          release are abandoned, and the time to drain is then shown as {drain:?}."
     );
-    let (subjects, excluded) = participants(bench, Contender::check_waits);
+    let (subjects, excluded) = bench.participants(Contender::check_waits);
     let mut section = Section::new("1,000 waiters for one key", description, METRICS, &["raw"]);
     section.excluded = excluded;
     section
         .measure(bench, &subjects, async |contender, _| {
             let workloads = vec![
-                super::Workload::Hold(Hold { schedule }),
-                super::Workload::Wait(Wait { schedule }),
+                NamedWorkload::new(HOLD, Hold { schedule }),
+                NamedWorkload::new(WAIT, Wait { schedule }),
             ];
             let workers = bench.start_workers(contender, Settings::default(), workloads).await?;
             workers.start()?;
@@ -96,6 +95,8 @@ pub(crate) struct LastBody {
     bodies: u32,
 }
 
+pub(super) const HOLD: &str = "hold";
+
 /// Holds the lock.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Hold {
@@ -117,6 +118,8 @@ impl Hold {
         Ok(LastBody { end: end.load(), bodies: 1 })
     }
 }
+
+pub(super) const WAIT: &str = "wait";
 
 /// Waits for the lock in many tasks at once.
 #[derive(Debug, Clone, Serialize, Deserialize)]

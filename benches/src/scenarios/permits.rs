@@ -17,7 +17,7 @@ use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::rounds::{Metric, Sample, Section};
 use crate::stats::{float, quantile};
-use crate::worker::{Clock, LIMIT, Worker};
+use crate::worker::{Clock, LIMIT, NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::plain("permits in use", "% of the time"),
@@ -60,7 +60,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
 }
 
 async fn this(bench: &Bench, url: &str, time: Duration) -> Result<Vec<Vec<Turn>>> {
-    let workloads = vec![super::Workload::Permits(Workload { time })];
+    let workloads = vec![NamedWorkload::new(NAME, Workload { time })];
     let workers = bench.start_workers_at(url, Contender::Raw, Settings::default(), workloads);
     let [tasks] = workers.await?.run().await?;
     Ok(tasks)
@@ -98,6 +98,8 @@ fn sample(tasks: &[Vec<Turn>], end: f64, server_cpu: f64) -> Sample {
         server_cpu * 1e6 / float(turns.len()),
     ]
 }
+
+pub(super) const NAME: &str = "permits";
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Workload {

@@ -10,7 +10,7 @@ use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::rounds::{Metric, Section};
 use crate::stats::float;
-use crate::worker::{LIMIT, Worker};
+use crate::worker::{LIMIT, NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::ratio("time per reader", "µs"),
@@ -27,7 +27,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
     let url = link::start(bench)?;
     Section::new("Readers of one key", DESCRIPTION, METRICS, &[FEW])
         .measure(bench, &[(FEW, 1_000), ("10,000 readers", 10_000)], async |readers, _| {
-            let workloads = vec![super::Workload::Readers(Workload { readers })];
+            let workloads = vec![NamedWorkload::new(NAME, Workload { readers })];
             let workers = bench
                 .start_workers_at(&url, Contender::Raw, Settings::default(), workloads)
                 .await?;
@@ -38,6 +38,8 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
         })
         .await
 }
+
+pub(super) const NAME: &str = "readers";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

@@ -11,7 +11,7 @@ use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::rounds::{Metric, Section};
 use crate::stats::{float, median};
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::plain("whole call", "round trips"),
@@ -42,7 +42,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
     let calls = bench.pick(100, 10);
     let start = async |shape| {
         let () = bench.query(&redis::cmd("FLUSHALL")).await?;
-        let workloads = vec![super::Workload::Shapes(Workload { shape, calls })];
+        let workloads = vec![NamedWorkload::new(NAME, Workload { shape, calls })];
         bench.start_workers_at(&url, Contender::Raw, Settings::default(), workloads).await
     };
     Section::new("Several keys, once, permits and shared holds", DESCRIPTION, METRICS, &[])
@@ -62,6 +62,8 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
         })
         .await
 }
+
+pub(super) const NAME: &str = "shapes";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

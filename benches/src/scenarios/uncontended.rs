@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::bench::{Bench, Workers};
 use crate::rounds::{Metric, Sample};
 use crate::stats::{float, quantile};
-use crate::worker::Worker;
+use crate::worker::{NamedWorkload, Worker};
 
 pub(super) const METRICS: &[Metric] = &[
     Metric::ratio("p50", "µs"),
@@ -18,9 +18,9 @@ pub(super) const METRICS: &[Metric] = &[
     Metric::plain("client CPU per pair", "µs"),
 ];
 
-pub(super) fn workload(bench: &Bench) -> Vec<super::Workload> {
+pub(super) fn workload(bench: &Bench) -> Vec<NamedWorkload> {
     let time = bench.pick(Duration::from_millis(500), Duration::from_millis(100));
-    vec![super::Workload::Uncontended(Workload { time })]
+    vec![NamedWorkload::new(NAME, Workload { time })]
 }
 
 /// Runs the worker and returns the values of the [`METRICS`].
@@ -30,6 +30,8 @@ pub(super) async fn sample(workers: Workers, ping: f64) -> Result<Sample> {
     let cpu = cpu / float(micros.len()) * 1e6;
     Ok(vec![p50, p99, p50 / ping, cpu])
 }
+
+pub(super) const NAME: &str = "uncontended";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {

@@ -10,6 +10,8 @@ use crate::contenders::connect_raw;
 use crate::stats::median;
 use crate::worker::Worker;
 
+pub(crate) const NAME: &str = "ping";
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {
     pub(crate) count: usize,
@@ -19,7 +21,7 @@ pub(crate) struct Workload {
 
 impl Workload {
     /// Returns the median latency in microseconds.
-    pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<f64> {
+    pub(crate) async fn run(self, worker: &Worker, url: &str) -> Result<f64> {
         let mut connection = connect_raw(url).await?;
         let ping = redis::cmd("PING");
         worker.begin().await?;

@@ -1,0 +1,50 @@
+//! What every contender implements, and the settings that it gets.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+
+/// The wait of each call, for contenders with a limit: longer than any scenario.
+pub(super) const MAX_WAIT: Duration = Duration::from_mins(10);
+
+/// The future that runs while the lock is held.
+pub(crate) type Body = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// One locked call.
+pub(crate) type Call<'a> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
+
+/// A connected contender.
+///
+/// Every contender, the lock by hand included, pays for the same indirection: one boxed body, one
+/// boxed call and one virtual call.
+pub(crate) trait Lock: Send + Sync {
+    /// Takes the lock `key`, runs `body`, and returns when the release of the lock is confirmed.
+    fn run<'a>(&'a self, key: &'a str, body: Body) -> Call<'a>;
+}
+
+/// The settings of a lock; everything else is left at the contender's defaults.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) ttl: Duration,
+    /// Whether bodies outlast the ttl, for contenders that do not renew by default.
+    pub(crate) renewed: bool,
+    /// Number of replicas that have to acknowledge a grant; only for this project.
+    pub(crate) replicas: u32,
+    /// How long a call waits for a busy lock; only for this project.
+    pub(crate) wait: Duration,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { ttl: Duration::from_secs(30), renewed: false, replicas: 0, wait: MAX_WAIT }
+    }
+}
+
+/// Returns a random token for a lock by hand.
+pub(super) fn token() -> Result<String> {
+    let mut bits = [0; 16];
+    getrandom::fill(&mut bits)?;
+    Ok(format!("{:032x}", u128::from_be_bytes(bits)))
+}
