@@ -1,4 +1,7 @@
 //! The arguments of the attribute, as written.
+//!
+//! This step knows the names of the arguments, and takes any expression as a value. `model` decides
+//! whether the values make sense.
 
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
@@ -9,7 +12,8 @@ use syn::{Error, Expr, ExprLit, Ident, Lit, LitStr, Path, Result, Token, parse_s
 use crate::errors::{all, message};
 use crate::suggest;
 
-/// Names that other libraries give to an argument.
+/// Names that other libraries give to an argument, each with our name for it. They are errors all
+/// the same. The table only lets the help suggest a name whose spelling is too different to guess.
 const OTHER_NAMES: [(&str, &str); 14] = [
     ("name", "key"),
     ("resource", "key"),
@@ -27,6 +31,7 @@ const OTHER_NAMES: [(&str, &str); 14] = [
     ("locks", "manager"),
 ];
 
+/// The value of each argument that is given.
 #[derive(Default)]
 pub(crate) struct Args {
     pub(crate) key: Option<Expr>,
@@ -39,13 +44,16 @@ pub(crate) struct Args {
     pub(crate) once: Option<Expr>,
     pub(crate) done: Option<Expr>,
     pub(crate) permits: Option<Expr>,
-    /// Without a value, as it should be, this is the name as [`Expr::Verbatim`].
+    /// `shared` is a flag. Written correctly, without a value, it is stored as its own name in an
+    /// [`Expr::Verbatim`], so that an error can point at it.
     pub(crate) shared: Option<Expr>,
     pub(crate) or_else: Option<Expr>,
     pub(crate) lease: Option<Expr>,
     pub(crate) manager: Option<Expr>,
+    /// The argument `crate`.
     pub(crate) runtime: Option<Expr>,
-    /// Errors for unknown and repeated names.
+    /// The errors for unknown and repeated names. They are stored, not returned, so that the same
+    /// compilation also checks the values.
     pub(crate) wrong_names: Option<Error>,
 }
 
@@ -80,6 +88,7 @@ impl Parse for Args {
             let slot = suggest::nearest(meant, &known).map(|position| &mut *slots[position].1);
             let twice = slot.is_some_and(|slot| slot.replace(value).is_some());
             let message = if !known.contains(&text.as_str()) {
+                // `timeout` could mean either of two arguments, so the help names both.
                 let help = if text == "timeout" {
                     "write `wait` to limit how long a call waits for the lock, or `max_hold` to \
                      limit how long its body runs"
@@ -100,6 +109,7 @@ impl Parse for Args {
     }
 }
 
+/// One `name = value`, or the flag `shared`.
 struct Arg {
     name: Ident,
     value: Expr,
@@ -113,8 +123,11 @@ impl Parse for Arg {
                 "arguments are named, as in `key = \"order:<id>\"`",
             )));
         }
+        // `parse_any` also accepts keywords, and `crate` is one.
         let name = input.call(Ident::parse_any)?;
         let equals: Option<Token![=]> = input.parse()?;
+        // A misspelt `shared` counts as the flag too. The error then suggests the right name, and
+        // does not demand a value.
         let is_flag = suggest::nearest(&name.to_string(), &["shared"]).is_some();
         let value = if is_flag && equals.is_none() {
             Expr::Verbatim(name.to_token_stream())
@@ -153,7 +166,9 @@ impl Parse for KeyArgs {
     }
 }
 
-/// Strips the invisible groups around a value that a macro passed on.
+/// Strips the invisible groups in which a `macro_rules!` macro passes on an `$expr` or a
+/// `$literal`. With them, a literal would be taken for an arbitrary expression, and a template for
+/// plain text.
 pub(crate) fn ungroup(mut value: &Expr) -> &Expr {
     while let Expr::Group(group) = value {
         value = &group.expr;
@@ -161,9 +176,11 @@ pub(crate) fn ungroup(mut value: &Expr) -> &Expr {
     value
 }
 
-/// Refuses a string where an expression of another type belongs, probably one in quotes.
+/// Rejects a string where an expression of another type belongs, as in `manager = "self.locks"`.
+/// Other attributes take code in quotes, so this is an easy mistake, and the compiler would only
+/// report a mismatch of types.
 ///
-/// If the string is no expression, the error suggests `example`.
+/// The help shows the content of the string, or `example` if that is not an expression.
 pub(crate) fn without_quotes(name: &str, value: Option<&Expr>, example: &str) -> Result<()> {
     let Some(Expr::Lit(ExprLit { lit: Lit::Str(lit), .. })) = value.map(ungroup) else {
         return Ok(());

@@ -13,8 +13,8 @@ const SYNTAX: &str = "write whole numbers with units, as in \"500ms\", \"30s\" o
 
 /// Parses a duration, or returns the message of a compile error.
 ///
-/// A duration that is too long to count becomes the longest one: the limit of every argument is far
-/// below it.
+/// A number that overflows saturates. That needs no error here: the limit of every argument is far
+/// lower, so the caller reports the duration as too long.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     if text.is_empty() {
         return Err(message("the duration is empty", SYNTAX));
@@ -49,6 +49,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
             let help = suggest::names(unit, &UNITS.map(|(name, _)| name), "unit", str::to_owned);
             return Err(message(format!("`{unit}` is not a unit of time"), help));
         };
+        // A repeated or misplaced unit, as in "1s30m", is more likely a typo than a sum.
         if position < next_unit {
             let wrong = format!("unit `{unit}` must be smaller than the unit before it");
             return Err(message(
@@ -64,8 +65,9 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(millis))
 }
 
-/// Formats a duration as in a literal. One day is `24h`.
-pub(crate) fn written(duration: Duration) -> String {
+/// Formats a duration as a user would write it in a literal, for error messages. Exactly one day is
+/// `24h`, as the docs name that limit. Zero gives an empty string.
+pub(crate) fn format(duration: Duration) -> String {
     let mut rest = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let mut text = String::new();
     let in_days = rest > UNITS[0].1;
@@ -159,7 +161,7 @@ mod tests {
     #[test]
     fn writes_durations_as_parsed() {
         for text in ["100ms", "24h", "400d", "1m30s", "1h2m3s4ms"] {
-            assert_eq!(written(parse(text).unwrap()), text);
+            assert_eq!(format(parse(text).unwrap()), text);
         }
     }
 }

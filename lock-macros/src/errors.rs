@@ -1,4 +1,8 @@
 //! Compile errors: the form of their messages, and several errors at once.
+//!
+//! A message reads like one of rustc: lower case, no full stop, first what is wrong and then a
+//! `help:` with something to type. Checks are combined with [`both`] and [`all`], because `?` would
+//! stop at the first mistake, and the user would compile once for each.
 
 use std::fmt::Display;
 use std::ops::Range;
@@ -24,7 +28,8 @@ pub(crate) fn refuse<T>(
     Err(Error::new_spanned(tokens, message(wrong, help)))
 }
 
-/// Escapes control characters, which a message may quote from a literal.
+/// Escapes control characters. A message may quote a literal, and a line break from there would
+/// tear it apart.
 fn in_one_line(text: impl Display) -> String {
     let mut line = String::new();
     for c in text.to_string().chars() {

@@ -1,4 +1,7 @@
-//! The expansion of the model to tokens; the only module that quotes code.
+//! Prints the locked function. This is the only step that generates code, and it cannot fail.
+//!
+//! [`locked`] puts the function together, and `request` builds its keys and options. What the
+//! generated code calls is in `lock_runtime::__private`.
 //!
 //! Generated tokens have `mixed_site` spans, so that the body does not see the locals of the
 //! expansion, and lints do not mistake generated code for the user's.
@@ -29,6 +32,12 @@ use crate::model::Lock;
 //     let __redis_lock_body = pin!(Some(async move { …BODY }));
 //     return run(__redis_lock_request, outcome(), __redis_lock_body).await;
 // }
+//
+// The request is built first, because the key borrows parameters that the body then takes.
+//
+// The body is pinned here and passed by reference. Passed by value through an `async fn`, it would
+// be stored twice in the future. The `Option` lets the runtime drop the body before it releases the
+// lock, so that no destructor of the body runs without the lock.
 //
 // The braces are the user's, because an item that ends in generated code gets no lints, not even
 // for being unused. `clippy::implicit_return` takes their end for the end of the user's body, so
@@ -64,13 +73,16 @@ pub(crate) fn rejected(item: &TokenStream, error: Error) -> TokenStream {
     quote_spanned!(Span::mixed_site()=> #item #error)
 }
 
-/// Generates errors in the place of an expression.
+/// Generates errors in the place of an expression. The block makes one expression of several
+/// errors.
 pub(crate) fn rejected_expression(error: Error) -> TokenStream {
     let error = error.into_compile_error();
     quote_spanned!(Span::mixed_site()=> { #error })
 }
 
-/// Generates the function without the lock, but with the name of the lease.
+/// Generates a stand-in for a function whose arguments were rejected. It binds the name of the
+/// lease, so that the body shows no errors but its own. It never runs, because a compile error
+/// comes with it.
 pub(crate) fn unlocked(func: &Func, lease: &Ident, runtime: &Path) -> TokenStream {
     let Func { head, body, .. } = func;
     quote_spanned! {Span::mixed_site()=>
@@ -86,7 +98,10 @@ pub(crate) fn unlocked(func: &Func, lease: &Ident, runtime: &Path) -> TokenStrea
     }
 }
 
-/// Binds the lease. Only that of one key and one holder has a `fence()`.
+/// Binds the lease to the name that the user chose.
+///
+/// There are three types of lease, and only that of one key with one holder has a `fence()`. Asking
+/// any other for a fence is then a compile error, and not a surprise at run time.
 fn lease(lock: &Lock) -> Option<TokenStream> {
     let site = Span::mixed_site();
     let (name, runtime) = (lock.lease.as_ref()?, &lock.runtime);
@@ -121,10 +136,15 @@ fn done(lock: &Lock) -> Option<TokenStream> {
 //     #[allow()] { BODY }
 // }
 //
-// The dead branch gives the compiler the type of the body, so that mismatches point into the body.
-// It mentions the parameters that the body names, so that the body owns them whole: they are
-// dropped before the release, and no assignment to a field is reported as never read. A block drops
-// its variables in the order of their first mention, and a function drops its last parameter first.
+// The branch is never taken, and has two jobs. It gives the compiler the type of the body, so that
+// a mismatch is reported inside the body and not at the attribute.
+//
+// It also mentions each parameter that the body names, so that the block captures it whole and not
+// field by field. The parameter is then dropped with the body, before the release, and no
+// assignment to one of its fields is reported as never read.
+//
+// The mentions are in reverse order, to keep the order of drops: a function drops its last
+// parameter first, and an async block drops its captures in the order of their first mention.
 fn body(lock: &Lock, func: &Func) -> TokenStream {
     let site = Span::mixed_site();
     let named = func.params().into_iter().rev().filter(|param| func.body_names(param));
@@ -137,7 +157,8 @@ fn body(lock: &Lock, func: &Func) -> TokenStream {
     // empty `allow` silences `unused_braces`.
     let (output, body) = match &lock.output {
         Output::Async(output) => (output, quote_spanned!(site=> #[allow()] #body)),
-        // The closure keeps the meaning of `return`.
+        // This body evaluates to a boxed future, and a `return` in it returns that future. Inside a
+        // closure, it still does.
         Output::Boxed(output) => {
             let mut future = func.sig.output.clone();
             Infer.visit_return_type_mut(&mut future);
@@ -181,6 +202,14 @@ impl VisitMut for Infer {
     }
 }
 
+/// Generates the call that runs the body under the lock, and turns a failure of the lock into a
+/// return value: with `or_else` if it is given, and through the trait `Outcome` otherwise.
+///
+/// With `or_else` or `once`, the runtime also has to tell whether the body succeeded, for return
+/// types that need not implement `Outcome`. Stable Rust has no specialization, so method resolution
+/// makes the choice: each imported trait offers the same method on `Probe`, and the compiler takes
+/// the first that fits the type. That works only where the type is known, so it has to be generated
+/// here.
 fn run(lock: &Lock, func: &Func) -> TokenStream {
     let site = Span::mixed_site();
     let runtime = &lock.runtime;
@@ -194,6 +223,7 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
         None => outcome(func, runtime),
     };
     if lock.done.is_some() {
+        // With this span, the error for a type that has no notion of success points at that type.
         let success = Ident::new("success", return_type(func).0);
         return quote_spanned! {site=>
             #runtime::__private::run_once(__redis_lock_acquired, #on_failure, {
@@ -219,7 +249,9 @@ fn outcome(func: &Func, runtime: &Path) -> TokenStream {
     quote_spanned!(last=> #(#runtime)*::__private::outcome())
 }
 
-/// Returns the spans of the first and the last token of the return type.
+/// Returns the spans of the first and the last token of the return type, or of the name of a
+/// function without one. Stable Rust cannot join spans, but an expression that begins with the
+/// first and ends with the last is underlined as the whole type.
 fn return_type(func: &Func) -> (Span, Span) {
     let site = Span::mixed_site();
     let output = match &func.sig.output {

@@ -1,4 +1,8 @@
-//! The annotated function, with its body left as tokens.
+//! The annotated function: its signature, parsed, and its body, left as tokens.
+//!
+//! The body is not parsed, so it may use syntax that `syn` does not know, and its syntax errors
+//! come from the compiler. The signature is parsed only to be read. The expansion prints the
+//! original tokens.
 
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use syn::ext::IdentExt as _;
@@ -25,14 +29,16 @@ pub(crate) struct Func {
 pub(crate) enum Output {
     /// The return type of an `async fn`.
     Async(Type),
-    /// The `R` of a function that returns `Pin<Box<dyn Future<Output = R>>>`.
+    /// The `R` of a function that returns `Pin<Box<dyn Future<Output = R>>>`. That is what
+    /// `#[async_trait]` has made of an `async fn` by the time this attribute sees it.
     Boxed(Type),
 }
 
 /// A name that a parameter binds; a pattern can bind several names.
 pub(crate) struct Param {
     pub(crate) ident: Ident,
-    /// The `#[cfg]` attributes of the parameter.
+    /// The `#[cfg]` attributes of the parameter. Generated code that mentions it needs the same
+    /// ones, or it would not compile where the parameter is left out.
     pub(crate) cfgs: Vec<Attribute>,
 }
 
@@ -41,6 +47,7 @@ impl Func {
         let mut tokens: Vec<TokenTree> = item.into_iter().collect();
         let body = tokens.pop();
         let is_fn = |token: &TokenTree| matches!(token, TokenTree::Ident(ident) if ident == "fn");
+        // On a struct or a module, `syn`'s "expected `fn`" would not tell the user what is wrong.
         let no_fn = !tokens.iter().any(is_fn);
         let head = TokenStream::from_iter(tokens);
         let parsed = attributes_and_signature.parse2(head.clone());
@@ -53,6 +60,7 @@ impl Func {
         Ok(Self { head, attrs, sig, body })
     }
 
+    /// Returns what the function yields when it is awaited. Fails if it is not asynchronous.
     pub(crate) fn output(&self) -> Result<Output> {
         let output = match &self.sig.output {
             ReturnType::Default => parse_quote_spanned!(Span::mixed_site()=> ()),
@@ -93,6 +101,9 @@ impl Func {
     }
 
     /// Returns whether the body contains an identifier with the name of `param`.
+    ///
+    /// This compares names only. A field or a local of the same name counts too, and then the
+    /// parameter is merely dropped before the release instead of after it.
     pub(crate) fn body_names(&self, param: &Param) -> bool {
         mentions(self.body.stream(), &param.ident.unraw())
     }
@@ -157,7 +168,7 @@ impl VisitMut for Bindings {
     }
 }
 
-/// Whether a name occurs in tokens.
+/// Returns whether `name` occurs in `tokens`, at any depth.
 fn mentions(tokens: TokenStream, name: &Ident) -> bool {
     tokens.into_iter().any(|token| match token {
         TokenTree::Ident(ident) => ident.unraw() == *name,

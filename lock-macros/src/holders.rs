@@ -5,9 +5,11 @@ use syn::{Expr, ExprLit, ExprUnary, Lit, Result, UnOp};
 use crate::args::{Args, ungroup, without_quotes};
 use crate::errors::{all, refuse};
 
-/// The runtime's limit.
+/// The limit of the runtime, repeated so that a literal above it fails at compile time. This crate
+/// cannot import it, because the runtime depends on this crate.
 const MAX_PERMITS: u32 = 1_000_000;
 
+/// How many calls hold the lock at a time: one, up to a number, or any number of readers.
 pub(crate) enum Holders {
     One,
     Permits(Box<Expr>),
@@ -50,6 +52,7 @@ fn permits(value: &Expr) -> Result<Holders> {
         _ => return Ok(Holders::Permits(Box::new(value.clone()))),
     };
     match number {
+        // One permit is a plain lock, which also allows `once`, `min_hold` and a fence.
         Some(1) => Ok(Holders::One),
         Some(2..=MAX_PERMITS) => Ok(Holders::Permits(Box::new(value.clone()))),
         _ => {

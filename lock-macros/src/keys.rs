@@ -1,4 +1,8 @@
 //! What a function locks: the argument `key` or `keys`.
+//!
+//! A string literal is a template, which `template` parses. Anything else is an expression that
+//! each call evaluates. The checks here catch keys that would compile, but lock the wrong thing or
+//! never be granted.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens as _;
@@ -10,18 +14,24 @@ use crate::func::Func;
 use crate::placeholder::Scope;
 use crate::template::{self, Part};
 
-/// The runtime's limit for the keys of one call.
+/// The runtime's limit for the keys of one call, repeated so that a longer list fails at compile
+/// time.
 const MAX_KEYS: usize = 256;
 
+/// The example in help texts.
 const LIST: &str = "keys = [\"account:<from>\", \"account:<to>\"]";
 
 pub(crate) enum Keys {
+    /// `key = …`
     One(Key),
+    /// `keys = […]`, whose strings are templates.
     List(Vec<Key>),
+    /// Any other `keys = …`. The number of keys is known only at run time.
     Iterator(Expr),
 }
 
 pub(crate) enum Key {
+    /// The literal is kept beside its parts, because it names the lock in logs and metrics.
     Template(LitStr, Vec<Part>),
     Expr(Expr),
 }
@@ -49,7 +59,7 @@ impl Keys {
                     .map(|()| Self::Iterator(value.clone())),
             },
         };
-        Some(both(keys, locked_once(args, func)).map(|(keys, ())| keys))
+        Some(both(keys, not_locked_twice(args, func)).map(|(keys, ())| keys))
     }
 }
 
@@ -82,7 +92,8 @@ fn list(array: &ExprArray, params: &Scope) -> Result<Vec<Key>> {
 fn without_templates(tokens: TokenStream) -> Result<()> {
     let tokens = Vec::from_iter(tokens);
     let checked = (0..tokens.len()).map(|last| match &tokens[..=last] {
-        // Any other macro may be `key!` under another name.
+        // The input of a macro is skipped, because the macro may be `key!` under another name. Only
+        // `vec!` and `format!` are known not to fill in placeholders.
         [.., TokenTree::Ident(name), TokenTree::Punct(mark), TokenTree::Group(_)]
             if mark.as_char() == '!' && name != "vec" && name != "format" =>
         {
@@ -104,16 +115,21 @@ fn has_placeholder(lit: &Lit) -> bool {
     parts.iter().any(|part| matches!(part, Part::Value(_)))
 }
 
-/// Reports a key that an attribute below locks as well: every call would meet its own lock.
-fn locked_once(args: &Args, func: &Func) -> Result<()> {
+/// Rejects a key that another `#[redis_lock]` on this function locks too. Locks are not reentrant,
+/// so every call would fail.
+///
+/// Only the attributes below this one are visible, which is enough: the upper one of any pair sees
+/// the lower. Two managers may use different stores, so their keys are not compared.
+fn not_locked_twice(args: &Args, func: &Func) -> Result<()> {
     let manager = |args: &Args| args.manager.to_token_stream().to_string();
     let is_ours = |attr: &&Attribute| {
         attr.path().segments.last().is_some_and(|last| last.ident == "redis_lock")
     };
     let below = func.attrs.iter().filter(is_ours).filter_map(|attr| attr.parse_args().ok());
     let below: Vec<Args> = below.filter(|other| manager(other) == manager(args)).collect();
-    let is_below = |key: &&Expr| below.iter().flat_map(written).any(|other| is_same(other, key));
-    let Some(key) = written(args).into_iter().find(is_below) else { return Ok(()) };
+    let is_below =
+        |key: &&Expr| below.iter().flat_map(key_expressions).any(|other| is_same(other, key));
+    let Some(key) = key_expressions(args).into_iter().find(is_below) else { return Ok(()) };
     let wrong = "another `#[redis_lock]` of this function has the same key";
     refuse(
         key,
@@ -123,14 +139,15 @@ fn locked_once(args: &Args, func: &Func) -> Result<()> {
 }
 
 /// Returns the keys of an attribute as they are written.
-fn written(args: &Args) -> Vec<&Expr> {
+fn key_expressions(args: &Args) -> Vec<&Expr> {
     match args.keys.as_ref().map(ungroup) {
         Some(Expr::Array(array)) => array.elems.iter().collect(),
         keys => args.key.iter().chain(keys).collect(),
     }
 }
 
-/// Returns whether two expressions give the same key. A call can give another key each time.
+/// Returns whether two expressions are written alike, and so give the same key. Function calls
+/// never count as the same, because they can return another key each time.
 fn is_same(a: &Expr, b: &Expr) -> bool {
     !matches!(ungroup(a), Expr::Call(_) | Expr::MethodCall(_))
         && a.to_token_stream().to_string() == b.to_token_stream().to_string()

@@ -1,6 +1,28 @@
 //! The `#[redis_lock]` attribute.
 //!
-//! An implementation detail of `lock-runtime`, which re-exports the attribute.
+//! This crate is an implementation detail of `lock-runtime`, which re-exports the attribute. Depend
+//! on that crate, not on this one.
+//!
+//! # How the source is organised
+//!
+//! The attribute checks its arguments, and wraps the body of the function in a call to the runtime.
+//! It does so in three steps:
+//!
+//! 1. **Parse.** `args` reads the arguments and `func` the function, both as they are written.
+//! 2. **Check.** `model` turns them into a `Lock`, which is always valid. It has a module for each
+//!    group of arguments: `keys`, `times` and `holders`. Key templates are parsed by `template`,
+//!    `placeholder` and `lookalikes`, and durations by `duration`.
+//! 3. **Expand.** `expand` prints the locked function, and cannot fail. The comment above
+//!    `expand::locked` shows an input and its output, and is the best place to start.
+//!
+//! `errors` and `suggest` give all compile errors one form. The rules:
+//!
+//! - The generated code only calls the runtime. Logic belongs there, where it is type-checked,
+//!   tested and compiled once.
+//! - The body is never parsed or changed, so any syntax that the compiler accepts works in it.
+//! - Checks that do not depend on each other all run, so that one compilation shows all mistakes.
+//! - Only literals can be checked here. An expression is passed on: the compiler checks its type,
+//!   and the runtime its value, against the same limits.
 
 mod args;
 mod duration;
@@ -11,7 +33,6 @@ mod holders;
 mod keys;
 mod lookalikes;
 mod model;
-mod once;
 mod placeholder;
 #[cfg(test)]
 mod properties;
@@ -280,6 +301,8 @@ pub fn key_template(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     key.unwrap_or_else(expand::rejected_expression).into()
 }
 
+/// Parses, checks and expands one use of the attribute. An error comes with the function, because
+/// each of its callers would otherwise report that it does not exist.
 fn expand(args: TokenStream, item: &TokenStream) -> TokenStream {
     let func = match Func::parse(item.clone()) {
         Ok(func) => func,
@@ -291,6 +314,8 @@ fn expand(args: TokenStream, item: &TokenStream) -> TokenStream {
     };
     match (Lock::check(&args, &func), model::lease(&args), model::runtime(&args)) {
         (Ok(lock), ..) => expand::locked(&lock, &func),
+        // The body uses the name given by `lease = …`. Without a binding for it, each use would add
+        // a "cannot find value" to the real error.
         (Err(error), Ok(Some(lease)), Ok(runtime)) => {
             expand::rejected(&expand::unlocked(&func, &lease, &runtime), error)
         }

@@ -1,6 +1,10 @@
-//! Text that looks like a placeholder of another language, such as `{id}` or `$id`.
+//! Text that looks like a placeholder of another language, such as `{id}`, `$id` or `%s`.
 //!
-//! Such a template would compile, and give all calls one lock.
+//! To us, `"order:{id}"` is literal text. It would compile, and all orders would share one lock,
+//! which shows only under load. So such text is a compile error.
+//!
+//! The checks are guesses, and a wrong guess rejects a valid key. That is why the weaker signs
+//! (`order:id`, `%s`, `{0}`) count only if the function has parameters and the template uses none.
 
 use std::ops::Range;
 
@@ -26,11 +30,11 @@ pub(crate) fn find(template: &str, values: &[&Value], scope: &Scope) -> Vec<Mist
         names: &names,
     };
     let example = first.map_or("id", String::as_str);
-    let found = text.in_braces().chain(text.behind_marks()).chain(text.of_printf());
+    let found = text.in_braces().chain(text.after_sigils()).chain(text.printf_verbs());
     let mistake = |range: Range<usize>| {
         let found = &template[range.clone()];
         let wrong = format_args!("`{found}` is literal text, not a placeholder");
-        let message = match meant(found, scope) {
+        let message = match intended_placeholder(found, scope) {
             Some(value) if found.starts_with('{') => {
                 let tag = format_args!("`{{<{value}>}}` for a Redis Cluster hash tag");
                 message(wrong, format_args!("write `<{value}>`, or {tag}"))
@@ -49,6 +53,7 @@ pub(crate) fn probable_variables(template: &str) -> impl Iterator<Item = &str> {
     template.split(|c| !is_word(c)).filter(|word| is_id(word) || !template.contains('<'))
 }
 
+/// A template whose placeholders are masked, with what the guesses depend on.
 struct Text<'a> {
     template: &'a str,
     /// The placeholders of the template.
@@ -70,20 +75,22 @@ impl Text<'_> {
         innermost.filter(|(_, content)| self.is_value(content.trim())).map(|(range, _)| range)
     }
 
-    /// Returns whether the text between braces stands for a value.
+    /// Returns whether the text between braces was meant as a value, and not as a hash tag.
     fn is_value(&self, text: &str) -> bool {
         let (name, rest) = text.split_at(text.find(|c| !is_word(c)).unwrap_or(text.len()));
         if !(rest.is_empty() || rest.starts_with(['.', ':', '(', '[', '?', '!', ' '])) {
             return false;
         }
         let is_field = rest.starts_with('.');
+        // Three cases: `{}` or `{:?}`; a field of a parameter, or a parameter that no placeholder
+        // uses; and `{0}` or `{user_id}` in a template that lacks placeholders.
         name.is_empty()
             || (name == "self" || self.has_param(name)) && (is_field || !self.uses(name))
             || self.wants_value && (is_number(name) || is_id(text))
     }
 
     /// Finds `$id`, `/:id`, and the `id` of `order:id` and `order#id`.
-    fn behind_marks(&self) -> impl Iterator<Item = Range<usize>> {
+    fn after_sigils(&self) -> impl Iterator<Item = Range<usize>> {
         let names = self.names.iter().filter(|name| !self.uses(name));
         names.flat_map(move |name| {
             let places = self.template.match_indices(name.as_str());
@@ -102,7 +109,7 @@ impl Text<'_> {
     }
 
     /// Finds `%s` and `%d`.
-    fn of_printf(&self) -> impl Iterator<Item = Range<usize>> {
+    fn printf_verbs(&self) -> impl Iterator<Item = Range<usize>> {
         let marks = ["%s", "%d"].into_iter().filter(|_| self.wants_value);
         marks.flat_map(move |mark| {
             let places = self.template.match_indices(mark).map(|(start, _)| start..start + 2);
@@ -134,7 +141,7 @@ fn is_id(name: &str) -> bool {
 }
 
 /// Returns the content of the placeholder that was probably meant, if that is a valid one.
-fn meant<'a>(found: &'a str, scope: &Scope) -> Option<&'a str> {
+fn intended_placeholder<'a>(found: &'a str, scope: &Scope) -> Option<&'a str> {
     let text = found.trim_matches(|c: char| "{}$#:".contains(c) || c.is_whitespace());
     let path = text.split(|c| !is_word(c) && c != '.').next()?;
     let is_valid = |text: &&str| placeholder::parse(text, scope, Span::call_site()).is_ok();

@@ -1,17 +1,21 @@
-//! The checked model of one use of the attribute.
+//! [`Lock`]: one use of the attribute, after all checks.
+//!
+//! Whatever the attribute can reject has been rejected once a `Lock` exists, so `expand` needs no
+//! error handling. The larger groups of arguments are checked in `keys`, `times` and `holders`, and
+//! the small ones here.
 
 use proc_macro2::Span;
 use quote::ToTokens as _;
 use syn::{Error, Expr, Ident, Path, Result, parse_quote_spanned, parse2};
 
 use crate::args::{Args, ungroup, without_quotes};
-use crate::errors::{both, message};
+use crate::errors::{both, message, refuse};
 use crate::func::{Func, Output};
 use crate::holders::Holders;
 use crate::keys::Keys;
-use crate::once;
 use crate::times::Times;
 
+/// What to lock, for how long, and what the function returns.
 pub(crate) struct Lock {
     pub(crate) keys: Keys,
     pub(crate) times: Times,
@@ -19,13 +23,16 @@ pub(crate) struct Lock {
     /// The return value for a duplicate; present exactly with `once`.
     pub(crate) done: Option<Expr>,
     pub(crate) or_else: Option<Expr>,
+    /// The name under which the body sees its lease.
     pub(crate) lease: Option<Ident>,
     pub(crate) manager: Option<Expr>,
+    /// The path with which generated code names `lock-runtime`.
     pub(crate) runtime: Path,
     pub(crate) output: Output,
 }
 
 impl Lock {
+    /// Checks all arguments and the signature, and returns every error that it finds.
     pub(crate) fn check(args: &Args, func: &Func) -> Result<Self> {
         let names = args.wrong_names.clone().map_or(Ok(()), Err);
         let quotes = both(
@@ -56,9 +63,9 @@ impl Lock {
         let lease = lease(args);
         let runtime = runtime(args);
         let others = both(both(lease, runtime), both(quotes, func.output()));
-        let shape = both(Holders::check(args), once::done(args));
+        let holders_and_done = both(Holders::check(args), done(args));
         let (((), (keys, times)), ((holders, done), others)) =
-            both(both(names, required), both(shape, others))?;
+            both(both(names, required), both(holders_and_done, others))?;
         let ((lease, runtime), (_, output)) = others;
         Ok(Self {
             keys,
@@ -74,9 +81,36 @@ impl Lock {
     }
 }
 
-/// Reports a missing argument at the attribute.
+/// Reports a missing argument. It has no tokens to underline, so the error points at the attribute.
 fn missing(wrong: &str, help: &str) -> Error {
     Error::new(Span::call_site(), message(wrong, help))
+}
+
+/// Returns the value of `done`: what a function with `once` returns for a duplicate call. The
+/// result of the first call is not stored, so the user has to name that value.
+fn done(args: &Args) -> Result<Option<Expr>> {
+    match (&args.once, &args.done) {
+        (None, None) => Ok(None),
+        (Some(once), _) if args.keys.is_some() => {
+            let help = "name the operation by one `key`, and lock the `keys` in a function that this one calls";
+            refuse(once, "`once` cannot be combined with `keys`", help)
+        }
+        (Some(once), None) => {
+            let help = "say what a duplicate call returns, as in `done = Ok(())`";
+            refuse(once, "`once` requires `done`", help)
+        }
+        (None, Some(done)) => {
+            let help = "say for how long a success is remembered, as in `once = \"3d\"`";
+            refuse(done, "`done` requires `once`", help)
+        }
+        (Some(_), Some(done)) if matches!(ungroup(done), Expr::Closure(_)) => {
+            let help = "write the return value, as in `done = Ok(())`; it is evaluated only for a duplicate";
+            refuse(done, "`done` cannot be a closure", help)
+        }
+        (Some(_), Some(done)) => {
+            without_quotes("done", Some(done), "Ok(())").map(|()| Some(done.clone()))
+        }
+    }
 }
 
 /// Returns the name of the lease in the body.
@@ -91,7 +125,8 @@ pub(crate) fn lease(args: &Args) -> Result<Option<Ident>> {
     })
 }
 
-/// Returns the path of the runtime crate.
+/// Returns the path of the runtime crate. An attribute has no `$crate`, so a user who renames the
+/// dependency has to give the new name with `crate = …`.
 pub(crate) fn runtime(args: &Args) -> Result<Path> {
     match args.runtime.as_ref().map(ungroup) {
         None => Ok(parse_quote_spanned!(Span::mixed_site()=> ::lock_runtime)),

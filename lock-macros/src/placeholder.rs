@@ -1,4 +1,7 @@
-//! Placeholders of key templates: parameters, their fields and formats.
+//! The content of one placeholder: `<id>`, `<order.id>`, `<pair.0>`, `<n:04>` or `<path:raw>`.
+//!
+//! A placeholder is a parameter, any number of fields, and an optional format. For anything more,
+//! such as a method call, the key has to be an expression.
 
 use proc_macro2::Span;
 use syn::ext::IdentExt as _;
@@ -23,7 +26,7 @@ pub(crate) struct Value {
 /// The names that placeholders may use.
 pub(crate) struct Scope {
     pub(crate) idents: Vec<Ident>,
-    /// What messages call them.
+    /// What error messages call these names: "parameter" or "variable".
     pub(crate) noun: &'static str,
 }
 
@@ -70,6 +73,7 @@ pub(crate) fn parse(content: &str, scope: &Scope, span: Span) -> Result<Value, S
     let root = names.next().unwrap_or_default();
     let at_key = Span::mixed_site().located_at(span);
     let fields = names.map(|name| member(name, at_key)).collect();
+    // In `<a::B>`, the first colon belongs to a path, and does not begin a format.
     let is_path = format.is_some_and(|format| format.starts_with(':'));
     let (true, Some(fields)) = (is_name(root) && !is_path, fields) else {
         return Err(message(
@@ -98,7 +102,9 @@ pub(crate) fn parse(content: &str, scope: &Scope, span: Span) -> Result<Value, S
             ));
         }
     };
-    // It resolves as the parameter does, even if a macro wrote the attribute.
+    // Use the parameter's own identifier, and move only its location to the template, where errors
+    // should point. A new identifier would not resolve if a `macro_rules!` macro wrote the
+    // attribute and its caller named the parameter.
     let mut param = param.clone();
     param.set_span(span.resolved_at(param.span()));
     Ok(Value { name: path.to_owned(), param, fields, format: format.to_owned(), raw })
@@ -110,6 +116,7 @@ fn is_name(text: &str) -> bool {
         && text.chars().all(|c| c.is_alphanumeric() || c == '_')
 }
 
+/// Parses a field: a name, or the index of a tuple.
 fn member(name: &str, span: Span) -> Option<Member> {
     if let Ok(index) = name.parse() {
         // A sign or leading zeros would parse, but are not part of an index.
@@ -118,6 +125,8 @@ fn member(name: &str, span: Span) -> Option<Member> {
     ident(name, span).map(Member::Named)
 }
 
+/// Returns the identifier for a name, or `None` if the name cannot be one. The words that are
+/// excluded here cannot be raw identifiers either.
 fn ident(name: &str, span: Span) -> Option<Ident> {
     if !is_name(name) || matches!(name, "self" | "Self" | "super" | "crate" | "_") {
         return None;

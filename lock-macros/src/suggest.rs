@@ -20,7 +20,7 @@ pub(crate) fn names<T: AsRef<str>>(
 }
 
 /// Returns the position of the name most similar to `wrong`, unless more than a third of `wrong`
-/// differs.
+/// differs. Beyond that it is probably another word and not a typo, and a suggestion would mislead.
 pub(crate) fn nearest<T: AsRef<str>>(wrong: &str, known: &[T]) -> Option<usize> {
     let limit = wrong.chars().count() / 3;
     let distances = known.iter().map(|name| distance(wrong, name.as_ref()));

@@ -1,4 +1,12 @@
-//! Key templates: text with placeholders.
+//! Key templates: text with placeholders, such as `"order:<order.id>"`.
+//!
+//! A wrong key fails silently: calls that should exclude each other do not, or unrelated calls
+//! share a lock. So a template passes four steps, each of which can reject it:
+//!
+//! 1. [`split`] cuts it into text and placeholders. `<<` and `>>` are literal angle brackets.
+//! 2. `placeholder` resolves each placeholder to a parameter, its fields and a format.
+//! 3. `lookalikes` finds text that was meant as a placeholder, such as `{id}`.
+//! 4. [`missing_separators`] finds neighbouring values that could run into each other.
 
 use std::mem;
 use std::ops::Range;
@@ -10,12 +18,17 @@ use crate::errors::{Mistake, all, message};
 use crate::lookalikes;
 use crate::placeholder::{self, Scope, Value};
 
+/// A part of a checked template.
 pub(crate) enum Part {
     Text(String),
     Value(Value),
 }
 
-/// Parses a template outside of the attribute, whose placeholders may name any variable.
+/// Parses the template of `key!`, whose placeholders may name any variable.
+///
+/// A macro cannot see which variables exist. So every name in a placeholder is assumed to be one,
+/// and the compiler reports those that are not. Words that look like variables are added, so that
+/// `lookalikes` still catches `key!("order:{id}")`.
 pub(crate) fn parse_with_variables(lit: &LitStr) -> syn::Result<Vec<Part>> {
     let template = lit.value();
     let roots = template.split('<').skip(1).filter_map(|rest| rest.split(['.', ':', '>']).next());
@@ -32,7 +45,8 @@ pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Vec<Part>> {
         return Err(error(Mistake(0..0, message)));
     }
     let pieces = split(&template).map_err(error)?;
-    // The template without the content of its placeholders, with every range as before.
+    // Mask the content of the placeholders, so that `lookalikes` searches only the literal text.
+    // The mask has the same length, so the ranges that it finds are valid in the template.
     let mut text = template.clone();
     for piece in &pieces {
         if let Piece::Placeholder(range) = piece {
@@ -53,12 +67,13 @@ pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Vec<Part>> {
         Part::Text(_) => None,
     });
     let mut mistakes = lookalikes::find(&text, &values.collect::<Vec<_>>(), scope);
-    mistakes.extend(unseparated(&template, &parts));
+    mistakes.extend(missing_separators(&template, &parts));
     all(mistakes.into_iter().map(|mistake| Err::<(), _>(error(mistake))))?;
     Ok(parts)
 }
 
-/// Returns the span of a range of the template, or of the whole literal if that is not known.
+/// Returns the span of a range of the template. Falls back to the whole literal on stable Rust,
+/// which cannot point inside a string, and when escapes have shifted the positions.
 fn span_in(lit: &LitStr, range: Range<usize>) -> Span {
     let written = lit.token().to_string();
     match written.split_once(&lit.value()) {
@@ -71,12 +86,14 @@ fn span_in(lit: &LitStr, range: Range<usize>) -> Span {
     }
 }
 
+/// A part of a template whose placeholders are not parsed yet.
 enum Piece {
     Text(String),
     /// The range of its content.
     Placeholder(Range<usize>),
 }
 
+/// Cuts a template into text and placeholders, or reports the first bracket without a partner.
 fn split(template: &str) -> Result<Vec<Piece>, Mistake> {
     let mut pieces = Vec::new();
     let mut text = String::new();
@@ -120,7 +137,7 @@ fn split(template: &str) -> Result<Vec<Piece>, Mistake> {
 /// A separator is a character that values contain only escaped. Without a separator, different
 /// lists of arguments could give the same key: with `<a>-<b>`, the values `"1-2"` and `"3"` give
 /// the same key as `"1"` and `"2-3"`. `%` is not a separator, because it begins every escape.
-fn unseparated(template: &str, parts: &[Part]) -> Vec<Mistake> {
+fn missing_separators(template: &str, parts: &[Part]) -> Vec<Mistake> {
     let mut mistakes = Vec::new();
     for i in 0..parts.len() {
         let (a, text, b) = match &parts[i..] {
@@ -129,6 +146,8 @@ fn unseparated(template: &str, parts: &[Part]) -> Vec<Mistake> {
             _ => continue,
         };
         let escaped = |c: char| matches!(c, ':' | '{' | '}') || c.is_control();
+        // No separator can protect a raw value, which may contain any character. With `:raw`, the
+        // user has taken that on.
         if a.raw || b.raw || text.contains(escaped) {
             continue;
         }

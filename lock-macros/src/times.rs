@@ -1,4 +1,8 @@
 //! The times of a lock: ttl, wait, minimum and maximum hold, and the period of `once`.
+//!
+//! Each is a literal such as `"30s"`, or an expression of type `Duration`. The runtime checks its
+//! limits on every call. They are repeated here so that a wrong literal fails at compile time, and
+//! not with the first call in production. Change both together.
 
 use std::time::Duration;
 
@@ -6,7 +10,7 @@ use quote::ToTokens as _;
 use syn::{Error, Expr, ExprLit, Lit, Result};
 
 use crate::args::{Args, string, ungroup};
-use crate::duration::{self, written};
+use crate::duration;
 use crate::errors::{all, both, message};
 
 pub(crate) struct Times {
@@ -39,6 +43,7 @@ struct Limits {
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The minimum leaves room to retry a failed renewal twice before the lease ends.
 const TTL: Limits = Limits {
     example: "30s",
     min: Duration::from_millis(250),
@@ -47,6 +52,8 @@ const TTL: Limits = Limits {
     above: "write a short `ttl`, such as \"30s\": the lease is renewed while the body runs",
 };
 
+/// The runtime ends a lease at least 50 ms before its ttl, to have time to stop the body. Of a ttl
+/// below the minimum, almost nothing would be left.
 const TTL_NOT_RENEWED: Limits = Limits {
     example: "30s",
     min: Duration::from_millis(100),
@@ -55,6 +62,7 @@ const TTL_NOT_RENEWED: Limits = Limits {
     above: "remove `renew = false`, so that a short `ttl`, such as \"30s\", is renewed",
 };
 
+/// For `min_hold` and `max_hold`.
 const HOLD: Limits = Limits {
     example: "30s",
     min: Duration::from_millis(1),
@@ -63,6 +71,7 @@ const HOLD: Limits = Limits {
     above: "remove it, or use an expression of type `Duration`",
 };
 
+/// A wait of zero is allowed, and means the same as no `wait`.
 const WAIT: Limits = Limits {
     example: "2s",
     min: Duration::ZERO,
@@ -81,6 +90,7 @@ impl Times {
     /// Checks the times among the arguments; `ttl` is the argument of that name.
     pub(crate) fn check(ttl: &Expr, args: &Args) -> Result<Self> {
         let renew = args.renew.as_ref().map_or(Ok(true), renew);
+        // The shortest ttl depends on `renew`, so that argument is read first.
         let ttl = time("ttl", ttl, if let Ok(false) = renew { &TTL_NOT_RENEWED } else { &TTL });
         let wait = args.wait.as_ref().map(wait).transpose();
         let hold = |name, value: &Option<Expr>| {
@@ -95,7 +105,8 @@ impl Times {
         Ok(times)
     }
 
-    /// Reports literals that contradict each other.
+    /// Reports literals that contradict each other. A `min_hold` beyond the ttl could not be kept:
+    /// if the holder crashed, the lock would expire before that time.
     fn contradictions(&self, args: &Args) -> Result<()> {
         let ttl = self.ttl.literal();
         let max_hold = self.max_hold.as_ref().and_then(Time::literal);
@@ -103,7 +114,8 @@ impl Times {
         let too_long = |name, limit: Option<Duration>| match (min_hold, limit) {
             (Some(min_hold), Some(limit)) if min_hold > limit => {
                 let wrong = format_args!("`min_hold` is longer than `{name}`");
-                let help = format_args!("write at most `min_hold = \"{}\"`", written(limit));
+                let help =
+                    format_args!("write at most `min_hold = \"{}\"`", duration::format(limit));
                 Err(Error::new_spanned(&args.min_hold, message(wrong, help)))
             }
             _ => Ok(()),
@@ -131,8 +143,11 @@ impl Time {
     }
 }
 
+/// Checks the value of the argument `name`: a literal against `limits`, and an expression not at
+/// all.
 fn time(name: &str, value: &Expr, limits: &Limits) -> Result<Time> {
-    let Some(lit) = string(value, &format!("{name} = \"{}\"", in_quotes(value, limits)))? else {
+    let Some(lit) = string(value, &format!("{name} = \"{}\"", suggested_literal(value, limits)))?
+    else {
         if is_forever(value) {
             let wrong = format_args!("`{name}` cannot be \"forever\"");
             return Err(Error::new_spanned(value, message(wrong, limits.above)));
@@ -142,11 +157,11 @@ fn time(name: &str, value: &Expr, limits: &Limits) -> Result<Time> {
     let text = lit.value();
     let message = match duration::parse(&text) {
         Ok(duration) if duration < limits.min => {
-            let min = written(limits.min);
+            let min = duration::format(limits.min);
             message(format_args!("`{name}` must be at least `{min}`"), limits.below)
         }
         Ok(duration) if duration > limits.max => {
-            let max = written(limits.max);
+            let max = duration::format(limits.max);
             message(format_args!("`{name}` must be at most `{max}`"), limits.above)
         }
         Ok(duration) => return Ok(Time::Literal(duration)),
@@ -171,14 +186,15 @@ fn wait(value: &Expr) -> Result<Wait> {
     }
 }
 
-/// Returns whether a value is the word `forever` without quotes.
+/// Returns whether a value is the word `forever` without quotes. It would pass as an expression,
+/// and the compiler would only report an unknown variable.
 fn is_forever(value: &Expr) -> bool {
     matches!(ungroup(value), Expr::Path(path) if path.path.is_ident("forever"))
 }
 
-/// Returns the duration that a number without quotes stands for, such as `5m` or `5`, and the
-/// example for other values.
-fn in_quotes(value: &Expr, limits: &Limits) -> String {
+/// Returns the duration to suggest in place of a literal that is not a string: "5m" for `5m`, "5s"
+/// for `5`, and the example of `limits` for anything else.
+fn suggested_literal(value: &Expr, limits: &Limits) -> String {
     let text = ungroup(value).to_token_stream().to_string();
     let seconds = format!("{text}s");
     let mut texts = [text, seconds].into_iter();

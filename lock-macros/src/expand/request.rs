@@ -31,7 +31,10 @@ pub(super) fn request(lock: &Lock) -> TokenStream {
     quote_spanned!(site=> #runtime::__private::#request(#manager #name, #keys)#times #holders)
 }
 
-/// Generates the name of the lock in metrics and logs, and its keys.
+/// Generates the name of the lock, and its keys.
+///
+/// The name appears in metrics and logs. It is the template or the expression as written, because
+/// real keys would give a metric an unbounded number of labels.
 fn keys(keys: &Keys, runtime: &Path) -> (TokenStream, TokenStream) {
     let site = Span::mixed_site();
     match keys {
@@ -81,6 +84,9 @@ fn part(part: &Part, runtime: &Path) -> TokenStream {
         Part::Value(Value { name, param, fields, format, raw }) => {
             let at_key = site.located_at(param.span());
             let mut value = quote_spanned!(at_key=> #param #(.#fields)*);
+            // `number` and `text` only check the type. A width pads anything but a number with
+            // spaces, so two values could give one key. And for a type without `Display`, the
+            // compiler would recommend `{:?}`, which gives another key than the user expects.
             if format.contains('0') && format.ends_with(|c: char| c.is_ascii_digit()) {
                 value = quote_spanned!(at_key=> #runtime::__private::number(&#value));
             } else if format.is_empty() {

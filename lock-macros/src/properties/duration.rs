@@ -12,7 +12,7 @@ use syn::LitStr;
 
 use super::{check_message, config};
 use crate::args::Args;
-use crate::duration::{parse, written};
+use crate::duration::{format, parse};
 use crate::times::{Time, Times};
 
 const DAY: u64 = 24 * 60 * 60 * 1000;
@@ -58,7 +58,7 @@ fn check(text: &str) {
         Ok(duration) => {
             assert_eq!(Some(duration), expected.map(Duration::from_millis), "{text:?}");
             if !duration.is_zero() {
-                assert_eq!(parse(&written(duration)), Ok(duration), "{text:?}");
+                assert_eq!(parse(&format(duration)), Ok(duration), "{text:?}");
             }
         }
         Err(error) => {
