@@ -1,4 +1,5 @@
-//! The command line.
+//! The command line. clap prints the doc comments of commands and options as `--help` and in the
+//! manual pages, so they are written for users.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -126,6 +127,7 @@ pub(crate) enum StoreAction {
 }
 
 impl StoreAction {
+    /// Returns whether the command changes nothing in the store.
     pub(crate) fn only_reads(&self) -> bool {
         matches!(self, Self::List { .. } | Self::Watch { .. } | Self::Inspect { .. })
     }

@@ -1,4 +1,7 @@
 //! Exit codes, and the errors that lead to them.
+//!
+//! `run` passes the exit code of its command on, so the codes of the tool have to differ from the
+//! usual 1 and 2. They are taken from `sysexits.h`.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -16,7 +19,8 @@ pub(crate) const LOST: u8 = 70;
 const UNAVAILABLE: u8 = 69;
 /// Invalid arguments: `EX_USAGE`.
 pub(crate) const USAGE: u8 = 64;
-/// Nothing reads the output any longer, as in `lockctl list | head -1`: 128 and the number of SIGPIPE.
+/// The reader of the output has gone, as in `lockctl list | head -1`. Rust ignores SIGPIPE, so the
+/// tool imitates a program that the signal has ended: no message, and 128 + 13.
 const SIGPIPE: u8 = 128 + 13;
 
 /// Reports an error, and returns its exit code.
@@ -35,7 +39,7 @@ pub(crate) fn fail(error: &Error) -> u8 {
     }
 }
 
-/// Arguments that cannot be used.
+/// An error in the arguments that clap cannot find, such as a missing URL. It exits with [`USAGE`].
 #[derive(Debug)]
 pub(crate) struct Usage(String);
 

@@ -1,4 +1,5 @@
-//! `lockctl inspect`: all that is known about one key.
+//! `lockctl inspect`: everything that is known about one key. It exits with 0 if the lock is held
+//! and with 1 if it is free, so that a script can use it as a test.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,10 +10,10 @@ use lock_runtime::{Holder, Inspection, Key, LockManager};
 use serde_json::{Value, json};
 
 use crate::log::report;
-use crate::show::{TITLE, ends_in, object, print};
-use crate::text::{cut, json_line, printable};
+use crate::output::{TITLE, cut, ends_in, holder_json, json_line, print, printable};
 
-/// How many processes are looked up. Each look-up lists all connections of the server.
+/// The most processes that are looked up. Each look-up lists all connections of the server, which
+/// would be a heavy load for a lock with thousands of readers.
 const MAX_PROCESSES: usize = 32;
 
 /// Prints the holders of a lock, its waiters, and its record.
@@ -32,7 +33,8 @@ pub(crate) async fn inspect(locks: &LockManager, key: String, json: bool) -> Res
             let left = left.map(|left| format_duration(Duration::from_secs(left.as_secs())));
             lines.extend(left.map(|left| ("done", format!("for another {left}"))));
         }
-        // Records need permissions that a user of plain locks may lack.
+        // Reading a record needs permissions that a user of plain locks may lack. The holder is
+        // still worth showing.
         Err(error) => report(&format!("whether `once` has left a record is unknown: {error}")),
     }
     if !json {
@@ -45,6 +47,7 @@ pub(crate) async fn inspect(locks: &LockManager, key: String, json: bool) -> Res
     Ok(u8::from(held.is_none()))
 }
 
+/// Returns the lines for a terminal, each as a title and a value.
 fn lines_of(held: &Inspection, processes: &Processes) -> Vec<(&'static str, String)> {
     let Inspection { holder, address, members, waiters, .. } = held;
     let mut lines = vec![("holder", holder.token.to_string()), ("ends in", ends_in(holder))];
@@ -63,6 +66,7 @@ fn lines_of(held: &Inspection, processes: &Processes) -> Vec<(&'static str, Stri
     lines
 }
 
+/// Returns the object for `--json`.
 fn fields_of(key: &Key, held: &Inspection, processes: &Processes) -> Value {
     let member = |member: &Holder| {
         json!({
@@ -72,7 +76,7 @@ fn fields_of(key: &Key, held: &Inspection, processes: &Processes) -> Value {
             "process": processes.of(member),
         })
     };
-    let mut fields = object(key, &held.holder);
+    let mut fields = holder_json(key, &held.holder);
     fields["address"] = json!(held.address);
     fields["process"] = json!(processes.of(&held.holder));
     fields["members"] =
@@ -81,7 +85,8 @@ fn fields_of(key: &Key, held: &Inspection, processes: &Processes) -> Value {
     fields
 }
 
-/// The `pid@host` of holders, by their tokens. A group has none, only its members.
+/// The `pid@host` of holders, by their tokens. If several holders share the lock, only these
+/// members have a process. The token of the lock itself then stands for all of them.
 struct Processes(BTreeMap<Box<str>, Box<str>>);
 
 impl Processes {

@@ -1,4 +1,8 @@
-//! Messages on standard error, each of them once. Standard output is for results, and for the command.
+//! Messages on standard error. Standard output is left to results, and to the command of `run`.
+//!
+//! Messages have two sources: the tool's own [`report`], and the warnings that the library logs.
+//! Both drop repetitions. Otherwise a `--wait` would print the same line every second of an outage,
+//! and an error that the library both logs and returns would appear twice.
 
 use std::error::Error;
 use std::fmt;
@@ -13,18 +17,22 @@ use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::text::printable;
+use crate::output::printable;
 
-/// Warnings of the library about errors that it also returns.
+/// The warnings of the library about errors that it also returns. The tool reports those errors
+/// itself. These texts have to match the messages of the log events exactly.
 const RETURNED: [&str; 3] =
     ["acquire failed", "lost", "release failed, will be retried in the background"];
 
-/// A failure that returns after this time is a new one.
+/// A message that has not occurred for this long is printed again, because it is probably about a
+/// new outage.
 const QUIET_TIME: Duration = Duration::from_secs(60);
 
-/// Prints the warnings of the library, until the guard is dropped.
+/// Starts printing the warnings of the library. Dropping the guard flushes those that are still
+/// queued.
 pub(crate) fn start() -> WorkerGuard {
-    // Renewals must not wait for a slow reader.
+    // The library also logs from the thread that renews leases. If that thread blocked on a full
+    // pipe, the lock would be lost, so another thread does the writing.
     let (writer, guard) = tracing_appender::non_blocking(io::stderr());
     let format = tracing_subscriber::fmt().without_time().with_target(false);
     format.with_max_level(Level::WARN).with_writer(writer).finish().with(LastMessage::new()).init();
@@ -42,17 +50,19 @@ pub(crate) fn report_error(error: &dyn Error) {
     report(&message);
 }
 
-/// Prints a message unless it repeats the last one. A closed stream is no reason to stop.
+/// Prints a message, unless it repeats the last one. A failed write is ignored: `eprintln!` would
+/// panic, and end a `run` whose command is still working.
 pub(crate) fn report(message: &dyn fmt::Display) {
     static LAST: LastMessage = LastMessage::new();
     let line = format!("lockctl: {}\n", printable(&message.to_string()));
     if LAST.replace(&line) {
-        // In one piece, because the command prints to the same stream.
+        // A single write, or the output of the command could appear in the middle of the line.
         let _ = io::stderr().write_all(line.as_bytes());
     }
 }
 
-/// Recognizes the repetitions of a failure that is retried.
+/// The last message and when it occurred, to recognise the repetitions of a failure that is
+/// retried. As a `tracing` layer, it filters the warnings of the library, but never its errors.
 struct LastMessage(Mutex<Option<(String, Instant)>>);
 
 impl LastMessage {

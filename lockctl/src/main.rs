@@ -1,14 +1,27 @@
 //! Runs commands while holding a distributed lock, and inspects locks.
+//!
+//! The tool uses only the public API of `lock-runtime`, so it shares its locks with any application
+//! that uses the same store and keys. Its parts:
+//!
+//! - `args` and `store` are the command line. Their doc comments are the text of `--help`.
+//! - `run` holds a lock around a command. It is the delicate part, and exists only on Linux,
+//!   because it relies on the kernel to track and kill the command's processes.
+//! - `list`, `inspect` and `release` are the commands for operators.
+//! - `output` formats results, `log` prints messages, and `exit` turns errors into exit codes.
+//!
+//! Scripts depend on the exit codes and on standard output, so both stay stable. Standard output
+//! carries only results, or the output of the command. Every message goes to standard error.
 
 mod args;
 mod exit;
 mod inspect;
+mod list;
 mod log;
+mod output;
+mod release;
 #[cfg(target_os = "linux")]
 mod run;
-mod show;
 mod store;
-mod text;
 
 use std::process::ExitCode;
 use std::{fs, io};
@@ -20,9 +33,12 @@ use crate::args::{Action, Args, StoreAction};
 use crate::exit::USAGE;
 use crate::store::Store;
 
-/// One thread, because the kernel ties a child to the thread that has started it.
+/// Runs on a single thread. The kernel kills the command of `run` when the *thread* that started it
+/// ends, so that has to be the main thread, which lives as long as the process.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
+    // `parse` would exit with 2 for wrong arguments, where this tool promises 64. `--help` and
+    // `--version` arrive as errors too, and exit with 0.
     let args = match Args::try_parse() {
         Ok(args) => args,
         Err(error) => {
@@ -54,10 +70,13 @@ async fn execute(args: Args) -> Result<u8, Error> {
     }
 }
 
+/// Connects, and carries out one of the commands for operators.
 async fn with_store(store: &Store, action: StoreAction) -> Result<u8, Error> {
     let (url, builder) = (store.url()?, store.builder()?);
     let locks = match builder.clone().connect(url).await {
-        // A user that may not take locks may still look at them. Each request has its own check.
+        // Connecting checks that the user may take locks. A user with read-only permissions fails
+        // that check, but may still list and inspect. A lazy connection skips the check, and the
+        // server still refuses each request that the user may not send.
         Err(error)
             if error.to_string().contains("no permissions to run") && action.only_reads() =>
         {
@@ -66,13 +85,13 @@ async fn with_store(store: &Store, action: StoreAction) -> Result<u8, Error> {
         connected => connected?,
     };
     let code = match action {
-        StoreAction::List { pattern, json } => show::list(&locks, &pattern, json).await,
+        StoreAction::List { pattern, json } => list::list(&locks, &pattern, json).await,
         StoreAction::Watch { pattern, interval, json } => {
-            show::watch(&locks, &pattern, interval, json).await
+            list::watch(&locks, &pattern, interval, json).await
         }
         StoreAction::Inspect { key, json } => inspect::inspect(&locks, key, json).await,
-        StoreAction::Release { key, token, .. } => show::release(&locks, key, token).await,
-        StoreAction::Forget { key } => show::forget(&locks, key).await,
+        StoreAction::Release { key, token, .. } => release::release(&locks, key, token).await,
+        StoreAction::Forget { key } => release::forget(&locks, key).await,
     };
     locks.shutdown().await;
     code

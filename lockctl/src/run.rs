@@ -1,4 +1,18 @@
-//! `lockctl run`: a command that runs while this process holds a lock.
+//! `lockctl run`: runs a command while this process holds a lock.
+//!
+//! The library stops a Rust body by dropping its future. A command is a tree of processes, and
+//! stopping it takes signals and time. So this module has to begin early: the command must be gone
+//! before the lease ends, because another holder may start then.
+//!
+//! 1. `acquire` connects and takes the lock, within `--wait`.
+//! 2. [`start`] starts the command by way of [`exec`], so that the kernel kills it if this process
+//!    dies.
+//! 3. [`supervise`] passes signals on until the command ends. If the lease is not renewed, it sends
+//!    SIGTERM one *grace* period before the lease ends, and SIGKILL when it ends.
+//! 4. The lock is released, after `--once` has recorded a success.
+//!
+//! `signals` receives the signals that are meant for the command. `processes` finds, signals and
+//! awaits the command and everything that it has started.
 
 mod acquire;
 pub(crate) mod args;
@@ -24,16 +38,20 @@ use crate::exit::{LOST, Usage};
 use crate::log::{report, report_error};
 use crate::store::Store;
 
-/// How long the command has after SIGTERM, even if the lock is lost already.
+/// How long the command may clean up after SIGTERM if the lock is already lost, unless `--grace` is
+/// shorter. It is brief, because the next holder may already be running.
 const SHORTEST_GRACE: Duration = Duration::from_millis(500);
-/// How long a signal may take to arrive here after it has ended the command.
+/// How long to wait for a signal that has reached the command before this process. See
+/// [`wait_for_command`].
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
-/// How often to look at the clock of the lease.
+/// How often to read the remaining time of the lease. Timers stand still while the machine is
+/// suspended, but the lease runs on, so one long sleep could end far too late.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the command, and returns the exit code.
 pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
-    // A lease may have no more than a quarter left when it is renewed.
+    // A healthy lease can be down to about a quarter of its ttl when it is renewed. With a longer
+    // grace, `nearly_lost` would stop the command just before an ordinary renewal.
     if options.grace() > options.ttl / 5 {
         return Err(Usage::new("`--grace` is longer than a fifth of the ttl").into());
     }
@@ -41,6 +59,7 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
     let (wait, mut signals) = (Wait::start(options.wait), Signals::new()?);
     let connect = async || {
         let mut builder = builder.clone();
+        // Connecting must not outlast `--wait`. Without a wait, it keeps its usual limit.
         if !options.wait.is_zero() && wait.left() < builder.connect_timeout_for(url) {
             builder = builder.connect_timeout(wait.left());
         }
@@ -57,12 +76,13 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
         },
         signal = signals.next() => Ok(code_of_signal(signal.as_raw())),
     };
-    // A process that exits does not release its locks.
+    // Releases in the background end with the process. Without this, a lock whose guard was
+    // dropped, or whose acquire a signal interrupted, could stay taken for its ttl.
     locks.shutdown().await;
     code
 }
 
-/// Returns the exit code for a command that does not run.
+/// Reports why the command does not run, and returns the exit code.
 fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
     let code = match error {
         LockError::Done { .. } => 0,
@@ -73,10 +93,13 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
     Ok(code)
 }
 
+/// Runs the command under the lock, releases the lock, and returns the exit code.
 async fn run_holding(guard: LockGuard, options: &Run, signals: &mut Signals) -> Result<u8, Error> {
     let started = Instant::now();
     let processes = start(options, &guard)?;
     let Some(status) = supervise(processes, &guard, signals, options.grace()).await? else {
+        // Running an empty future fetches the error of a lost lease. There may be none yet, because
+        // the command is stopped ahead of the loss.
         let cause = match (options.max_hold, guard.run(async {}).await) {
             (Some(limit), _) if started.elapsed() >= limit => "`--max-hold` was reached".to_owned(),
             (_, Err(loss)) => loss.to_string(),
@@ -89,7 +112,8 @@ async fn run_holding(guard: LockGuard, options: &Run, signals: &mut Signals) -> 
         return Ok(LOST);
     };
     let code = code_of(status);
-    // Many programs exit with 0 when they are asked to stop in the middle of their work.
+    // Many programs exit with 0 when they are asked to stop in the middle of their work. Recording
+    // that as a success would skip the unfinished work for the whole period.
     if options.once.is_some() && code == 0 && !signals.was_interrupted().await {
         guard.mark_done();
     }
@@ -97,27 +121,37 @@ async fn run_holding(guard: LockGuard, options: &Run, signals: &mut Signals) -> 
         Ok(()) => Ok(code),
         Err(error) => {
             report_error(&error);
-            // If the store does not reply, the lock expires by itself.
+            // A lost lock means that the command may not have run alone, which must not look like a
+            // success. Any other failure leaves the command's code, and the lock expires by itself.
             Ok(if error.is_lost() && code == 0 { LOST } else { code })
         }
     }
 }
 
-/// Becomes the command of a `lockctl run`, and lives no longer than that. Returns the exit code of a failure.
+/// The hidden `lockctl exec`: asks the kernel for SIGKILL when the parent dies, and then replaces
+/// this process with the command. Returns only on a failure, with its exit code.
+///
+/// Without this, a `lockctl` that is killed would leave its command running while the lock expires.
+/// The child has to make the request itself. Doing so between fork and exec would need `unsafe`, so
+/// the tool starts itself once more instead.
 pub(crate) fn exec(Exec { parent, command }: &Exec) -> u8 {
     let bound = set_parent_process_death_signal(Some(Signal::KILL));
+    // If the parent died before the request, no signal will come, and nothing renews the lock.
     if bound.is_err() || parent_id() != *parent {
         return LOST;
     }
     let error = Command::new(&command[0]).args(&command[1..]).exec();
     report(&format!("{}: {error}", command[0].display()));
+    // The codes that a shell uses for these failures.
     if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }
 }
 
+/// Starts the command, with the keys, the token and the fences in its environment.
 fn start(options: &Run, guard: &LockGuard) -> io::Result<Processes> {
+    // This path still works if an upgrade has replaced or deleted the program during a long wait.
     let mut command = Command::new("/proc/self/exe");
     command.args(["exec", &process::id().to_string(), "--"]).args(&options.command);
-    // Those of an outer `lockctl run` describe another lock.
+    // Variables inherited from an outer `lockctl run` describe another lock.
     command.env_remove("LOCK_KEY").env_remove("LOCK_TOKEN").env_remove("LOCK_FENCE");
     if let [key] = &options.keys[..] {
         command.env("LOCK_KEY", key);
@@ -134,7 +168,8 @@ fn start(options: &Run, guard: &LockGuard) -> io::Result<Processes> {
     Processes::start(&mut command)
 }
 
-/// Waits for the end of the command; `None` if the lock was lost, and the command was stopped.
+/// Waits for the command to end. Returns `None` if the lock could not be kept, and the command was
+/// stopped.
 async fn supervise(
     mut processes: Processes,
     guard: &LockGuard,
@@ -142,16 +177,18 @@ async fn supervise(
     grace: Duration,
 ) -> io::Result<Option<WaitStatus>> {
     select! {
-        status = all_ended(&mut processes, signals, grace) => return status.map(Some),
+        status = wait_for_command(&mut processes, signals, grace) => return status.map(Some),
         () = nearly_lost(guard, grace) => {}
     }
-    // Another holder may have started if nothing is left.
+    // The command gets what is left of the lease, which is normally the grace. After a sudden loss
+    // nothing is left and another holder may have started, so it gets only the minimum.
     processes.stop(guard.remaining().max(SHORTEST_GRACE).min(grace)).await;
     Ok(None)
 }
 
-/// Waits for the end of the command, and of what a signal has to stop with it.
-async fn all_ended(
+/// Passes signals on until the command ends. If a signal has stopped it, also stops the processes
+/// that it leaves behind, which would otherwise work on without the lock.
+async fn wait_for_command(
     processes: &mut Processes,
     signals: &mut Signals,
     grace: Duration,
@@ -163,8 +200,9 @@ async fn all_ended(
         }
     };
     let ended = Instant::now();
-    if processes.are_left() {
-        // A signal to all processes may have ended the command before it arrives here.
+    if processes.any_running() {
+        // A service manager or a terminal signals all processes at once, and the command may exit
+        // before the signal is seen here. Wait a moment, or that would pass for a normal end.
         let late = async {
             loop {
                 processes.pass_on(signals.next().await);
@@ -172,7 +210,7 @@ async fn all_ended(
         };
         let _ = timeout(SIGNAL_DELAY, late).await;
     }
-    processes.stop_rest(status, ended, grace).await;
+    processes.stop_leftovers(status, ended, grace).await;
     Ok(status)
 }
 
@@ -185,12 +223,12 @@ async fn nearly_lost(guard: &LockGuard, grace: Duration) {
         }
         select! {
             _ = guard.lost() => {}
-            // While the machine is suspended, timers stand still, but the lease does not.
             () = sleep(left.min(CLOCK_INTERVAL)) => {}
         }
     }
 }
 
+/// Returns the exit code as a shell reports it: that of the command, or 128 + n after signal n.
 fn code_of(status: WaitStatus) -> u8 {
     let code = status.exit_status().and_then(|code| code.try_into().ok());
     code.unwrap_or_else(|| code_of_signal(status.terminating_signal().unwrap_or_default()))

@@ -52,10 +52,13 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    /// Returns the URL of the store. clap cannot require it, because `completions` and `man` need
+    /// none.
     pub(crate) fn url(&self) -> Result<&str, Usage> {
         match &self.url {
             None => Err(Usage::new("there is no store; set `--url` or LOCK_URL")),
-            // The library ignores quotes and spaces around a pasted URL.
+            // A lock in memory would always be granted, and exclude no other process. The library
+            // ignores quotes and spaces around a pasted URL, so this check skips them too.
             Some(url)
                 if url
                     .trim_start_matches(|c: char| !c.is_alphabetic())

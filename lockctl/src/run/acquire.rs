@@ -1,4 +1,8 @@
 //! Connecting and taking the lock, within one `--wait`.
+//!
+//! The library fails a waiting call after a few seconds of an outage. A job that was told to wait
+//! should also outlast a restart of the store, so this module tries again until the wait is used
+//! up.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +13,8 @@ use tokio::time::sleep;
 use super::args::Run;
 use crate::log::report_error;
 
-/// How long to wait until a store that was down is used again.
+/// The time between attempts while the store is down. A refused connection fails at once, so
+/// without it the loop would spin.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time that `--wait` allows. An outage of the store counts as waiting.
@@ -43,7 +48,8 @@ impl Wait {
     }
 }
 
-/// Whether the same request may succeed later.
+/// Returns whether the same request may succeed later. A refusal, such as a wrong password or a
+/// rejected certificate, will not go away, and `--wait forever` would never end.
 fn is_outage(error: &LockError) -> bool {
     matches!(error, LockError::Unavailable { source, .. } if !matches!(source, StoreError::Refused(_)))
 }
@@ -56,6 +62,8 @@ pub(super) fn request(locks: &LockManager, options: &Run) -> LockRequest {
     };
     request = match options.permits {
         _ if options.shared => request.shared(),
+        // The tool cannot know whether the command reads `LOCK_FENCE`, so it always asks for a
+        // fence.
         1 => request.fenced(),
         permits => request.permits(permits),
     };
@@ -63,7 +71,9 @@ pub(super) fn request(locks: &LockManager, options: &Run) -> LockRequest {
         request = request.once(period);
     }
     if let Some(limit) = options.max_hold {
-        request = request.max_hold(limit.saturating_add(options.grace())); // the command is stopped at the limit
+        // SIGTERM is sent one grace before the lease ends. Adding the grace makes that happen at
+        // the limit, and keeps the lock while the command cleans up.
+        request = request.max_hold(limit.saturating_add(options.grace()));
     }
     if let Some(least) = options.min_hold {
         request = request.min_hold(least);

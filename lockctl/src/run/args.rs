@@ -77,6 +77,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    /// Returns the time between SIGTERM and SIGKILL. The default stays below the fifth of the ttl
+    /// that `run` allows.
     pub(crate) fn grace(&self) -> Duration {
         self.grace.unwrap_or(self.ttl / 6)
     }

@@ -1,4 +1,9 @@
-//! [`Processes`]: the command, and all that it has started.
+//! [`Processes`]: the command, and every process that it has started.
+//!
+//! A command is often a script whose children do the work, so stopping the command alone is not
+//! enough. Its process group is not enough either, because a child can leave the group. This
+//! process therefore becomes a *subreaper*: the kernel makes it the parent of each descendant whose
+//! own parent exits. All of them then stay below it in `/proc`, where [`descendants`] finds them.
 
 use std::io;
 use std::os::unix::process::CommandExt as _;
@@ -16,27 +21,30 @@ use tokio::time::timeout;
 
 use crate::log::report;
 
-/// How long to wait for processes that got SIGKILL, until those that they have started get it, too: at first, and at
-/// most.
+/// The first and the longest interval at which SIGKILL is repeated. It doubles, so that a process
+/// that cannot be killed does not cause a scan of `/proc` twenty times a second.
 const KILL_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// How long to wait for processes that got SIGKILL when the lock is lost. Those of another user do not end.
+/// How long to wait after SIGKILL when the lock is lost. A process of another user cannot be
+/// killed, and would keep the tool from reporting the loss.
 const KILL_LIMIT: Duration = Duration::from_secs(1);
 
-/// The command, and all that it has started. Processes whose parent has ended become children of this one, so
-/// that none of them is missed.
+/// The running command, and the signals that it has been sent.
 #[derive(Debug)]
 pub(crate) struct Processes {
     command: Pid,
-    /// Whether the command has a process group of its own. In the foreground of a terminal, it does not: only
-    /// that group may read from the terminal, and receives Ctrl-C and Ctrl-Z.
+    /// Whether the command has a process group of its own, through which one signal reaches its
+    /// children too. In the foreground of a terminal it stays in our group, because only that group
+    /// may read from the terminal, and receives Ctrl-C and Ctrl-Z.
     has_group: bool,
-    /// Whether a signal was passed on after which the command has to end.
+    /// Whether the command was asked to stop, by SIGTERM, SIGINT or SIGQUIT.
     has_to_end: bool,
     /// Whether the group of the command has received SIGTERM.
     has_terminated_group: bool,
-    /// When SIGHUP was last passed on, which may end the command, or make it read its settings again.
+    /// When SIGHUP was last passed on. Some programs exit at that signal and others reload their
+    /// settings, so it counts as a request to stop only if the command ends within the grace.
     hung_up: Option<Instant>,
-    /// The children of a process that became this one by `exec`, such as a shell.
+    /// Descendants from before the command started, as when a shell with background jobs runs
+    /// `exec lockctl …`. They are not part of the command, and are neither signalled nor awaited.
     inherited: Vec<Pid>,
     /// Received when a child has ended.
     ended: unix::Signal,
@@ -52,8 +60,15 @@ impl Processes {
             command.process_group(0);
         }
         let command = Pid::from_child(&command.spawn()?);
-        let (has_to_end, has_terminated_group, hung_up) = Default::default();
-        Ok(Self { command, has_group, has_to_end, has_terminated_group, hung_up, inherited, ended })
+        Ok(Self {
+            command,
+            has_group,
+            has_to_end: false,
+            has_terminated_group: false,
+            hung_up: None,
+            inherited,
+            ended,
+        })
     }
 
     /// Waits for the end of the command, but not of what it has started.
@@ -61,34 +76,48 @@ impl Processes {
         loop {
             match wait(WaitOptions::NOHANG)? {
                 Some((pid, status)) if pid == self.command => return Ok(status),
+                // An adopted process has exited. Waiting for it has removed its zombie.
                 Some(_) => {}
                 None => drop(self.ended.recv().await),
             }
         }
     }
 
-    /// Whether something that the command has started still runs.
-    pub(crate) fn are_left(&self) -> bool {
+    /// Returns whether the command, or a process that it has started, is still there.
+    pub(crate) fn any_running(&self) -> bool {
         !descendants(&self.inherited).is_empty()
     }
 
-    /// Passes a signal on to the command, unless that has received it from the terminal.
+    /// Passes a signal on to the command.
     pub(crate) fn pass_on(&mut self, signal: Signal) {
         match signal {
             Signal::TERM | Signal::QUIT | Signal::INT => self.has_to_end = true,
             Signal::HUP => self.hung_up = Some(Instant::now()),
-            _ => return report_refusal(unless_ended(kill_process(self.command, signal))),
+            // SIGUSR1 and SIGUSR2 go to the command alone. They would kill children that do not
+            // handle them.
+            _ => return report_failed_signal(ignore_exited(kill_process(self.command, signal))),
         }
         if self.has_group {
             self.has_terminated_group |= signal == Signal::TERM;
-            report_refusal(unless_ended(kill_process_group(self.command, signal)));
+            report_failed_signal(ignore_exited(kill_process_group(self.command, signal)));
         } else if !matches!(signal, Signal::INT | Signal::QUIT) {
-            report_refusal(unless_ended(kill_process(self.command, signal)));
+            // The terminal has already sent Ctrl-C and Ctrl-\ to the whole foreground group. Many
+            // programs take a second one as the order to quit without cleaning up.
+            report_failed_signal(ignore_exited(kill_process(self.command, signal)));
         }
     }
 
-    /// Stops what the command has left running, if a signal has ended it.
-    pub(crate) async fn stop_rest(&mut self, status: WaitStatus, ended: Instant, grace: Duration) {
+    /// Stops the processes that the command has left behind, if a signal has ended it. After a
+    /// normal end they are left alone, because the command may have started a daemon on purpose.
+    ///
+    /// This waits without a limit: the lock is still held, and must be kept while any of them
+    /// works.
+    pub(crate) async fn stop_leftovers(
+        &mut self,
+        status: WaitStatus,
+        ended: Instant,
+        grace: Duration,
+    ) {
         let was_hung_up =
             self.hung_up.is_some_and(|at| ended.saturating_duration_since(at) < grace);
         if self.has_to_end || was_hung_up || status.terminating_signal().is_some() {
@@ -96,7 +125,8 @@ impl Processes {
         }
     }
 
-    /// Stops the command and all that it has started. Does not wait for ever if that is impossible.
+    /// Stops the command and all that it has started, because the lock cannot be kept. Gives up
+    /// [`KILL_LIMIT`] after the grace.
     pub(crate) async fn stop(&mut self, grace: Duration) {
         let _ = timeout(grace + KILL_LIMIT, self.stop_all(grace)).await;
     }
@@ -108,23 +138,27 @@ impl Processes {
             |pid| self.has_terminated_group && getpgid(Some(pid)) == Ok(self.command);
         let mut others = descendants(&self.inherited);
         others.retain(|pid| !has_received(*pid));
-        report_refusal(send(Signal::TERM, others));
-        if timeout(grace, self.none_left()).await.is_ok() {
+        report_failed_signal(send(Signal::TERM, others));
+        if timeout(grace, self.all_exited()).await.is_ok() {
             return;
         }
-        report_refusal(send(Signal::KILL, descendants(&self.inherited)));
+        report_failed_signal(send(Signal::KILL, descendants(&self.inherited)));
         let (mut interval, longest) = KILL_INTERVALS;
-        while timeout(interval, self.none_left()).await.is_err() {
-            let _ = send(Signal::KILL, descendants(&self.inherited)); // they may have started others before they ended
+        while timeout(interval, self.all_exited()).await.is_err() {
+            // A process may have started another between the scan of `/proc` and its own death.
+            let _ = send(Signal::KILL, descendants(&self.inherited));
             interval = (interval * 2).min(longest);
         }
     }
 
-    async fn none_left(&mut self) {
+    /// Waits until all processes of the command have exited, and removes their zombies.
+    async fn all_exited(&mut self) {
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some(_)) => {}
-                Ok(None) if self.inherited.is_empty() || self.are_left() => {
+                // Some child is still running. If none was inherited, it belongs to the command.
+                // Otherwise only `/proc` can tell.
+                Ok(None) if self.inherited.is_empty() || self.any_running() => {
                     let _ = self.ended.recv().await;
                 }
                 _ => return,
@@ -139,7 +173,7 @@ fn is_in_foreground() -> bool {
     Process::myself().and_then(|process| process.stat()).is_ok_and(|stat| stat.tpgid == stat.pgrp)
 }
 
-/// Returns the children of this process but for `others`, and what they have started.
+/// Returns all descendants of this process, except `others` and their descendants.
 fn descendants(others: &[Pid]) -> Vec<Pid> {
     let processes = all_processes().into_iter().flatten().flatten();
     let parents: Vec<_> = processes
@@ -156,20 +190,21 @@ fn descendants(others: &[Pid]) -> Vec<Pid> {
     found.split_off(1)
 }
 
+/// Signals every process, even after a failure, and returns the first error.
 fn send(signal: Signal, processes: Vec<Pid>) -> io::Result<()> {
-    let sent = processes.into_iter().map(|pid| unless_ended(kill_process(pid, signal)));
+    let sent = processes.into_iter().map(|pid| ignore_exited(kill_process(pid, signal)));
     sent.fold(Ok(()), io::Result::and)
 }
 
-/// A process that has ended needs no signal.
-fn unless_ended(sent: Result<(), Errno>) -> io::Result<()> {
+/// Treats "no such process" as a success: a process can exit at any time before it is signalled.
+fn ignore_exited(sent: Result<(), Errno>) -> io::Result<()> {
     match sent {
         Err(error) if error != Errno::SRCH => Err(error.into()),
         _ => Ok(()),
     }
 }
 
-fn report_refusal(sent: io::Result<()>) {
+fn report_failed_signal(sent: io::Result<()>) {
     if let Err(error) = sent {
         report(&format!("the command cannot be stopped: {error}"));
     }

@@ -1,4 +1,8 @@
 //! [`Signals`]: the signals that are meant for the command.
+//!
+//! A service manager or a user signals `lockctl`, but means the command. By default these signals
+//! would end the tool at once. The kernel would then kill the command without a chance to clean up,
+//! and the lock would stay taken for its ttl. So the tool catches them, and passes them on.
 
 use std::future::poll_fn;
 use std::io;
@@ -13,7 +17,7 @@ use tokio::time::timeout;
 const PASSED_ON: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
-/// Signals that no longer end this process.
+/// The signals that this process catches, and whether one of them has asked it to stop.
 #[derive(Debug)]
 pub(crate) struct Signals {
     received: Vec<(Signal, unix::Signal)>,
@@ -21,8 +25,9 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Receives signals from now on, except those that were ignored when this process began, as `nohup` does
-    /// with SIGHUP. The command ignores them, too.
+    /// Catches signals from now on, except those that were ignored when this process started, as
+    /// SIGHUP is under `nohup`. The command inherits an ignored signal but not a handler, so
+    /// catching one here would undo `nohup` for the command.
     pub(crate) fn new() -> io::Result<Self> {
         let ignored = ignored();
         let mut received = Vec::new();
@@ -50,7 +55,8 @@ impl Signals {
 
     /// Whether SIGHUP, SIGINT, SIGQUIT or SIGTERM has arrived.
     pub(crate) async fn was_interrupted(&mut self) -> bool {
-        // A signal to all processes may have ended the command first.
+        // A signal to all processes may have ended the command before it was read here, so read the
+        // pending ones first.
         while timeout(Duration::ZERO, self.next()).await.is_ok() {}
         self.is_interrupted
     }
