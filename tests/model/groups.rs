@@ -45,17 +45,17 @@ async fn nightly_keeps_the_promises_with_four_clients() {
 }
 
 #[tokio::test]
-async fn finds_a_word_without_grace() {
+async fn finds_a_value_without_grace() {
     let mistake =
         ("'%d', left), is_marked)", "'%d', is_marked and left - GRACE or left), is_marked)");
     assert_breaks(COMPANY, world(readers_and_writer(), None, &[mistake]).await);
 }
 
 #[tokio::test]
-async fn finds_a_renewal_that_shortens_the_word() {
+async fn finds_a_renewal_that_shortens_the_value() {
     let mistake = (
         "return {is_marked and 2",
-        "write_word(lock, holder, ttl, is_marked) return {is_marked and 2",
+        "write_value(lock, holder, ttl, is_marked) return {is_marked and 2",
     );
     for promise in [LEASE, COMPANY] {
         assert_breaks(promise, world(readers_and_writer(), None, &[mistake]).await);
@@ -63,14 +63,14 @@ async fn finds_a_renewal_that_shortens_the_word() {
 }
 
 #[tokio::test]
-async fn finds_the_token_of_a_member_as_the_word() {
+async fn finds_the_token_of_a_member_as_the_value() {
     let mistake =
         ("group.token = GROUP", "redis.call('DEL', group.members) group.token = token --");
     assert_breaks(COMPANY, world(readers_and_writer(), None, &[mistake]).await);
 }
 
 #[tokio::test]
-async fn finds_members_that_count_for_another_word() {
+async fn finds_members_that_count_for_another_value() {
     let mistake = (
         "'ZRANK', members, 'group ' .. holder",
         "'ZRANK', members, 'group ' .. GROUP .. string.rep('f', 32)",
@@ -92,8 +92,8 @@ async fn finds_a_claim_that_heeds_only_its_own_limit() {
 }
 
 #[tokio::test]
-async fn finds_a_reader_that_keeps_a_plain_word() {
-    let mistake = ("group = found_group(KEYS, holder, free_in, now)", "");
+async fn finds_a_reader_that_keeps_a_plain_value() {
+    let mistake = ("group = convert_to_group(KEYS, holder, free_in, now)", "");
     assert_breaks(ADMITS, world(readers_and_writer(), None, &[mistake]).await);
 }
 

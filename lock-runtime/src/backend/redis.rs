@@ -1,5 +1,20 @@
-//! Locks in Redis. Two protocols share one client: the [queue] of one server that decides alone,
-//! and [redlock], a majority of independent servers.
+//! Locks in Redis. This file opens the store for each kind of URL; `docs/redis-protocol.md` describes what is stored.
+//!
+//! There are two protocols, which know nothing of each other:
+//!
+//! - [`queue`]: one server decides about a lock, and waiters stand in a fair queue. It serves a single server, Sentinel
+//!   and Cluster. Start reading there.
+//! - [`redlock`]: a majority of independent servers decides, and waiters retry at random.
+//!
+//! Both are built from the same parts:
+//!
+//! - [`client`] has the connections to a server, and [`topology`] finds the server that keeps a key.
+//! - [`keys`] names the keys of a lock, and [`reply`] reads the replies of the scripts.
+//! - [`leases`] renews and releases on one server, [`fences`] has the inputs of the next fence, and [`inspect`] looks
+//!   locks up for operators.
+//!
+//! One rule holds everywhere: a client holds a lock only while the key holds its token. Every renewal and release
+//! compares the token in the same atomic step, so a client whose lease has ended cannot touch the next holder's lock.
 
 mod client;
 mod fences;
@@ -46,7 +61,8 @@ fn secure_all(
     infos.into_iter().map(|info| secure(options, info)).collect()
 }
 
-/// The configuration of a manager's connections, which become stale when the epoch grows.
+/// Returns the configuration of a manager's connections. They become stale when `newest_epoch` changes, which means
+/// that the sentinels have named another master.
 fn config(options: &Options, newest_epoch: watch::Receiver<u64>) -> Config {
     let Options { timeout, replicas, .. } = options;
     Config {
@@ -109,7 +125,7 @@ pub(crate) fn open_redlock(url: &str, options: &Options) -> Result<Arc<dyn Store
     Ok(Arc::new(store.map_err(LockError::not_configured)?))
 }
 
-/// A constant epoch, for servers without sentinels.
+/// Returns an epoch that never changes, for servers without sentinels.
 fn no_epoch() -> watch::Receiver<u64> {
     watch::channel(0).1
 }

@@ -1,5 +1,14 @@
-//! [`Waiter`]: the state machine of a waiter, which decides when it polls, and which message means
-//! that it holds the lock. Pure, so that it can be tested and model-checked as it is.
+//! [`Waiter`]: decides when a waiter polls, and which message proves that it holds the lock. Redis and PostgreSQL use
+//! it.
+//!
+//! A poll is the request for the lock, sent again. The store replies with a grant, or with [`Queued`], which says when
+//! to poll next. Between two polls, a [`Message`] may announce that the lock was handed over. Messages make that fast,
+//! and polls make it reliable, because a message can be lost and a killed holder sends none.
+//!
+//! Believing a message saves a round trip at each hand-over, but a wrong belief means two holders. [`Waiter::receive`]
+//! has the conditions. If one fails, nothing is lost: the waiter polls at once, and the reply decides.
+//!
+//! The type reads no clock and does no I/O, so `tests/model` can explore it exactly as it runs in production.
 
 #![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
 
@@ -8,14 +17,16 @@ use std::time::{Duration, Instant};
 use crate::fence::Fence;
 use crate::jitter::Jitter;
 
-/// A grant whose request is older than this part of the ttl is confirmed by another poll before the
-/// lease begins, because the lease counts from the request.
+/// A message proves a grant only if the last poll was sent less than `ttl / FRESH` ago. The lease has to count from
+/// that poll, so after a longer wait, too little of it would be left. A new poll starts the lease afresh.
 const FRESH: u32 = 10;
-/// How early the lock may be announced as free, because times are rounded to milliseconds.
+/// Added to the time at which a lock becomes free. The store rounds it to milliseconds, so a punctual poll could come
+/// just too early.
 const ROUNDING: Duration = Duration::from_millis(1);
-/// Over how long the first waiters spread their polls at the end of a lease.
+/// The first waiters spread their polls at the end of a lease over this time, so that they do not all arrive at once.
 const FREE_SPREAD: Duration = Duration::from_millis(4);
-/// Over which part of a poll interval the waiters of a lost connection spread their polls.
+/// The waiters of a lost connection spread their polls over `poll_interval / RECONNECT_SPREAD`, so that thousands of
+/// them do not hit a server that has just come back at the same instant.
 const RECONNECT_SPREAD: u32 = 10;
 
 /// The reply to a request that did not get the lock.
@@ -26,7 +37,8 @@ pub struct Queued {
     /// How long from now the lock is free at the latest, unless its holder renews it; `None` for a
     /// waiter that need not know.
     pub free_in: Option<Duration>,
-    /// Identifies this stay of the token in the queue.
+    /// The waiter's position, as a ticket number: it stays the same while the token is in the queue, and a token that
+    /// joins again gets a new one.
     pub position: u64,
 }
 
@@ -51,7 +63,7 @@ pub enum Message {
 pub struct Waiter {
     terms: WaitTerms,
     poll_at: Instant,
-    /// When the last request with a reply was sent, and the position in the queue at that time.
+    /// When the last poll with a reply was sent, and the position that the reply reported.
     queued: Option<(Instant, u64)>,
     /// Spreads the polls.
     jitter: Jitter,
@@ -71,23 +83,23 @@ pub struct WaitTerms {
 }
 
 impl Waiter {
-    /// A waiter that is about to send its first request.
+    /// Creates a waiter that is about to send its first request.
     pub fn new(terms: WaitTerms, now: Instant, jitter: Jitter) -> Self {
         Self { terms, poll_at: now, queued: None, jitter }
     }
 
-    /// The poll interval at the head of the queue, in case messages are lost. The server extends it
-    /// for waiters behind.
+    /// Returns the poll interval at the head of the queue; the store extends it for waiters further back. It is at most
+    /// a third of the ttl, so that a waiter whose message was lost finds its lock before that expires.
     pub fn poll_interval(&self) -> Duration {
         Duration::from_secs(1).min(self.terms.ttl / 3)
     }
 
-    /// Whether a request at `now` may join the queue; otherwise it is the last one.
+    /// Returns whether a request at `now` may join the queue. Otherwise it is the last one, and leaves the queue.
     pub fn may_queue(&self, now: Instant) -> bool {
         self.terms.wait_until.is_none_or(|until| now < until)
     }
 
-    /// When to poll next.
+    /// Returns when to poll next. The end of the wait is a poll too, because the lock may have just been handed over.
     pub fn poll_at(&self) -> Instant {
         self.terms.wait_until.map_or(self.poll_at, |until| until.min(self.poll_at))
     }
@@ -95,28 +107,33 @@ impl Waiter {
     /// Applies the reply to the request that was sent after `sent`.
     pub fn queued(&mut self, sent: Instant, reply: Queued, now: Instant) {
         self.queued = Some((sent, reply.position));
+        // Up to a quarter is added at random, so that waiters that arrived together do not keep polling together.
         let poll_in = reply.poll_in + self.jitter.up_to(reply.poll_in / 4);
         let spread = self.jitter.up_to(FREE_SPREAD);
         let free_in = reply.free_in.map(|free_in| free_in + ROUNDING + spread);
         self.poll_at = now + free_in.map_or(poll_in, |free_in| free_in.min(poll_in));
     }
 
-    /// Applies a message. If it proves a grant, returns the instant from which the lease counts,
-    /// and its fence.
+    /// Applies a message. If it proves a grant, returns the instant from which the lease counts, and its fence.
     ///
-    /// The lock was handed over after the last request was executed, hence also after it was sent, if
-    /// the message names the position that the request found: a token never has the same position twice.
+    /// A message does not say when the hand-over happened, and may have been delayed for any time. But if it names the
+    /// position that the last poll reported, the hand-over came after that poll, so the lease safely counts from when
+    /// the poll was sent. A message with another position is about an earlier hand-over, whose lease may have expired
+    /// and passed to another holder.
     pub fn receive(&mut self, message: Message, now: Instant) -> Option<(Instant, Fence)> {
         match (message, self.queued) {
             (Message::Held { position, fence }, Some((sent, current))) => {
                 let WaitTerms { ttl, fence_above, trusts_messages, .. } = self.terms;
                 let is_fresh = now.saturating_duration_since(sent) < ttl / FRESH;
-                let is_complete = fence_above.is_none_or(|floor| fence > floor);
-                if trusts_messages && is_fresh && is_complete && position == current {
+                // The client that handed the lock over has drawn the fence. That may have failed, which gives 0, or
+                // used a lower floor than this client's.
+                let has_fence = fence_above.is_none_or(|floor| fence > floor);
+                if trusts_messages && is_fresh && has_fence && position == current {
                     return Some((sent, fence));
                 }
                 self.poll_at = now;
             }
+            // The first request has no reply yet, so there is no position to compare.
             (Message::Held { .. }, None) => {}
             (Message::Free(within), _) => self.poll_at = self.poll_at.min(now + within + ROUNDING),
             (Message::Disconnected, _) => {

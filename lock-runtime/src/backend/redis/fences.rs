@@ -1,4 +1,6 @@
-//! What the scripts have to know for the next fence: its [`Floor`], and the epoch of a cluster node.
+//! What the client contributes to the next fence: a [`Floor`], and in a cluster the node's [epoch](ReportedEpoch).
+//!
+//! The scripts draw the fence. `queue/lua/fence.lua` has the formula, and the reasons for it.
 
 use std::sync::OnceLock;
 
@@ -15,8 +17,8 @@ use crate::store::StoreError;
 static LEGACY_FENCE: Script =
     Script::new(concat!(include_str!("lua/counter.lua"), include_str!("lua/legacy_fence.lua")));
 
-/// The number that every fence of a server exceeds: `Builder::fence_floor`, or the last fence in the
-/// [`LEGACY_COUNTER`], which may be days ahead of the clock.
+/// The number that every fence of a server has to exceed: `Builder::fence_floor`, or the last fence in the
+/// [`LEGACY_COUNTER`]. That counter may be days ahead of the clock, so without it, fences could go back in an upgrade.
 #[derive(Debug)]
 pub(crate) struct Floor {
     configured: u64,
@@ -33,19 +35,21 @@ impl Floor {
         self.configured.max(self.legacy.get().copied().unwrap_or(0))
     }
 
-    /// Whether the legacy counter has been read.
+    /// Returns whether the legacy counter has been read.
     pub(crate) fn is_known(&self) -> bool {
         self.legacy.get().is_some()
     }
 
-    /// Reads the legacy counter. This is a request of its own, because the key is in another slot than
-    /// the lock, and the user need not have access to it. It is a script, which every proxy has to forward.
+    /// Reads the legacy counter. The acquire script cannot do that, because the key is in another slot than the lock,
+    /// and the Redis user may lack the permission for it. This is a script too, since a proxy is only required to
+    /// forward `SET` and scripts.
     pub(crate) async fn read(&self, connection: &Connection) -> Result<(), StoreError> {
         let call = Call { keys: &[LEGACY_COUNTER], args: &[] };
         let last =
             match LEGACY_FENCE.call(connection, Lane::Other, call).await.map(|sent| sent.reply) {
                 Ok(Value::Int(last @ 0..)) => last.unsigned_abs(),
                 Ok(other) => return Err(unexpected(&other)),
+                // The documented permissions do not include this key, and locks have to work with them.
                 Err(error) if error.is(&Cause::ForbiddenKey) => 0,
                 Err(error) => return Err(error),
             };
@@ -54,8 +58,9 @@ impl Floor {
     }
 }
 
-/// The epoch that a cluster node has reported on one connection. A node can be replaced and return while
-/// the connection stays.
+/// The epoch that a cluster node has last reported on one connection. The client passes it back, which saves the script
+/// a slow `CLUSTER INFO`. It cannot be read once for each connection, because a node can be demoted and elected again
+/// while the connection stays open.
 #[derive(Debug, Default)]
 pub(crate) struct ReportedEpoch {
     report: NodeEpoch,
@@ -76,7 +81,7 @@ impl ReportedEpoch {
         }
     }
 
-    /// Records a report, unless it is from an earlier epoch.
+    /// Records a report. One from an earlier epoch is a late reply, and would make fences smaller, so it is ignored.
     pub(crate) fn record(&mut self, report: NodeEpoch) {
         if report.epoch >= self.report.epoch {
             self.report = report;

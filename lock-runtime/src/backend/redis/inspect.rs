@@ -1,4 +1,7 @@
-//! The look-up of locks, their holders and their waiters.
+//! Look-ups on one server: the holder of a lock, its waiters, and the list of locks. Both protocols use them.
+//!
+//! They run against production servers, where any key may belong to the application. So they write nothing, read only
+//! the beginning of a key, and use `SCAN` in pages.
 
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use crate::store::StoreError;
 
 static CONTENT: Script = Script::new(include_str!("lua/content.lua"));
 
-/// The last byte of a key that is read, beyond the end of any lock. The key may belong to the application.
+/// The index of the last byte of a key that is read. Any lock is shorter, but a key of the application may be huge.
 const LAST: isize = 255;
 
 /// The beginning of what a key holds, and how long until it expires, if it does.
@@ -30,6 +33,7 @@ pub(super) async fn query(
     let mut replies = connection.send(&requests).await?.into_iter();
     let mut next = || replies.next().unwrap_or_else(|| Err(StoreError::no_reply()));
     let (content, left): (Vec<u8>, i64) = match (next(), next()) {
+        // `PTTL` says that there is no key. `GETRANGE` cannot tell that from an empty string.
         (_, Ok(Value::Int(-2))) => return Ok(None),
         (Ok(Value::BulkString(content)), Ok(Value::Int(left))) if !content.is_empty() => {
             (content, left)
@@ -40,7 +44,8 @@ pub(super) async fn query(
             ));
         }
         (Err(error), _) | (_, Err(error)) if !error.is_rejection() => return Err(error),
-        // `GETRANGE` is not permitted, or the lock was taken between the two commands.
+        // `GETRANGE` is not permitted, or the lock was taken between the two commands. The script reads both in one
+        // step, and needs only the permissions of a lock.
         _ => {
             let length = (LAST + 1).to_string();
             let call = Call { keys: &[key.as_str()], args: &[length.as_bytes()] };
@@ -51,8 +56,8 @@ pub(super) async fn query(
     Ok((left != -2).then(|| (String::from_utf8_lossy(&content).into_owned(), expires_in)))
 }
 
-/// Returns the content of the queue of a lock, in order. Unless its last member `is_waiter`, the key belongs to the
-/// application, and is not read further.
+/// Returns the members of a lock's queue, in order. It reads the last member first. If that fails `is_waiter`, the key
+/// belongs to the application and may be huge, so it is not read further.
 pub(super) async fn queue(
     connection: &Connection,
     keys: &Keys,
@@ -66,7 +71,8 @@ pub(super) async fn queue(
     if from(-1).await?.iter().any(|last| is_waiter(last)) { from(0).await } else { Ok(Vec::new()) }
 }
 
-/// Returns what follows `prefix` in a field of a client with this name, if there is one and the user may see it.
+/// Finds the connection with this name in `CLIENT LIST`, and returns what follows `prefix` in one of its fields. Any
+/// failure gives `None`, because this is optional detail, and the Redis user may lack the permission.
 pub(super) async fn client_field(
     connection: &Connection,
     name: &str,
@@ -131,11 +137,11 @@ pub(super) async fn holds_lock(
     found.map_or(Ok(false), |(_, verdict)| verdict.map(|()| true))
 }
 
-/// Keys that may hold locks, each with the error that leaves this open, if there is one.
+/// Keys that may hold locks. An error means that the key could not be checked.
 type Candidates = Vec<(String, Result<(), StoreError>)>;
 
-/// Drops the keys that hold no lock. Only strings with an expiry are read, because a read counts as a use when
-/// the server evicts keys.
+/// Drops the keys that hold no lock. Expiry and type are checked before the content, because reading a key counts as a
+/// use for eviction: a listing would otherwise make all keys of a cache look recently used.
 async fn locks_among(
     connection: &Connection,
     names: Vec<String>,
@@ -180,12 +186,12 @@ pub(super) fn parse<T: FromRedisValue>(reply: Value) -> Result<T, StoreError> {
     from_redis_value(reply).map_err(|error| StoreError::unknown(error.to_string()))
 }
 
-/// Drops what is not text, as all keys and tokens of locks are.
+/// Drops the names that are not UTF-8, which no key or token of a lock can be.
 fn texts(all: Vec<Vec<u8>>) -> Vec<String> {
     all.into_iter().filter_map(|bytes| String::from_utf8(bytes).ok()).collect()
 }
 
-/// Returns the pattern for all keys that begin with `prefix`.
+/// Returns the pattern for all keys that begin with `prefix`, in which the wildcards of `SCAN` are escaped.
 fn starting_with(prefix: &str) -> String {
     let mut pattern = String::with_capacity(prefix.len() + 1);
     for c in prefix.chars() {

@@ -1,14 +1,20 @@
-//! [`Keys`]: the keys of one lock.
+//! [`Keys`]: the names of the keys of one lock.
+//!
+//! The lock itself has exactly the name that the application gave it, so that other libraries exclude it too. A cluster
+//! runs a script only if all its keys are in one slot, so each helper key has a hash tag (the part in braces) that
+//! leads to the lock's slot. The names are the same without a cluster.
+//!
+//! These names are a stored format: a process with other names would not see the waiters or fences of older ones.
 
 use super::topology::slot::{self, Slot};
 use crate::key::Key;
 use crate::store::Limit;
 
-/// The fence counters: one for each slot, because a counter for each lock would stay for ever, and the
-/// keys of a script have to share a slot. The key of a counter ends with a tag of its slot.
+/// The prefix of the fence counters, which a tag of the slot follows. There is one for each slot. A counter has to
+/// outlive its locks, so one for each lock would pile up for ever, and a single one would be in the wrong slot.
 const COUNTERS: &str = "lock-runtime:fence:";
 
-/// The one fence counter for all locks that earlier releases have outside a cluster. It is only read.
+/// The single fence counter that the prototype used outside a cluster. It is only read.
 pub(crate) const LEGACY_COUNTER: &str = "lock-runtime:fence";
 
 /// The key with the time, in microseconds, since which a server of Redlock has persisted every write. After a
@@ -40,14 +46,15 @@ impl Keys {
         }
     }
 
-    /// The keys for a claim with this limit. A plain lock declares none of a group, and so needs no permission
-    /// for them.
+    /// Returns the keys for a claim with this limit. A plain lock leaves out those of a group, because Redis checks the
+    /// permission for every declared key, even if the script never uses it.
     pub(crate) fn with_limit(key: &Key, limit: Limit) -> Self {
         let group =
             (limit != Limit::ONE).then(|| [members(key), namespaced(key.as_str(), "limits")]);
         Self { group, ..Self::of(key) }
     }
 
+    /// Returns the keys in the order of the scripts' `KEYS`.
     pub(crate) fn all(&self) -> Vec<&str> {
         let mut all = vec![self.key.as_str(), &self.queue, &self.waiting, &self.fence];
         all.extend(self.group.iter().flatten().map(String::as_str));
@@ -58,13 +65,14 @@ impl Keys {
         &self.queue
     }
 
-    /// The keys for scripts without a queue. Each further key costs the server half a microsecond.
+    /// Returns the lock and its fence counter, for Redlock. Each further key would cost the server half a microsecond.
     pub(crate) fn without_queue(&self) -> [&str; 2] {
         [self.key.as_str(), &self.fence]
     }
 }
 
-/// Returns why a lock cannot have this name: it is that of a fence counter, or one of the `reserved` keys.
+/// Returns why a lock cannot have this name: it is its own fence counter, or one of the `reserved` keys. Taking such a
+/// lock would overwrite that data.
 pub(crate) fn key_error(key: &Key, reserved: &[&str]) -> Option<String> {
     let key = key.as_str();
     let collides = reserved.contains(&key) || key.starts_with(COUNTERS) && key == counter(key);
@@ -90,9 +98,11 @@ fn counter(key: &str) -> String {
 /// differ.
 fn helper(key: &str, name: &str) -> String {
     match slot::hash_tag(key) {
+        // The key has a tag, and a suffix does not change its slot.
         Some(tag) if tag.len() + 2 != key.len() => [key, ":", name].concat(),
+        // The whole key decides the slot, so it becomes the tag.
         None if !key.contains('}') => ["{", key, "}:", name].concat(),
-        // `{a}` would share its helpers with `a`; other keys have unusual braces.
+        // With a suffix, `{a}` would share its helpers with `a`. A key such as `a}b` cannot be a tag at all.
         _ => namespaced(key, name),
     }
 }

@@ -1,6 +1,8 @@
-//! The renewal and the release of leases on one server, for both protocols.
+//! Renewing and releasing leases on one server, for both protocols.
+//!
+//! [`renew_all`] renews many leases in one round trip. [`release_after`] chooses the connection for a release, so that
+//! it does not overtake an acquire that is still on its way.
 
-use std::future::Future;
 use std::time::Duration;
 
 use redis::Value;
@@ -21,15 +23,16 @@ static SCRIPT: Script = Script::new(RENEW);
 /// The result of one renewal on one server.
 pub(super) type RenewReply = Result<Owned, StoreError>;
 
-/// How long these renewals may take before the connection becomes suspect.
-pub(super) fn patience(leases: &[Renewal]) -> Duration {
+/// Returns how long these renewals may take before the connection counts as suspect. The most urgent lease decides.
+pub(super) fn suspect_after(leases: &[Renewal]) -> Duration {
     leases.iter().map(|lease| lease.patience).min().unwrap_or(Duration::MAX)
 }
 
-/// Renews leases together, and returns the result of each. `content` is what the keys hold while no client waits.
+/// Renews leases together, and returns the result of each. `content` is what a key holds while no client waits.
 ///
-/// They share a script only on a server without shards: a proxy sends a script to the server of its first key, and
-/// may not go by slots. A proxy can also pass for such a server, so only a script of its own proves a lease lost.
+/// One script for all keys is cheapest, but it is right only if one server keeps them all. A sharding proxy sends a
+/// script to the server of its first key, where the other locks seem lost. Such a proxy can pass for a single server,
+/// so a lease that fails in a shared script is tried again in a script of its own, and only that result counts.
 pub(super) async fn renew_all<C: AsRef<[u8]>>(
     connection: &Connection,
     leases: &[Renewal],
@@ -39,19 +42,20 @@ pub(super) async fn renew_all<C: AsRef<[u8]>>(
         return renew(connection, leases, content, 1).await;
     }
     let mut results = renew(connection, leases, content, leases.len()).await?;
-    let is_doubtful = |result: &RenewReply| {
+    let needs_own_script = |result: &RenewReply| {
         result.as_ref().map_or_else(StoreError::is_rejection, |owned| *owned == Owned::No)
     };
-    let doubtful = results.iter_mut().zip(leases).filter(|(result, _)| is_doubtful(result));
-    let (doubtful, leases): (Vec<_>, Vec<_>) =
-        doubtful.map(|(result, lease)| (result, lease.clone())).unzip();
+    let repeated = results.iter_mut().zip(leases).filter(|(result, _)| needs_own_script(result));
+    let (repeated, leases): (Vec<_>, Vec<_>) =
+        repeated.map(|(result, lease)| (result, lease.clone())).unzip();
     if !leases.is_empty() {
         let again = renew(connection, &leases, content, 1).await;
         let again = again.unwrap_or_else(|error| vec![Err(error); leases.len()]);
         if again.iter().any(is_renewed) {
+            // The shared script was wrong, so this is a proxy. Share no more scripts on this connection.
             connection.note_sharded();
         }
-        doubtful.into_iter().zip(again).for_each(|(result, again)| *result = again);
+        repeated.into_iter().zip(again).for_each(|(result, again)| *result = again);
     }
     Ok(results)
 }
@@ -70,7 +74,7 @@ async fn renew<C: AsRef<[u8]>>(
         contents.iter().zip(&ttls).flat_map(|(c, ttl)| [c.as_ref(), ttl.as_bytes()]).collect();
     let calls = keys.chunks(per_script).zip(args.chunks(2 * per_script));
     let calls: Vec<_> = calls.map(|(keys, args)| Call { keys, args }).collect();
-    send(connection, &SCRIPT, &calls, per_script, patience(leases)).await
+    send(connection, &SCRIPT, &calls, per_script, suspect_after(leases)).await
 }
 
 /// Sends calls of a script that renews `per_script` leases, and returns the result for each lease.
@@ -79,13 +83,14 @@ pub(super) async fn send(
     script: &Script,
     calls: &[Call<'_>],
     per_script: usize,
-    patience: Duration,
+    suspect_after: Duration,
 ) -> Result<Vec<RenewReply>, StoreError> {
     let Written { reply, acknowledgement, .. } =
-        script.write_timed(connection, calls, patience).await?;
+        script.write_timed(connection, calls, suspect_after).await?;
     let mut results: Vec<_> =
         reply.into_iter().flat_map(|reply| results_of(reply, per_script)).collect();
-    // A loss needs no acknowledgement.
+    // A renewal that the replicas have not acknowledged could be lost in a failover, so it must not extend the holder's
+    // deadline. A loss needs no acknowledgement.
     if results.iter().any(is_renewed)
         && let Err(error) = connection.acknowledged(acknowledgement).await.check()
     {
@@ -100,7 +105,7 @@ fn is_renewed(result: &RenewReply) -> bool {
     matches!(result, Ok(Owned::Yes | Owned::Contended))
 }
 
-/// The results of the renewals in one script.
+/// Splits the reply of one script into the results of its leases. An error of the script counts for each of them.
 fn results_of(reply: Reply, leases: usize) -> Vec<RenewReply> {
     match reply {
         Ok(Value::Array(replies)) if replies.len() == leases => {
@@ -111,12 +116,13 @@ fn results_of(reply: Reply, leases: usize) -> Vec<RenewReply> {
     }
 }
 
-/// Releases a lock on `carrier`, the connection that carried its acquire, or else on another one.
-/// On the same connection, the release is executed after the acquire, even if both are late. On
-/// another one, it may overtake the acquire, but if the carrier does not reply, only this and the
-/// lock's own expiry are left.
+/// Releases a lock whose acquire may still be on its way, on the connection `unanswered`.
+///
+/// A server executes the commands of one connection in order, so a release there runs after the acquire, however late
+/// both are. On another connection it may run first, and the acquire then keeps the lock until its ttl is over. So
+/// another connection is only the fallback, for when the first one fails or is silent.
 pub(super) async fn release_after<C, R>(
-    carrier: Option<Connection>,
+    unanswered: Option<Connection>,
     connection: impl Fn() -> C,
     release: impl Fn(Connection) -> R,
 ) -> Result<Owned, StoreError>
@@ -125,13 +131,15 @@ where
     R: Future<Output = Result<Owned, StoreError>>,
 {
     let elsewhere = async { release(connection().await?).await };
-    let Some(carrier) = carrier.filter(Connection::is_usable) else { return elsewhere.await };
-    if carrier.is_healthy() {
-        let released = release(carrier).await;
+    let Some(unanswered) = unanswered.filter(Connection::is_usable) else { return elsewhere.await };
+    if unanswered.is_healthy() {
+        let released = release(unanswered).await;
         return if released.is_ok() { released } else { elsewhere.await };
     }
-    // A silent carrier gets the time to send the release, but no reply is expected.
-    let behind_acquire = timeout(carrier.timeout() / 4, release(carrier));
+    // The connection is silent. It may only be slow, with the acquire still to come, or dead, with the acquire long
+    // executed. Release on both to cover both cases. The silent one gets just enough time to send, because waiting for
+    // its reply would hold up the caller for a whole timeout.
+    let behind_acquire = timeout(unanswered.timeout() / 4, release(unanswered));
     match tokio::join!(behind_acquire, elsewhere) {
         (Ok(Ok(Owned::Yes)), _) => Ok(Owned::Yes),
         (_, released) => released,

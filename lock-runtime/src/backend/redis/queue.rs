@@ -1,7 +1,35 @@
-//! [`QueueStore`]: the protocol for one server that decides alone, with a fair queue of waiters.
+//! [`QueueStore`]: the protocol in which one server decides about a lock, with a fair queue of waiters.
+//!
+//! A lock is a string key with an expiry, and its [value](LockValue) names the holder. Most locks are never contended,
+//! so they get a fast path of one command each way. Lua scripts do everything else:
+//!
+//! ```text
+//! A: SET key w1<A> NX PX ttl        A holds the lock
+//! B: SET key w1<B> NX PX ttl        fails
+//! B: lua/acquire.lua                B joins the queue, and marks the value: w1<A>!
+//! A: delete if the value is w1<A>   fails because of the mark
+//! A: lua/release.lua                hands over: the value becomes w1<B>, and B gets a push message
+//! ```
+//!
+//! # Parts
+//!
+//! - [`acquire`], [`renew`] and [`release`] are the client's side of each step. Start with `acquire`, and read
+//!   `lua/acquire.lua` beside it. [`lua`] lists all scripts.
+//! - [`pending`] tracks the acquires in flight, and delivers push messages to them.
+//! - [`contention`] remembers for which locks the fast path is not worth trying.
+//! - [`group`] is for `permits` and `shared`, and [`record`] for `once`.
+//!
+//! # Rules
+//!
+//! - Only the lock's key says who holds it. The queue decides who is next, so its loss costs fairness, not safety.
+//! - Messages only make a hand-over fast. Any of them may be lost, so waiters also poll.
+//! - A request without a reply may still be executed. The next request of its token goes on the same connection if
+//!   possible, where it cannot overtake the first.
+//! - With `Builder::replicas`, a grant, a renewal or a record counts only once the replicas have acknowledged it.
+//!
+//! The slow paths are boxed separately. Otherwise their large futures would be allocated and copied for every lock.
 
 mod acquire;
-mod arguments;
 mod contention;
 mod group;
 pub(crate) mod lua;
@@ -9,20 +37,21 @@ mod pending;
 mod record;
 mod release;
 mod renew;
-mod word;
+mod value;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use self::contention::Contention;
-use self::pending::Pending;
-use self::word::Word;
+use self::pending::PendingAcquires;
+use self::value::LockValue;
 use super::client::config::{Config, PushHandler};
 use super::client::connection::{Connection, PerConnection};
 use super::client::script::Script;
 use super::fences::{Floor, ReportedEpoch};
 use super::inspect;
 use super::keys::{Keys, key_error};
+use super::reply::NodeEpoch;
 use super::topology::monitor::Monitor;
 use super::topology::router::Router;
 use crate::key::Key;
@@ -30,52 +59,55 @@ use crate::store::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Limit, Owned, Release, Renewal, Report, Standing,
     Store, StoreError,
 };
+use crate::sync::lock;
 use crate::token::connection_name_of;
 
 static ACQUIRE: Script = Script::new(lua::ACQUIRE);
 static UNLOCK: Script = Script::new(lua::UNLOCK);
 static RELEASE: Script = Script::new(lua::RELEASE);
 
-/// Keeps each lock in one server, as a string with an expiry: the [`Word`] of its holder, which is its token with a
-/// prefix.
-///
-/// A lock that is free, and that no client waits for, is taken by one `SET NX` and released by one
-/// compare-and-delete. The scripts do the rest: they mark the word once a client waits, so that the
-/// compare-and-delete of its holder fails, and the release hands the lock over.
+/// The store for a single server, for Sentinel and for Cluster.
 #[derive(Debug)]
 pub(super) struct QueueStore {
     name: String,
     router: Router,
     monitor: Monitor,
-    pending: Arc<Pending>,
+    pending: Arc<PendingAcquires>,
     contention: Contention,
-    /// Whether a message proves a grant.
+    /// Whether a push message can prove a grant. Otherwise the waiter confirms it with a poll.
     trusts_messages: bool,
-    epochs: PerConnection<std::sync::Mutex<ReportedEpoch>>,
+    /// In a cluster: the epoch that each node has last reported, for its fences.
+    epochs: PerConnection<Mutex<ReportedEpoch>>,
     floor: Floor,
 }
 
 impl QueueStore {
     /// Creates the store with this name, on the servers that `router` builds from a configuration.
-    ///
-    /// In a cluster, no message proves a grant: nodes forward messages to each other, so a message may come
-    /// from a master that was replaced. With replicas, a hand-over has to be acknowledged first.
     pub(super) fn new(
         name: String,
         fence_floor: u64,
         config: Config,
         router: impl FnOnce(Config) -> Router,
     ) -> Self {
-        let pending = Arc::<Pending>::default();
+        let pending = Arc::<PendingAcquires>::default();
         let is_asynchronous = config.replication.is_asynchronous();
         let router = router(Config { on_push: deliver_to(&pending), ..config });
+        // With replicas, a hand-over counts only once they have acknowledged it, and a message cannot show that. In a
+        // cluster, nodes forward messages to each other, so a message may come from a master that has been replaced.
         let trusts_messages = is_asynchronous && !router.is_cluster();
-        let (epochs, floor) = (PerConnection::default(), Floor::new(fence_floor));
-        let (monitor, contention) = (Monitor::default(), Contention::new());
-        Self { name, router, monitor, pending, contention, trusts_messages, epochs, floor }
+        Self {
+            name,
+            router,
+            monitor: Monitor::default(),
+            pending,
+            contention: Contention::new(),
+            trusts_messages,
+            epochs: PerConnection::default(),
+            floor: Floor::new(fence_floor),
+        }
     }
 
-    /// Sends a request to the server that keeps a lock.
+    /// Sends a request to the server that keeps a lock, and follows redirections.
     async fn send<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         key: &Key,
@@ -84,14 +116,34 @@ impl QueueStore {
         self.router.send(key.as_str(), self.router.connection(key.as_str()).await?, request).await
     }
 
+    /// Returns the arguments `epoch` and `floor` of `lua/fence.lua`. Releases pass them too, because a hand-over draws
+    /// the fence of the next holder.
+    fn fence_args(&self, connection: &Connection) -> [String; 2] {
+        let epoch = if self.router.is_cluster() {
+            lock(&self.epochs.of(connection, Mutex::default)).argument(self.router.version())
+        } else {
+            connection.epoch().to_string()
+        };
+        [epoch, self.floor.get().to_string()]
+    }
+
+    /// Records the epoch that a cluster node has reported.
+    fn record_epoch(&self, connection: &Connection, report: NodeEpoch) {
+        lock(&self.epochs.of(connection, Mutex::default)).record(report);
+    }
+
+    /// Returns the locks on all servers whose keys begin with `prefix`.
     async fn find_keys(&self, prefix: &str) -> Result<Vec<Key>, StoreError> {
         let mut keys = Vec::new();
         for connection in self.router.connections().await? {
-            let found = inspect::keys(&connection, prefix, word::is_word).await?;
+            let found = inspect::keys(&connection, prefix, value::is_lock_value).await?;
             keys.extend(found.locks);
+            // The slots of these keys have moved during the scan, so their new nodes have to say whether they are
+            // locks.
             for name in found.redirected {
-                let query =
-                    async |connection| inspect::holds_lock(&connection, &name, word::is_word).await;
+                let query = async |connection| {
+                    inspect::holds_lock(&connection, &name, value::is_lock_value).await
+                };
                 if self.router.send(&name, self.router.connection(&name).await?, query).await? {
                     keys.push(name.into());
                 }
@@ -101,8 +153,9 @@ impl QueueStore {
     }
 }
 
-/// Delivers push messages to the pending acquires.
-fn deliver_to(pending: &Arc<Pending>) -> Arc<PushHandler> {
+/// Returns the handler that delivers push messages to the pending acquires. Its reference is weak, because they hold
+/// connections, which hold the handler: a strong one would keep both alive for ever.
+fn deliver_to(pending: &Arc<PendingAcquires>) -> Arc<PushHandler> {
     let pending = Arc::downgrade(pending);
     Arc::new(move |channel, payload| {
         if let Some(pending) = pending.upgrade() {
@@ -146,6 +199,8 @@ impl Store for QueueStore {
     fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
         Box::pin(async {
             self.router.check_masters().await;
+            // A server has restarted or was replaced, and may have lost locks. The alarm renews all leases now, so that
+            // their holders find out before their next renewal is due.
             if self.monitor.check(&self.router).await {
                 alarm();
             }
@@ -155,6 +210,7 @@ impl Store for QueueStore {
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(async {
             let _unsent = self.pending.end_if_unsent(claim);
+            // `SET NX` can neither draw a fence nor join a group.
             if !claim.fenced
                 && claim.limit == Limit::ONE
                 && !self.contention.is_recent(claim.key.as_str())
@@ -168,7 +224,7 @@ impl Store for QueueStore {
 
     fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async {
-            if let Err(error) = self.renew_all(leases, report).await {
+            if let Err(error) = renew::renew_all(&self.router, leases, report).await {
                 (0..leases.len()).for_each(|index| report(index, Err(error.clone())));
             }
         })
@@ -177,13 +233,14 @@ impl Store for QueueStore {
     fn release<'a>(&'a self, release: &'a Release) -> BoxFuture<'a, Result<Owned, StoreError>> {
         Box::pin(async {
             if release.standing == Standing::Contended {
+                // The next acquire of this lock should go to the queue at once.
                 self.contention.note(release.key.as_str());
             }
             if let Some(released) = self.unlock(release).await {
                 return released;
             }
-            let carrier = self.pending.end(release.token);
-            Box::pin(self.release_by_script(carrier, release)).await
+            let unanswered = self.pending.end(release.token);
+            Box::pin(self.release_by_script(unanswered, release)).await
         })
     }
 
@@ -191,7 +248,7 @@ impl Store for QueueStore {
         Box::pin(async {
             let query = async |connection| inspect::query(&connection, key).await;
             let content = self.send(key, query).await?;
-            Ok(content.and_then(|(content, expires_in)| word::holder(content, expires_in)))
+            Ok(content.and_then(|(content, expires_in)| value::holder(content, expires_in)))
         })
     }
 
@@ -203,7 +260,10 @@ impl Store for QueueStore {
     }
 
     fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
-        Box::pin(async { self.read_record(key).await })
+        Box::pin(async {
+            let read = async |connection| record::read(&connection, key).await;
+            self.send(key, read).await
+        })
     }
 
     fn set_record<'a>(
@@ -211,15 +271,19 @@ impl Store for QueueStore {
         key: &'a Key,
         keep: Duration,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
-        Box::pin(async move { self.write_record(key, keep).await })
+        Box::pin(async move {
+            let write = async |connection| record::write(&connection, key, keep).await;
+            self.send(key, write).await
+        })
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {
         Box::pin(async {
             let keys = Keys::of(key);
-            let query = async |connection| inspect::queue(&connection, &keys, word::is_word).await;
-            let words = self.send(key, query).await?;
-            let tokens = words.iter().filter_map(|word| Word::token(word));
+            let query =
+                async |connection| inspect::queue(&connection, &keys, value::is_lock_value).await;
+            let values = self.send(key, query).await?;
+            let tokens = values.iter().filter_map(|value| LockValue::token(value));
             Ok(tokens.map(|token| token.to_string().into()).collect())
         })
     }

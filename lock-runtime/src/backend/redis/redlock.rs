@@ -1,12 +1,31 @@
-//! [`Redlock`]: the protocol for several independent servers, of which a majority has to grant each
-//! lock.
+//! [`Redlock`]: the protocol for several independent servers, of which a majority has to grant each lock.
 //!
-//! A request to each server takes the lock there, and its reply carries the next number of the
-//! server's counter. A second request to the servers that granted the lock confirms a fence above
-//! the numbers of a majority. The lock is held once a majority has confirmed.
+//! Any two majorities share a server, and a server votes for one token at a time, so two clients cannot both hold the
+//! lock. A grant takes two requests to the servers:
 //!
-//! A server that may have lost locks in a restart does not vote until it has been up for longer
-//! than the ttl. This suffices if all clients of a lock use the same ttl for it.
+//! 1. **Vote.** Each server on which the lock is free stores the token, and returns the next number of its counter.
+//! 2. **Confirm.** With a majority of votes, the client picks a fence above their numbers, and has the servers raise
+//!    their counters to it. The lock is held once a majority has confirmed. Without this step, the next majority might
+//!    include no server that has seen the highest number, and fences could go back.
+//!
+//! There is no queue, because independent servers would not agree on its order. A client that loses a round gives its
+//! votes back, and tries again with a new token after a random delay.
+//!
+//! # Parts
+//!
+//! - [`quorum`] has the rules of a round, without I/O. Start there; [`acquire`] carries a round out.
+//! - [`node`] has the requests to one server, and [`eligibility`] decides whether that server may vote.
+//! - [`pending`] makes sure that a release also catches votes that are still on their way.
+//! - [`backoff`] and [`notify`] decide when a waiter tries again.
+//! - [`look_up`] finds holders for operators, and [`error`] sums up the errors of several servers.
+//!
+//! # Rules
+//!
+//! - A result counts as soon as a majority agrees, so a silent server delays nothing. The remaining requests finish in
+//!   the background.
+//! - A release goes to every server that may hold the token, including those that never replied.
+//! - A server that may have forgotten its votes does not vote for one ttl. That is enough only if all clients of a lock
+//!   use the same ttl for it.
 
 mod acquire;
 mod backoff;
@@ -25,11 +44,11 @@ use std::time::Instant;
 use redis::ConnectionInfo;
 use tokio::time::{sleep_until, timeout_at};
 
-use self::acquire::{Acquire, Defeat};
+use self::acquire::{Acquire, LostRound};
 use self::eligibility::Voters;
 use self::node::Nodes;
 use self::notify::Channels;
-use self::pending::{Pending, ReleaseOrder};
+use self::pending::{PendingAttempts, ReleaseOrder};
 use self::quorum::ReplyCount;
 use super::client::config::{Config, PushHandler};
 use super::client::fan_out::FanOut;
@@ -52,7 +71,7 @@ const MIN_SERVERS: usize = 3;
 pub(super) struct Redlock {
     name: String,
     nodes: Nodes,
-    pending: Arc<Pending>,
+    pending: Arc<PendingAttempts>,
     channels: Arc<Channels>,
 }
 
@@ -60,7 +79,8 @@ pub(super) struct Redlock {
 type Replies = FanOut<(usize, Result<Vec<RenewReply>, StoreError>)>;
 
 impl Redlock {
-    /// The store for these servers, or why they cannot be used.
+    /// Returns the store for these servers, or why they cannot be used. An even number is refused, because it tolerates
+    /// no more failures than one server fewer.
     pub(super) fn new(
         servers: Vec<ConnectionInfo>,
         fence_floor: u64,
@@ -84,8 +104,7 @@ impl Redlock {
         Ok(Self { name, nodes, pending: Arc::default(), channels })
     }
 
-    /// Checks that a majority of the servers replies, and that no two addresses lead to the same
-    /// server.
+    /// Checks that a majority of the servers replies, and that no two addresses lead to the same server.
     async fn verify_all(&self) -> Result<(), StoreError> {
         current_runtime()?;
         let mut replies = self.nodes.fan_out(|_, node| node.verify());
@@ -117,14 +136,16 @@ impl Redlock {
         let Claim { key, token, ttl, wait_until, attempt, .. } = claim;
         let listen = || self.channels.listen(&self.nodes, key);
         let waits = wait_until.is_none_or(|until| Instant::now() < until);
+        // Listen before the round, or a release during it would be missed. The first attempt does not, so that a free
+        // lock never pays for a subscription.
         let released = (waits && *attempt > 0).then(listen);
         let busy = match Acquire::begin(&self.nodes, &self.pending, claim).run().await {
             Ok((sent, fence)) => {
                 return Ok(Acquired::Granted { sent, fence: Some(fence), contended: false });
             }
-            Err(Defeat::NotALock { kind }) => return Ok(Acquired::NotALock { kind }),
-            Err(Defeat::Failed(error)) => return Err(error),
-            Err(Defeat::Busy((holder, expires_in))) => Acquired::Busy { holder, expires_in },
+            Err(LostRound::NotALock { kind }) => return Ok(Acquired::NotALock { kind }),
+            Err(LostRound::Failed(error)) => return Err(error),
+            Err(LostRound::Busy((holder, expires_in))) => Acquired::Busy { holder, expires_in },
         };
         if !waits {
             return Ok(busy);
@@ -139,8 +160,8 @@ impl Redlock {
         Ok(Acquired::Again)
     }
 
-    /// Counts the replies about some leases, and reports each lease once it is decided, or when all requests
-    /// have ended.
+    /// Counts the servers' replies about some leases, and reports each lease as soon as a majority decides it. A lease
+    /// that is still undecided when all requests have ended gets an error, in which `done` is the verb.
     async fn count(&self, mut replies: Replies, leases: usize, done: &str, report: &Report<'_>) {
         let count = self.nodes.len();
         let mut open: Vec<_> =
@@ -157,6 +178,7 @@ impl Redlock {
                 decision.inspect(|owned| report(*index, Ok(*owned))).is_none()
             });
         }
+        // The slower servers still have to get the request, or their votes would expire early or stay too long.
         replies.detach();
         for (index, replies, causes) in open {
             let done = format!("{} of {count} servers {done} it", replies.yes);
@@ -175,7 +197,8 @@ impl Redlock {
         });
         let report = |index: usize, result: Renewed| {
             if let Ok(Owned::No) = result {
-                // Some servers may still hold the lock, and a lost lock is not released by its holder.
+                // A holder does not release a lock that it has lost. A minority may still hold it, and those votes
+                // would stand in the way of the next holder.
                 let Renewal { key, token, .. } = &leases[index];
                 let release = Release::new(key.clone(), *token, Standing::Abandoned);
                 self.release_everywhere(release).detach();
@@ -185,20 +208,20 @@ impl Redlock {
         self.count(replies, leases.len(), "renewed", &report).await;
     }
 
-    /// Releases a lock on all servers, on the connection that carries a request without a reply, if
-    /// there is one.
+    /// Releases a lock on all servers. Where the request for a vote has no reply yet, the release uses its connection.
     fn release_everywhere(&self, release: Release) -> Replies {
         let channel = notify::channel(&release.key);
         let order = Arc::new(ReleaseOrder { release, channel });
-        let mut carriers = self.pending.release(&order, self.nodes.len());
+        let mut connections = self.pending.release(&order, self.nodes.len());
         self.nodes.fan_out(|index, node| {
-            let (order, carrier) = (Arc::clone(&order), carriers[index].take());
-            async move { node.release(order, carrier).await.map(|owned| vec![Ok(owned)]) }
+            let (order, unanswered) = (Arc::clone(&order), connections[index].take());
+            async move { node.release(order, unanswered).await.map(|owned| vec![Ok(owned)]) }
         })
     }
 
     async fn release_all(&self, release: &Release) -> Result<Owned, StoreError> {
         current_runtime()?;
+        // No request has left this process, so there is nothing to release.
         if self.pending.end_unsent(release.token) {
             return Ok(Owned::No);
         }
@@ -210,8 +233,8 @@ impl Redlock {
     }
 }
 
-/// Delivers push messages to the waiters. All channels of these connections announce released
-/// locks.
+/// Returns the handler that delivers push messages to the waiters. On these connections, every message announces a
+/// released lock.
 fn deliver_to(channels: &Arc<Channels>) -> Arc<PushHandler> {
     let channels = Arc::downgrade(channels);
     Arc::new(move |channel, payload| {

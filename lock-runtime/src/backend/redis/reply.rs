@@ -1,4 +1,7 @@
-//! The replies of the scripts.
+//! Reads the replies of the scripts, whose formats stand at the top of each Lua file.
+//!
+//! The reading is strict. A reply of any other shape, as a proxy or another kind of server might send, becomes an error
+//! with an unknown outcome. Guessing could report a grant that never happened.
 
 #![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
 
@@ -112,7 +115,7 @@ pub(crate) fn owned(reply: &Value) -> Result<Owned, StoreError> {
     }
 }
 
-/// Reads the reply to one renewal.
+/// Reads the reply to one renewal. A text is the error of reading that key, so the lease was not extended.
 pub(super) fn renewed(reply: &Value) -> Result<Owned, StoreError> {
     match reply {
         Value::Int(2) => Ok(Owned::Contended),

@@ -1,6 +1,7 @@
--- Functions for a fence counter: a key that holds the last fence of the locks in one slot.
+-- Shared function: reads a fence counter, which is a key with the last fence of all locks in one cluster slot.
 
--- Returns the last fence (0: none), or nil and the error. A key with other content is never written.
+-- Returns the last fence (0: none), or nil and an error reply. Anything but a number is an error with the code `FENCE`,
+-- so that the caller does not overwrite what may be the application's data.
 local function last_fence(counter)
   local content = redis.pcall('GET', counter)
   if not content then
@@ -9,7 +10,8 @@ local function last_fence(counter)
     return nil, content
   end
   local last = not content.err and string.find(content, '^%d+$') and content + 0
-  if not last or last + 1 >= 2 ^ 53 then -- Lua's numbers are not exact beyond
+  -- Lua's numbers are not exact beyond 2^53, so two holders could get the same fence.
+  if not last or last + 1 >= 2 ^ 53 then
     return nil, redis.error_reply('FENCE ' .. counter .. ' holds no number below 2^53')
   end
   return last

@@ -1,25 +1,33 @@
--- Extends the leases of the locks KEYS: of KEYS[i] to ARGV[2i] milliseconds from now, if the token ARGV[2i - 1]
--- holds it. If clients wait for the lock, its key lives GRACE milliseconds longer.
--- Returns for each lock
--- 1      the token holds the lock
--- 2      the same, and clients wait
--- 0      the token does not hold the lock
--- error  the text of an error
+-- Renews the leases of one or more locks, for the queue protocol and for Redlock.
+--
+-- KEYS[i]       a lock
+-- ARGV[2i - 1]  the value that its holder has written
+-- ARGV[2i]      the ttl in milliseconds
+--
+-- The reply has one element for each lock:
+-- 1       renewed
+-- 2       renewed, and clients wait, so the release has to hand the lock over
+-- 0       the token does not hold the lock
+-- a text  an error about this key, which must not fail the other renewals
+--
+-- Only a script can compare and extend in one step. A bare `PEXPIRE` could extend the lease of the next holder. A value
+-- with `~`, which is kept for `min_hold`, matches neither case below, so a late renewal cannot prolong it.
 local GRACE = 1000
 
 local replies = {}
 for i, key in ipairs(KEYS) do
   local token, ttl = ARGV[2 * i - 1], ARGV[2 * i]
-  local word = redis.pcall('GET', key)
-  if word == token then
+  local value = redis.pcall('GET', key)
+  if value == token then
     replies[i] = redis.call('PEXPIRE', key, ttl)
-  elseif word == token .. '!' then
-    -- A lease that is over stays over: its holder has stopped, and the others wait for the lock.
+  elseif value == token .. '!' then
+    -- Clients wait, so the key outlives its lease by GRACE (see `queue/lua/value.lua`). If less than that is left, the
+    -- lease is over and the holder has stopped. A late renewal would block the waiters for another ttl.
     local left = redis.call('PTTL', key)
     local is_over = left >= 0 and left < GRACE
     replies[i] = is_over and 0 or redis.call('PEXPIRE', key, ttl + GRACE) + 1
-  elseif type(word) == 'table' and not string.find(word.err, 'WRONGTYPE') then
-    replies[i] = word.err
+  elseif type(value) == 'table' and not string.find(value.err, 'WRONGTYPE') then
+    replies[i] = value.err
   else
     replies[i] = 0
   end

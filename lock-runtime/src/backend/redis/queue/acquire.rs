@@ -1,11 +1,23 @@
-//! Taking a lock: with one `SET NX` if it is free, and otherwise from the queue.
+//! Taking a lock: with one `SET NX` if it is free, and otherwise through the queue.
+//!
+//! [`QueueStore::take_free`] is the fast path. If that finds the key taken, or cannot be used,
+//! [`QueueStore::take_or_queue`] runs this loop:
+//!
+//! 1. Poll: run `lua/acquire.lua`. It grants the lock, or queues the token and says when to poll again.
+//! 2. Wait for a push message until then. If the message proves a hand-over, the lock is held without another request.
+//!
+//! [`Waiter`] decides when to poll, and which message is proof. When the wait is over, the last poll leaves the queue,
+//! and so ends with a grant or with "busy".
+//!
+//! If the future is dropped or fails, the token may hold the lock or stand in the queue. The manager then releases it,
+//! and [`pending`](super::pending) tells that release which connection to use.
 
 use std::time::{Duration, Instant};
 
 use redis::{Cmd, Value};
 use tokio::time::sleep_until;
 
-use super::word::Word;
+use super::value::LockValue;
 use super::{ACQUIRE, QueueStore, group};
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::error::unexpected;
@@ -19,7 +31,7 @@ use crate::fence::Fence;
 use crate::jitter::Jitter;
 use crate::store::{Acquired, Claim, Limit, StoreError};
 
-/// The position of a waiter that could not join the queue.
+/// The position of a waiter that could not join the queue, because the application uses one of its keys.
 const NO_POSITION: u64 = 0;
 
 /// The reply to a poll.
@@ -27,21 +39,23 @@ struct Polled {
     /// An instant before the request was sent.
     sent: Instant,
     reply: Acquisition,
+    /// The connection that the reply came on. The message about a hand-over arrives there too.
     connection: Connection,
 }
 
 /// What a waiter has learned between two polls.
 enum HandOver {
-    /// Nothing.
-    None,
-    /// The lock was handed over, as the next poll has to confirm.
+    /// No message has announced a hand-over, and the next poll is due.
+    NotYet,
+    /// A message has announced a hand-over, but does not prove it. The next poll has to confirm it.
     Announced,
-    /// The lock was handed over.
+    /// A message has proved the hand-over. The lease counts from `sent`.
     Proved { sent: Instant, fence: Fence },
 }
 
 impl QueueStore {
-    /// Takes the lock, without a fence, if it is free; `None` if it is busy.
+    /// Takes the lock with `SET NX`. Returns `None` if the key exists. That is not yet "busy": the holder's lease may
+    /// be over, which only the script can see.
     pub(super) async fn take_free(&self, claim: &Claim) -> Result<Option<Acquired>, StoreError> {
         let key = claim.key.as_str();
         let connection = self.router.connection(key).await?;
@@ -49,6 +63,7 @@ impl QueueStore {
         {
             Ok(sent) => sent,
             Err(error) => {
+                // This is `Router::send` written out, which saves the fast path a clone of the connection.
                 let request = async |connection| self.request_free(&connection, claim).await;
                 Box::pin(self.router.resend(key, &connection, error, request)).await?
             }
@@ -59,7 +74,7 @@ impl QueueStore {
         Ok(is_granted.then_some(Acquired::Granted { sent, fence: None, contended: false }))
     }
 
-    /// Sends one request for the lock if it is free. A grant counts once it is acknowledged.
+    /// Sends one `SET NX`, and returns whether it has taken the lock.
     async fn request_free(
         &self,
         connection: &Connection,
@@ -67,7 +82,7 @@ impl QueueStore {
     ) -> Result<Sent<bool>, StoreError> {
         let in_flight = self.pending.in_flight(claim.token, connection);
         let mut command = Cmd::with_capacity(6, 160);
-        command.arg("SET").arg(claim.key.as_str()).arg(Word::of(claim.token).as_ref());
+        command.arg("SET").arg(claim.key.as_str()).arg(LockValue::of(claim.token).as_ref());
         command.arg("NX").arg("PX").arg(millis(claim.ttl));
         let lane = Lane::Acquire(&claim.send_count);
         let reply = if connection.is_replicated() {
@@ -78,6 +93,7 @@ impl QueueStore {
         } else {
             connection.request(lane, command).await
         };
+        // If the outcome is unknown, the guard stays armed, and registers the connection for the release.
         if !reply.as_ref().is_err_and(StoreError::may_have_run) {
             in_flight.replied();
         }
@@ -89,19 +105,23 @@ impl QueueStore {
         }
     }
 
-    /// Sends requests until the lock is granted or the wait is over.
+    /// Polls until the lock is granted or the wait is over.
     pub(super) async fn take_or_queue(&self, claim: &Claim) -> Result<Acquired, StoreError> {
         let Claim { ttl, wait_until, fenced, .. } = *claim;
+        // The first fence has to continue above the legacy counter, which never existed in a cluster.
         if fenced && !self.floor.is_known() && !self.router.is_cluster() {
             let connection = self.router.connection(claim.key.as_str()).await?;
             Box::pin(self.floor.read(&connection)).await?;
         }
-        // A member may be handed a plain word, which its next request turns into a group.
+        // A hand-over always writes a single-holder value, even for a `permits` or `shared` waiter. Only a later script
+        // turns that into a group, so a message never proves the grant of such a waiter.
         let is_plain = claim.limit == Limit::ONE;
         let trusts_messages = self.trusts_messages && is_plain;
         let fence_above = fenced.then(|| Fence::new(self.floor.get()));
         let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages };
         let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(claim.token.seed()));
+        // A plain claim without a fence gets here only if the lock is contended. The others have not tried yet, and
+        // will probably find it free.
         let mut expects_grant = fenced || !is_plain;
         loop {
             let Polled { sent, reply, connection } =
@@ -111,7 +131,8 @@ impl QueueStore {
             }
             let queued = match reply {
                 Acquisition::Granted { fence, contended, .. } => {
-                    // The release of a waiter also removes what is left of the queue.
+                    // Even the last waiter counts as contended. Its release then runs the script, which also removes
+                    // the notes that the hand-overs have left in the queue's hash.
                     let contended = contended || claim.has_waited();
                     return Ok(Acquired::Granted { sent, fence: Some(fence), contended });
                 }
@@ -121,6 +142,7 @@ impl QueueStore {
                 Acquisition::NotALock { kind } => return Ok(Acquired::NotALock { kind }),
                 Acquisition::Queued(queued) => queued,
             };
+            // Warn at the first reply only, not at every poll.
             if queued.position == NO_POSITION && !claim.has_waited() {
                 tracing::warn!(
                     key = %claim.key.logged(),
@@ -132,16 +154,18 @@ impl QueueStore {
             waiter.queued(sent, queued, Instant::now());
             expects_grant = match self.wait_for_hand_over(claim, &mut waiter, &connection).await {
                 HandOver::Proved { sent, fence } => {
-                    // Other clients probably still wait.
+                    // The message does not say whether others still wait. Assume so: the release script is right in
+                    // both cases.
                     return Ok(Acquired::Granted { sent, fence: Some(fence), contended: true });
                 }
                 HandOver::Announced => true,
-                HandOver::None => false,
+                HandOver::NotYet => false,
             };
         }
     }
 
-    /// Polls, and polls again after a failure: the position in the queue belongs to the token.
+    /// Polls, and repeats the poll during a short outage. The position in the queue belongs to the token, so failing
+    /// here would send the caller to the back of the queue, with a new token.
     async fn poll(
         &self,
         claim: &Claim,
@@ -150,12 +174,13 @@ impl QueueStore {
     ) -> Result<Polled, StoreError> {
         let mut failures = 0;
         loop {
-            // On the same connection, a request without a reply cannot arrive after this one, and the inbox
-            // stays. So a silent connection gets a second chance.
-            let is_kept =
-                |carrier: &Connection| carrier.is_healthy() || failures < 2 && carrier.is_usable();
-            let carrier = self.pending.carrier(claim.token).filter(is_kept);
-            match self.poll_once(carrier, claim, waiter, expects_grant).await {
+            // After a poll without a reply, prefer its connection. There, the old poll cannot arrive after the new one,
+            // and the inbox stays the same. A connection that is silent gets one more try before it is left.
+            let is_worth_keeping = |connection: &Connection| {
+                connection.is_healthy() || failures < 2 && connection.is_usable()
+            };
+            let unanswered = self.pending.unanswered(claim.token).filter(is_worth_keeping);
+            match self.poll_once(unanswered, claim, waiter, expects_grant).await {
                 Err(error) if claim.outlasts_failure(&error).await => {
                     failures += 1;
                 }
@@ -164,23 +189,25 @@ impl QueueStore {
         }
     }
 
+    /// Sends one poll, on the connection of an unanswered one if that is given.
     async fn poll_once(
         &self,
-        carrier: Option<Connection>,
+        unanswered: Option<Connection>,
         claim: &Claim,
         waiter: &Waiter,
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
-        let connection = match carrier {
-            Some(carrier) => carrier,
+        let connection = match unanswered {
+            Some(connection) => connection,
             None => self.router.connection(claim.key.as_str()).await?,
         };
+        // Without an interval, the script takes the token out of the queue.
         let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
         let request = |connection| self.request(connection, claim, interval, expects_grant);
         self.router.send(claim.key.as_str(), connection, request).await
     }
 
-    /// Waits for the hand-over until the next poll is due.
+    /// Waits for the message about a hand-over, until the next poll is due.
     async fn wait_for_hand_over(
         &self,
         claim: &Claim,
@@ -195,20 +222,23 @@ impl QueueStore {
                 return HandOver::Proved { sent, fence };
             }
             match message {
-                // Without the timer, which would delay the poll to its next millisecond.
+                // Poll now. Going through the timer would delay the poll to the next millisecond, while the lock is
+                // idle.
                 Message::Held { .. } => return HandOver::Announced,
+                // The waiter has moved its next poll forward.
                 Message::Free(_) => {}
                 Message::Disconnected => {
+                    // A broken connection reports this again at once, so the loop would spin. Sleep for the short
+                    // random delay that keeps its waiters from all polling together.
                     sleep_until(waiter.poll_at().into()).await;
-                    return HandOver::None;
+                    return HandOver::NotYet;
                 }
             }
         }
-        HandOver::None
+        HandOver::NotYet
     }
 
-    /// Sends one request for the lock. A request with a poll interval may join the queue. If a grant is
-    /// expected, and no `WAIT` is pending, `WAIT` is sent together with the request.
+    /// Runs the acquire script once. With a poll interval, the token joins the queue if the lock is busy.
     async fn request(
         &self,
         connection: Connection,
@@ -216,26 +246,30 @@ impl QueueStore {
         poll_interval: Option<Duration>,
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
+        // The subscription has to stand before the token is queued, or a release would take the waiter for dead.
         let (interval, inbox) = match poll_interval {
             Some(interval) => (millis(interval), connection.inbox().await?),
             None => (String::new(), ""),
         };
         let (keys, ttl) = (Keys::with_limit(&claim.key, claim.limit), millis(claim.ttl));
         let [epoch, floor] = self.fence_args(&connection);
-        let word = Word::of(claim.token);
-        let (script, terms) = match claim.limit {
+        let value = LockValue::of(claim.token);
+        let (script, fenced_or_limit) = match claim.limit {
             Limit::ONE => (&ACQUIRE, if claim.fenced { "1" } else { "0" }),
             limit => (&group::ACQUIRE, &*group::argument(limit)),
         };
-        let [ttl, interval, inbox, terms, epoch, floor] =
-            [&ttl, &interval, inbox, terms, &epoch, &floor].map(str::as_bytes);
-        let args = &[word.as_ref(), ttl, interval, inbox, terms, epoch, floor];
+        let [ttl, interval, inbox, fenced_or_limit, epoch, floor] =
+            [&ttl, &interval, inbox, fenced_or_limit, &epoch, &floor].map(str::as_bytes);
+        let args = &[value.as_ref(), ttl, interval, inbox, fenced_or_limit, epoch, floor];
         let call = Call { keys: &keys.all(), args };
+        // Register before sending, because the message about a hand-over can be delivered before this task sees the
+        // reply.
         self.pending.sent(claim.token, &connection);
         let reply = call_acquire(&connection, claim, script, call, expects_grant).await;
         let reply = reply.and_then(|Sent { at, reply }| Ok((at, Acquisition::read(&reply)?)));
         match &reply {
             Ok((_, Acquisition::Queued(_))) => self.pending.queued(claim.token),
+            // The entry stays, so that the next poll or the release can follow on the same connection.
             Err(error) if error.may_have_run() => {}
             _ => drop(self.pending.end(claim.token)),
         }
@@ -247,7 +281,8 @@ impl QueueStore {
     }
 }
 
-/// Runs an acquire script. Only a request that expects a grant takes `WAIT` along.
+/// Runs an acquire script. With replicas, a request that expects a grant is sent together with `WAIT`, which saves a
+/// round trip. Other polls go without, because `WAIT` blocks the connection and most of them grant nothing.
 async fn call_acquire(
     connection: &Connection,
     claim: &Claim,
@@ -264,13 +299,15 @@ async fn call_acquire(
     acknowledged(connection, written).await
 }
 
-/// Returns the reply to a request for a lock. A grant counts once it is acknowledged.
+/// Returns the reply to a request for a lock. If it is a grant, first waits for the replicas that have to acknowledge
+/// it: without them, a failover could give the lock to a second holder.
 async fn acknowledged(
     connection: &Connection,
     written: Written<Value>,
 ) -> Result<Sent<Value>, StoreError> {
     let Written { at, reply, acknowledgement } = written;
     let is_granted = match &reply {
+        // The reply of a script, where 0 means "granted". The other case is the reply to `SET NX`.
         Value::Array(parts) => parts.first() == Some(&Value::Int(0)),
         reply => *reply == Value::Okay,
     };

@@ -7,14 +7,15 @@ use crate::backend::redis::topology::slot::Slot;
 
 /// How long a lock counts as contended after it was seen to be, in milliseconds.
 const RECENT: u32 = 1_000;
-/// Locks that share an entry count as contended together, which costs some microseconds at most.
+/// The size of the table, which is fixed so that memory does not grow with the number of keys. Locks that share an
+/// entry count as contended together. That is harmless: the script is always correct, only some microseconds slower.
 const ENTRIES: usize = 1_024;
 
-/// The locks that another client held or waited for when this manager last dealt with them.
+/// The locks that another client held or waited for when this manager last used them.
 ///
-/// A request for such a lock goes to the script at once. It would probably go there anyway, after a
-/// `SET NX` that fails. And when a release leaves the lock free for clients that do not queue, a
-/// `SET NX` of this manager would take their turn.
+/// An acquire of such a lock skips `SET NX`, for two reasons. That command would probably fail, and waste a round trip.
+/// And when a release leaves a gap for clients that do not queue (see `lua/queue.lua`), it would succeed, and take the
+/// lock both from those clients and from the waiters.
 #[derive(Debug)]
 pub(super) struct Contention {
     start: Instant,
@@ -32,7 +33,7 @@ impl Contention {
         self.entry(key).store(self.now(), Ordering::Relaxed);
     }
 
-    /// Whether a lock was contended lately.
+    /// Returns whether a lock was contended lately.
     pub(super) fn is_recent(&self, key: &str) -> bool {
         let last = self.entry(key).load(Ordering::Relaxed);
         last != 0 && self.now().wrapping_sub(last) < RECENT
@@ -42,7 +43,7 @@ impl Contention {
         &self.last[usize::from(Slot::of(key).number()) % ENTRIES]
     }
 
-    /// Milliseconds since the start, which begin anew after 49 days.
+    /// Returns the milliseconds since the start. They wrap after 49 days, and are never 0, which stands for "not yet".
     #[expect(clippy::cast_possible_truncation, reason = "differences are exact nevertheless")]
     fn now(&self) -> u32 {
         (self.start.elapsed().as_millis() as u32).max(1)

@@ -1,9 +1,12 @@
-//! Groups: holders that share a lock. `lua/group/members.lua` describes how they are kept.
+//! Groups: the holders of a lock with `permits` or `shared`. `lua/group/members.lua` describes how they are stored.
+//!
+//! A member acquires and releases through the same code as a plain holder, only with the scripts named here. This file
+//! has what differs: the renewal, and the look-up of the members.
 
 use std::time::Duration;
 
 use super::lua;
-use super::word::Word;
+use super::value::LockValue;
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::script::{Call, Script, millis};
 use crate::backend::redis::leases::{self, RenewReply};
@@ -18,15 +21,15 @@ pub(super) static UNLOCK: Script = Script::new(lua::GROUP_UNLOCK);
 static RENEW: Script = Script::new(lua::GROUP_RENEW);
 static LIST: Script = Script::new(lua::GROUP_LIST);
 
-/// How the word of a group begins: `GROUP` of `lua/word.lua`.
+/// How the value of a group begins. It has to equal `GROUP` in `lua/value.lua`.
 const PREFIX: &str = "w1000000000000-";
 
-/// Returns a limit as an argument of the scripts.
+/// Returns a limit as an argument of the scripts. `shared` becomes a number that no group reaches.
 pub(super) fn argument(limit: Limit) -> String {
     limit.permits().unwrap_or(u32::MAX).to_string()
 }
 
-/// Renews the leases of members with one request, and returns the result of each.
+/// Renews the leases of members in one round trip, with one script each, and returns the result of each.
 pub(super) async fn renew(
     connection: &Connection,
     leases: &[Renewal],
@@ -34,21 +37,23 @@ pub(super) async fn renew(
     let texts: Vec<_> = leases
         .iter()
         .map(|lease| {
-            (&lease.key, keys::members(&lease.key), Word::of(lease.token), millis(lease.ttl))
+            (&lease.key, keys::members(&lease.key), LockValue::of(lease.token), millis(lease.ttl))
         })
         .collect();
     let parts: Vec<_> = texts
         .iter()
-        .map(|(key, members, word, ttl)| ([key.as_str(), members], [word.as_ref(), ttl.as_bytes()]))
+        .map(|(key, members, value, ttl)| {
+            ([key.as_str(), members], [value.as_ref(), ttl.as_bytes()])
+        })
         .collect();
     let calls: Vec<_> = parts.iter().map(|(keys, args)| Call { keys, args }).collect();
-    leases::send(connection, &RENEW, &calls, 1, leases::patience(leases)).await
+    leases::send(connection, &RENEW, &calls, 1, leases::suspect_after(leases)).await
 }
 
-/// Returns the members of the group that holds a lock. Reads the word first, because a user of plain locks need not
-/// have access to the key of the members.
+/// Returns the members of the group that holds a lock. It reads the lock's value first, because a Redis user who has
+/// only plain locks may lack the permission for the key of the members.
 pub(super) async fn members(connection: &Connection, key: &Key) -> Result<Vec<Holder>, StoreError> {
-    if inspect::query(connection, key).await?.is_none_or(|(word, _)| !word.starts_with(PREFIX)) {
+    if inspect::query(connection, key).await?.is_none_or(|(value, _)| !value.starts_with(PREFIX)) {
         return Ok(Vec::new());
     }
     let call = Call { keys: &[key.as_str(), &keys::members(key)], args: &[] };

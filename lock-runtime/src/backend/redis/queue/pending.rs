@@ -1,4 +1,14 @@
-//! [`Pending`]: the acquires in flight, and the messages for those that wait.
+//! [`PendingAcquires`]: the registry of acquires in flight. It has two jobs.
+//!
+//! **It delivers messages.** All waiters of a connection share one channel, and each message names a token. The
+//! registry keeps the message for that token, and wakes its task.
+//!
+//! **It remembers the connection of an unanswered request.** The server may still execute such a request. A release on
+//! another connection could arrive first, and the late acquire would then take a lock that is never released.
+//!
+//! A script request is registered before it is sent. A `SET NX` is registered only if it ends without a reply, so that
+//! the fast path never touches the map. Redlock has a registry of its own, because it has one request for each server,
+//! and no messages for single tokens.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -8,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout_at;
 
-use super::word::Word;
+use super::value::LockValue;
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::waiter::Message;
 use crate::fence::Fence;
@@ -16,13 +26,13 @@ use crate::store::Claim;
 use crate::sync::lock;
 use crate::token::Token;
 
-/// The pending acquires of one manager, by token: those that may join the queue, from the request to the
-/// grant or the release, and those whose reply is unknown, until the release.
+/// The pending acquires of one manager, by token. An entry ends with the grant, with a final reply, or with the
+/// release.
 #[derive(Debug, Default)]
-pub(super) struct Pending(Mutex<BTreeMap<Token, Acquire>>);
+pub(super) struct PendingAcquires(Mutex<BTreeMap<Token, PendingAcquire>>);
 
 #[derive(Debug)]
-struct Acquire {
+struct PendingAcquire {
     /// The connection that carries the last request.
     connection: Connection,
     /// Whether the last request has its reply.
@@ -30,19 +40,20 @@ struct Acquire {
     /// The last message. It may replace another one, because the next poll shows all that a waiter
     /// has missed.
     message: Option<Message>,
-    waiter: Option<Waker>,
+    waker: Option<Waker>,
 }
 
-impl Pending {
-    /// Records that a request is being sent. Messages to `token` are kept from now on.
+impl PendingAcquires {
+    /// Records that a request is being sent, and keeps messages to `token` from now on. An earlier message is dropped,
+    /// because the reply to this request is newer.
     pub(super) fn sent(&self, token: Token, connection: &Connection) {
         let connection = connection.clone();
-        let acquire = Acquire { connection, replied: false, message: None, waiter: None };
+        let acquire = PendingAcquire { connection, replied: false, message: None, waker: None };
         lock(&self.0).insert(token, acquire);
     }
 
-    /// Begins a request that cannot join the queue. If it ends without a reply, or is dropped, its
-    /// connection is kept for the release.
+    /// Returns a guard for a request that cannot join the queue. If it is dropped before [`InFlight::replied`], it
+    /// registers the connection for the release.
     pub(super) fn in_flight<'a>(
         &'a self,
         token: Token,
@@ -51,9 +62,10 @@ impl Pending {
         InFlight { pending: self, token, connection, replied: false }
     }
 
-    /// Returns a guard that ends an acquire if none of its requests was sent, because no release follows then.
-    pub(super) fn end_if_unsent<'a>(&'a self, claim: &'a Claim) -> Unsent<'a> {
-        Unsent { pending: self, claim }
+    /// Returns a guard that removes the entry of a claim if none of its requests was ever sent. The manager does not
+    /// release such a claim, so the entry would stay for ever.
+    pub(super) fn end_if_unsent<'a>(&'a self, claim: &'a Claim) -> EndIfUnsent<'a> {
+        EndIfUnsent { pending: self, claim }
     }
 
     /// Records the reply that the token is in the queue.
@@ -63,14 +75,13 @@ impl Pending {
         }
     }
 
-    /// Returns the connection that carries the last request of an acquire, if the reply is missing.
-    pub(super) fn carrier(&self, token: Token) -> Option<Connection> {
+    /// Returns the connection of the token's last request, if that has no reply.
+    pub(super) fn unanswered(&self, token: Token) -> Option<Connection> {
         let all = lock(&self.0);
         all.get(&token).filter(|acquire| !acquire.replied).map(|acquire| acquire.connection.clone())
     }
 
-    /// Ends an acquire. Returns the connection that carries its last request if the reply is
-    /// unknown: what is sent on another connection may overtake the request.
+    /// Removes the entry of a token. Returns the connection of its last request, if that has no reply.
     pub(super) fn end(&self, token: Token) -> Option<Connection> {
         let acquire = lock(&self.0).remove(&token)?;
         (!acquire.replied).then_some(acquire.connection)
@@ -95,13 +106,14 @@ impl Pending {
                 return Poll::Ready(Message::Disconnected);
             };
             if acquire.message.is_none() {
-                acquire.waiter = Some(cx.waker().clone());
+                acquire.waker = Some(cx.waker().clone());
             }
             acquire.message.take().map_or(Poll::Pending, Poll::Ready)
         });
         let next = async {
             tokio::select! {
-                biased; // a message of a stale master proves nothing
+                // Check the connection first. After a failover, a message from the old master proves nothing.
+                biased;
                 () = connection.unusable() => Message::Disconnected,
                 message = message => message,
             }
@@ -109,9 +121,11 @@ impl Pending {
         timeout_at(until.into(), next).await.ok()
     }
 
-    /// Delivers a push message: `<word> held <position> <fence>` or `<word> free <milliseconds>`. Ignores any
-    /// other payload, and what arrives on an earlier connection of the waiter: it may come from a server
-    /// that is no longer the master.
+    /// Delivers a push message: `<value> held <position> <fence>` or `<value> free <milliseconds>`.
+    ///
+    /// A message that arrives on an earlier connection of the waiter is ignored, because its server may no longer be
+    /// the master. So is a message for an unknown token. Answering that with a release would be wrong: the token may
+    /// just have got the lock from a reply, and be using it.
     pub(super) fn deliver(&self, channel: &[u8], payload: &[u8]) {
         let Some((token, message)) = parse(payload) else { return };
         let mut all = lock(&self.0);
@@ -119,18 +133,19 @@ impl Pending {
             && acquire.connection.inbox_name().as_bytes() == channel
         {
             acquire.message = Some(message);
-            if let Some(waiter) = acquire.waiter.take() {
-                drop(all); // the waiter needs it at once, possibly on another thread
-                waiter.wake();
+            if let Some(waker) = acquire.waker.take() {
+                // The woken task locks the map at once, possibly on another thread.
+                drop(all);
+                waker.wake();
             }
         }
     }
 }
 
-/// A request whose reply is missing.
+/// The guard of [`PendingAcquires::in_flight`].
 #[derive(Debug)]
 pub(super) struct InFlight<'a> {
-    pending: &'a Pending,
+    pending: &'a PendingAcquires,
     token: Token,
     connection: &'a Connection,
     replied: bool,
@@ -151,14 +166,14 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// The guard of [`Pending::end_if_unsent`].
+/// The guard of [`PendingAcquires::end_if_unsent`].
 #[derive(Debug)]
-pub(super) struct Unsent<'a> {
-    pending: &'a Pending,
+pub(super) struct EndIfUnsent<'a> {
+    pending: &'a PendingAcquires,
     claim: &'a Claim,
 }
 
-impl Drop for Unsent<'_> {
+impl Drop for EndIfUnsent<'_> {
     fn drop(&mut self) {
         if self.claim.send_count.is_empty() {
             self.pending.end(self.claim.token);
@@ -168,15 +183,15 @@ impl Drop for Unsent<'_> {
 
 fn parse(payload: &[u8]) -> Option<(Token, Message)> {
     let parts: Vec<_> = std::str::from_utf8(payload).ok()?.split(' ').collect();
-    let (word, message) = match parts[..] {
-        [word, "held", position, fence] => {
+    let (value, message) = match parts[..] {
+        [value, "held", position, fence] => {
             let fence = Fence::new(fence.parse().ok()?);
-            (word, Message::Held { position: position.parse().ok()?, fence })
+            (value, Message::Held { position: position.parse().ok()?, fence })
         }
-        [word, "free", ms] => (word, Message::Free(Duration::from_millis(ms.parse().ok()?))),
+        [value, "free", ms] => (value, Message::Free(Duration::from_millis(ms.parse().ok()?))),
         _ => return None,
     };
-    Some((Word::token(word)?, message))
+    Some((LockValue::token(value)?, message))
 }
 
 #[cfg(test)]

@@ -1,9 +1,16 @@
-//! Releasing a lock: with one compare-and-delete, or by a script that hands it over.
+//! Releasing a lock, in up to two steps:
+//!
+//! 1. [`QueueStore::unlock`] deletes the key if it holds exactly the token. That is all that an uncontended lock needs.
+//! 2. If a waiter has marked the value, that comparison fails. [`QueueStore::release_by_script`] then runs
+//!    `lua/release.lua`, which hands the lock over.
+//!
+//! The first step is skipped where it cannot do the job: if waiters are known, if `min_hold` keeps the key, for a
+//! forced release, and for an abandoned token, which may still stand in the queue.
 
-use super::word::Word;
+use super::value::LockValue;
 use super::{QueueStore, RELEASE, UNLOCK, group};
 use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::script::Call;
+use crate::backend::redis::client::script::{Call, millis};
 use crate::backend::redis::keys::{self, Keys};
 use crate::backend::redis::leases::release_after;
 use crate::backend::redis::reply::owned;
@@ -30,21 +37,27 @@ impl QueueStore {
             deleted => deleted,
         };
         match deleted {
+            // This is not a loss yet: the value may be ours, with a mark.
             Ok(Owned::No) => None,
+            // Only after a delete that certainly did not run is the script's reply meaningful. Otherwise it could find
+            // the key gone, and a successful release would be reported as a lost lock.
             Err(error) if !error.may_have_run() => None,
             deleted => Some(deleted),
         }
     }
 
-    /// Releases a lock after the last request of its acquire, which may still be on its way on `carrier`.
+    /// Runs the release script. `unanswered` is the connection on which the token's last acquire got no reply, if there
+    /// is one: see [`release_after`].
     pub(super) async fn release_by_script(
         &self,
-        carrier: Option<Connection>,
+        unanswered: Option<Connection>,
         release: &Release,
     ) -> Result<Owned, StoreError> {
         let key = release.key.as_str();
         let script = if release.limit == Limit::ONE { &RELEASE } else { &group::RELEASE };
-        let hands_over = release.standing == Standing::Contended && carrier.is_none();
+        // The lock is idle until a hand-over arrives, so that may pass other requests. It must not pass an unanswered
+        // acquire of its own token.
+        let hands_over = release.standing == Standing::Contended && unanswered.is_none();
         let lane = if hands_over { Lane::HandOver } else { Lane::Release };
         let request = async |connection: Connection| {
             let keys = Keys::with_limit(&release.key, release.limit);
@@ -53,21 +66,38 @@ impl QueueStore {
             owned(&script.call(&connection, lane, call).await?.reply)
         };
         let release_on = |connection| self.router.send(key, connection, request);
-        let released = release_after(carrier, || self.router.connection(key), release_on).await;
+        let released = release_after(unanswered, || self.router.connection(key), release_on).await;
         if hands_over {
-            // The next holder may be in this process, and all waiters depend on it. It runs before this caller does.
+            // The next holder may be a task of this process, and all waiters depend on it. Let it run before this
+            // caller goes on, for example to queue for the same lock again.
             tokio::task::yield_now().await;
         }
         released
+    }
+
+    /// Returns the arguments of `lua/release.lua`, or of `lua/group/release.lua`.
+    fn release_args(&self, connection: &Connection, release: &Release) -> [Vec<u8>; 6] {
+        let value = LockValue::of(release.token).as_ref().to_vec();
+        let keep_or_limit = match release.limit {
+            Limit::ONE => release.keep().map_or_else(String::new, millis),
+            limit => group::argument(limit),
+        };
+        let mode = match release.standing {
+            Standing::Uncontended | Standing::Contended => "",
+            Standing::Abandoned => "abandoned",
+            Standing::Revoked => "revoked",
+        };
+        let (inbox, [epoch, floor]) = (connection.inbox_name(), self.fence_args(connection));
+        [value, keep_or_limit.into(), mode.into(), inbox.into(), epoch.into(), floor.into()]
     }
 }
 
 /// Deletes the key, or the member of a group, if the token of the release holds the lock and no client waits.
 async fn delete(connection: &Connection, release: &Release) -> Result<Owned, StoreError> {
-    let (key, word) = (release.key.as_str(), Word::of(release.token));
+    let (key, value) = (release.key.as_str(), LockValue::of(release.token));
     if release.limit == Limit::ONE {
-        return owned(&connection.delete_if_equal(key, word.as_ref(), &UNLOCK).await?);
+        return owned(&connection.delete_if_equal(key, value.as_ref(), &UNLOCK).await?);
     }
-    let call = Call { keys: &[key, &keys::members(&release.key)], args: &[word.as_ref()] };
+    let call = Call { keys: &[key, &keys::members(&release.key)], args: &[value.as_ref()] };
     owned(&Box::pin(group::UNLOCK.call(connection, Lane::Release, call)).await?.reply)
 }

@@ -1,5 +1,13 @@
-//! [`Acquire`]: one attempt to get the votes of a majority, and the release of the votes if it
-//! fails.
+//! [`Acquire`]: carries out one round of votes. [`Round`] makes the decisions, and this file sends the requests.
+//!
+//! Most of the file is about votes that are left over. A vote that stays on a server after a lost round blocks that
+//! server for a whole ttl, and a few of those keep every client from a majority. So:
+//!
+//! - After a lost round, the known votes are released before the caller goes on.
+//! - A request without a reply gets a release behind it, on the same connection.
+//! - Replies that are still missing when the round ends are awaited in the background, by [`release_late_votes`].
+//!
+//! A lost round also needs its cause, because "busy" and "unavailable" mean different things to the caller.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +16,7 @@ use futures_util::FutureExt as _;
 use tokio::time::timeout_at;
 
 use super::node::Nodes;
-use super::pending::{Attempt, Pending, ReleaseOrder};
+use super::pending::{Attempt, PendingAttempts, ReleaseOrder};
 use super::quorum::{Action, Event, Round};
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::fan_out::FanOut;
@@ -19,7 +27,7 @@ use crate::store::{Claim, Owned, Release, Standing, StoreError};
 /// An attempt for one claim.
 pub(super) struct Acquire<'a> {
     nodes: &'a Nodes,
-    pending: &'a Arc<Pending>,
+    pending: &'a Arc<PendingAttempts>,
     claim: &'a Claim,
     attempt: Arc<Attempt>,
     /// An instant before the first request.
@@ -39,11 +47,12 @@ enum Reply {
 /// What is known about the vote of a server.
 enum Vote {
     Unknown,
-    /// Granted on this connection.
+    /// Granted on this connection. The confirmation has to use it too, because a new connection might lead to a
+    /// restarted server whose eligibility has not been checked.
     Granted(Connection),
-    /// Granted, but not confirmed.
+    /// The server may hold the vote, but has not confirmed it. It does not count, and still needs a release.
     Unconfirmed(StoreError),
-    Busy(Holder),
+    Busy(OtherHolder),
     NotALock {
         kind: String,
     },
@@ -51,12 +60,12 @@ enum Vote {
 }
 
 /// Another holder of the lock on a server, and when the key expires, if it does.
-type Holder = (Option<Box<str>>, Option<Duration>);
+type OtherHolder = (Option<Box<str>>, Option<Duration>);
 
 /// Why a round was lost.
-pub(super) enum Defeat {
+pub(super) enum LostRound {
     /// Enough servers have replied, and on some of them another holder has the lock.
-    Busy(Holder),
+    Busy(OtherHolder),
     NotALock {
         kind: String,
     },
@@ -65,7 +74,11 @@ pub(super) enum Defeat {
 
 impl<'a> Acquire<'a> {
     /// Prepares the requests to all servers.
-    pub(super) fn begin(nodes: &'a Nodes, pending: &'a Arc<Pending>, claim: &'a Claim) -> Self {
+    pub(super) fn begin(
+        nodes: &'a Nodes,
+        pending: &'a Arc<PendingAttempts>,
+        claim: &'a Claim,
+    ) -> Self {
         let sent = Instant::now();
         let attempt = pending.begin(claim, nodes.len());
         let replies = nodes.fan_out(|index, node| {
@@ -78,7 +91,7 @@ impl<'a> Acquire<'a> {
 
     /// Returns the instant from which the lease counts, and its fence. After a lost round, no vote
     /// is left, except votes of late servers, which are released in the background.
-    pub(super) async fn run(mut self) -> Result<(Instant, Fence), Defeat> {
+    pub(super) async fn run(mut self) -> Result<(Instant, Fence), LostRound> {
         let mut round = Round::new(self.votes.len());
         loop {
             let event = self.next_event().await.unwrap_or(Event::Deadline);
@@ -86,12 +99,14 @@ impl<'a> Acquire<'a> {
                 match action {
                     Action::Confirm { node, fence } => self.confirm(node, Fence::new(fence)),
                     Action::Win { fence } => {
+                        // The lease counts from the earliest request, whose key expires first. Time that was spent on
+                        // connecting before it does not shorten the lease.
                         let sent = self.attempt.sent().unwrap_or(self.sent);
                         self.finish();
                         return Ok((sent, Fence::new(fence)));
                     }
                     Action::Lose => {
-                        self.find_cause().await;
+                        self.await_cause().await;
                         return Err(self.lose().await);
                     }
                 }
@@ -99,13 +114,15 @@ impl<'a> Acquire<'a> {
         }
     }
 
-    /// Applies the next reply, if one arrives in time. Each request ends by the timeout of its connection. Split
-    /// votes cannot wait that long for a silent server, because they keep the lock from all contenders.
+    /// Applies the next reply; returns `None` if none arrives in time.
+    ///
+    /// Usually, a request ends by the timeout of its connection. But if the votes are split between this client and
+    /// another, each blocks the other while it waits for a silent server. The round then gets a shorter deadline.
     async fn next_event(&mut self) -> Option<Event> {
         let has = |is: fn(&Vote) -> bool| self.votes.iter().any(is);
         if has(|vote| matches!(vote, Vote::Granted(_))) && has(|vote| matches!(vote, Vote::Busy(_)))
         {
-            self.deadline.get_or_insert(Instant::now() + self.nodes.patience(self.claim.ttl));
+            self.deadline.get_or_insert(Instant::now() + self.nodes.vote_timeout(self.claim.ttl));
         }
         let (index, reply) = match self.deadline {
             Some(deadline) => timeout_at(deadline.into(), self.replies.next()).await.ok()??,
@@ -114,9 +131,9 @@ impl<'a> Acquire<'a> {
         Some(apply(&mut self.votes[index], index, reply))
     }
 
-    /// Awaits further replies to a lost round, until it is clear whether other contenders or
-    /// unavailable servers are the cause.
-    async fn find_cause(&mut self) {
+    /// Awaits further replies to a lost round, until it is clear whether a majority is reachable. Otherwise one dead
+    /// server and one busy vote could be reported as an outage, although the lock is merely busy.
+    async fn await_cause(&mut self) {
         let (quorum, count) = (self.nodes.quorum(), self.votes.len());
         loop {
             let failed = self.votes.iter().filter(|vote| vote.is_failed()).count();
@@ -130,17 +147,19 @@ impl<'a> Acquire<'a> {
         }
     }
 
+    /// Asks a server that has granted the lock to confirm the fence.
     fn confirm(&mut self, node: usize, fence: Fence) {
         if let Vote::Granted(connection) = &self.votes[node] {
             let server = Arc::clone(self.nodes.get(node));
             let confirmed = server.confirm(connection.clone(), Arc::clone(&self.attempt), fence);
             self.replies.add(async move { (node, Reply::Confirmed(confirmed.await)) });
+            // A majority has voted, so the confirmations must not inherit what little is left of the deadline.
             self.deadline = None;
         }
     }
 
-    /// Awaits the missing replies of a won round in the background. Late votes are kept, unless the
-    /// lock is released in the meantime.
+    /// Awaits the missing replies of a won round in the background. Late votes are kept, because they let the lease
+    /// survive the failure of another server. The attempt stays registered until then, so that a release finds them.
     fn finish(self) {
         let (pending, token) = (Arc::clone(self.pending), self.claim.token);
         if self.replies.is_empty() {
@@ -155,25 +174,29 @@ impl<'a> Acquire<'a> {
 
     /// Releases all votes, including those that may still arrive, and returns the cause of the
     /// loss.
-    async fn lose(mut self) -> Defeat {
-        // A vote that has arrived is released before the next round, which would find it in its way.
+    async fn lose(mut self) -> LostRound {
+        // Take in the replies that have already arrived. Their votes are then released now, and not in the background,
+        // where the next round could find them in its way.
         while let Some(Some((index, reply))) = self.replies.next().now_or_never() {
             apply(&mut self.votes[index], index, reply);
         }
         let is_late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
         let (order, mut releases, mut granted) = (self.release_order(), FanOut::default(), 0);
-        let carriers = self.pending.release(&order, self.votes.len());
-        for (((_, node), vote), carrier) in self.nodes.iter().zip(&mut self.votes).zip(carriers) {
+        let connections = self.pending.release(&order, self.votes.len());
+        for (((_, node), vote), unanswered) in
+            self.nodes.iter().zip(&mut self.votes).zip(connections)
+        {
             let is_granted = matches!(vote, Vote::Granted(_) | Vote::Unconfirmed(_));
             if is_late && matches!(vote, Vote::Unknown) {
-                *vote = Vote::Failed(match &carrier {
+                // Name the silent server in the error.
+                *vote = Vote::Failed(match &unanswered {
                     Some(_) => StoreError::no_reply(),
                     None => StoreError::no_connection(),
                 });
             }
-            if is_granted || carrier.is_some() {
+            if is_granted || unanswered.is_some() {
                 granted += usize::from(is_granted);
-                let release = node.release(Arc::clone(&order), carrier);
+                let release = node.release(Arc::clone(&order), unanswered);
                 releases.add(async move {
                     let _ = release.await;
                     is_granted
@@ -183,11 +206,12 @@ impl<'a> Acquire<'a> {
         if !self.replies.is_empty() {
             tokio::spawn(release_late_votes(self.replies, self.attempt, self.nodes.clone()));
         }
-        await_granted(releases, granted, self.nodes.patience(self.claim.ttl)).await;
-        defeat(self.nodes, self.votes)
+        await_granted(releases, granted, self.nodes.vote_timeout(self.claim.ttl)).await;
+        explain_loss(self.nodes, self.votes)
     }
 
-    /// The release after a lost round. No waiter is notified, because the lock was not held.
+    /// Returns the release after a lost round. It notifies no waiter, because the lock was never held: losers would
+    /// keep waking each other for nothing.
     fn release_order(&self) -> Arc<ReleaseOrder> {
         let (key, token) = (self.claim.key.clone(), self.claim.token);
         let release = Release::new(key, token, Standing::Abandoned);
@@ -202,7 +226,7 @@ impl Vote {
 }
 
 impl Reply {
-    /// Whether the server may hold the lock because of the request.
+    /// Returns whether the server may hold the lock because of the request.
     fn may_hold(&self) -> bool {
         match self {
             Self::Acquired(Ok((reply, _))) => matches!(reply, Acquisition::Granted { .. }),
@@ -239,10 +263,11 @@ fn apply(vote: &mut Vote, node: usize, reply: Reply) -> Event {
     event
 }
 
-/// Sends all releases, so that the next round finds no vote in its way, and awaits the replies of
-/// the servers that `granted` the lock, but no longer than `patience`.
-async fn await_granted(mut releases: FanOut<bool>, mut granted: usize, patience: Duration) {
-    let patience = if granted > 0 { patience } else { Duration::ZERO };
+/// Sends all releases, and awaits those to the servers that `granted` the lock, so that the next round does not find
+/// these votes in its way. It waits no longer than `limit`, and not for the other servers, which may be silent.
+async fn await_granted(mut releases: FanOut<bool>, mut granted: usize, limit: Duration) {
+    // Even with a limit of zero, the futures are polled once, which sends the requests.
+    let limit = if granted > 0 { limit } else { Duration::ZERO };
     let all = async {
         while let Some(is_granted) = releases.next().await {
             granted -= usize::from(is_granted);
@@ -251,7 +276,7 @@ async fn await_granted(mut releases: FanOut<bool>, mut granted: usize, patience:
             }
         }
     };
-    let _ = timeout_at((Instant::now() + patience).into(), all).await;
+    let _ = timeout_at((Instant::now() + limit).into(), all).await;
     releases.detach();
 }
 
@@ -269,8 +294,8 @@ async fn release_late_votes(
     }
 }
 
-/// What a lost round means for the claim.
-fn defeat(nodes: &Nodes, votes: Vec<Vote>) -> Defeat {
+/// Returns what a lost round means for the caller.
+fn explain_loss(nodes: &Nodes, votes: Vec<Vote>) -> LostRound {
     let (mut granted, mut unknown) = (0, 0);
     let (mut others, mut kinds, mut causes) = (Vec::new(), Vec::new(), Vec::new());
     for (index, vote) in votes.into_iter().enumerate() {
@@ -282,13 +307,15 @@ fn defeat(nodes: &Nodes, votes: Vec<Vote>) -> Defeat {
             Vote::Unknown => unknown += 1,
         }
     }
+    // So many servers hold other data under this key that no client can ever get a majority.
     if kinds.len() > nodes.len() - nodes.quorum()
         && let Some((_, kind)) = kinds.pop()
     {
-        return Defeat::NotALock { kind };
+        return LostRound::NotALock { kind };
     }
+    // A majority is working, and only other clients are in the way.
     if !others.is_empty() && granted + others.len() >= nodes.quorum() {
-        return Defeat::Busy(leading(others.into_iter().map(|(_, holder)| holder).collect()));
+        return LostRound::Busy(leading(others.into_iter().map(|(_, holder)| holder).collect()));
     }
     for (index, kind) in kinds {
         causes.push((index, StoreError::refused(format!("the key holds a {kind}"))));
@@ -297,19 +324,20 @@ fn defeat(nodes: &Nodes, votes: Vec<Vote>) -> Defeat {
         causes.push((index, StoreError::not_executed("another holder has the lock")));
     }
     causes.sort_by_key(|(index, _)| *index);
-    // Once it is clear that the votes are too few, missing replies are not awaited.
+    // The round ended without some replies, so the number of votes is only an upper bound.
     let at_most = if unknown > 0 { "at most " } else { "" };
     let done = format!("{at_most}{} of {} servers granted it", granted + unknown, nodes.len());
     let error = nodes.too_few(done, &causes);
     if granted >= nodes.quorum() {
-        // A server fell silent between its vote and the confirmation. One more round can do without it.
-        return Defeat::Failed(StoreError::Disconnected(error.into()));
+        // A server fell silent between its vote and the confirmation. Another round can do without it, and this variant
+        // makes the manager try once more, even for a call without `wait`.
+        return LostRound::Failed(error.with_variant(StoreError::Disconnected));
     }
-    Defeat::Failed(error)
+    LostRound::Failed(error)
 }
 
-/// The holder with the most votes, and when its key expires at the latest.
-fn leading(mut holders: Vec<Holder>) -> Holder {
+/// Returns the holder with the most votes, and when the last of its keys expires.
+fn leading(mut holders: Vec<OtherHolder>) -> OtherHolder {
     // A key without an expiry outlives all others.
     holders.sort_by_key(|(_, free_in)| free_in.unwrap_or(Duration::MAX));
     let count = |name: &Option<Box<str>>| holders.iter().filter(|(other, _)| other == name).count();

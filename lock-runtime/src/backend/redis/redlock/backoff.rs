@@ -1,28 +1,31 @@
-//! The backoff after a lost round.
+//! The delays before a waiter's next round.
+//!
+//! Clients that ask at the same instant split the votes, and none gets a majority. So each delay is random over its
+//! whole range, rather than a fixed time with a little jitter. The seed comes from the token, which is new in each
+//! round.
 
 use std::time::Duration;
 
+use crate::backoff::Backoff;
 use crate::jitter::Jitter;
 
-/// The upper bound of the first delay.
-const FIRST: Duration = Duration::from_millis(50);
-/// The upper bound of all delays.
-const LONGEST: Duration = Duration::from_secs(1);
-/// The upper bound of the delay after a notification. The other servers have released the lock
-/// within the time of a message, and the waiters must not poll at the same instant.
+/// The upper bounds of the delays after lost rounds. They grow so that a crowd of waiters thins out, and stop at a
+/// second so that a lost notification does not leave the lock idle for longer.
+const AFTER_LOST_ROUND: Backoff =
+    Backoff::doubling(Duration::from_millis(50), Duration::from_secs(1));
+/// The upper bound of the delay after a notification. It gives the release time to reach the other servers, and keeps
+/// the waiters of different processes from asking at the same instant.
 const NOTIFIED: Duration = Duration::from_millis(2);
 
-/// Returns the delay after the first lost round (0) or a later one: a random part of a limit that
-/// doubles each time. The randomness lets one of several contenders with split votes get a
-/// majority.
+/// Returns the delay after a lost round; the first has the number 0. It is at most a third of the ttl, because no
+/// notification comes when a lease expires, and a short lease should not be followed by a long idle time.
 pub(super) fn after(round: u32, ttl: Duration, seed: u64) -> Duration {
-    let longest = LONGEST.min(ttl / 3);
-    let limit = 2_u32.checked_pow(round).map_or(longest, |factor| FIRST.saturating_mul(factor));
-    Jitter::new(seed).up_to(limit.min(longest))
+    Jitter::new(seed).up_to(AFTER_LOST_ROUND.delay(round).min(ttl / 3))
 }
 
 /// Returns the delay after a notification that the lock was released.
 pub(super) fn after_notification(seed: u64) -> Duration {
+    // Rotated, so that this delay is independent of the one that `after` has drawn from the same seed.
     Jitter::new(seed.rotate_left(32)).up_to(NOTIFIED)
 }
 

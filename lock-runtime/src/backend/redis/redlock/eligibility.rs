@@ -1,5 +1,13 @@
-//! The eligibility of servers: each has one vote, and none after a restart that may have lost
-//! votes.
+//! Which servers may vote. Two majorities exclude each other only if each server has one vote, and remembers it. Three
+//! things can break that:
+//!
+//! - **Two names lead to one server**, which would vote twice. [`Voters`] compares the `run_id`, which is random for
+//!   each server process.
+//! - **A server has restarted and forgotten its votes**, so it could help a second client to a majority. It stays out
+//!   until all those leases are over, which is one ttl. A server that writes every change to disk before it replies has
+//!   forgotten nothing, and need not wait. [`Identity::check_age`] decides this.
+//! - **An address leads to another server than before.** That one may have been up for days, and still know none of the
+//!   votes. [`Identity::compare`] notices it, and the ttl then counts from that moment.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -14,7 +22,7 @@ use crate::backend::redis::keys::DURABLE_SINCE;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// The error of an uptime, which servers report in whole seconds.
+/// A margin for the uptime, which servers report in whole seconds, and so up to a second too high.
 const ROUNDING: Duration = Duration::from_secs(1);
 
 /// The servers that take part in one vote.
@@ -51,7 +59,8 @@ pub(super) struct Identity {
     durable_for: Duration,
     /// When both were read.
     read: Instant,
-    /// When it was found at the address of another server, unless it is that server restarted.
+    /// When this process was found in place of another server. `None` for the first server at an address, and for a
+    /// restart.
     replaced: Option<Instant>,
 }
 
@@ -74,6 +83,7 @@ impl LastServer {
 }
 
 impl Identity {
+    /// Asks a server who it is, how long it has been up, and how long it has been durable.
     pub(super) async fn query(connection: &Connection) -> Result<Self, StoreError> {
         let mut requests = redis::pipe();
         requests.cmd("INFO").arg("server").cmd("CONFIG").arg("GET").arg("*append*");
@@ -86,6 +96,9 @@ impl Identity {
         let since = since.ok().and_then(|since| redis::from_redis_value(since).ok()?);
         // Without permission for `CONFIG`, the server counts as not durable.
         let is_durable = config.as_ref().is_ok_and(is_durable);
+        // The settings show only that the server is durable now. It may have been restarted with them a moment ago,
+        // after running without. So the first client that sees them stores the time in the server itself. If that key
+        // survives a restart, the votes since then have too. A client that sees other settings deletes it.
         match (since, handshake::field(&info, "server_time_usec")) {
             (None, Some(now)) if is_durable => {
                 connection.call(redis::cmd("SET").arg(DURABLE_SINCE).arg(now).arg("NX")).await?;
@@ -113,9 +126,11 @@ impl Identity {
         self.uptime + self.read.elapsed()
     }
 
-    /// Compares the server with its predecessor, the last one that replied at its address. With an
-    /// uptime longer than the silence of the predecessor, it is not the predecessor restarted: the
-    /// address leads elsewhere, or the clock that the uptime depends on was put forward.
+    /// Compares the server with the last one that replied at its address, and becomes the last one.
+    ///
+    /// A restart happens after the old process's last reply. A new process that has been up for longer than that is
+    /// therefore no restart: the address leads elsewhere, or the server's clock was put forward. In both cases, its
+    /// uptime says nothing about the votes that it has missed.
     pub(super) fn compare(&mut self, last: &mut Option<LastServer>) {
         let now = Instant::now();
         self.replaced = last.as_ref().and_then(|last| {
@@ -129,8 +144,8 @@ impl Identity {
         *last = Some(LastServer { run_id, replied: now, replaced: self.replaced });
     }
 
-    /// Fails if the server must not vote on a lock with this ttl: before its recent start, it may
-    /// have voted for a holder whose lease is not over.
+    /// Fails if the server must not vote yet on a lock with this ttl, because a lease that it has forgotten may still
+    /// be running.
     pub(super) fn check_age(&self, ttl: Duration) -> Result<(), StoreError> {
         let age = match self.replaced {
             Some(replaced) => replaced.elapsed(),
@@ -153,7 +168,8 @@ impl Identity {
     }
 }
 
-/// Whether a server with these settings replies only once its writes are on disk.
+/// Returns whether a server with these settings replies only once its writes are on disk. The last setting matters
+/// because `yes` suspends `fsync` during a rewrite of the log.
 fn is_durable(config: &Value) -> bool {
     let config: HashMap<String, String> = redis::from_redis_value_ref(config).unwrap_or_default();
     let is = |name: &str, value: &str| config.get(name).is_some_and(|set| set == value);

@@ -1,4 +1,5 @@
-//! The error when too few servers have carried out a request.
+//! The error when too few servers have carried out a request. It sums up their errors in one message, and in one
+//! variant by which the manager decides whether to try again.
 
 use std::fmt::Write as _;
 
@@ -22,6 +23,8 @@ pub(super) fn too_few(mut text: String, all: usize, causes: &[(&str, &StoreError
         let _ = write!(text, "; and {} more", causes.len() - NAMED);
     }
     let errors = || causes.iter().map(|(_, error)| *error);
+    // Refusals are final only if they rule out a majority. One broken connection is worth an immediate retry, which
+    // reconnects. And if any server may have run the request, the outcome as a whole is unknown.
     let variant = if errors().filter(|error| error.is_refused()).count() > all - quorum(all) {
         StoreError::Refused
     } else if errors().any(|error| error.is_disconnected() || error.is(&Cause::Stale)) {
@@ -39,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_the_servers_and_has_the_worst_kind() {
+    fn names_the_servers_and_has_the_worst_variant() {
         let down = &StoreError::not_executed("is down");
         let gone = &StoreError::disconnected("is gone");
         let mute = &StoreError::unknown("says nothing");
@@ -54,11 +57,11 @@ mod tests {
             error.to_string(),
             "2 of 5 servers granted it; redis://b:6379/0: is down; redis://c:6379/0: says nothing"
         );
-        let kind = |one, other| too_few(String::new(), 3, &[("b", one), ("c", other)]);
-        assert!(matches!(kind(down, down), StoreError::NotExecuted(_)));
-        assert!(matches!(kind(down, rude), StoreError::NotExecuted(_)));
-        assert!(matches!(kind(rude, rude), StoreError::Refused(_)));
-        assert!(matches!(kind(mute, gone), StoreError::Disconnected(_)));
+        let sum = |one, other| too_few(String::new(), 3, &[("b", one), ("c", other)]);
+        assert!(matches!(sum(down, down), StoreError::NotExecuted(_)));
+        assert!(matches!(sum(down, rude), StoreError::NotExecuted(_)));
+        assert!(matches!(sum(rude, rude), StoreError::Refused(_)));
+        assert!(matches!(sum(mute, gone), StoreError::Disconnected(_)));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The look-up of locks and their holders on a majority of the servers.
+//! Look-ups of locks and their holders. No single server knows the truth, so each asks all of them, and returns as soon
+//! as the replies decide the question.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,18 +19,20 @@ pub(super) async fn keys(nodes: &Nodes, prefix: &str) -> Result<Vec<Key>, StoreE
     Ok(keys.into_iter().collect())
 }
 
-/// Returns the holder on a majority of the servers. Servers without a reply count for the token with the most
-/// votes: it may have theirs, and no other token can win without them.
+/// Returns the holder on a majority of the servers. Servers without a reply count for the token with the most votes,
+/// because it may have theirs too, and no other token can win without them.
 pub(super) async fn holder(nodes: &Nodes, key: &Key) -> Result<Option<Holder>, StoreError> {
     let look = |node: Arc<Node>| {
         let key = key.clone();
         async move { node.holder(&key).await }
     };
     let quorum = nodes.quorum();
+    // Free means that the leading token has no majority, even with all the servers that have not replied.
     let is_free = |replies: &[_]| leading(replies).len() + nodes.len() - replies.len() < quorum;
     let is_decided = |replies: &[_]| leading(replies).len() >= quorum || is_free(replies);
     let replies = query(nodes, look, is_decided).await?;
-    // The majority ends with the first of its keys that expires.
+    // The lock lasts for as long as a majority of its keys does. So take the keys that last longest, as many as make a
+    // majority, and report the first of them to expire.
     let mut votes = leading(&replies);
     votes.sort_by_key(|(_, left)| Reverse(left.unwrap_or(Duration::MAX)));
     votes.truncate(quorum);
@@ -37,7 +40,7 @@ pub(super) async fn holder(nodes: &Nodes, key: &Key) -> Result<Option<Holder>, S
     Ok(vote.map(|(token, expires_in)| Holder::new(&**token, *expires_in)))
 }
 
-/// The votes of the token that has the most.
+/// Returns the votes of the token that has the most.
 fn leading(replies: &[Option<Content>]) -> Vec<&Content> {
     let votes = || replies.iter().flatten();
     let by_token = votes().map(|(token, _)| votes().filter(|(other, _)| other == token).collect());

@@ -1,4 +1,7 @@
-//! [`Node`]: one of the servers that vote, and the requests to it.
+//! [`Node`]: one of the servers that vote, and the requests to it. [`Nodes`] is all of them.
+//!
+//! Before a vote or a renewal counts, the node finds out which server process is at the other end of the connection,
+//! and [`eligibility`](super::eligibility) judges it. Once for each connection is enough, because a restart closes it.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -93,8 +96,9 @@ impl Nodes {
         quorum(self.len())
     }
 
-    /// How long a server may take to reply before a round with split votes ends without it.
-    pub(super) fn patience(&self, ttl: Duration) -> Duration {
+    /// Returns how long a round with split votes waits for a slow server. A tenth of the ttl leaves most of the lease,
+    /// and the lower bound keeps a very short ttl from failing on ordinary latency.
+    pub(super) fn vote_timeout(&self, ttl: Duration) -> Duration {
         self.timeout.min((ttl / 10).max(Duration::from_millis(50)))
     }
 
@@ -122,9 +126,14 @@ impl Node {
     fn new(info: ConnectionInfo, fence_floor: u64, config: &Arc<Config>) -> Self {
         let name = url::name(&info).into();
         let pool = Pool::new(Connector::new(Target::Fixed(info.into()), Arc::clone(config)));
-        let (identities, last) = Default::default();
-        let timeout = config.timeout;
-        Self { name, pool, identities, floor: Floor::new(fence_floor), timeout, last }
+        Self {
+            name,
+            pool,
+            identities: PerConnection::default(),
+            floor: Floor::new(fence_floor),
+            timeout: config.timeout,
+            last: Mutex::new(None),
+        }
     }
 
     /// Subscribes to a channel, if push messages can arrive.
@@ -153,7 +162,8 @@ impl Node {
         self.identity(&self.pool.connection().await?).await
     }
 
-    /// The server process at the other end of a connection.
+    /// Returns the server process at the other end of a connection. Concurrent requests share one query, which also
+    /// reads the floor, so that the floor is known before the first vote.
     async fn identity(self: &Arc<Self>, connection: &Connection) -> Result<Identity, StoreError> {
         let known = self.identities.of(connection, SingleFlight::default);
         let identity = if let Some(identity) = known.value() {
@@ -185,6 +195,7 @@ impl Node {
         let identity = self.identity(&connection).await?;
         attempt.voters.admit(&self.name, &identity)?;
         identity.check_age(attempt.ttl)?;
+        // Connecting may have taken so long that the round is over, and the lock released.
         if !attempt.send(index, &connection) {
             return Err(StoreError::not_executed("the lock is no longer wanted"));
         }
@@ -211,23 +222,24 @@ impl Node {
         let number = fence.to_string();
         let args = [attempt.token.as_bytes(), number.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
-        // Before further requests for votes, because the lease has begun.
+        // In the lane of releases, which goes before new requests for votes, because this lease is already running.
         owned(&CONFIRM.call(&connection, Lane::Release, call).await?.reply)
     }
 
-    /// Renews leases, and returns the result of each. Renewals by a server that is not eligible do
-    /// not count.
+    /// Renews leases, and returns the result of each.
     pub(super) async fn renew(
         self: Arc<Self>,
         leases: Arc<[Renewal]>,
         voters: Arc<Voters>,
     ) -> Result<Vec<RenewReply>, StoreError> {
-        let connection = self.pool.connection_within(leases::patience(&leases)).await?;
+        let connection = self.pool.connection_within(leases::suspect_after(&leases)).await?;
         let identity = self.identity(&connection).await?;
         voters.admit(&self.name, &identity)?;
         let replies = leases::renew_all(&connection, &leases, |lease| lease.token).await?;
         let eligible = |(reply, lease): (RenewReply, &Renewal)| {
             let owned = reply?;
+            // A server that may not vote cannot vouch for a lease either: it may have loaded the key from an old
+            // snapshot. Its "no" does count, because it certainly does not hold the vote.
             if owned == Owned::Yes {
                 identity.check_age(lease.ttl)?;
             }
@@ -247,20 +259,22 @@ impl Node {
         Ok(inspect::keys(&self.pool.connection().await?, &prefix, is_lock).await?.locks)
     }
 
-    /// Releases the lock on this server, on the connection that carries a request without a reply,
+    /// Releases the lock on this server. `unanswered` is the connection on which the request for the vote got no reply,
     /// if there is one: see [`release_after`].
     pub(super) async fn release(
         self: Arc<Self>,
         order: Arc<ReleaseOrder>,
-        carrier: Option<Connection>,
+        unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, &order);
-        let error = match release_after(carrier, || self.pool.connection(), request).await {
+        let error = match release_after(unanswered, || self.pool.connection(), request).await {
             Err(error) if error.is_disconnected() || error.is(&Cause::Stale) => error,
             released => return released,
         };
-        // The manager repeats no release that a majority has confirmed, so this vote would stay.
+        // The connection was dead, so try once more on a new one. The manager does not repeat a release that a majority
+        // has confirmed, and this vote would stay until it expires.
         match request(self.pool.connection().await?).await? {
+            // The first try may have deleted the key, so this "no" does not show that the lock was lost.
             Owned::No if error.may_have_run() => Err(error),
             owned => Ok(owned),
         }

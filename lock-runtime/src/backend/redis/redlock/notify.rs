@@ -1,4 +1,10 @@
-//! [`Channels`]: notifications of waiters, for which the servers publish that a lock was released.
+//! [`Channels`]: wakes a waiter when its lock is released, so that it need not sit out its backoff.
+//!
+//! Each server publishes a release on the lock's channel. The first waiter for a lock starts a [`Subscription`], which
+//! is a task that subscribes on all servers, and ends when the lock has had no waiter for a while. Connections belong
+//! to a runtime, so each runtime has its own.
+//!
+//! This only saves time. If a message is lost, the waiter tries again after its backoff.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -16,7 +22,8 @@ use crate::sync::lock;
 
 /// How often a channel is subscribed again, because a connection may have been replaced.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a channel stays subscribed after its last use: longer than the longest backoff.
+/// How long a channel stays subscribed after its last use. It is longer than the longest backoff, so that the
+/// subscription lasts from one round of a waiter to its next.
 const KEEP: Duration = Duration::from_secs(2);
 
 /// The channel on which the servers publish that a lock was released.
@@ -33,14 +40,13 @@ struct Listener {
     runtime: runtime::Id,
     /// Wakes one waiter for each release: if all of them tried at once, none might get a majority.
     notify: Arc<Notify>,
-    /// The token that was released last. Each server publishes it.
+    /// The token that was released last. Every server publishes it, and the copies must not wake further waiters.
     released: Box<[u8]>,
     last_used: Instant,
 }
 
 impl Channels {
-    /// Resolves when a server publishes that the lock was released, and it is this waiter's turn. A lost
-    /// message does not matter: a waiter polls in any case.
+    /// Returns a future that resolves when the lock has been released, and this waiter is the one to be woken.
     pub(super) fn listen(self: &Arc<Self>, nodes: &Nodes, key: &Key) -> OwnedNotified {
         let (name, runtime) = (channel(key), runtime::Handle::current().id());
         let mut channels = lock(&self.0);
@@ -103,6 +109,8 @@ impl Subscription {
                 sleep(RESUBSCRIBE_INTERVAL).await;
             }
             self.unsubscribe(&nodes).await;
+            // A waiter may have come while the task was unsubscribing. It has found the listener and started no task,
+            // so this one has to subscribe again.
             if self.end_unless_used() {
                 return;
             }
@@ -114,6 +122,7 @@ impl Subscription {
             let name = self.name.clone();
             async move { node.subscribe(&name).await }
         });
+        // A silent server must not hold up the next round of subscriptions on the others.
         let _ = timeout(RESUBSCRIBE_INTERVAL, FanOut::new(all).join()).await;
     }
 

@@ -1,4 +1,11 @@
-//! [`Pending`]: the acquires in flight, and the connections that carry their requests.
+//! [`PendingAttempts`]: the registry of rounds whose requests may still be on their way.
+//!
+//! A round ends with a majority, so its requests to slower servers outlive it. Such a request could take the lock on
+//! its server after the release has been there, and that vote would stay for a whole ttl. A release therefore looks the
+//! attempt up here. That stops the requests that have not been sent, and yields the connections of those that have, so
+//! that the release can follow them in order.
+//!
+//! The queue protocol has a registry of its own, with one connection for each token, and with its push messages.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,7 +22,7 @@ use crate::token::Token;
 /// The pending attempts of one manager, by token, from the first request until all replies have
 /// arrived or the lock is released.
 #[derive(Debug, Default)]
-pub(super) struct Pending(Mutex<BTreeMap<Token, Arc<Attempt>>>);
+pub(super) struct PendingAttempts(Mutex<BTreeMap<Token, Arc<Attempt>>>);
 
 /// A release on all servers.
 #[derive(Debug)]
@@ -25,9 +32,10 @@ pub(super) struct ReleaseOrder {
     pub(super) channel: String,
 }
 
-impl Pending {
+impl PendingAttempts {
+    /// Registers the attempt of a claim, before its first request.
     pub(super) fn begin(&self, claim: &Claim, nodes: usize) -> Arc<Attempt> {
-        let requests = Requests { sent: None, carriers: vec![None; nodes], released: None };
+        let requests = Requests { sent: None, unanswered: vec![None; nodes], released: None };
         let attempt = Arc::new(Attempt {
             keys: Keys::of(&claim.key),
             token: claim.token,
@@ -40,9 +48,8 @@ impl Pending {
         attempt
     }
 
-    /// Ends an attempt by a release: no further requests of the attempt are sent. Returns, for each
-    /// server, the connection that carries a request without a reply: what is sent on another
-    /// connection may overtake the request.
+    /// Ends an attempt by a release, after which it sends no more requests. Returns, for each server, the connection of
+    /// a request that has no reply yet.
     pub(super) fn release(
         &self,
         order: &Arc<ReleaseOrder>,
@@ -54,7 +61,7 @@ impl Pending {
             |attempt| {
                 let mut requests = lock(&attempt.requests);
                 requests.released = Some(Arc::clone(order));
-                requests.carriers.iter_mut().map(Option::take).collect()
+                requests.unanswered.iter_mut().map(Option::take).collect()
             },
         )
     }
@@ -79,7 +86,7 @@ pub(super) struct Attempt {
     pub(super) token: Token,
     pub(super) ttl: Duration,
     pub(super) voters: Voters,
-    /// Stands for the send_count of the claim, which late requests outlive.
+    /// Counts the requests in place of the claim's own counter, which they cannot borrow because they may outlive it.
     pub(super) send_count: SendCount,
     requests: Mutex<Requests>,
 }
@@ -88,20 +95,20 @@ pub(super) struct Attempt {
 struct Requests {
     /// An instant before all requests that have a reply.
     sent: Option<Instant>,
-    /// The connection that carries the request to each server, while the reply is missing.
-    carriers: Vec<Option<Connection>>,
+    /// For each server, the connection of the request, while its reply is missing.
+    unanswered: Vec<Option<Connection>>,
     /// How the lock was released, once it was.
     released: Option<Arc<ReleaseOrder>>,
 }
 
 impl Attempt {
-    /// Records that a request is being sent to a server. Returns `false` if the attempt was
-    /// abandoned in the meantime: the request must not be sent then.
+    /// Records that a request is being sent to a server. Returns `false` if the lock has been released meanwhile, and
+    /// the request must not be sent. One mutex covers this and the release, so no request slips between them.
     pub(super) fn send(&self, node: usize, connection: &Connection) -> bool {
         let mut requests = lock(&self.requests);
         let is_wanted = requests.released.is_none();
         if is_wanted {
-            requests.carriers[node] = Some(connection.clone());
+            requests.unanswered[node] = Some(connection.clone());
         }
         is_wanted
     }
@@ -112,17 +119,17 @@ impl Attempt {
         *sent = Some(sent.map_or(at, |other| other.min(at)));
     }
 
-    /// An instant before all requests that have a reply.
+    /// Returns an instant before all requests that have a reply.
     pub(super) fn sent(&self) -> Option<Instant> {
         lock(&self.requests).sent
     }
 
     /// Records the reply of a server.
     pub(super) fn replied(&self, node: usize) {
-        lock(&self.requests).carriers[node] = None;
+        lock(&self.requests).unanswered[node] = None;
     }
 
-    /// How the lock was released, if it was.
+    /// Returns the release of the lock, if there has been one.
     pub(super) fn released(&self) -> Option<Arc<ReleaseOrder>> {
         lock(&self.requests).released.clone()
     }

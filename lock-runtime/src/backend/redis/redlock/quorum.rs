@@ -1,11 +1,18 @@
-//! The quorum rule: one round of votes, and the count of replies about one lease. Pure, so that
-//! both can be tested and model-checked as they are.
+//! The rules of the majority: [`Round`] for an acquire, and [`ReplyCount`] for a renewal or a release.
+//!
+//! A round takes the servers' replies as events, and answers with actions:
+//!
+//! 1. It collects votes, until a majority has granted the lock.
+//! 2. It picks a fence above their numbers, and asks those servers to confirm it.
+//! 3. It is won when a majority has confirmed, and lost as soon as that is no longer possible.
+//!
+//! Nothing here reads a clock or does I/O, so `tests/model` can explore it exactly as it runs in production.
 
 #![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
 
 use crate::store::Owned;
 
-/// How many of `nodes` servers are a majority.
+/// Returns how many of `nodes` servers are a majority.
 pub fn quorum(nodes: usize) -> usize {
     nodes / 2 + 1
 }
@@ -78,11 +85,12 @@ impl Round {
         Self { votes: vec![Vote::Requested; nodes], fence: None, is_over: false }
     }
 
-    /// Applies an event and returns the reactions.
+    /// Applies an event, and returns what to do next.
     ///
-    /// The fence is above the numbers of a majority, and so above every fence that was confirmed
-    /// before they voted. A server that grants the lock later may confirm the fence, too, if its
-    /// number is lower: a greater number may stem from the fence of a later holder.
+    /// The fence is above the numbers of a majority, and so above every fence that was confirmed before they voted. A
+    /// vote that arrives after the fence was chosen can stand in for a server that fails to confirm, but only if its
+    /// number is below the fence. A greater number may come from another holder's fence, which this one would then fail
+    /// to exceed.
     pub fn step(&mut self, event: Event) -> Vec<Action> {
         if self.is_over {
             return Vec::new();
@@ -152,8 +160,8 @@ impl ReplyCount {
         }
     }
 
-    /// Whether a majority holds the lock (`Yes`), or no majority can hold it any longer (`No`).
-    /// `None` while neither is certain.
+    /// Returns `Yes` if a majority holds the lock, and `No` if no majority can hold it any longer. Returns `None` while
+    /// neither is certain: a server that has not replied counts for neither side.
     pub(super) fn decision(self, nodes: usize) -> Option<Owned> {
         let quorum = quorum(nodes);
         if self.yes >= quorum {

@@ -1,16 +1,12 @@
--- Functions for the fence of a grant. Times are in microseconds.
+-- Shared function: draws the fence of a grant. Times are in microseconds.
 
--- Stores and returns the next fence, or returns nil and the error.
--- epoch  the number of failovers before this server became the master
--- floor  every fence is greater than this
+-- Stores and returns the next fence, or returns nil and an error reply. A third result is a new report of the epoch.
+-- epoch  the number of failovers before this server became the master. In a cluster, the last report: see below.
+-- floor  a number that every fence has to exceed
 --
--- The counter may have lost numbers at any time. So a fence is at least the time, plus a minute for each
--- epoch: unless the clock goes back by more than that, no earlier fence was as great.
---
--- Only a cluster node knows its own epoch. There, `epoch` is the node's last report to the client,
--- "<epoch> <time>", or empty. A report is valid for a tenth of a second, because reading the epoch takes
--- longer than everything else here: in so short a time, no other node can take over, grant the lock and
--- fail, and this node be elected again. After that, the third result is a new report.
+-- Counting alone is not enough, because a restart or a failover can lose the counter's last writes without the client
+-- noticing. So a fence is also at least the server's time, which is ahead of any count of grants. A new master's clock
+-- may be behind the old one's, so each failover adds a minute.
 local function next_fence(counter, now_us, epoch, floor)
   local EPOCH_STEP = 60000000
   local EPOCH_VALID = 100000
@@ -19,6 +15,10 @@ local function next_fence(counter, now_us, epoch, floor)
   if not last then
     return nil, failure
   end
+  -- With sentinels, the client knows the epoch and passes a number. In a cluster, only the node knows it, and `CLUSTER
+  -- INFO` takes longer than all the rest of a grant. So the script reports "<epoch> <time>" to the client, which passes
+  -- that back with its next calls. A report is believed for a tenth of a second. That is too short for another node to
+  -- take over, grant the lock and fail, and for this node to be elected again.
   local failovers, report = tonumber(epoch), nil
   if not failovers then
     local reported, at = string.match(epoch, '^(%d+) (%d+)$')
@@ -34,6 +34,7 @@ local function next_fence(counter, now_us, epoch, floor)
     end
   end
   local fence = math.max(last + 1, math.max(now_us, floor + 1) + failovers * EPOCH_STEP)
+  -- Lua's default format would round a number of this size.
   redis.call('SET', counter, string.format('%.0f', fence))
   return fence, nil, report
 end

@@ -1,18 +1,30 @@
--- Takes or keeps a place in the queue, and returns the reply "queued". `keys` and `args` are those of `acquire.lua`.
+-- Shared function: adds the caller to the queue or refreshes its entry, and returns the reply "queued".
+--
+-- keys, args  those of `acquire.lua`
+-- fenced      '1' if the grant needs a fence, else '0'
+-- free_in     how many milliseconds the holder's lease has left (-1: no expiry)
 -- is_foreign  a client that does not queue holds the lock
--- lacks_mark  the key holds a word without the mark
+-- lacks_mark  the key holds a value of ours without the mark
+--
+-- Steps: check that the keys of the queue are ours, take a position, write the entry, and mark the lock.
 local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark)
-  local PROMPT = 8 -- how many waiters poll at the end of a lease: not only the first, because it may be dead
-  local POLL_UNNOTIFIED = 100 -- the poll interval if no message will announce the release
-  local SLOWER, SLOWEST = 60, 5000 -- by how much each place extends the poll interval, and up to which length
-  local KEEP_AGAIN = 10000 -- after how long a request renews the expiry of the queue
-  local REMEMBER_OTHERS = 10000 -- for how long a client that does not queue counts as being around
+  -- How many waiters poll when the holder's lease ends. One is not enough, because it may be dead too.
+  local PROMPT = 8
+  -- The poll interval if no message will announce the release.
+  local POLL_UNNOTIFIED = 100
+  -- Each waiter ahead adds SLOWER to the poll interval, up to SLOWEST. Otherwise a long queue would flood the server.
+  local SLOWER, SLOWEST = 60, 5000
+  -- The expiry of the queue is renewed only once it is this old, which saves most polls two commands.
+  local KEEP_AGAIN = 10000
+  -- For how long foreign clients count as present after one was seen holding the lock.
+  local REMEMBER_OTHERS = 10000
 
   local lock, queue, waiting = keys[1], keys[2], keys[3]
   local token, ttl, poll_in, inbox = args[1], args[2], args[3], args[4]
   local now = (now_us - now_us % 1000) / 1000
 
-  -- Both keys have to be absent, or belong to the lock. Otherwise the caller polls without a place.
+  -- Both keys have to be absent or ours (see "Ownership" in `queue.lua`). Otherwise the application's data is left
+  -- alone, and the caller polls without a position.
   local tail = redis.pcall('ZRANGE', queue, '-1', '-1', 'WITHSCORES')
   if tail.err and not string.find(tail.err, 'WRONGTYPE') then
     return tail
@@ -26,22 +38,27 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark)
     return {1, POLL_UNNOTIFIED, free_in, 0}
   end
 
-  -- The caller takes a place, or keeps its own. Places are in order of arrival even if the clock goes back.
-  local place, rank = last and math.max(now_us, tail[2] + 1) or now_us, 0
-  -- Large numbers are formatted in two parts: `%.0f` costs as much as a command, and `%d` may have 32 bits.
-  if redis.call('ZADD', queue, 'NX', string.format('%d%06d', place / 1e6, place % 1e6), token) == 0 then
-    place, rank = redis.call('ZSCORE', queue, token) + 0, redis.call('ZRANK', queue, token)
+  -- A position is the time of arrival, so a token that joins again gets a new one. The client relies on that to
+  -- recognize a message about an earlier hand-over. It is also above the last one, in case the clock has gone back.
+  local position, rank = last and math.max(now_us, tail[2] + 1) or now_us, 0
+  -- `NX` lets a waiter that polls keep its position. Large numbers are formatted in two parts, because `%.0f` costs as
+  -- much as a command, and `%d` may have only 32 bits.
+  if redis.call('ZADD', queue, 'NX', string.format('%d%06d', position / 1e6, position % 1e6), token) == 0 then
+    position, rank = redis.call('ZSCORE', queue, token) + 0, redis.call('ZRANK', queue, token)
   elseif last then
     rank = redis.call('ZCARD', queue) - 1
   end
+  -- A foreign holder publishes nothing when it releases, and a waiter without an inbox receives nothing.
   if is_foreign or inbox == '' then
     poll_in = POLL_UNNOTIFIED
   end
   poll_in = math.min(poll_in + SLOWER * rank, SLOWEST)
+  -- A waiter counts as dead after three missed polls, so one slow poll does not cost it its position.
   local alive_until = now + 3 * poll_in
   local entry = string.format('%d%06d ', alive_until / 1e6, alive_until % 1e6) .. ttl .. ' ' .. fenced .. ' ' .. inbox
   local written = redis.pcall('HSET', waiting, token, entry)
   if type(written) == 'table' then
+    -- Redis does not roll a script back, and the position is useless without its entry.
     redis.call('ZREM', queue, token)
     return written
   end
@@ -53,13 +70,14 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark)
     redis.call('PEXPIRE', waiting, KEEP_QUEUE)
   end
 
+  -- Every poll checks the mark, not only the first one. A newcomer may have taken the key while it was absent, and
+  -- without a mark it would release past the queue. `APPEND` keeps the token and a `~`.
   if lacks_mark then
     redis.call('APPEND', lock, '!')
     if free_in >= 0 then
       redis.call('PEXPIRE', lock, free_in + GRACE)
     end
   end
-  -- Only the first waiters poll when the lease of the holder ends: the others would poll in vain, all at the
-  -- same time.
-  return {1, poll_in, rank < PROMPT and free_in or -1, place}
+  -- Only the first waiters learn when the lease ends. The others would all poll at that instant, and in vain.
+  return {1, poll_in, rank < PROMPT and free_in or -1, position}
 end

@@ -1,31 +1,50 @@
--- Functions for the queue of a lock, which has two keys. Times and durations are in milliseconds.
--- queue    a sorted set: the tokens of the waiters; the score is the number of the place
--- waiting  a hash: for each token the entry "<alive until> <ttl> <fenced> <inbox>", and three notes about
---          clients that do not queue: `since` when the lock has been handed over continuously, until when
---          such `others` are around, and when their `turn` ends
+-- Shared functions: the queue of a lock. Times and durations are in milliseconds. The queue has two keys:
 --
--- The application may use the same names. Removing a token cannot harm its data. Every other write needs
--- proof that the key is absent or belongs to the lock: the set has a token at the end that is used, and the
--- hash has an entry or notes, or the expiry that the waiters in such a set have just given it.
+-- queue    a sorted set of the waiters' tokens. The score is the waiter's position: a number that grows with each
+--          arrival, and that a token keeps for as long as it stays in the queue.
+-- waiting  a hash with the entry "<alive until> <ttl> <fenced> <inbox>" for each token, which is all that a hand-over
+--          needs to know. The inbox is the channel of the waiter's connection; empty if it has none.
+--
+-- The queue only decides who is next. If these keys are lost, the waiters join again at their next poll, and the lock
+-- still never has two holders.
+--
+-- Gaps. A lock that passes from waiter to waiter is never free, so a foreign client that only tries `SET NX` would
+-- starve. `release.lua` therefore leaves the lock free for a moment now and then. The hash has three notes for this:
+-- since   when the current run of hand-overs without a gap began
+-- others  until when foreign clients count as present, which makes gaps more frequent
+-- turn    when the current gap ends
+--
+-- Ownership. The application may happen to use the names of these keys. Removing a token cannot harm its data, so that
+-- is done without a check, and with `pcall` because the key may have any type. Every other write needs evidence that
+-- the key is absent or ours. For the set, that is a token at the end that is used. For the hash, it is an entry, the
+-- notes, or the expiry that waiters in such a set have just given it.
 
-local KEEP_QUEUE = 60000 -- many times the longest poll interval
-local TURN = 100 -- how long the lock is left free for clients that do not queue
-local TURN_POLL = 10 -- the poll interval of the first waiter in that time
+-- The expiry of both keys, which removes the queue if all waiters die. It is many times the longest poll interval,
+-- because polls are what renews it.
+local KEEP_QUEUE = 60000
+-- How long a gap lasts.
+local GAP = 100
+-- How often the first waiter polls during a gap, so that the lock is not idle for long after it.
+local GAP_POLL = 10
 
--- Whether a member of the set is a token.
+-- Returns whether a member of the set looks like a token, rather than like the application's data.
 local function is_token(member)
   return #member == 47 and string.find(member, '^w1............%-')
 end
 
--- Whether a hash that expires in `kept_for` has the entry of `token`, or the notes that outlast the entries.
+-- Returns whether the hash is ours: it has the entry of `token`, or notes, which may outlast all entries. `kept_for` is
+-- its `PTTL`.
 local function is_own_hash(waiting, kept_for, token)
+  -- Our hash always has an expiry.
   if kept_for < 0 then
     return false
   end
   local entry, since, others = unpack(redis.pcall('HMGET', waiting, token, 'since', 'others'))
   local time = since or others or ''
+  -- A note is a time in milliseconds, which has 13 digits.
   time = #time == 13 and tonumber(time)
-  -- After the clock has gone back, the notes seem to last longer, but their time lies ahead by as much.
+  -- We never set an expiry above KEEP_QUEUE. After the server's clock has gone back, it seems longer, but then the time
+  -- in the note lies ahead by as much. Without that second case, the queue would be unusable for as long as the jump.
   return entry or time and (kept_for <= KEEP_QUEUE or select(2, clock()) + kept_for <= time + 2 * KEEP_QUEUE)
 end
 
@@ -35,21 +54,26 @@ local function leave(queue, waiting, token)
   return redis.pcall('ZREM', queue, token) == 1
 end
 
--- Removes the dead waiters at the head of the queue. Returns the first live waiter, if there is one, and
--- `since` and `others`. `caller` is alive. Any other waiter is alive if it has polled recently, and a client of
--- this server listens on its inbox, as the caller does on `own_inbox`.
+-- Removes the dead waiters at the head of the queue, because a lock that is handed to one stays idle for a whole ttl.
+-- Returns the first live waiter, if there is one, and the notes `since` and `others`.
 --
--- `PUBSUB NUMSUB` counts local subscribers only. The result of `PUBLISH` says nothing: the message is
--- replicated, and a demoted master delivers it to clients that this server does not know.
+-- A waiter is alive if it has polled recently, and its inbox has a subscriber on this server. That second test finds a
+-- killed process at once. The token `caller` and the inbox `own_inbox` belong to this request, and need no test.
+--
+-- The test is `PUBSUB NUMSUB`, and never a trial `PUBLISH`. A message is replicated, so after a failover the old master
+-- delivers it to clients that this server does not count. A waiter that was skipped here could then believe that it
+-- holds the lock.
 local function first_waiter(queue, waiting, now, caller, own_inbox)
+  -- Bounds the arguments of one command, because `unpack` fails at some thousands.
   local PAGE = 200
 
-  local unreachable -- the last inbox without a listener
+  -- The last inbox without a subscriber. Neighbours in the queue often share one, which saves the command.
+  local unreachable
   local function is_alive(alive_until, inbox)
     if not alive_until or alive_until - now <= 0 or inbox == unreachable then
       return false
     end
-    -- Without permission for `PUBSUB`, the waiter counts as reachable.
+    -- Without permission for `PUBSUB`, the result is not 0, and the waiter counts as reachable.
     if inbox ~= own_inbox and inbox ~= '' and redis.pcall('PUBSUB', 'NUMSUB', inbox)[2] == 0 then
       unreachable = inbox
     end
@@ -57,6 +81,7 @@ local function first_waiter(queue, waiting, now, caller, own_inbox)
   end
 
   while true do
+    -- The second member shows whether others wait behind the first, and so whether a hand-over has to mark the value.
     local head = redis.pcall('ZRANGE', queue, '0', '1')
     local token = head[1]
     if not token or not is_token(token) then
@@ -69,7 +94,8 @@ local function first_waiter(queue, waiting, now, caller, own_inbox)
       return first, tonumber(fields[2]), fields[3] and tonumber(fields[3])
     end
 
-    -- The waiters of a process die together, so they are removed a page at a time.
+    -- The first waiter is dead. The waiters of a process die together, so look at a whole page, and remove all up to
+    -- the next live one. One at a time, thousands of them would block the server.
     local page = redis.call('ZRANGE', queue, 0, PAGE - 1)
     local entries = redis.pcall('HMGET', waiting, unpack(page))
     local dead = 1
@@ -82,25 +108,29 @@ local function first_waiter(queue, waiting, now, caller, own_inbox)
   end
 end
 
--- Sends a message to a waiter, if there is one.
+-- Sends a message to a waiter, if there is one and it has an inbox. A failure is ignored, because waiters also poll.
 local function notify(waiter, message)
   if waiter and waiter.inbox ~= '' then
     redis.pcall('PUBLISH', waiter.inbox, waiter.token .. message)
   end
 end
 
--- Hands the lock over to the first waiter. `keys` are the lock, its queue, its hash and its fence counter.
+-- Hands the lock over to `waiter`, which has to be the first in the queue. `keys` are the lock, its queue, its hash and
+-- its fence counter.
 local function hand_over(keys, waiter, is_marked, now_us, epoch, floor)
-  local place = redis.call('ZPOPMIN', keys[2])[2] -- first, because a server without memory refuses `SET`
+  -- This write comes first. A server that is out of memory refuses `SET` only as the first write of a script.
+  local position = redis.call('ZPOPMIN', keys[2])[2]
   redis.call('HDEL', keys[3], waiter.token)
-  -- Without a fence, the waiter asks for the lock that it holds, and receives the error.
+  -- If no fence can be drawn, the hand-over still happens, and the message says 0. The waiter then polls and gets the
+  -- error itself. Failing here would fail the release of another client.
   local fence = waiter.is_fenced and next_fence(keys[4], now_us, epoch, floor)
-  write_word(keys[1], waiter.token, waiter.ttl, is_marked)
-  -- The message follows the word, because only the key proves a grant.
-  notify(waiter, ' held ' .. place .. ' ' .. (fence and string.format('%.0f', fence) or '0'))
+  write_value(keys[1], waiter.token, waiter.ttl, is_marked)
+  -- The message comes last. A waiter may act on it, so it must not be sent by a script that fails before the write.
+  notify(waiter, ' held ' .. position .. ' ' .. (fence and string.format('%.0f', fence) or '0'))
 end
 
--- Deletes a lock that no client waits for, and its notes.
+-- Deletes a lock that no client waits for. The notes go too: the run of hand-overs has ended, and they would keep the
+-- hash alive for a minute.
 local function free(lock, waiting, token)
   if is_own_hash(waiting, redis.call('PTTL', waiting), token) then
     redis.call('HDEL', waiting, 'since', 'others', 'turn')
@@ -108,10 +138,11 @@ local function free(lock, waiting, token)
   return redis.call('DEL', lock)
 end
 
--- Returns when waiters poll during a turn; nil if there is none, it is over, or the clock went back.
-local function poll_in_turn(waiting, now)
-  local turn = tonumber(redis.pcall('HGET', waiting, 'turn'))
-  if turn and turn > now and turn - now <= TURN then
-    return math.min(turn - now, TURN_POLL)
+-- Returns in how many milliseconds a waiter should poll if a gap is open, and otherwise nil.
+local function poll_in_gap(waiting, now)
+  local gap_end = tonumber(redis.pcall('HGET', waiting, 'turn'))
+  -- An end that is more than GAP away means that the clock has gone back. The lock must not stay idle for that long.
+  if gap_end and gap_end > now and gap_end - now <= GAP then
+    return math.min(gap_end - now, GAP_POLL)
   end
 end

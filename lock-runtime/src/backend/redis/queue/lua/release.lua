@@ -1,29 +1,47 @@
--- Releases a lock if the token holds it, and hands it over to the first waiter. Durations are in milliseconds.
--- Returns 1 if the token held the lock, else 0.
+-- Releases a lock and hands it over to the first waiter, or withdraws a token from the queue. A lock without waiters is
+-- released by `unlock.lua` instead. Durations are in milliseconds.
+--
+-- KEYS   the lock, its queue, the hash of its waiters, and the fence counter
+-- ARGV   token, keep, mode ('', 'abandoned' or 'revoked'), inbox, epoch, floor: see below
+-- Reply  1 if the token held the lock, else 0
+--
+-- Steps
+-- 1. An abandoned token leaves the queue. It may have been handed the lock meanwhile, so it goes on.
+-- 2. A token that does not hold the lock never touches a running lease. At most, it passes a free lock on.
+-- 3. With `min_hold`, keep the key.
+-- 4. Without a live waiter, delete the key.
+-- 5. If a gap for foreign clients is due, delete the key and open the gap.
+-- 6. Otherwise hand the lock over.
 local lock, queue, waiting = KEYS[1], KEYS[2], KEYS[3]
 local token = ARGV[1]
 local keep = ARGV[2] -- for how long the key is kept for `min_hold`; empty: not at all
-local is_abandoned = ARGV[3] == 'abandoned' -- the token may be in the queue, which it then leaves
-local is_revoked = ARGV[3] == 'revoked' -- a key that is kept is released, too
+-- The acquire was cancelled, or its outcome is unknown: the token may hold the lock, wait for it, or neither.
+local is_abandoned = ARGV[3] == 'abandoned'
+-- A forced release, which also ends `min_hold`.
+local is_revoked = ARGV[3] == 'revoked'
 local inbox = ARGV[4] -- the inbox of the caller's connection
 local epoch, floor = ARGV[5], ARGV[6] -- for `next_fence`
 
--- Clients that do not queue find the lock free only if it is left free for them now and then: after this time
--- of continuous hand-overs, or after the shorter one while such clients are around.
+-- A gap is due after hand-overs have followed each other for this long (see "Gaps" in `queue.lua`). The shorter time
+-- applies while foreign clients are known to be present.
 local CONTINUOUS, CONTINUOUS_WITH_OTHERS = 5000, 1000
 
 local content = redis.pcall('GET', lock)
 local holder, is_kept, is_marked
 if content == token .. '!' then
+  -- The usual case, which needs no pattern matching.
   holder, is_marked = token, true
 elseif type(content) == 'string' then
-  holder, is_kept, is_marked = parse_word(content)
+  holder, is_kept, is_marked = parse_value(content)
 elseif content and not string.find(content.err, 'WRONGTYPE') then
   return content -- a missing permission says nothing about the lock
 end
+
+-- Steps 1 and 2.
 local has_left = is_abandoned and leave(queue, waiting, token)
 if holder ~= token then
-  -- A waiter that leaves a free lock passes it on.
+  -- The waiter that leaves may be the one that was about to take a free lock. Unless it passes the lock on, the lock is
+  -- idle until the next waiter happens to poll.
   local passes_on = has_left and (not content or not lease_left(lock, is_marked))
   if not passes_on then
     if has_left and holder and string.sub(holder, 1, #GROUP) == GROUP then
@@ -33,18 +51,21 @@ if holder ~= token then
     return 0
   end
 elseif is_kept and not is_revoked then
-  return 1 -- a repeated release
+  -- A repeated release, after a lost reply. It must not start the time of `min_hold` again.
+  return 1
 end
 
--- Without a mark, no waiter has had a reply.
+-- Each reply "queued" marks the value, so without a mark the queue need not be read. An abandoned token may be passing
+-- on a key that is absent, and so has no mark.
 local now_us, now, first, since, others
 if is_marked or is_abandoned then
   now_us, now = clock()
   first, since, others = first_waiter(queue, waiting, now, nil, inbox)
 end
 
+-- The rest of step 2: the lock is free, or only its grace is left.
 if holder ~= token then
-  local poll_in = first and not content and poll_in_turn(waiting, now)
+  local poll_in = first and not content and poll_in_gap(waiting, now)
   if poll_in then
     notify(first, ' free ' .. poll_in)
   elseif first then
@@ -55,30 +76,38 @@ if holder ~= token then
   return 0
 end
 
+-- Step 3. The `~` keeps a late renewal from prolonging the key. No release will follow, so the first waiter is told
+-- when to poll.
 if keep ~= '' then
-  -- First, because a server without memory refuses `SET`.
+  -- This write comes first. A server that is out of memory refuses `SET` only as the first write of a script.
   redis.call('PEXPIRE', lock, is_marked and keep + GRACE or keep)
-  write_word(lock, token .. '~', keep, is_marked)
+  write_value(lock, token .. '~', keep, is_marked)
   notify(first, ' free ' .. keep)
   return 1
 end
 
+-- Step 4.
 if not first then
   return free(lock, waiting, token)
 end
 
+-- Step 5. The next run of hand-overs counts from the end of the gap.
 local limit = others and others > now and CONTINUOUS_WITH_OTHERS or CONTINUOUS
 if since and now - since >= limit and not is_revoked then
-  redis.call('DEL', lock) -- first, because a server without memory refuses `HSET`
-  redis.call('HSET', waiting, 'since', now + TURN, 'turn', now + TURN)
-  notify(first, ' free ' .. TURN_POLL)
+  redis.call('DEL', lock) -- first, because a full server refuses `HSET` as the first write
+  redis.call('HSET', waiting, 'since', now + GAP, 'turn', now + GAP)
+  notify(first, ' free ' .. GAP_POLL)
   return 1
 end
 
+-- Step 6.
 hand_over(KEYS, first, not first.is_last, now_us, epoch, floor)
+-- This hand-over begins a run. A time in the future is from a gap that was cut short, or the clock has gone back.
 if not since or since > now then
   redis.pcall('HSET', waiting, 'since', now)
-  redis.call('PEXPIRE', waiting, KEEP_QUEUE) -- the hash and its expiry may have gone with the last entry
+  -- The hash may have vanished with its last entry, and then the note has just created it without an expiry. The queue
+  -- gets the same expiry, because `join` judges both keys by that of the hash.
+  redis.call('PEXPIRE', waiting, KEEP_QUEUE)
   redis.call('PEXPIRE', queue, KEEP_QUEUE)
 end
 return 1

@@ -1,8 +1,13 @@
--- Keeps the record KEYS[1] for ARGV[1] milliseconds; 0 deletes it.
+-- Writes or deletes the record of `once`.
+--
+-- KEYS[1]  the record
+-- ARGV[1]  for how many milliseconds to keep it; 0 deletes it
+-- Reply    1
 
--- A server without memory still hands locks over. It refuses `SET` only as the first write of a script.
--- This write must not delete the key: while its slot moves, a script cannot use a key that is absent.
+-- A server that is out of memory still hands locks over, so it has to write records too, or the next holder would
+-- repeat the work. It refuses `SET` only as the first write of a script, so this harmless write comes first. Its time
+-- is arbitrary, but must not delete the key: while a slot moves, a script cannot use an absent key.
 redis.call('PEXPIRE', KEYS[1], '60000')
--- Also before a deletion, so that a repeated one gives the replicas a write to acknowledge.
+-- A deletion writes the key too. If it is repeated after a lost reply, the replicas then have a write to acknowledge.
 redis.call('SET', KEYS[1], 'done')
 return redis.call('PEXPIRE', KEYS[1], ARGV[1])

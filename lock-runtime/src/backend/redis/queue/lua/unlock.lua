@@ -1,6 +1,10 @@
--- Releases the lock KEYS[1] if the token ARGV[1] holds it, and no client waits for it: `DELIFEQ`, for servers
--- without this command.
--- Returns 1 if it was released, else 0.
+-- Releases a lock without waiters: `DELIFEQ`, for servers that lack this command.
+--
+-- KEYS[1]  the lock
+-- ARGV[1]  the token
+-- Reply    1 if the lock was released; 0 if the value is marked or another one, and `release.lua` has to decide
+--
+-- It stands apart from `release.lua`, whose many function definitions cost the server time at every call.
 if redis.pcall('GET', KEYS[1]) == ARGV[1] then
   return redis.call('DEL', KEYS[1])
 end

@@ -1,12 +1,14 @@
--- Confirms a vote: if the token ARGV[1] still holds the lock KEYS[1], every later grant of the lock gets a
--- fence number above ARGV[2].
--- KEYS[2]  the fence counter
--- Returns 1 if the token holds the lock, else 0.
+-- The second round of Redlock: if the token still holds the lock on this server, raises the counter to its fence. Every
+-- later vote of this server then has a greater number.
 --
--- The counter belongs to all locks of this server, so it does not order two holders of one lock. The key
--- does: a holder that was confirmed here before the token took the lock has left its fence in the counter,
--- and the token's number is above it; a client that takes the lock after this finds ARGV[2] there. Any two
--- majorities share a server, so any two holders are ordered.
+-- KEYS   the lock, and the fence counter
+-- ARGV   the token, and the fence that the client has chosen
+-- Reply  1 if the token holds the lock, else 0
+--
+-- The check of the token is what orders two holders. The counter cannot do that, because other locks raise it too. An
+-- earlier holder that was confirmed here left its fence in the counter before this token's vote, so this fence is
+-- greater. A later holder can vote only after this script, and finds this fence. Any two majorities share a server, so
+-- this holds for any two holders.
 local holder, refusal = holder_of(KEYS[1])
 if holder ~= ARGV[1] then
   return refusal or 0

@@ -1,7 +1,10 @@
--- Releases the lock KEYS[1] of this server if the token ARGV[1] holds it: at once or, if ARGV[2] is not
--- empty, in that many milliseconds.
--- ARGV[3]  the channel that notifies the waiters; empty: none
--- Returns 1 if the token held the lock, else 0.
+-- Releases a lock on this server, if the token holds it.
+--
+-- KEYS[1]  the lock
+-- ARGV[1]  the token
+-- ARGV[2]  for how many milliseconds the key stays, for `min_hold`; empty: it is deleted now
+-- ARGV[3]  the channel on which waiters are notified; empty: none
+-- Reply    1 if the token held the lock, else 0
 local holder, refusal = holder_of(KEYS[1])
 if holder ~= ARGV[1] then
   return refusal or 0
@@ -11,6 +14,8 @@ if ARGV[2] ~= '' then
 end
 redis.call('DEL', KEYS[1])
 if ARGV[3] ~= '' then
-  redis.pcall('PUBLISH', ARGV[3], ARGV[1]) -- without permission to publish, the lock is released nevertheless
+  -- Every server publishes this, and the token lets a client recognize the copies. A missing permission to publish must
+  -- not fail the release.
+  redis.pcall('PUBLISH', ARGV[3], ARGV[1])
 end
 return 1

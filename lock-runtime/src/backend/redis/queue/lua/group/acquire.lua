@@ -1,5 +1,15 @@
--- Joins the group that holds a lock, founds one, or joins the queue. Arguments and replies are those of a plain lock,
--- with the limit in place of `fenced`. Only a reply of this script grants the lock to a member.
+-- Takes a lock with `permits` or `shared`: joins the group that holds it, starts a group, or joins the queue. A member
+-- gets its grant only from a reply of this script, never from a message.
+--
+-- KEYS     those of `../acquire.lua`, and then the members of the group, and the limits of the waiters
+-- ARGV     those of `../acquire.lua`, with the caller's limit in place of `fenced`
+-- Replies  those of `../acquire.lua`. The fence is always 0.
+--
+-- Steps
+-- 1. Find the group. It is empty if the lock is available, and nil if the lock cannot be joined now.
+-- 2. Admit the waiters ahead of the caller, then the caller if it is next and fits, and then those behind it.
+-- 3. Write the lock's value, or hand a free lock to a plain waiter.
+-- 4. Without a grant, reply "busy", or join the queue if the caller waits.
 local lock, queue, waiting, members, limits = KEYS[1], KEYS[2], KEYS[3], KEYS[5], KEYS[6]
 local token, ttl, poll_in, inbox, limit, epoch, floor = unpack(ARGV)
 local waits = poll_in ~= ''
@@ -8,19 +18,22 @@ local content = redis.pcall('GET', lock)
 if content and content.err then
   return string.find(content.err, 'WRONGTYPE') and {3, redis.call('TYPE', lock).ok} or content
 end
+
+-- Step 1. `free_in` is empty if the lock is available: the key is absent and no gap is open, or the lease is over.
 local now_us, now = clock()
-local holder, _, is_marked = parse_word(content or '')
+local holder, _, is_marked = parse_value(content or '')
 local free_in = content and lease_left(lock, is_marked)
 local group = read_group(members, free_in and holder, now)
 if not content then
-  local in_turn = poll_in_turn(waiting, now)
-  free_in = in_turn and first_waiter(queue, waiting, now, token, inbox) and in_turn
+  local in_gap = poll_in_gap(waiting, now)
+  free_in = in_gap and first_waiter(queue, waiting, now, token, inbox) and in_gap
 end
--- A plain holder hands over a plain word, which becomes a group here.
+-- A hand-over has written the caller's own token as a single-holder value, which becomes a group here. Otherwise
+-- readers would run one by one.
 if holder == token or not free_in then
   group = empty_group(members)
 elseif not group then
-  group = found_group(KEYS, holder, free_in, now)
+  group = convert_to_group(KEYS, holder, free_in, now)
 end
 
 local function leave_queue()
@@ -29,41 +42,52 @@ local function leave_queue()
 end
 
 if group then
+  -- Step 2. The caller may have been admitted while it waited, and then only confirms that.
   local is_admitted = holder == token or redis.call('ZSCORE', members, token)
   local first = not is_admitted and admit(KEYS, group, now, token, inbox)
+  -- A newcomer never passes a live waiter, even if there is room for it.
   local is_granted = is_admitted or (not first or first.token == token) and has_room(group, limit)
   local leaves = (is_admitted or first) and (is_granted or not waits)
   if leaves then
-    leave_queue() -- first, because a server without memory refuses `ZADD`
+    -- This write comes first. A server that is out of memory refuses `ZADD` only as the first write of a script.
+    leave_queue()
   end
   if is_granted then
     add_member(group, token, limit, now + ttl)
   end
   if leaves then
+    -- The caller no longer blocks the waiters behind it.
     first = admit(KEYS, group, now, nil, inbox)
   end
 
+  -- Step 3.
   if is_granted then
     write_group(lock, group, first, now)
     return {0, 0, first and 1 or 0}
   elseif group.size > 0 then
+    -- There may be room as soon as the earliest lease ends, so that is when the caller should poll.
     holder, is_marked, free_in = group.token, waits or first, group.earliest - now
     write_group(lock, group, is_marked, now)
   else
+    -- The lock is free, and the first waiter is a plain one.
     holder, is_marked, free_in = first.token, waits or not first.is_last, first.ttl + 0
     hand_over(KEYS, first, is_marked, now_us, epoch, floor)
   end
 elseif not waits and leave_queue() and not content then
+  -- The caller has left during a gap. The next waiter may be first now, and has to poll soon.
   notify(first_waiter(queue, waiting, now, nil, inbox), ' free ' .. free_in)
 end
 
+-- Step 4.
 if not waits then
   return {2, holder and string.sub(holder, 3) or content and string.sub(content, 1, 64), free_in}
 end
 local reply = join(KEYS, ARGV, '0', now_us, free_in, content and not holder, holder and not is_marked)
-local place = reply[4]
-if place and place > 0 then
-  redis.call('ZADD', limits, place, token .. ' ' .. limit)
+
+-- An error has no position, and position 0 means that the caller is not in the queue.
+local position = reply[4]
+if position and position > 0 then
+  redis.call('ZADD', limits, position, token .. ' ' .. limit)
   redis.call('PEXPIRE', limits, KEEP_QUEUE)
 end
 return reply

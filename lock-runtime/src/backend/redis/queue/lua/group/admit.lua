@@ -1,31 +1,39 @@
--- Functions that admit waiters to a group.
+-- Shared functions: admit waiters to a group, in order of arrival.
 --
--- The scripts of plain locks drop an entry of any other form than theirs, and take a hash with other fields for the
--- application's. So limits above one are in a key of their own, `limits`: a sorted set of "<token> <limit>" with the
--- scores of the queue. A waiter whose limit is missing is served as a plain one.
+-- A waiter's limit is the number of holders that it allows: its `permits`, or a huge number for `shared`. It cannot be
+-- part of the waiter's entry, because the scripts of older versions drop an entry of any other form as dead, and take a
+-- hash with other fields for the application's. So limits above one are in a key of their own, `limits`: a sorted set
+-- of "<token> <limit>" with the same scores as the queue. If a limit is lost, the waiter is served as a plain one,
+-- which is always safe.
 
--- Whether a claim with this limit may join the group: `Limit::admits`.
+-- Returns whether a claim with this limit may join: neither its own limit nor that of any member may be exceeded. This
+-- is the rule of `Limit::admits`.
 local function has_room(group, limit)
   return group.size < math.min(group.smallest, limit)
 end
 
--- Returns the limit of `wanted`, which is the first waiter or was until a hand-over, and removes the limits of the
--- waiters that were ahead of it. While the slot moves, reading a key that the script has emptied is an error.
+-- Returns the limit of `wanted`, which is the first waiter, or was until a hand-over; 1 if it has none.
+--
+-- The scripts of plain locks remove waiters from the queue, but know nothing of `limits`. So this function drops the
+-- limits at the head whose waiters have gone. It reads with `pcall`, because while a cluster moves the slot, reading a
+-- key that the script has emptied is an error.
 local function limit_of(queue, limits, wanted)
   while true do
     local token, limit = string.match(redis.pcall('ZRANGE', limits, '0', '0')[1] or '', '^(%S+) (%d+)$')
     if token and token == wanted then
       return limit + 0
     elseif not token or redis.pcall('ZSCORE', queue, token) then
+      -- The first limit, if any, is that of a waiter further back.
       return 1
     end
     redis.call('ZPOPMIN', limits)
   end
 end
 
--- Founds a group for a waiter that was handed a plain word, so that others need not wait until it confirms the grant.
--- `left` is the rest of its lease. Returns nil for any other holder.
-local function found_group(keys, holder, left, now)
+-- A hand-over always writes a single-holder value, even for a waiter with `permits` or `shared`. If `holder` is such a
+-- waiter, returns a new group with it as the first member, so that others can join before it has confirmed its grant.
+-- Returns nil for a plain holder. `left` is the rest of its lease.
+local function convert_to_group(keys, holder, left, now)
   local queue, members, limits = keys[2], keys[5], keys[6]
 
   local limit = holder and left >= 0 and limit_of(queue, limits, holder) or 1
@@ -37,9 +45,12 @@ local function found_group(keys, holder, left, now)
   end
 end
 
--- Admits the waiters that fit, up to `caller` or a plain waiter. Returns the first waiter that is left, and its limit.
--- Each admitted waiter confirms its grant with a request, which admits the next batch.
+-- Admits waiters from the head of the queue for as long as they fit. Returns the first waiter that is left, and its
+-- limit. It never skips a waiter, or a stream of readers would starve a writer. It also stops at `caller`, whose own
+-- script decides about it.
 local function admit(keys, group, now, caller, own_inbox)
+  -- Keeps one script short. The rest is not forgotten: each admitted waiter confirms its grant with a request, and that
+  -- admits the next batch.
   local BATCH = 32
   local queue, waiting, limits = keys[2], keys[3], keys[6]
 
@@ -49,9 +60,9 @@ local function admit(keys, group, now, caller, own_inbox)
     if limit == 1 or first.token == caller or admitted == BATCH or not has_room(group, limit) then
       return first, limit
     end
-    local place = redis.call('ZPOPMIN', limits)[2]
+    local position = redis.call('ZPOPMIN', limits)[2]
     leave(queue, waiting, first.token)
     add_member(group, first.token, limit, now + first.ttl)
-    notify(first, ' held ' .. place .. ' 0')
+    notify(first, ' held ' .. position .. ' 0')
   end
 end

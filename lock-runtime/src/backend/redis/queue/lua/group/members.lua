@@ -1,23 +1,30 @@
--- Functions for a group: holders that share a lock. Times and durations are in milliseconds.
+-- Shared functions: the members of a group, which are the holders of a lock with `permits` or `shared`. Times and
+-- durations are in milliseconds.
 --
--- The word is a token of the group, so that all other scripts see one holder and queue behind it. It is never the
--- token of a member, whose requests would take it for their own. It expires with the last lease of a member.
+-- The lock's value is a token of the group, so plain locks and older versions see one holder, and queue behind it. It
+-- is never the token of a member, because that member's requests would take the whole lock for their own. The key
+-- expires with the last lease of a member.
 --
--- The members are in one sorted set, so that an eviction loses all or nothing. In the order of their scores:
+-- The members are in one sorted set, so that an eviction loses all of them or none. In the order of their scores:
 -- "limit <token>"  for each member: its limit, negated
--- "group <token>"  0. The set counts only while the word is this token, and is not over.
+-- "group <token>"  0. The set counts only while the lock holds this token, so a forced release ends all leases.
 -- "<token>"        for each member: the end of its lease
--- So the rank of the middle element is the number of members, and its neighbours are the smallest limit and the
--- earliest deadline.
+--
+-- The rank of the middle element is therefore the number of members, and its two neighbours are the smallest limit and
+-- the earliest deadline. Two commands read all that an admission needs, however large the group is.
 
 -- Returns a group without members, which stands for a free lock.
 local function empty_group(members)
   return {members = members, size = 0, smallest = math.huge, earliest = math.huge}
 end
 
--- Removes the members whose leases are over, and returns the group. `holder` is the token of a word that is not
--- over. Returns nil unless that is the group of the set.
+-- Removes the members whose leases are over, and returns the group. `holder` is the token in the lock's value, if its
+-- lease is running.
+--
+-- Returns nil if the set does not belong to that token. The holder is then a plain one, or the set was evicted. That is
+-- not an empty group: the evicted members are still at work, so no client may join until the key expires.
 local function read_group(members, holder, now)
+  -- Bounds the arguments of one command, because `unpack` fails at some thousands.
   local PAGE = 200
 
   local size = holder and redis.call('ZRANK', members, 'group ' .. holder)
@@ -36,28 +43,33 @@ local function read_group(members, holder, now)
     redis.call('ZREM', members, unpack(over))
     size = size - #over / 2
   end
-  -- After any write, a server without memory would accept a new member.
+  -- What is left of the set is stale. Even a `DEL` of nothing counts as a write, and after one, a server that is out of
+  -- memory would accept a new member. So look first.
   if redis.call('EXISTS', members) == 1 then
     redis.call('DEL', members)
   end
   return size and empty_group(members) or nil
 end
 
--- Adds a member, or moves its deadline. The first member gives the group a new token.
+-- Adds a member, or moves its deadline. The first member gives the group a new token, so that what is left of an
+-- earlier group never counts for this one.
 local function add_member(group, token, limit, deadline)
   if group.size == 0 then
     group.token = GROUP .. string.sub(redis.sha1hex(token .. deadline), 1, 32)
     redis.call('ZADD', group.members, '0', 'group ' .. group.token)
   end
+  -- `ZADD` counts new elements: two for a new member, and none for a known one.
   group.size = group.size + redis.call('ZADD', group.members, -limit, 'limit ' .. token, deadline, token) / 2
   group.smallest, group.earliest = math.min(group.smallest, limit), math.min(group.earliest, deadline)
 end
 
--- Writes the word of a group that has members, and returns for how long the last of their leases lasts.
+-- Writes the lock's value for a group that has members, and returns how long the last of their leases has left. The key
+-- always follows that last lease: with the ttl of the caller, it could expire under another member.
 local function write_group(lock, group, is_marked, now)
   local left = math.max(redis.call('ZRANGE', group.members, '-1', '-1', 'WITHSCORES')[2] - now, 1)
-  -- `SET` is first, so that a server without memory refuses a request that has changed nothing: a new waiter.
-  write_word(lock, group.token, string.format('%d', left), is_marked)
+  -- `SET` comes first, so that a server that is out of memory refuses a request that has changed nothing so far, which
+  -- is that of a new waiter.
+  write_value(lock, group.token, string.format('%d', left), is_marked)
   redis.call('PEXPIRE', group.members, string.format('%d', left + GRACE))
   return left
 end
