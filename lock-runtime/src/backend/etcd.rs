@@ -1,4 +1,19 @@
-//! Locks in etcd: each request has a key of its own below that of the lock, and the oldest one holds it.
+//! Locks in etcd. Read [`sessions`](super::sessions) first: it has the design that etcd shares with ZooKeeper.
+//!
+//! An entry is a key below `<prefix>/<lock>/` whose value is the token, and a session is one of etcd's leases. The key
+//! with the lowest create revision holds the lock, and that revision is the fence. `etcdctl lock` follows the same
+//! rule, so the two exclude each other.
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`acquire`] | creates the key of a claim, and waits; start here |
+//! | [`lease`] | begins and refreshes leases, and knows the layout of the keys |
+//! | [`keys`] | chooses the name of a claim's key |
+//! | [`records`], [`inspect`] | the records of `once`, and the locks of other processes |
+//! | [`connector`], [`client`], [`batches`] | find a working member, send requests to it, and combine writes |
+//! | [`grpc`], [`messages`], [`txn`], [`error`] | the wire format, and what etcd's errors mean |
+//!
+//! The client is our own, on top of tonic, because the `etcd-client` crate needs `protoc` to build.
 
 mod acquire;
 mod batches;
@@ -19,142 +34,72 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use self::connector::Connector;
+use self::inspect::KeyInspector;
 use self::lease::Etcd;
 use self::records::Records;
 use super::options::Options;
 use super::remote::address::ServerList;
-use super::sessions::backend::Backend as _;
-use super::sessions::{BATCHING, Sessions};
+use super::sessions::registry::{Entry, Sessions};
+use super::sessions::session::SessionBackend as _;
+use super::sessions::store::{LockBackend, SessionStore};
+use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::error::LockError;
-use crate::key::Key;
-use crate::store::{
-    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Standing,
-    Store, StoreError,
-};
+use crate::store::{Acquired, Claim, Store, StoreError};
 use crate::token::Token;
 
-/// The port of members.
-const PORT: u16 = 2_379;
+/// The port of a member if the URL names none.
+const DEFAULT_PORT: u16 = 2_379;
 /// The beginning of all keys if the URL names none.
-const PREFIX: &str = "lock-runtime";
+const DEFAULT_PREFIX: &str = "lock-runtime";
 
-/// The delay before a cluster without a leader is asked again.
-const ELECTION_DELAY: Duration = Duration::from_millis(100);
+/// The delay before `verify` asks again. An election takes a second or two, so the delay need not grow.
+const ELECTION_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
-/// Keeps locks in a cluster of etcd.
-#[derive(Debug)]
-struct EtcdStore {
-    name: String,
-    sessions: Arc<Sessions<Etcd>>,
-    records: Records,
-}
-
-/// Opens the store of a URL.
+/// Opens the store of a URL, without connecting.
 pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
     let scheme = url.split(':').next().unwrap_or_default();
-    let group = ServerList::parse(url, PORT).map_err(LockError::not_configured)?;
-    let connector = Connector::new(scheme, &group, options).map_err(LockError::not_configured)?;
-    let prefix = if group.path.is_empty() { PREFIX.to_owned() } else { group.path.clone() };
-    let manager =
+    let servers = ServerList::parse(url, DEFAULT_PORT).map_err(LockError::not_configured)?;
+    let connector = Connector::new(scheme, &servers, options).map_err(LockError::not_configured)?;
+    let prefix = if servers.path.is_empty() { DEFAULT_PREFIX } else { &servers.path };
+    let manager_id =
         Token::random().map_err(|error| LockError::not_configured(error.to_string()))?.seed();
-    let store = Etcd::new(connector, prefix, options.timeout, manager);
-    let sessions = Arc::new(Sessions::new(store));
-    let records = Records::new(Arc::clone(&sessions.backend));
-    Ok(Arc::new(EtcdStore { name: group.name(scheme), sessions, records }))
+    let etcd = Arc::new(Etcd::new(connector, prefix.to_owned(), options.timeout, manager_id));
+    let records = Box::new(Records::new(Arc::clone(&etcd)));
+    Ok(Arc::new(SessionStore::new(servers.name(scheme), etcd, Some(records))))
 }
 
-impl EtcdStore {
-    async fn release_lock(&self, release: &Release) -> Result<bool, StoreError> {
-        let etcd = &self.sessions.backend;
-        if release.standing == Standing::Revoked {
-            return inspect::revoke(etcd, &release.key, release.token).await;
-        }
-        let Some(entry) = self.sessions.entry(&release.token) else { return Ok(false) };
-        let Some(keep) = release.keep() else { return self.sessions.delete(&entry).await };
-        entry.end_at(now() + keep);
-        etcd.keep(entry.name.as_ref(), entry.token, keep).await
-    }
-}
+impl LockBackend for Etcd {
+    type Inspector = KeyInspector;
 
-impl Store for EtcdStore {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Each request reads the whole queue.
-    fn max_waiters(&self) -> usize {
-        64
-    }
-
-    fn has_groups(&self) -> bool {
-        true
-    }
-
-    fn has_records(&self) -> bool {
-        true
-    }
-
-    fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async {
-            let until = now() + self.sessions.backend.timeout();
-            loop {
-                match inspect::holder(&self.sessions.backend, &"lock".into()).await {
-                    // The members may be electing a leader.
-                    Err(error) if !error.is_refused() && now() < until => {
-                        sleep(ELECTION_DELAY).await;
-                    }
-                    found => return found.map(drop),
+    /// Reads an arbitrary lock, which needs a leader, a valid login and permission for the prefix.
+    async fn verify(&self) -> Result<(), StoreError> {
+        let until = now() + self.timeout();
+        loop {
+            match inspect::holder(self, &"lock".into()).await {
+                // Members that have just started refuse requests until they have elected a leader. A service that
+                // starts together with them should not fail because of that.
+                Err(error) if !error.is_refused() && now() < until => {
+                    sleep(ELECTION_BACKOFF.delay(0)).await;
                 }
+                found => return found.map(drop),
             }
-        })
+        }
     }
 
-    fn batching(&self) -> Batching {
-        BATCHING
+    fn acquire(
+        sessions: &Sessions<Self>,
+        claim: &Claim,
+        store: &str,
+    ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
+        acquire::acquire(sessions, claim, store)
     }
 
-    fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
-        Box::pin(Arc::clone(&self.sessions).run(alarm))
+    async fn keep_released(&self, entry: &Entry<Self>, keep: Duration) -> Result<bool, StoreError> {
+        self.move_to_own_lease(entry.name.as_ref(), entry.token, keep).await
     }
 
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(async { acquire::take(&self.sessions, claim, &self.name).await })
-    }
-
-    fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
-        Box::pin(self.sessions.renew(leases, report))
-    }
-
-    fn release<'a>(&'a self, release: &'a Release) -> BoxFuture<'a, Result<Owned, StoreError>> {
-        Box::pin(async { Ok(self.release_lock(release).await?.into()) })
-    }
-
-    fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
-        Box::pin(async { inspect::holder(&self.sessions.backend, key).await })
-    }
-
-    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
-        Box::pin(async { inspect::members(&self.sessions.backend, key).await })
-    }
-
-    fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
-        Box::pin(async { self.records.read(key).await })
-    }
-
-    fn set_record<'a>(
-        &'a self,
-        key: &'a Key,
-        keep: Duration,
-    ) -> BoxFuture<'a, Result<(), StoreError>> {
-        Box::pin(async move { self.records.write(key, keep).await })
-    }
-
-    fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {
-        Box::pin(async { inspect::waiters(&self.sessions.backend, key).await })
-    }
-
-    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
-        Box::pin(async { inspect::keys(&self.sessions.backend, prefix).await })
+    async fn inspector(sessions: &Sessions<Self>) -> Result<KeyInspector, StoreError> {
+        Ok(KeyInspector(Arc::clone(&sessions.backend)))
     }
 }

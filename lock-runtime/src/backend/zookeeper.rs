@@ -1,5 +1,22 @@
-//! Locks in ZooKeeper: each request has a sequential node of its own below that of the lock, and the first
-//! one holds it. The names are those of Curator's locks, so that both exclude each other.
+//! Locks in ZooKeeper. Read [`sessions`](super::sessions) first: it has the design that ZooKeeper shares with etcd.
+//!
+//! An entry is an ephemeral sequential node below `<root>/<lock>`. The node with the lowest number holds the lock, and
+//! the number of the transaction that created it (its zxid) is the fence. The nodes are named as Curator names them, so
+//! the two exclude each other.
+//!
+//! One fact shapes much of this code: **only the leader ends sessions, but any server answers reads by itself.** A
+//! server that is cut off may go on answering for a session that has ended. So only a write proves that a session is
+//! alive, and each session has a *heartbeat node* that exists to be written.
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`acquire`] | creates the node of a claim, and waits; start here |
+//! | [`session`] | begins and refreshes sessions |
+//! | [`reconnect`] | notices that the connection of a session is lost, and replaces it |
+//! | [`connector`], [`driver`] | open one connection, and keep the client library from reconnecting by itself |
+//! | [`connection`], [`pipeline`] | send requests, and combine them into transactions |
+//! | [`node`], [`tree`] | the names and contents of entries; the directories and their permissions |
+//! | [`inspect`], [`error`] | the locks of other processes; what ZooKeeper's errors mean |
 
 mod acquire;
 mod connection;
@@ -7,113 +24,76 @@ mod connector;
 mod driver;
 mod error;
 mod inspect;
-mod link;
 mod node;
 mod pipeline;
+mod reconnect;
 mod session;
 mod tree;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use self::inspect::Inspector;
+use self::inspect::NodeInspector;
+use self::node::Content;
 use self::session::ZooKeeper;
 use super::options::Options;
 use super::remote::address::ServerList;
-use super::sessions::{BATCHING, Sessions};
-use crate::clock::now;
+use super::remote::current_runtime;
+use super::remote::sender::Lane;
+use super::sessions::registry::{Entry, Sessions};
+use super::sessions::store::{LockBackend, SessionStore};
 use crate::error::LockError;
-use crate::key::Key;
-use crate::store::{
-    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Standing,
-    Store, StoreError,
-};
+use crate::store::{Acquired, Claim, Store, StoreError};
 
-/// The port of servers.
-const PORT: u16 = 2_181;
+/// The port of a server if the URL names none.
+const DEFAULT_PORT: u16 = 2_181;
 /// The node above all locks if the URL names none.
-const ROOT: &str = "lock-runtime";
+const DEFAULT_ROOT: &str = "lock-runtime";
 
-/// Keeps locks in an ensemble of ZooKeeper.
-#[derive(Debug)]
-struct ZooKeeperStore {
-    name: String,
-    sessions: Arc<Sessions<ZooKeeper>>,
-}
-
-/// Opens the store of a URL.
+/// Opens the store of a URL, without connecting.
 pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    let group = ServerList::parse(url, PORT).map_err(LockError::not_configured)?;
-    let name = group.name("zookeeper");
-    let root = if group.path.is_empty() { ROOT } else { &group.path };
-    let store = ZooKeeper::new(&group, format!("/{root}"), options);
-    let sessions = Arc::new(Sessions::new(store));
-    Ok(Arc::new(ZooKeeperStore { name, sessions }))
+    let servers = ServerList::parse(url, DEFAULT_PORT).map_err(LockError::not_configured)?;
+    let root = if servers.path.is_empty() { DEFAULT_ROOT } else { &servers.path };
+    let zookeeper = Arc::new(ZooKeeper::new(&servers, format!("/{root}"), options));
+    // There are no records, because ZooKeeper's nodes do not expire by default.
+    Ok(Arc::new(SessionStore::new(servers.name("zookeeper"), zookeeper, None)))
 }
 
-impl ZooKeeperStore {
-    async fn release_lock(&self, release: &Release) -> Result<bool, StoreError> {
-        if release.standing == Standing::Revoked {
-            return Inspector::new(&self.sessions).await?.revoke(&release.key, release.token).await;
-        }
-        let Some(entry) = self.sessions.entry(&release.token) else { return Ok(false) };
-        let Some(keep) = release.keep() else { return self.sessions.delete(&entry).await };
-        entry.end_at(now() + keep);
-        session::keep(&entry, keep).await
-    }
-}
+impl LockBackend for ZooKeeper {
+    type Inspector = NodeInspector;
 
-impl Store for ZooKeeperStore {
-    fn name(&self) -> &str {
-        &self.name
+    /// Checks that a session can create nodes below the root. The session is closed again at once: the manager's thread
+    /// does not run yet, and the ttls of the locks are not known.
+    async fn verify(&self) -> Result<(), StoreError> {
+        current_runtime()?; // outside Tokio, the timers below would panic
+        let limit = self.connector.connect_limit;
+        self.connector.begin_within(limit, limit * 3).await?.set_up().await.map(drop)
     }
 
-    /// Each request lists the whole queue.
-    fn max_waiters(&self) -> usize {
-        64
+    fn start(&self) {
+        self.run_sessions_on_current_runtime();
     }
 
-    fn has_groups(&self) -> bool {
-        true
+    fn acquire(
+        sessions: &Sessions<Self>,
+        claim: &Claim,
+        store: &str,
+    ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
+        acquire::acquire(sessions, claim, store)
     }
 
-    fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async { self.sessions.backend.verify().await })
+    /// Writes into the node how long it is kept. If this process exits, the next claim deletes the node after that
+    /// time, instead of waiting for the end of the session.
+    async fn keep_released(&self, entry: &Entry<Self>, keep: Duration) -> Result<bool, StoreError> {
+        let connection = entry.session().handle.connection().await?;
+        let Some((connection, number)) = connection.zip(entry.creation.number()) else {
+            return Ok(false);
+        };
+        let (path, content) = (node::path(&entry.name, number), Content::Kept(keep).to_bytes());
+        Ok(connection.write(Lane::Release, path, content).await?.is_some())
     }
 
-    fn batching(&self) -> Batching {
-        BATCHING
-    }
-
-    fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
-        self.sessions.backend.start();
-        Box::pin(Arc::clone(&self.sessions).run(alarm))
-    }
-
-    fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(async { acquire::take(&self.sessions, claim, &self.name).await })
-    }
-
-    fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
-        Box::pin(self.sessions.renew(leases, report))
-    }
-
-    fn release<'a>(&'a self, release: &'a Release) -> BoxFuture<'a, Result<Owned, StoreError>> {
-        Box::pin(async { Ok(self.release_lock(release).await?.into()) })
-    }
-
-    fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
-        Box::pin(async { Inspector::new(&self.sessions).await?.holder(key).await })
-    }
-
-    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
-        Box::pin(async { Inspector::new(&self.sessions).await?.members(key).await })
-    }
-
-    fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {
-        Box::pin(async { Inspector::new(&self.sessions).await?.waiters(key).await })
-    }
-
-    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
-        Box::pin(async { Inspector::new(&self.sessions).await?.keys(prefix).await })
+    async fn inspector(sessions: &Sessions<Self>) -> Result<NodeInspector, StoreError> {
+        NodeInspector::new(sessions).await
     }
 }

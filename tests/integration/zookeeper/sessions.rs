@@ -93,3 +93,13 @@ async fn releases_by_force_as_the_first_call_of_a_manager() {
     let operator = LockManager::builder().connect_lazy(zookeeper.url()).unwrap();
     assert!(operator.force_release("k", &token).await.unwrap());
 }
+
+/// The server accepts the session, and then falls silent. `connect` retries that like any other timeout.
+#[tokio::test]
+async fn connects_again_after_a_lost_reply_to_the_first_write() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let proxy = Proxy::start(zookeeper.addr(0));
+    proxy.lose_reply_to(".session-");
+    LockManager::connect(format!("zookeeper://{}", proxy.addr())).await.unwrap();
+    assert!(proxy.connections() > 1);
+}

@@ -1,5 +1,8 @@
-//! Taking a lock: one transaction creates the key of a claim if the lock is free, or if the claim waits or may
-//! join a group. A waiter then watches its [`Blockers`].
+//! Takes a lock in etcd.
+//!
+//! One transaction checks whether the lock's directory is empty, creates the claim's key, and returns the keys ahead of
+//! it. So a free lock takes one round trip. If the lock is busy, a plain claim without `wait` creates nothing. Any
+//! other claim joins the queue, and [`queue::wait`] watches its [`Blockers`] until it is admitted.
 
 use std::time::Instant;
 
@@ -11,20 +14,23 @@ use super::messages::{KeyValue, PutRequest, RangeRequest, end};
 use super::txn::{Request, TxnRequest, TxnResponse};
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::blockers::Blockers;
-use crate::backend::sessions::entry::Entry;
-use crate::backend::sessions::queue::{self, Queued, Rank};
-use crate::backend::sessions::seats::CAPACITY;
-use crate::backend::sessions::{Sessions, session};
+use crate::backend::sessions::pool::CAPACITY;
+use crate::backend::sessions::queue::{self, Position, QueuedEntry};
+use crate::backend::sessions::registry::{Entry, Sessions};
+use crate::backend::sessions::session::session_ended;
 use crate::store::{Acquired, Claim, Limit, StoreError};
 
-pub(super) async fn take(
+/// Takes the lock, or waits for it as long as the claim allows.
+pub(super) async fn acquire(
     sessions: &Sessions<Etcd>,
     claim: &Claim,
     store: &str,
 ) -> Result<Acquired, StoreError> {
     let etcd = &*sessions.backend;
     let key = etcd.keys.assign(&etcd.directory(claim.key.as_str()), claim.limit);
-    // The keys of claims that cannot wait could otherwise use up the permits for ever.
+    // A transaction cannot count keys, so a claim with `permits` always creates one, and deletes it if it has no
+    // permit. With many callers that cannot wait, those short-lived keys could fill all permits for ever. So such a
+    // claim looks first.
     if !queue::has_time(claim) && matches!(claim.limit.permits(), Some(2..)) {
         let ahead = RangeRequest::ahead(key.directory(), claim.limit);
         let ahead = etcd.client().await?.range(Lane::Other, ahead).await?.kvs;
@@ -32,27 +38,35 @@ pub(super) async fn take(
             return Ok(Acquired::busy(inspect::holder(etcd, &claim.key).await?));
         }
     }
-    let reserved = sessions.seat(claim.ttl, key.as_ref().len().max(CAPACITY / MAX_KEYS)).await?;
-    let pending = sessions.register(claim.token, key, reserved);
-    let (sent, reply) = join(etcd, &pending.entry, claim).await?;
+    // Each key counts as at least this size, so that the one capacity also limits the number of keys in a lease.
+    let reservation =
+        sessions.reserve(claim.ttl, key.as_ref().len().max(CAPACITY / MAX_KEYS)).await?;
+    let pending = sessions.register(claim.token, key, reservation);
+    let (sent, reply) = create_key(etcd, &pending.entry, claim).await?;
     if !reply.has_put() {
-        return Ok(Acquired::busy(inspect::describe(etcd, reply.into_keys().pop()).await?));
+        return Ok(Acquired::busy(
+            inspect::holder_from_oldest(etcd, reply.into_keys().pop()).await?,
+        ));
     }
-    let place =
-        Place { etcd, entry: &pending.entry, limit: claim.limit, revision: reply.revision() };
-    let (sent, rank) = queue::wait(&place, claim, store, (sent, Ok(place.rank_in(reply)))).await?;
-    if rank == Rank::Admitted {
-        return pending.grant(claim, sent, place.revision);
+    let queued =
+        QueuedKey { etcd, entry: &pending.entry, limit: claim.limit, revision: reply.revision() };
+    let (sent, position) =
+        queue::wait(&queued, claim, store, (sent, Ok(queued.position_in(reply)))).await?;
+    if position == Position::Admitted {
+        return pending.grant(claim, sent, queued.revision);
     }
+    // After `Busy` or `Again`, the manager takes the token to hold nothing, so the key has to be deleted first.
     sessions.delete(&pending.entry).await?;
-    if rank == Rank::Gone {
+    // The key was deleted, or its lease has ended. The next attempt joins the queue anew.
+    if position == Position::Gone {
         return Ok(Acquired::Again);
     }
     Ok(Acquired::busy(inspect::holder(etcd, &claim.key).await?))
 }
 
-/// Sends the first request. If the lock is busy, its reply has the keys ahead of the new one, or else the holder's.
-async fn join(
+/// Sends the transaction that creates the key. If the lock is busy, the reply has the keys ahead of the new one, or the
+/// holder's key if none was created.
+async fn create_key(
     etcd: &Etcd,
     entry: &Entry<Etcd>,
     claim: &Claim,
@@ -61,6 +75,7 @@ async fn join(
     let (value, lease) = (entry.token.as_bytes().to_vec(), entry.session().handle);
     let put = Request::Put(PutRequest { key, value, lease });
     let or_else = if queue::has_time(claim) || claim.limit != Limit::ONE {
+        // The read comes before the write, so that it does not return the claim's own key.
         vec![Request::Range(RangeRequest::ahead(directory, claim.limit)), put.clone()]
     } else {
         vec![Request::Range(RangeRequest::oldest(directory))]
@@ -68,16 +83,17 @@ async fn join(
     let write =
         Write::new(TxnRequest::if_free(directory, put, or_else), Some(entry.creation.clone()));
     match etcd.client().await?.write(Lane::Acquire(&claim.send_count), write).await {
+        // Without this, each claim would get the same dead lease until a refresh noticed its end.
         Err(error) if is_lease_gone(&error) => {
             entry.session().end();
-            Err(session::ended())
+            Err(session_ended())
         }
         reply => reply,
     }
 }
 
 /// A key in the queue of a lock.
-struct Place<'a> {
+struct QueuedKey<'a> {
     etcd: &'a Etcd,
     entry: &'a Entry<Etcd>,
     limit: Limit,
@@ -85,41 +101,45 @@ struct Place<'a> {
     revision: i64,
 }
 
-/// The keys that keep a place waiting, and the revision in which that was true.
+/// The keys that keep a claim waiting, and the revision in which they were read. The watch begins after that revision,
+/// so it also reports a deletion between the read and the watch.
 type Ahead = (Blockers<Vec<u8>>, i64);
 
-impl Place<'_> {
-    fn rank_in(&self, reply: TxnResponse) -> Rank<Ahead> {
+impl QueuedKey<'_> {
+    fn position_in(&self, reply: TxnResponse) -> Position<Ahead> {
         let revision = reply.revision();
         blockers(&reply.into_keys(), self.limit)
-            .map_or(Rank::Admitted, |ahead| Rank::Behind((ahead, revision)))
+            .map_or(Position::Admitted, |ahead| Position::Behind((ahead, revision)))
     }
 }
 
 fn blockers(ahead: &[KeyValue], own: Limit) -> Option<Blockers<Vec<u8>>> {
-    Blockers::among(ahead.iter().map(|place| (&*place.key, place.limit())), own)
+    Blockers::among(ahead.iter().map(|kv| (&*kv.key, kv.limit())), own)
 }
 
-impl Queued for Place<'_> {
+impl QueuedEntry for QueuedKey<'_> {
     type Ahead = Ahead;
 
-    async fn rank(&self) -> Result<Rank<Ahead>, StoreError> {
+    async fn poll(&self) -> Result<Position<Ahead>, StoreError> {
         let Entry { name, token, .. } = self.entry;
         let ahead = RangeRequest::ahead(name.directory(), self.limit);
         let ahead = RangeRequest { max_create_revision: self.revision - 1, ..ahead };
+        // An empty range alone would not prove a grant: the claim's own key may be gone as well, with its lease.
         let request = TxnRequest::if_owned(name.as_ref(), *token, Request::Range(ahead));
         let reply = self.etcd.client().await?.read(request).await?;
-        Ok(if reply.succeeded { self.rank_in(reply) } else { Rank::Gone })
+        Ok(if reply.succeeded { self.position_in(reply) } else { Position::Gone })
     }
 
     async fn watch(&self, (mut ahead, revision): Ahead) -> Result<(), StoreError> {
         let (own, directory) = (self.entry.name.as_ref().as_bytes(), self.entry.name.directory());
+        // The claim's own key is watched too. If it is deleted, the claim should queue again now, and not only when the
+        // keys ahead have left.
         let ranges = if ahead.are_many() {
             vec![(directory.into(), end(directory))]
         } else {
             ahead.names().into_iter().chain([own.to_vec()]).map(|key| (key, Vec::new())).collect()
         };
         let is_last = |key| key == own || !ahead.block_without(&key);
-        self.etcd.client().await?.deleted(ranges, revision, is_last).await
+        self.etcd.client().await?.watch_deletions(ranges, revision, is_last).await
     }
 }

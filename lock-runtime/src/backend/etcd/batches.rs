@@ -1,20 +1,26 @@
-//! [`Batches`]: the writes of many locks as one transaction, which costs etcd one commit.
+//! [`Batches`]: sends the writes of many locks as one transaction.
+//!
+//! Each write costs etcd a commit, which a majority of the members has to flush to disk. So the writes that the
+//! connection's `Sender` has collected are nested into one transaction, and share a commit. Other requests go through
+//! the same sender, although they are not combined. A read that waited unseen behind a burst of writes would take a
+//! busy connection for a dead one.
 
 use futures_util::future::join_all;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
-use super::error::{explain, is_lease_gone};
+use super::error::{classify, is_lease_gone};
 use super::grpc::{Grpc, TXN};
 use super::txn::{TxnRequest, TxnResponse};
 use crate::backend::remote::sender::Transport;
 use crate::backend::sessions::creation::Creation;
 use crate::store::{BoxFuture, StoreError};
 
-/// How many bytes a batch may have. etcd accepts 1.5 MiB by default.
+/// How many bytes of writes a batch may have. etcd accepts 1.5 MiB by default, and [`TxnRequest::all`] sends the
+/// changes twice.
 const MAX_BYTES: usize = 500_000;
 
-/// A request, with the way to its caller.
+/// A request, and the channel for its reply.
 pub(super) enum Job {
     Write(Write, oneshot::Sender<Reply>),
     /// Any other request, which travels beside the transaction.
@@ -24,7 +30,7 @@ pub(super) enum Job {
 /// A transaction that changes one key.
 pub(super) struct Write {
     txn: TxnRequest,
-    /// Present if it may create the key.
+    /// Present for an acquire, which may create the key; absent for a release.
     creation: Option<Creation>,
     bytes: usize,
 }
@@ -44,12 +50,15 @@ impl Transport for Batches {
     type Request = Job;
     type Reply = ();
 
-    /// etcd commits all batches in flight together, and renewals wait for that.
+    /// Both limits are small, because etcd commits all batches in flight together, and a renewal waits behind them.
     const BATCH: usize = 16;
     const IN_FLIGHT: usize = 8;
 
-    /// A batch has one claim for each lock at most: two would both find it free, and get the same revision.
-    /// Releases travel apart, so that they pass when claims are refused.
+    /// A batch has at most one claim for each lock. etcd evaluates all conditions before the first change, so two
+    /// claims would both find the lock free.
+    ///
+    /// Releases and claims travel apart. A full database refuses a transaction that creates a key, and the releases in
+    /// it would fail too.
     fn joins(&self, batch: &[Job], next: &Job) -> bool {
         let Job::Write(next, _) = next else { return true };
         let mut writes = batch.iter().filter_map(|job| match job {
@@ -72,6 +81,7 @@ impl Transport for Batches {
                 Job::Call(call) => calls.push(call),
                 Job::Write(Write { txn, creation, .. }, caller) => {
                     let in_flight = creation.as_ref().and_then(Creation::begin);
+                    // An acquire that was withdrawn meanwhile is left out, because its key would never be deleted.
                     if creation.is_none() || in_flight.is_some() {
                         txns.push(txn);
                         callers.push((caller, in_flight));
@@ -81,6 +91,7 @@ impl Transport for Batches {
         }
         let (replies, _) = tokio::join!(self.execute(txns), join_all(calls));
         for (reply, (caller, creation)) in replies.into_iter().zip(callers) {
+            // The outcome is recorded here and not by the caller, which may have been dropped.
             if let Some(creation) = creation {
                 creation.settle(reply.as_ref().map(|txn| txn.has_put().then(|| txn.revision())));
             }
@@ -91,11 +102,13 @@ impl Transport for Batches {
 }
 
 impl Batches {
+    /// Executes transactions, together if possible, and returns a reply for each.
     async fn execute(&self, txns: Vec<TxnRequest>) -> Vec<Reply> {
         if txns.len() > 1 {
             match self.txn(TxnRequest::all(&txns)).await {
                 Ok(reply) => return reply.into_nested().map(Ok).collect(),
-                // Nothing was executed, and the cause may be one of them, or their number.
+                // Nothing was executed. The cause may be a single write, or a low `--max-txn-ops`, so each write is
+                // sent by itself, and gets its own result.
                 Err(error) if error.is_refused() || is_lease_gone(&error) => {}
                 Err(error) => return vec![Err(error); txns.len()],
             }
@@ -104,6 +117,6 @@ impl Batches {
     }
 
     async fn txn(&self, txn: TxnRequest) -> Reply {
-        self.0.unary(TXN, txn).await.map_err(|status| explain(&status))
+        self.0.unary(TXN, txn).await.map_err(|status| classify(&status))
     }
 }

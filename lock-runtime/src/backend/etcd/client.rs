@@ -1,4 +1,7 @@
-//! [`Client`]: the requests to one member.
+//! [`Client`]: the requests to one member, with one method for each call of etcd's API that we use.
+//!
+//! All requests except watches go through one `Sender`, which orders them by their lane and times them out. A client
+//! never reconnects. After a failure it reports itself as unhealthy, and the pool replaces it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +12,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::batches::{Batches, Job, Write};
-use super::error::{explain, needs_new_connection};
+use super::error::{classify, needs_new_connection};
 use super::grpc::{Grpc, RANGE, TXN};
 use super::messages::{
     DeleteRequest, DeleteResponse, GrantRequest, KeyValue, LeaseRequest, LeaseResponse, PutRequest,
@@ -27,12 +30,14 @@ const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 #[derive(Debug)]
 pub(super) struct Client {
     grpc: Grpc,
-    /// A second connection, so that waiters cannot use up the streams of the first.
+    /// A second connection. Each waiter keeps a stream open, and the server limits the streams of a connection. On the
+    /// first one, waiters could leave none for the release that they are waiting for.
     watches: Grpc,
     sender: Sender<Batches>,
-    /// How often a connection of the manager has failed. A failure replaces those of all runtimes, because
-    /// logins expire together, and a balancer forgets idle connections together.
+    /// Counts failures, and is shared by the clients of all runtimes. One failure makes all of them unhealthy, because
+    /// logins expire together, and a load balancer forgets idle connections together.
     failures: Arc<AtomicU64>,
+    /// The count when this client was created.
     failures_before: u64,
 }
 
@@ -94,7 +99,7 @@ impl Client {
         self.unary(Lane::Other, TXN, request).await
     }
 
-    /// Returns the keys of a range, as the majority knows them.
+    /// Returns the keys of a range. The read is linearizable: a majority confirms that it is up to date.
     pub(super) async fn range(
         &self,
         lane: Lane<'_>,
@@ -135,7 +140,8 @@ impl Client {
         let request = TimeToLiveRequest { id, keys: true };
         let TimeToLiveResponse { ttl, keys } =
             self.unary(Lane::Renewal, TIME_TO_LIVE, request).await?;
-        Ok((ttl >= 0).then_some(keys)) // 0 in its last second
+        // The ttl is 0 in the last second of a lease, and -1 if there is no such lease.
+        Ok((ttl >= 0).then_some(keys))
     }
 
     /// Returns how long a lease lasts without renewal.
@@ -145,9 +151,9 @@ impl Client {
         Ok(Duration::from_secs(ttl.try_into().unwrap_or(0)))
     }
 
-    /// Reports the deletions in these ranges after `revision` to `is_last`, until it returns true. A range with
-    /// an empty end is one key.
-    pub(super) async fn deleted(
+    /// Passes each key that is deleted in these ranges after `revision` to `is_last`, until that returns true. A range
+    /// with an empty end is a single key.
+    pub(super) async fn watch_deletions(
         &self,
         ranges: Vec<(Vec<u8>, Vec<u8>)>,
         revision: i64,
@@ -169,6 +175,7 @@ impl Client {
             let mut replies = self.watches.stream("/etcdserverpb.Watch/Watch", requests).await?;
             loop {
                 let WatchResponse { canceled, events } = replies.next().await?;
+                // This happens when the revision was compacted. Events may be lost, so the caller has to read again.
                 if canceled {
                     return Err(Status::aborted("the server has cancelled a watch"));
                 }
@@ -177,7 +184,7 @@ impl Client {
                 }
             }
         };
-        deletion.await.map_err(|status| explain(&status))
+        deletion.await.map_err(|status| classify(&status))
     }
 
     async fn unary<Q, R>(
@@ -194,13 +201,14 @@ impl Client {
         self.call(lane, async move { grpc.unary(path, request).await }).await
     }
 
+    /// Sends a call that is not part of a transaction.
     fn call<R: Send + 'static>(
         &self,
         lane: Lane<'_>,
         call: impl Future<Output = Result<R, Status>> + Send + 'static,
     ) -> impl Future<Output = Result<R, StoreError>> {
-        // Boxed, because tonic's futures are large, and this one would be part of that of each claim.
-        let call = Box::pin(async { call.await.map_err(|status| explain(&status)) });
+        // Boxed, because tonic's futures are large, and would otherwise enlarge the future of every claim.
+        let call = Box::pin(async { call.await.map_err(|status| classify(&status)) });
         let job = |caller: oneshot::Sender<_>| {
             Job::Call(Box::pin(async { drop(caller.send(call.await)) }))
         };
@@ -215,10 +223,12 @@ impl Client {
     ) -> Result<(Instant, R), StoreError> {
         let (caller, mut reply) = oneshot::channel();
         let sent = self.sender.send(lane, job(caller)).await;
+        // The job has delivered its reply by the time the sender returns, unless the sender has given up on it.
         let reply = reply.try_recv();
         if self.sender.is_stalled()
             || matches!(&reply, Ok(Err(error)) if needs_new_connection(error))
         {
+            // Not `fetch_add`: a late failure of an old client must not make its replacement unhealthy.
             self.failures.fetch_max(self.failures_before + 1, Ordering::Relaxed);
         }
         Ok((sent?.at, reply.map_err(|_| StoreError::no_reply())??))

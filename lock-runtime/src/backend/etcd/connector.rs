@@ -1,4 +1,7 @@
-//! [`Connector`]: how to find a member of the cluster that works.
+//! [`Connector`]: finds a member of the cluster that works.
+//!
+//! A connection counts only after the member has accepted the login and has answered a read. A member that is cut off
+//! from the others still accepts TCP connections, but cannot serve any lock.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +11,7 @@ use std::time::Duration;
 use tonic::transport::Endpoint;
 
 use super::client::Client;
-use super::error::{deepest, explain};
+use super::error::{classify, root_cause};
 use super::grpc::{Grpc, RANGE};
 use super::messages::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse};
 use crate::backend::options::Credentials;
@@ -21,7 +24,10 @@ use crate::clock::now;
 use crate::jitter::Jitter;
 use crate::store::StoreError;
 
+/// etcd closes a connection that pings more often than once in five seconds.
 const SHORTEST_PING_INTERVAL: Duration = Duration::from_secs(6);
+/// How much later each further member is tried. Without a head start, all clients would pick the fastest member.
+const STAGGER: Duration = Duration::from_millis(20);
 
 /// Connects to one of the members.
 pub(super) struct Connector {
@@ -30,7 +36,7 @@ pub(super) struct Connector {
     credentials: Option<Credentials>,
     timeout: Duration,
     limit: Duration,
-    /// How often a connection has failed.
+    /// Counts failures of connections, for all clients of this connector; see [`Client`].
     failures: Arc<AtomicU64>,
 }
 
@@ -42,7 +48,11 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    pub(super) fn new(scheme: &str, group: &ServerList, options: &Options) -> Result<Self, String> {
+    pub(super) fn new(
+        scheme: &str,
+        servers: &ServerList,
+        options: &Options,
+    ) -> Result<Self, String> {
         let member = |(host, port): &(String, u16)| {
             let protocol = if scheme == "etcds" { "https" } else { "http" };
             let endpoint = format!("{protocol}://{}", authority(host, *port));
@@ -51,15 +61,14 @@ impl Connector {
                 .map_err(|error| error.to_string())?
                 .connect_timeout(options.timeout)
                 .tcp_keepalive(Some(KEEP_ALIVE))
-                // Finds out that a member no longer replies to streams. etcd closes connections with more than
-                // one ping in five seconds.
+                // Watches have no timeout, so only pings reveal that their member no longer replies.
                 .http2_keep_alive_interval((options.timeout * 2).max(SHORTEST_PING_INTERVAL))
                 .keep_alive_timeout(options.timeout);
             secure(scheme, endpoint, options)
         };
         Ok(Self {
-            members: group.hosts.iter().map(member).collect::<Result<_, String>>()?,
-            login: group.login.clone(),
+            members: servers.hosts.iter().map(member).collect::<Result<_, String>>()?,
+            login: servers.login.clone(),
             credentials: options.credentials.clone(),
             timeout: options.timeout,
             limit: options.connect_limit(),
@@ -71,30 +80,34 @@ impl Connector {
         &self,
         member: &Endpoint,
         login: Option<&(String, String)>,
-        patience: &ReplyTimer,
+        timer: &ReplyTimer,
     ) -> Result<Arc<Client>, StoreError> {
         let began = now();
         let mut grpc = Grpc::new(member.connect().await.map_err(|error| {
-            let cause = deepest(&error);
+            let cause = root_cause(&error);
             if rejects_certificate(&cause) {
                 return StoreError::refused(cause);
             }
+            // The time shows that the connect timeout has run out. It is reported as a timeout, which
+            // `Builder::connect` retries.
             if now() - began >= self.timeout {
                 return StoreError::no_connection().map_message(|text| format!("{text}: {cause}"));
             }
             StoreError::not_executed(cause)
         })?);
-        patience.restart();
+        timer.restart();
         if let Some(login) = login {
             grpc = log_in(grpc, login.clone()).await?;
-            patience.restart();
+            timer.restart();
         }
-        // Only a member with a leader can reply to this.
+        // Only a member with a leader can answer this read. The key does not matter.
         let read = grpc.unary::<_, RangeResponse>(RANGE, RangeRequest::one("lock-runtime"));
-        match read.await.map_err(|status| explain(&status)) {
+        match read.await.map_err(|status| classify(&status)) {
             Err(error) if !error.is_refused() => return Err(error),
-            _ => {} // the user may read the prefix only
+            // A refusal is no reason to reject the member: the user may have access to another prefix only.
+            _ => {}
         }
+        // Lazy, so that the second connection is opened only when something is watched.
         let watches = grpc.on(member.connect_lazy());
         Ok(Arc::new(Client::new(grpc, watches, Arc::clone(&self.failures), self.timeout)))
     }
@@ -103,7 +116,7 @@ impl Connector {
 async fn log_in(grpc: Grpc, (name, password): (String, String)) -> Result<Grpc, StoreError> {
     let request = AuthenticateRequest { name, password };
     let response = grpc.unary("/etcdserverpb.Auth/Authenticate", request).await;
-    let AuthenticateResponse { token } = match response.map_err(|status| explain(&status)) {
+    let AuthenticateResponse { token } = match response.map_err(|status| classify(&status)) {
         Err(error) if error.is_refused() => {
             let advice = "check the user and the password of the URL";
             return Err(StoreError::refused(format!("{error}; {advice}")));
@@ -150,21 +163,20 @@ impl Connect for Connector {
         self.limit
     }
 
-    /// Tries all members at once, in random order, and takes the first connection that works.
-    async fn connect(&self, patience: &ReplyTimer) -> Result<Arc<Client>, StoreError> {
+    /// Tries all members side by side, in random order, and takes the first connection that works. One after another, a
+    /// silent member would use up the timeout.
+    async fn connect(&self, timer: &ReplyTimer) -> Result<Arc<Client>, StoreError> {
         let login = &match &self.credentials {
-            Some(provider) => Some(patience.suspend(provider.provide(self.timeout)).await?),
+            Some(provider) => Some(timer.suspend(provider.provide(self.timeout)).await?),
             None => self.login.clone(),
         };
         let random = Jitter::random().up_to(Duration::from_secs(1)).as_millis();
         let (first, count) = (usize::try_from(random).unwrap_or(0), self.members.len());
-        let attempts = (0..count).map(|place| {
-            let member = &self.members[(first + place) % count];
+        let attempts = (0..count).map(|offset| {
+            let member = &self.members[(first + offset) % count];
             Box::pin(async move {
-                // The first member has an advantage, so that clients spread over all of them.
-                tokio::time::sleep(Duration::from_millis(20) * u32::try_from(place).unwrap_or(0))
-                    .await;
-                self.connect_to(member, login.as_ref(), patience).await
+                tokio::time::sleep(STAGGER * u32::try_from(offset).unwrap_or(0)).await;
+                self.connect_to(member, login.as_ref(), timer).await
             })
         });
         futures_util::future::select_ok(attempts).await.map(|(client, _)| client)

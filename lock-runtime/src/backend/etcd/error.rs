@@ -1,4 +1,9 @@
-//! What the errors of etcd mean. Pure.
+//! Turns the errors of etcd into [`StoreError`]s.
+//!
+//! The gRPC code decides wherever it is specific enough. For a few errors it is not. `Unavailable`, for example, stands
+//! both for "no leader", where the request was not executed, and for "request timed out", where it may have been. And
+//! "too many requests" arrives without a code of its own. etcd has no finer codes, so [`KnownError::of`] compares the
+//! whole message, as etcd's own client does. The messages are those of `api/v3rpc/rpctypes/error.go` in etcd's source.
 
 use std::error::Error;
 
@@ -6,62 +11,89 @@ use tonic::{Code, Status};
 
 use crate::store::StoreError;
 
-/// The error of a request under a lease that has ended.
-const NO_LEASE: &str = "requested lease not found";
-/// etcd may execute a request, and then report this.
-const NO_SPACE: &str = "database space exceeded";
-
-/// The typed cause of a [`StoreError`] that a new connection would meet as well.
-#[derive(Debug, PartialEq, Eq)]
-enum Cause {
-    /// The lease of the request has ended.
-    NoLease,
+/// An error that its gRPC code does not identify. It is attached to the [`StoreError`] as the typed cause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KnownError {
+    NoLeader,
+    TooManyRequests,
+    /// The request named a lease that has ended.
+    LeaseNotFound,
     /// The database has reached its quota.
     NoSpace,
+    /// The login has expired, or users or roles have changed since.
+    StaleLogin,
+    /// The server requires a login, and the request had none.
+    NoLogin,
 }
 
-/// Classifies an error.
-pub(super) fn explain(status: &Status) -> StoreError {
-    // tonic gives the errors of a connection the codes of replies, but a source as well.
-    if let Some(source) = status.source() {
-        return StoreError::disconnected(deepest(source));
+impl KnownError {
+    /// Recognises an error by its message. This is the only place that does so.
+    ///
+    /// The code is not compared as well, because `etcd grpc-proxy` passes on the message, but not always the code.
+    fn of(status: &Status) -> Option<Self> {
+        Some(match status.message() {
+            "etcdserver: no leader" => Self::NoLeader,
+            "etcdserver: too many requests" => Self::TooManyRequests,
+            "etcdserver: requested lease not found" => Self::LeaseNotFound,
+            "etcdserver: mvcc: database space exceeded" => Self::NoSpace,
+            "etcdserver: invalid auth token" | "etcdserver: revision of auth store is old" => {
+                Self::StaleLogin
+            }
+            "etcdserver: user name is empty" => Self::NoLogin,
+            _ => return None,
+        })
     }
-    let text = status.message().trim_start_matches("etcdserver: ");
-    let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
-    let kind = match status.code() {
-        _ if says(&["no leader", "too many requests", NO_LEASE]) => StoreError::NotExecuted,
-        // A login expires, and the next connection has a new one.
-        _ if says(&["invalid auth token", "auth store is old"]) => StoreError::Disconnected,
-        Code::Unauthenticated | Code::Unavailable => StoreError::Disconnected,
-        Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented => StoreError::Refused,
+}
+
+/// Decides whether a failed request may have run and whether a retry can help, and adds advice for the operator.
+pub(super) fn classify(status: &Status) -> StoreError {
+    use KnownError::{LeaseNotFound, NoLeader, NoLogin, NoSpace, StaleLogin, TooManyRequests};
+
+    // tonic reports a broken connection with the same codes as a reply. Only the source tells them apart.
+    if let Some(source) = status.source() {
+        return StoreError::disconnected(root_cause(source));
+    }
+    let known = KnownError::of(status);
+    let variant = match (known, status.code()) {
+        (Some(NoLeader | TooManyRequests | LeaseNotFound), _) => StoreError::NotExecuted,
+        // A stale login counts as a disconnect, because the next connection logs in again.
+        (Some(StaleLogin), _) | (_, Code::Unauthenticated | Code::Unavailable) => {
+            StoreError::Disconnected
+        }
+        (_, Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented) => {
+            StoreError::Refused
+        }
+        // This includes `NoSpace`: etcd executes the request that exceeds the quota, and then reports the error.
         _ => StoreError::Unknown,
     };
-    let advice = match status.code() {
-        Code::PermissionDenied => "; give the user a role with this prefix",
-        _ if says(&[NO_SPACE]) => "; see `etcdctl alarm list`, and turn on automatic compaction",
-        _ if says(&["user name is empty"]) => "; the URL needs a user and a password",
+    let advice = match (known, status.code()) {
+        (_, Code::PermissionDenied) => "; give the user a role with this prefix",
+        (Some(NoSpace), _) => "; see `etcdctl alarm list`, and turn on automatic compaction",
+        (Some(NoLogin), _) => "; the URL needs a user and a password",
         _ => "",
     };
-    let error = StoreError::new(kind, format!("{text}{advice}"));
-    match status.code() {
-        _ if says(&[NO_LEASE]) => error.with_cause(Cause::NoLease),
-        _ if says(&[NO_SPACE]) => error.with_cause(Cause::NoSpace),
-        _ => error,
+    let text = status.message().trim_start_matches("etcdserver: ");
+    let error = StoreError::new(variant, format!("{text}{advice}"));
+    match known {
+        Some(known) => error.with_cause(known),
+        None => error,
     }
 }
 
 /// Whether the request named a lease that has ended.
 pub(super) fn is_lease_gone(error: &StoreError) -> bool {
-    error.find_cause() == Some(&Cause::NoLease)
+    error.find_cause() == Some(&KnownError::LeaseNotFound)
 }
 
 /// Whether another member, or a new login, may do better.
 pub(super) fn needs_new_connection(error: &StoreError) -> bool {
-    !error.is_refused() && error.find_cause::<Cause>().is_none()
+    let is_the_same_everywhere =
+        matches!(error.find_cause(), Some(KnownError::LeaseNotFound | KnownError::NoSpace));
+    !error.is_refused() && !is_the_same_everywhere
 }
 
-/// The innermost cause of an error, which is the part that says something.
-pub(super) fn deepest(mut error: &(dyn Error + 'static)) -> String {
+/// Returns the message of the innermost cause. The outer ones say no more than "transport error".
+pub(super) fn root_cause(mut error: &(dyn Error + 'static)) -> String {
     while let Some(cause) = error.source() {
         error = cause;
     }
@@ -75,7 +107,26 @@ mod tests {
     #[test]
     fn takes_an_exhausted_resource_for_an_unknown_outcome() {
         for text in ["etcdserver: mvcc: database space exceeded", "h2 protocol error"] {
-            assert!(explain(&Status::resource_exhausted(text)).may_have_run(), "{text}");
+            assert!(classify(&Status::resource_exhausted(text)).may_have_run(), "{text}");
         }
+    }
+
+    #[test]
+    fn tells_apart_errors_that_share_a_code() {
+        let no_leader = classify(&Status::unavailable("etcdserver: no leader"));
+        assert!(!no_leader.may_have_run() && needs_new_connection(&no_leader));
+        assert!(classify(&Status::unavailable("etcdserver: request timed out")).may_have_run());
+        let old = classify(&Status::invalid_argument("etcdserver: revision of auth store is old"));
+        assert!(old.is_disconnected());
+        assert!(
+            classify(&Status::invalid_argument("etcdserver: request is too large")).is_refused()
+        );
+    }
+
+    #[test]
+    fn recognises_only_the_whole_message() {
+        let gone = classify(&Status::unknown("etcdserver: requested lease not found"));
+        assert!(is_lease_gone(&gone) && !needs_new_connection(&gone));
+        assert!(classify(&Status::unavailable("timed out, perhaps no leader")).may_have_run());
     }
 }

@@ -1,4 +1,4 @@
-//! [`Grpc`]: calls on one channel, without timeouts.
+//! [`Grpc`]: gRPC calls on one channel, with the login attached. The timeouts are the caller's job.
 
 use futures_util::stream::{self, StreamExt as _};
 use http::uri::PathAndQuery;
@@ -32,7 +32,7 @@ impl Grpc {
         Self { token: Some(token), ..self }
     }
 
-    /// The same login on another channel.
+    /// Returns a client with the same login on another channel.
     pub(super) fn on(&self, channel: Channel) -> Self {
         Self { channel, token: self.token.clone() }
     }
@@ -57,7 +57,9 @@ impl Grpc {
         R: Message + Default + 'static,
     {
         let (path, codec) = (PathAndQuery::from_static(path), ProstCodec::<Q, R>::default());
-        // Dropping the replies does not close a stream whose requests go on.
+        // The stream of requests stays open, because the server ends a keep-alive stream when its requests end. But
+        // dropping the replies does not close such a stream, so each finished wait would leak one. Dropping `open` ends
+        // the requests.
         let (open, closed) = oneshot::channel();
         let requests =
             self.request(stream::iter(requests).chain(stream::pending()).take_until(closed));
@@ -73,7 +75,8 @@ impl Grpc {
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        // A member without a leader refuses the request, instead of waiting for one.
+        // With this header, a member without a leader refuses requests and ends watches. Otherwise, a member that is
+        // cut off would keep them waiting, and we would not move to another one.
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());

@@ -1,4 +1,12 @@
-//! [`Etcd`]: the leases of etcd, which keep the keys of locks.
+//! [`Etcd`]: etcd's leases as sessions, and the layout of the keys.
+//!
+//! | key below the prefix | what it is |
+//! | --- | --- |
+//! | `<lock>/<name>` | the entry of a claim |
+//! | `.leases/<id>` | the marker of a lease |
+//! | `.done/<lock>` | the record of `once` |
+//!
+//! etcd can watch keys, but not leases. So each session has a *marker*: an empty key that is deleted with the lease.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -8,22 +16,24 @@ use tokio::time::sleep;
 
 use super::client::Client;
 use super::connector::Connector;
-use super::keys::{Assigned, Keys};
+use super::keys::{AssignedKey, KeyNames};
 use super::messages::{PutRequest, RangeRequest};
 use super::txn::Request;
 use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::Lane;
-use crate::backend::sessions::backend::Backend;
-use crate::backend::sessions::path::segment;
-use crate::backend::sessions::session::Session;
+use crate::backend::sessions::names::encode_key;
+use crate::backend::sessions::session::{Session, SessionBackend};
+use crate::backoff::Backoff;
 use crate::clock::lease::Clock;
 use crate::store::StoreError;
 use crate::token::Token;
 
-/// How many keys share a lease at most: a lease with many keys holds up the server when it ends.
+/// How many keys share a lease at most. etcd deletes them in one step when the lease ends, and other writes wait
+/// meanwhile.
 pub(super) const MAX_KEYS: usize = 1_000;
-/// How long to wait before a lease is watched again after an error.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The delay before the marker of a lease is watched again after an error. There is no hurry, because refreshes notice
+/// the end of the lease too.
+const WATCH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(500));
 
 /// The connections to a cluster of etcd.
 #[derive(Debug)]
@@ -32,7 +42,7 @@ pub(super) struct Etcd {
     /// The beginning of all keys.
     prefix: String,
     timeout: Duration,
-    pub(super) keys: Arc<Keys>,
+    pub(super) keys: Arc<KeyNames>,
 }
 
 impl Etcd {
@@ -40,9 +50,9 @@ impl Etcd {
         connector: Connector,
         prefix: String,
         timeout: Duration,
-        manager: u64,
+        manager_id: u64,
     ) -> Self {
-        Self { pool: Pool::new(connector), prefix, timeout, keys: Keys::new(manager) }
+        Self { pool: Pool::new(connector), prefix, timeout, keys: KeyNames::new(manager_id) }
     }
 
     pub(super) async fn client(&self) -> Result<Arc<Client>, StoreError> {
@@ -51,7 +61,7 @@ impl Etcd {
 
     /// The beginning of the keys of all locks that begin with `key`.
     pub(super) fn path(&self, key: &str) -> String {
-        format!("{}/{}", self.prefix, segment(key, |_| false))
+        format!("{}/{}", self.prefix, encode_key(key, |_| false))
     }
 
     /// The beginning of the keys of one lock.
@@ -61,11 +71,12 @@ impl Etcd {
 
     /// The key of the record of a lock.
     pub(super) fn record(&self, key: &str) -> String {
-        format!("{}/.done/{}", self.prefix, segment(key, |_| false))
+        format!("{}/.done/{}", self.prefix, encode_key(key, |_| false))
     }
 
-    /// Moves a key to a lease of its own, which outlives this process. Returns whether the token had the key.
-    pub(super) async fn keep(
+    /// Moves a key to a new lease that is never refreshed, so that it lasts for `keep` whether or not this process
+    /// does. The key keeps its create revision, and with it the lock. Returns whether the key contained the token.
+    pub(super) async fn move_to_own_lease(
         &self,
         key: &str,
         token: Token,
@@ -76,19 +87,20 @@ impl Etcd {
         self.client().await?.release(key, token, Request::Put(put)).await
     }
 
-    /// A key that ends together with a lease.
+    /// Returns the key that is deleted when this lease ends.
     fn marker(&self, lease: i64) -> String {
         format!("{}/.leases/{lease:x}", self.prefix)
     }
 
-    /// Creates a lease, and returns its time to live. Its id is chosen here, so that a lost reply leaves
-    /// nothing without a name.
+    /// Creates a lease, and returns its id and its time to live. etcd may grant more time than was requested. A lease
+    /// whose reply is lost has no keys, and simply expires.
     pub(super) async fn grant(
         &self,
         lane: Lane<'_>,
         ttl: Duration,
     ) -> Result<(i64, Duration), StoreError> {
         let random = Token::random().map_err(|error| StoreError::refused(error.to_string()))?;
+        // Ids are positive, and zero would mean "no lease" in a put.
         let id = i64::try_from(random.seed() >> 1).unwrap_or(1).max(1);
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX);
         let granted = self.client().await?.grant(lane, id, seconds).await?;
@@ -96,7 +108,7 @@ impl Etcd {
     }
 
     /// Waits until a key no longer exists.
-    async fn gone(&self, key: &str) -> Result<(), StoreError> {
+    async fn wait_until_deleted(&self, key: &str) -> Result<(), StoreError> {
         loop {
             let client = self.client().await?;
             let found = client.range(Lane::Renewal, RangeRequest::one(key)).await?;
@@ -104,15 +116,15 @@ impl Etcd {
                 return Ok(());
             }
             let revision = found.header.unwrap_or_default().revision;
-            client.deleted(vec![(key.into(), Vec::new())], revision, |_| true).await?;
+            client.watch_deletions(vec![(key.into(), Vec::new())], revision, |_| true).await?;
         }
     }
 }
 
-impl Backend for Etcd {
+impl SessionBackend for Etcd {
     /// The id of a lease.
     type Handle = i64;
-    type Name = Assigned;
+    type Name = AssignedKey;
 
     fn timeout(&self) -> Duration {
         self.timeout
@@ -120,7 +132,8 @@ impl Backend for Etcd {
 
     /// The lease lasts a third longer, so that a lock that is taken between two refreshes has its whole ttl.
     async fn begin(&self, ttl: Duration) -> Result<Session<i64>, StoreError> {
-        self.client().await?; // the time to connect does not count against the lease
+        // Connects first, so that the time for it is not taken off the lease.
+        self.client().await?;
         let sent = Clock::Machine.now();
         let (lease, ttl) = self.grant(Lane::Renewal, ttl * 4 / 3).await?;
         let put = PutRequest { key: self.marker(lease).into_bytes(), value: Vec::new(), lease };
@@ -128,11 +141,14 @@ impl Backend for Etcd {
         Ok(Session::new(lease, ttl, sent))
     }
 
-    /// Old servers confirm keep-alives of leases that are gone, and a leader that has lost its majority goes
-    /// on confirming. Therefore, the keys of the lease and a read by a majority have to confirm it as well.
+    /// A keep-alive alone proves too little. Old versions of etcd confirm it for a lease that was revoked, and a leader
+    /// that has lost its majority goes on confirming for a while. So the marker is read as well, which needs a
+    /// majority. The list of the lease's keys then shows which entries still exist.
     async fn refresh(&self, session: &Session<i64>) -> Result<Option<HashSet<String>>, StoreError> {
-        let (lease, patience) = (session.handle, session.lifetime / 10);
-        let client = self.pool.connection_within(patience).await?;
+        let (lease, max_connect_age) = (session.handle, session.lifetime / 10);
+        // An attempt to connect that began in an outage may hang until the lease has run out, so an old one is not
+        // joined.
+        let client = self.pool.connection_within(max_connect_age).await?;
         if !client.keep_alive(lease).await? {
             return Ok(None);
         }
@@ -146,8 +162,8 @@ impl Backend for Etcd {
     }
 
     async fn ended(&self, session: &Session<i64>) {
-        while self.gone(&self.marker(session.handle)).await.is_err() {
-            sleep(RETRY_DELAY).await;
+        while self.wait_until_deleted(&self.marker(session.handle)).await.is_err() {
+            sleep(WATCH_BACKOFF.delay(0)).await;
         }
     }
 
@@ -166,6 +182,9 @@ impl Backend for Etcd {
         if revision.is_some() {
             return self.client().await?.delete_owned(key, token).await;
         }
+        // The creation has had no reply, and may still arrive. If another claim had the same name by then, the late
+        // request would overwrite its key. So the name is retired, and that makes it safe to delete without comparing
+        // the token. This also works in a full database, which is one cause of such unknown outcomes.
         self.keys.begin_generation();
         self.client().await?.delete(key).await
     }

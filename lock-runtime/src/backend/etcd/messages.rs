@@ -1,4 +1,7 @@
-//! The messages of etcd's API that a lock needs, by their public field numbers.
+//! The messages of etcd's API that a lock needs.
+//!
+//! They are written by hand, so that the build needs no `protoc`. The tags are the field numbers of etcd's `rpc.proto`
+//! and `kv.proto`. Fields that we do not use are left out, and protobuf skips them in replies.
 
 use prost::Message;
 
@@ -83,7 +86,8 @@ impl RangeRequest {
         Self { limit: 1, ..Self::all(directory) }
     }
 
-    /// The keys that decide about a claim with this limit, without their values. For a plain claim, the newest does.
+    /// Reads the keys that decide whether a claim with this limit holds the lock, without their values. Any key blocks
+    /// a plain claim, so the newest is enough, and that is also the one to watch.
     pub(super) fn ahead(directory: &str, limit: Limit) -> Self {
         let all = Self { keys_only: true, ..Self::all(directory) };
         if limit == Limit::ONE { Self { sort_order: 2, limit: 1, ..all } } else { all }
@@ -178,7 +182,7 @@ pub(super) struct WatchCreateRequest {
     pub(super) range_end: Vec<u8>,
     #[prost(int64, tag = "3")]
     pub(super) start_revision: i64,
-    /// 0: without changes of the value.
+    /// The kinds of events to leave out. 0 stands for puts, so that only deletions are reported.
     #[prost(int32, repeated, tag = "5")]
     pub(super) filters: Vec<i32>,
 }

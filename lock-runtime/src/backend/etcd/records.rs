@@ -1,6 +1,8 @@
-//! [`Records`]: the records of `once`, as keys that end with a lease.
+//! [`Records`]: the records of `once`, as empty keys that expire with a lease.
 //!
-//! Each lease costs the servers memory and a write at both ends, so records that end at about the same time share one.
+//! Each lease costs the servers memory, one write to create it and one to end it. So records that end at about the same
+//! time share a lease, in a *bucket*. A new bucket ends a little later than its first record needs, which lets the next
+//! records fit in too. A record may therefore be kept slightly longer than requested, but never shorter.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -11,29 +13,30 @@ use super::lease::{Etcd, MAX_KEYS};
 use super::messages::{PutRequest, RangeRequest};
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::single_flight::SingleFlight;
-use crate::backend::sessions::backend::Backend as _;
+use crate::backend::sessions::session::SessionBackend as _;
+use crate::backend::sessions::store::RecordStore;
 use crate::clock::lease::Clock;
 use crate::key::Key;
-use crate::store::StoreError;
+use crate::store::{BoxFuture, StoreError};
 use crate::sync::lock;
 
 /// The unit in which etcd counts leases.
 const SECOND: Duration = Duration::from_secs(1);
-/// A record may be kept longer by this part of its time.
+/// A new bucket lasts longer by `keep / SLACK`, or by a second if that is more.
 const SLACK: u32 = 100;
-/// How many leases are remembered for further records.
+/// How many buckets are remembered for further records. Forgetting one is harmless: its lease runs on in the server.
 const MAX_BUCKETS: usize = 64;
-/// How long it may take to connect and get a lease, in timeouts.
-const MAX_GRANT: u32 = 5;
+/// How long it may take to connect and get a lease, in multiples of the timeout.
+const GRANT_TIMEOUTS: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Records {
     etcd: Arc<Etcd>,
-    /// The last one used comes first.
+    /// The most recently used bucket comes first.
     buckets: Mutex<VecDeque<Bucket>>,
 }
 
-/// A lease for records, which the first of them requests.
+/// A lease for records. The first record requests it, and the others wait for that request.
 #[derive(Debug, Clone)]
 struct Bucket {
     lease: Arc<SingleFlight<i64>>,
@@ -42,30 +45,39 @@ struct Bucket {
     records: usize,
 }
 
+impl RecordStore for Records {
+    fn read<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+        Box::pin(async move {
+            let (client, key) = (self.etcd.client().await?, self.etcd.record(key.as_str()));
+            // The lane of releases passes waiting acquires. The caller usually holds the lock, and would keep it for
+            // longer if it queued behind them.
+            let found = client.first(Lane::Release, RangeRequest::one(&key)).await?;
+            let Some(record) = found else { return Ok(None) };
+            // etcd rounds the time down, and reports zero in the last second of a record that still exists.
+            Ok(Some(client.time_left(Lane::Release, record.lease).await?.max(SECOND)))
+        })
+    }
+
+    fn write<'a>(&'a self, key: &'a Key, keep: Duration) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let key = self.etcd.record(key.as_str());
+            if keep.is_zero() {
+                return self.etcd.client().await?.delete(&key).await.map(drop);
+            }
+            match self.put(&key, keep).await {
+                // The lease was revoked, or a backup was restored. The other leases may be gone too, so all are
+                // forgotten, and the second attempt gets a new one.
+                Err(error) if is_lease_gone(&error) => lock(&self.buckets).clear(),
+                written => return written,
+            }
+            self.put(&key, keep).await
+        })
+    }
+}
+
 impl Records {
     pub(super) fn new(etcd: Arc<Etcd>) -> Self {
         Self { etcd, buckets: Mutex::default() }
-    }
-
-    /// Passes waiting acquires, because the caller usually holds the lock.
-    pub(super) async fn read(&self, key: &Key) -> Result<Option<Duration>, StoreError> {
-        let (client, key) = (self.etcd.client().await?, self.etcd.record(key.as_str()));
-        let found = client.first(Lane::Release, RangeRequest::one(&key)).await?;
-        let Some(record) = found else { return Ok(None) };
-        Ok(Some(client.time_left(Lane::Release, record.lease).await?.max(SECOND)))
-    }
-
-    pub(super) async fn write(&self, key: &Key, keep: Duration) -> Result<(), StoreError> {
-        let key = self.etcd.record(key.as_str());
-        if keep.is_zero() {
-            return self.etcd.client().await?.delete(&key).await.map(drop);
-        }
-        match self.put(&key, keep).await {
-            // The lease was revoked, or a backup was restored.
-            Err(error) if is_lease_gone(&error) => lock(&self.buckets).clear(),
-            written => return written,
-        }
-        self.put(&key, keep).await
     }
 
     async fn put(&self, key: &str, keep: Duration) -> Result<(), StoreError> {
@@ -76,7 +88,7 @@ impl Records {
         };
         let lease = match lease.value() {
             Some(lease) => lease,
-            None => lease.run(self.etcd.timeout() * MAX_GRANT, grant).await?,
+            None => lease.run(self.etcd.timeout() * GRANT_TIMEOUTS, grant).await?,
         };
         let put = PutRequest { key: key.into(), value: Vec::new(), lease };
         self.etcd.client().await?.put(Lane::Release, put).await
@@ -89,7 +101,7 @@ impl Records {
         let end = earliest + SECOND.max(keep / SLACK);
         let fits =
             |bucket: &Bucket| bucket.records < MAX_KEYS && (earliest..=end).contains(&bucket.end);
-        let found = buckets.iter().position(fits).and_then(|place| buckets.remove(place));
+        let found = buckets.iter().position(fits).and_then(|index| buckets.remove(index));
         let mut bucket = found.unwrap_or_else(|| Bucket { lease: Arc::default(), end, records: 0 });
         bucket.records += 1;
         buckets.push_front(bucket.clone());

@@ -1,4 +1,4 @@
-//! The transactions of etcd's API, by their public field numbers.
+//! The transactions of etcd's API. The field numbers are those of etcd's `rpc.proto`; see [`super::messages`].
 
 use prost::{Message, Oneof};
 
@@ -18,14 +18,15 @@ pub(super) struct TxnRequest {
 }
 
 impl TxnRequest {
-    /// Executes a request if a key contains this token.
+    /// Executes a request only if a key contains this token. Names of keys are reused, so a late or repeated request
+    /// could otherwise change the key of the next holder.
     pub(super) fn if_owned(key: &str, token: Token, request: Request) -> Self {
         let expected = Some(Expected::Value(token.as_bytes().to_vec()));
         let compare = vec![Compare { target: 3, key: key.into(), expected, range_end: Vec::new() }];
         Self { compare, success: operations([request]), failure: Vec::new() }
     }
 
-    /// Executes a request if a lock has no keys, or else the others.
+    /// Executes `request` if the directory of a lock has no keys, and `or_else` if it has.
     pub(super) fn if_free(directory: &str, request: Request, or_else: Vec<Request>) -> Self {
         let (key, expected) = (directory.into(), Some(Expected::CreateRevision(0)));
         let compare = vec![Compare { target: 1, key, expected, range_end: end(directory) }];
@@ -34,7 +35,8 @@ impl TxnRequest {
 
     /// Executes transactions in one revision. All conditions are evaluated before the first change.
     pub(super) fn all(nested: &[Self]) -> Self {
-        // etcd's quota overlooks nested transactions, so the branch that never runs repeats their changes.
+        // Without a condition, the failure branch never runs. It repeats the changes because etcd's check of the quota
+        // overlooks nested transactions, and batches would go on filling a full database.
         let failure = nested.iter().flat_map(|txn| txn.success.clone()).collect();
         let success = operations(nested.iter().cloned().map(Request::Txn));
         Self { compare: Vec::new(), success, failure }
@@ -118,7 +120,7 @@ impl TxnResponse {
         self.responses.into_iter().find_map(|response| response.range).unwrap_or_default().kvs
     }
 
-    /// The replies to nested transactions.
+    /// Returns the replies to nested transactions. Each gets the outer header, which has the revision.
     pub(super) fn into_nested(self) -> impl Iterator<Item = Self> {
         let nested = self.responses.into_iter().map_while(|response| response.txn);
         nested.map(move |txn| Self { header: self.header.clone(), ..txn })

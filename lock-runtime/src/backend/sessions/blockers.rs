@@ -1,9 +1,15 @@
-//! [`Blockers`]: which entries a waiter watches. Pure.
+//! [`Blockers`]: which entries a waiter watches.
 //!
-//! A watch on the predecessor is not enough, because any holder may leave first. A waiter watches entries that keep it
-//! waiting by themselves, and polls once they no longer do. With m the smallest limit up to its own entry, those are
-//! the nearest entry with that limit and the nearest predecessors, m in all. It watches m - 1 more, so that it does not
-//! poll each time that it moves up.
+//! A plain waiter watches the entry just ahead of it. With `permits` or `shared`, that would lose wake-ups, because any
+//! holder may leave first. Watching all entries would wake every waiter at every release.
+//!
+//! So a waiter picks a set of entries that would keep it waiting even if all others were gone, and polls only when too
+//! few of them are left. Let m be the smallest limit among the waiter and the entries ahead. Then m entries are enough:
+//! the nearest one with that limit (unless it is the waiter's own), filled up with the nearest predecessors. The waiter
+//! watches m - 1 more, so that it need not poll each time that it moves up by one.
+//!
+//! For example, a waiter with `permits = 3` at the end of a long queue watches the five entries ahead of it, and polls
+//! when three of them are gone. This file does no I/O, and `tests/model` checks it against all orders of events.
 
 #![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
 
@@ -11,10 +17,11 @@ use std::collections::BTreeMap;
 
 use crate::store::Limit;
 
-/// How many entries a waiter watches one by one.
+/// How many entries a waiter watches one by one. Beyond that, it watches the whole directory, or the servers would have
+/// to keep as many watches as waiters times permits.
 const MAX_WATCHES: usize = 16;
 
-/// Entries ahead of a waiter, by their names.
+/// The entries that keep a waiter from holding the lock, by their names.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Blockers<N> {
     own: Limit,
@@ -30,6 +37,7 @@ impl<N: Ord + Clone> Blockers<N> {
         let nearest = ahead.rev();
         let stricter = nearest.clone().filter(|(_, limit)| *limit < own);
         let strictest = stricter.min_by_key(|(_, limit)| *limit);
+        // If no entry has a limit, all are readers, and the claim holds the lock.
         let smallest = strictest.as_ref().map_or(own, |(_, limit)| *limit).permits()? as usize;
         let mut blockers = Self { own, entries: BTreeMap::new() };
         for (name, limit) in strictest.into_iter().chain(nearest) {
@@ -46,8 +54,8 @@ impl<N: Ord + Clone> Blockers<N> {
         self.entries.keys().cloned().collect()
     }
 
-    /// Whether one watch on the whole directory is to replace those on the entries.
-    pub(in crate::backend) fn are_many(&self) -> bool {
+    /// Whether there are so many entries that the waiter should watch the whole directory instead.
+    pub(crate) fn are_many(&self) -> bool {
         self.entries.len() > MAX_WATCHES
     }
 
@@ -57,6 +65,7 @@ impl<N: Ord + Clone> Blockers<N> {
         self.block()
     }
 
+    /// Whether these entries alone keep the claim waiting.
     fn block(&self) -> bool {
         self.entries.values().any(|limit| !self.own.admits(self.entries.len(), *limit))
     }
@@ -64,7 +73,7 @@ impl<N: Ord + Clone> Blockers<N> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::group::holders;
+    use super::super::group::count_holders;
     use super::*;
 
     fn blockers(ahead: &[Limit], own: Limit) -> Option<Blockers<usize>> {
@@ -80,12 +89,16 @@ mod tests {
                 let queue: Vec<_> =
                     (0..=ahead).map(|at| limits[(digits >> (2 * at)) % 4]).collect();
                 let watched = blockers(&queue[..ahead], queue[ahead]);
-                assert_eq!(watched.is_none(), holders(queue.iter().copied()) > ahead, "{queue:?}");
+                assert_eq!(
+                    watched.is_none(),
+                    count_holders(queue.iter().copied()) > ahead,
+                    "{queue:?}"
+                );
                 let Some(watched) = watched else { continue };
                 for set in 0..1 << ahead {
                     let (gone, left): (Vec<_>, _) =
                         (0..=ahead).partition(|at| (set >> at) & 1 == 1);
-                    let holds = holders(left.iter().map(|at| queue[*at])) == left.len();
+                    let holds = count_holders(left.iter().map(|at| queue[*at])) == left.len();
                     let mut watched = watched.clone();
                     let sleeps = gone.iter().all(|at| watched.block_without(at));
                     assert!(!(holds && sleeps), "{queue:?} without {gone:?}");

@@ -1,7 +1,13 @@
-//! [`Creation`]: the outcome of the request that creates an entry.
+//! [`Creation`]: whether the request that creates an entry has reached the server.
 //!
-//! The connection records it, also if the caller has gone. The clean-up then knows what to delete, and does not
-//! overtake the request.
+//! A caller may be dropped at any moment, while its request waits in the connection's queue or is on its way. The
+//! clean-up then has to know whether there is anything to delete, and must not overtake the request. So the entry and
+//! the connection share a `Creation`, and the connection records the outcome even if the caller has gone.
+//!
+//! ```text
+//! Unsent --> InFlight --> Created, Absent or Unknown
+//!    `-----> Absent       (withdrawn before it was sent)
+//! ```
 
 use std::time::Duration;
 
@@ -12,10 +18,10 @@ use crate::store::StoreError;
 
 /// The progress of one request, shared between its entry and its connection.
 #[derive(Debug, Clone, Default)]
-pub(in crate::backend) struct Creation(watch::Sender<Stage>);
+pub(crate) struct Creation(watch::Sender<CreationStage>);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum CreationStage {
     #[default]
     Unsent,
     InFlight,
@@ -23,39 +29,45 @@ pub(super) enum Stage {
     Created(i64),
     /// The entry was not created, and will not be.
     Absent,
+    /// The reply was lost. The entry may exist, or may still appear.
     Unknown,
 }
 
-/// A request that is sent. Its outcome is unknown if this is dropped before it is settled.
+/// A request that has been sent. If this is dropped before it is settled, the outcome is recorded as unknown, so that
+/// the clean-up does not wait for a reply that never comes.
 #[derive(Debug)]
-pub(in crate::backend) struct InFlight(Creation);
+pub(crate) struct SentCreation(Creation);
 
 impl Creation {
-    /// Called before the request is sent; `None` if it was withdrawn, and must not be.
-    pub(in crate::backend) fn begin(&self) -> Option<InFlight> {
-        self.advance(Stage::Unsent, Stage::InFlight).then(|| InFlight(self.clone()))
+    /// Marks the request as sent. Returns `None` if it was withdrawn, and the connection must then drop it.
+    pub(crate) fn begin(&self) -> Option<SentCreation> {
+        self.advance(CreationStage::Unsent, CreationStage::InFlight)
+            .then(|| SentCreation(self.clone()))
     }
 
-    pub(in crate::backend) fn number(&self) -> Option<i64> {
+    pub(crate) fn number(&self) -> Option<i64> {
         self.0.borrow().number()
     }
 
     /// Withdraws the request unless it was sent.
-    pub(super) fn withdraw(&self) -> Stage {
-        self.advance(Stage::Unsent, Stage::Absent);
+    pub(super) fn withdraw(&self) -> CreationStage {
+        self.advance(CreationStage::Unsent, CreationStage::Absent);
         *self.0.borrow()
     }
 
     /// Withdraws the request, or waits for its outcome, but no longer than `limit`.
-    pub(super) async fn settled(&self, limit: Duration) -> Stage {
-        if self.withdraw() == Stage::InFlight {
+    pub(super) async fn withdraw_or_wait(&self, limit: Duration) -> CreationStage {
+        if self.withdraw() == CreationStage::InFlight {
             let mut stages = self.0.subscribe();
-            let _ = timeout(limit, stages.wait_for(|stage| *stage != Stage::InFlight)).await;
+            let _ =
+                timeout(limit, stages.wait_for(|stage| *stage != CreationStage::InFlight)).await;
         }
         *self.0.borrow()
     }
 
-    fn advance(&self, from: Stage, to: Stage) -> bool {
+    /// Changes the stage only if it is still `from`. The check and the change are one step, so a request is either sent
+    /// or withdrawn, never both.
+    fn advance(&self, from: CreationStage, to: CreationStage) -> bool {
         self.0.send_if_modified(|stage| {
             let applies = *stage == from;
             if applies {
@@ -66,26 +78,26 @@ impl Creation {
     }
 }
 
-impl Stage {
+impl CreationStage {
     pub(super) fn number(self) -> Option<i64> {
         if let Self::Created(number) = self { Some(number) } else { None }
     }
 }
 
-impl InFlight {
+impl SentCreation {
     /// Records the reply: the number of the entry, if one was created.
-    pub(in crate::backend) fn settle(self, reply: Result<Option<i64>, &StoreError>) {
+    pub(crate) fn settle(self, reply: Result<Option<i64>, &StoreError>) {
         let stage = match reply {
-            Ok(Some(number)) => Stage::Created(number),
-            Err(error) if error.may_have_run() => Stage::Unknown,
-            Ok(None) | Err(_) => Stage::Absent,
+            Ok(Some(number)) => CreationStage::Created(number),
+            Err(error) if error.may_have_run() => CreationStage::Unknown,
+            Ok(None) | Err(_) => CreationStage::Absent,
         };
-        self.0.advance(Stage::InFlight, stage);
+        self.0.advance(CreationStage::InFlight, stage);
     }
 }
 
-impl Drop for InFlight {
+impl Drop for SentCreation {
     fn drop(&mut self) {
-        self.0.advance(Stage::InFlight, Stage::Unknown);
+        self.0.advance(CreationStage::InFlight, CreationStage::Unknown);
     }
 }

@@ -1,6 +1,14 @@
-//! [`Session`]: how long a session is certain to last, and whether it is still needed.
+//! [`Session`]: a session of ZooKeeper or a lease of etcd, and how long it is certain to last.
+//!
+//! The client cannot see the server's timer. It only knows that a session lasts for its `lifetime` after the server has
+//! received a refresh, and that the refresh cannot have arrived before it was sent. So everything here counts from the
+//! instant at which the last confirmed refresh was *sent*.
+//!
+//! A session ends when the server reports that it is gone, or when it has had no entries for [`IDLE_TIMEOUT`]. It never
+//! comes back: the next claim gets a new one.
 
 use std::collections::HashSet;
+use std::fmt::Debug;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -10,36 +18,89 @@ use crate::clock::lease::Clock;
 use crate::clock::now;
 use crate::store::StoreError;
 use crate::sync::lock;
+use crate::token::Token;
 
-/// How long a session is kept without users.
-pub(super) const MAX_IDLE: Duration = Duration::from_secs(60);
+/// How long a session without entries is kept for the next lock. Beginning one takes several round trips, but keeping
+/// it costs refreshes, and in ZooKeeper a connection.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The requests with which a server keeps sessions and their entries.
+///
+/// The client chooses the *name* of an entry before it is created. The server gives it a *number*, which is its order
+/// in the queue: the revision of a key in etcd, and the sequence number of a node in ZooKeeper.
+pub(crate) trait SessionBackend: Debug + Send + Sync + 'static {
+    /// What the backend needs to make requests in a session.
+    type Handle: Debug + Send + Sync;
+    /// The name of an entry.
+    type Name: AsRef<str> + Debug + Send + Sync;
+
+    /// Returns how long a reply may take.
+    fn timeout(&self) -> Duration;
+
+    /// Begins a session that is certain to last for `ttl` or longer after each refresh.
+    fn begin(
+        &self,
+        ttl: Duration,
+    ) -> impl Future<Output = Result<Session<Self::Handle>, StoreError>> + Send;
+
+    /// Prolongs a session, and returns the names of its entries; `None` if it has ended.
+    ///
+    /// The reply has to be backed by a majority of the servers. A server that is cut off may go on replying, while the
+    /// others end the session and give its locks away.
+    fn refresh(
+        &self,
+        session: &Session<Self::Handle>,
+    ) -> impl Future<Output = Result<Option<HashSet<String>>, StoreError>> + Send;
+
+    /// Waits until the server has ended a session.
+    fn ended(&self, session: &Session<Self::Handle>) -> impl Future<Output = ()> + Send;
+
+    /// Looks up the token and the number of an entry.
+    fn find(
+        &self,
+        session: &Session<Self::Handle>,
+        name: &str,
+    ) -> impl Future<Output = Result<Option<(Token, i64)>, StoreError>> + Send;
+
+    /// Deletes an entry, and returns whether it existed. The number is `None` if the creation has had no reply.
+    fn delete(
+        &self,
+        session: &Session<Self::Handle>,
+        name: &str,
+        token: Token,
+        number: Option<i64>,
+    ) -> impl Future<Output = Result<bool, StoreError>> + Send;
+}
 
 /// A session of ZooKeeper, or a lease of etcd.
 #[derive(Debug)]
-pub(in crate::backend) struct Session<H> {
-    pub(in crate::backend) handle: H,
-    /// How long it lasts after a refresh.
-    pub(in crate::backend) lifetime: Duration,
-    state: Mutex<State>,
+pub(crate) struct Session<H> {
+    pub(crate) handle: H,
+    /// How long the session is certain to last after a refresh.
+    pub(crate) lifetime: Duration,
+    state: Mutex<SessionState>,
     end: CancellationToken,
 }
 
 #[derive(Debug)]
-struct State {
-    /// When the last confirmed refresh was sent, on the clock of leases.
+struct SessionState {
+    /// When the last confirmed refresh was sent. This is on the clock of leases, which goes on while the machine is
+    /// suspended, as the server's does.
     confirmed: Instant,
+    /// How many reservations the session has. Each entry has one.
     users: usize,
-    /// When a user last left.
-    used: Instant,
+    /// When a reservation was last dropped.
+    last_used: Instant,
 }
 
 impl<H> Session<H> {
-    pub(in crate::backend) fn new(handle: H, lifetime: Duration, confirmed: Instant) -> Self {
-        let state = Mutex::new(State { confirmed, users: 0, used: now() });
+    pub(crate) fn new(handle: H, lifetime: Duration, confirmed: Instant) -> Self {
+        let state = Mutex::new(SessionState { confirmed, users: 0, last_used: now() });
         Self { handle, lifetime, state, end: CancellationToken::new() }
     }
 
-    /// Awaits a refresh, and returns the names of the entries. A session that has ended has none.
+    /// Awaits a [refresh](SessionBackend::refresh), records its outcome, and returns the names of the entries. A
+    /// session that has ended has no entries.
     pub(super) async fn refresh(
         &self,
         request: impl Future<Output = Result<Option<HashSet<String>>, StoreError>>,
@@ -54,18 +115,20 @@ impl<H> Session<H> {
     }
 
     /// Records that a request has prolonged the session. `sent` is on the clock of leases.
-    pub(in crate::backend) fn confirm(&self, sent: Instant) {
+    pub(crate) fn confirm(&self, sent: Instant) {
         let mut state = lock(&self.state);
+        // Replies may be processed out of order.
         state.confirmed = state.confirmed.max(sent);
     }
 
-    /// By how much a lease that began now could outlive the session.
-    pub(in crate::backend) fn shortfall(&self, ttl: Duration) -> Duration {
+    /// Returns by how much a lease of this ttl that began now could outlast the session; zero if it cannot.
+    pub(crate) fn shortfall(&self, ttl: Duration) -> Duration {
         let age = Clock::Machine.now() - lock(&self.state).confirmed;
         (age + ttl).saturating_sub(self.lifetime)
     }
 
-    /// Whether enough of the session is left for new locks.
+    /// Whether the session is fit for new locks: a third of its lifetime is left. Less is left only after several
+    /// refreshes have failed, and a lock that joined then would be due for renewal as soon as it was granted.
     pub(super) fn is_fresh(&self) -> bool {
         !self.has_ended() && self.shortfall(self.lifetime / 3).is_zero()
     }
@@ -77,30 +140,31 @@ impl<H> Session<H> {
     pub(super) fn remove_user(&self) {
         let mut state = lock(&self.state);
         state.users -= 1;
-        state.used = now();
+        state.last_used = now();
     }
 
     pub(super) fn has_users(&self) -> bool {
         lock(&self.state).users > 0
     }
 
+    /// Ends the session if it has had no users for [`IDLE_TIMEOUT`].
     pub(super) fn end_if_idle(&self) {
         let state = lock(&self.state);
-        if state.users == 0 && now() - state.used >= MAX_IDLE {
+        if state.users == 0 && now() - state.last_used >= IDLE_TIMEOUT {
             self.end();
         }
     }
 
-    /// Gives the session up, with all its locks.
-    pub(in crate::backend) fn end(&self) {
+    /// Gives up the session and all its locks. This sends nothing: the refreshes stop, and renewals report a loss.
+    pub(crate) fn end(&self) {
         self.end.cancel();
     }
 
-    pub(in crate::backend) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.end.is_cancelled()
     }
 
-    /// Runs `work` until the session has ended.
+    /// Runs `work`, unless the session ends first.
     pub(super) async fn until_end<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -110,7 +174,8 @@ impl<H> Session<H> {
     }
 }
 
-/// The error of a request whose session has ended. Its next try gets a new one.
-pub(in crate::backend) fn ended() -> StoreError {
+/// Returns the error of a request whose session has ended. It counts as a disconnect, so that the manager repeats even
+/// a call without `wait` once. That attempt gets a new session.
+pub(crate) fn session_ended() -> StoreError {
     StoreError::disconnected("the session has ended")
 }

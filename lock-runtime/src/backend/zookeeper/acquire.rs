@@ -1,8 +1,14 @@
-//! Taking a lock: a claim creates its node, and lists the queue. A waiter then watches nodes before its own.
+//! Takes a lock in ZooKeeper.
 //!
-//! A lease counts from a write of its session, because only writes are confirmed by the leader, which ends sessions.
+//! A claim creates its node and lists the directory, in one round trip. If other nodes block it, [`queue::wait`]
+//! watches them until the claim is admitted. ZooKeeper cannot create a node on condition that a directory is empty, so
+//! even a claim without `wait` creates one, and deletes it again if the lock is busy.
+//!
+//! The lease counts from the session's last write, because only writes are confirmed by the leader. For a free lock,
+//! that is the creation itself. A waiter writes the heartbeat node when it polls.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -11,41 +17,45 @@ use zookeeper_client::{AddWatchMode, Client, EventType};
 
 use super::connection::Connection;
 use super::error::disconnected;
-use super::inspect::{Inspector, time_left};
-use super::link::Link;
+use super::inspect::{NodeInspector, time_left};
 use super::node::{self, Ahead, Content};
 use super::pipeline::{Created, Request};
+use super::reconnect::ReconnectingClient;
 use super::session::{ZooKeeper, connection};
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::blockers::Blockers;
-use crate::backend::sessions::entry::Entry;
-use crate::backend::sessions::queue::{self, Queued, Rank};
-use crate::backend::sessions::session::{Session, ended};
-use crate::backend::sessions::{Sessions, group};
+use crate::backend::sessions::group;
+use crate::backend::sessions::queue::{self, Position, QueuedEntry};
+use crate::backend::sessions::registry::{Entry, Sessions};
+use crate::backend::sessions::session::{Session, session_ended};
 use crate::clock::lease::{Clock, Moment};
 use crate::store::{Acquired, Claim, StoreError};
 use crate::token::Token;
 
-/// A lease that is handed over may be shorter by this part of its ttl. Beyond that, the hand-over costs a write.
+/// A waiter accepts a lease that is shorter by up to `ttl / MAX_SHORTFALL`. On a busy lock, where the session has
+/// written recently, that saves one write for each hand-over.
 const MAX_SHORTFALL: u32 = 50;
-/// How often a claim without time to wait is repeated because the holder was done.
+/// How often a claim without time to wait is repeated because the holder had left by the time it was looked up. Without
+/// a limit, a lock that changes hands quickly could keep such a call going for ever.
 const MAX_REPEATS: u32 = 2;
 
-pub(super) async fn take(
+/// Takes the lock, or waits for it as long as the claim allows.
+pub(super) async fn acquire(
     sessions: &Sessions<ZooKeeper>,
     claim: &Claim,
     store: &str,
 ) -> Result<Acquired, StoreError> {
-    let zookeeper = &*sessions.backend;
+    let zookeeper = &sessions.backend;
     let tree = &zookeeper.connector.tree;
     let directory = tree.directory(claim.key.as_str());
     let prefix = node::prefix(&directory, &claim.token, claim.limit);
-    let reserved = sessions.seat(claim.ttl, prefix.len() + node::DIGITS).await?;
-    let pending = sessions.register(claim.token, prefix, reserved);
+    let reservation = sessions.reserve(claim.ttl, prefix.len() + node::DIGITS).await?;
+    let pending = sessions.register(claim.token, prefix, reservation);
     let (entry, session) = (&*pending.entry, &**pending.entry.session());
-    // The nodes of claims that cannot wait could otherwise keep the queue from ever becoming empty.
+    // Callers that cannot wait create a node and delete it again. If many of them keep trying, each finds the node of
+    // another, and the lock stays busy although it has no holder. So once a lock was found busy, they look first.
     if !queue::has_time(claim) && tree.was_busy(&directory) {
-        let inspector = Inspector::on(zookeeper, connection(session).await?).await?;
+        let inspector = NodeInspector::synced(zookeeper, connection(session).await?).await?;
         if let Some(holder) = inspector.holder_against(&claim.key, claim.limit).await? {
             tree.note_busy(directory);
             return Ok(Acquired::busy(Some(holder)));
@@ -53,12 +63,15 @@ pub(super) async fn take(
     }
     let (sent, node, queue) = match create(zookeeper, entry, claim).await? {
         (sent, Created::Node(node, queue)) => (sent, node, queue),
+        // The directory was deleted since its last use. The next attempt creates it.
         (_, Created::NoDirectory) => return Ok(Acquired::Again),
+        // The heartbeat node has gone with the root. A new session creates both again.
         (_, Created::NoRoot) => {
             session.end();
-            return Err(ended());
+            return Err(session_ended());
         }
     };
+    // The numbers no longer give an order, so two claims could both take themselves for the first.
     if node::is_exhausted(node.number) {
         sessions.delete(entry).await?;
         connection(session).await?.prune(directory).await;
@@ -66,24 +79,28 @@ pub(super) async fn take(
                     deleted, which is possible once it is free";
         return Err(StoreError::not_executed(what));
     }
-    let place = Place { session, claim, path: node::path(&entry.name, node.number) };
-    let polled = (sent, queue.map(|queue| queue.rank(node::name(&place.path))));
-    let (sent, rank) = queue::wait(&place, claim, store, polled).await?;
-    if rank == Rank::Admitted {
+    let queued = QueuedNode { session, claim, path: node::path(&entry.name, node.number) };
+    let polled = (sent, queue.map(|queue| queue.position(node::name(&queued.path))));
+    let (sent, position) = queue::wait(&queued, claim, store, polled).await?;
+    if position == Position::Admitted {
         return pending.grant(claim, sent, node.zxid);
     }
     sessions.delete(entry).await?;
-    let Rank::Behind(Ahead { first, .. }) = rank else { return Ok(Acquired::Again) };
-    let inspector = Inspector { zookeeper, connection: connection(session).await? };
-    let holder = inspector.describe(&claim.key, &first).await?.map(group::led_by);
-    let is_over = holder.is_none() && claim.attempt < MAX_REPEATS;
-    if is_over && Token::parse(node::token(&first)).is_some() {
-        inspector.connection.delete(place.beside(&first)).await?; // left over from a `min_hold`
+    // A node that is gone was deleted by an operator, or with its session. The next attempt joins the queue anew.
+    let Position::Behind(Ahead { first, .. }) = position else { return Ok(Acquired::Again) };
+    let inspector =
+        NodeInspector { zookeeper: Arc::clone(zookeeper), connection: connection(session).await? };
+    let holder = inspector.describe_node(&claim.key, &first).await?.map(group::holder_from_oldest);
+    let tries_again = holder.is_none() && claim.attempt < MAX_REPEATS;
+    if tries_again && Token::parse(node::token(&first)).is_some() {
+        // If the node still exists, its `min_hold` is over, and its process may no longer be there to delete it.
+        inspector.connection.delete(queued.sibling(&first)).await?;
     }
     tree.note_busy(directory);
-    Ok(if is_over { Acquired::Again } else { Acquired::busy(holder) })
+    Ok(if tries_again { Acquired::Again } else { Acquired::busy(holder) })
 }
 
+/// Creates the node of a claim. Returns when the request was sent, and its reply.
 async fn create(
     zookeeper: &ZooKeeper,
     entry: &Entry<ZooKeeper>,
@@ -95,6 +112,8 @@ async fn create(
     let reply = connection.send(Lane::Acquire(&claim.send_count), request).await;
     match &reply {
         Ok((sent, Created::Node(..))) => entry.session().confirm(begun.convert(*sent)),
+        // The password was changed, and this connection has only the old one. Dropping the connection resumes the
+        // session with the new login, and the manager repeats a request after a disconnect.
         Err(error) if error.is_refused() && has_old_login(zookeeper, &connection).await => {
             connection.driver.stop.cancel();
             return Err(disconnected());
@@ -104,37 +123,39 @@ async fn create(
     reply
 }
 
-/// Whether the application provides another login by now, which the next connection would use.
+/// Whether the application now provides a login that this connection has not sent.
 async fn has_old_login(zookeeper: &ZooKeeper, connection: &Connection) -> bool {
     matches!(zookeeper.connector.login().await, Ok(Some(login)) if !connection.logins.contains(&login))
 }
 
 /// A node in the queue of a lock.
-struct Place<'a> {
-    session: &'a Session<Link>,
+struct QueuedNode<'a> {
+    session: &'a Session<ReconnectingClient>,
     claim: &'a Claim,
     path: String,
 }
 
-impl Place<'_> {
+impl QueuedNode<'_> {
     /// The path of another node of the lock.
-    fn beside(&self, name: &str) -> String {
+    fn sibling(&self, name: &str) -> String {
         format!("{}/{name}", node::directory(&self.path))
     }
 
-    /// Confirms the session, unless a recent write has done so.
-    async fn confirm(&self, connection: &Connection) -> Result<(), StoreError> {
+    /// Writes the heartbeat node, unless the session has written recently. Otherwise, the lease of a claim that has
+    /// waited would count from the last refresh, and begin with part of its ttl used up.
+    async fn confirm_session(&self, connection: &Connection) -> Result<(), StoreError> {
         let (ttl, sent) = (self.claim.ttl, Clock::Machine.now());
         let is_due = self.session.shortfall(ttl) > ttl / MAX_SHORTFALL;
-        if is_due && connection.beat(Lane::Other).await?.is_some() {
+        if is_due && connection.write_heartbeat(Lane::Other).await?.is_some() {
             self.session.confirm(sent);
         }
         Ok(())
     }
 
-    /// Waits until another node may be gone, and returns its name. Deletes it when its `min_hold` is over.
-    async fn changed(&self, name: String) -> Result<String, StoreError> {
-        let (connection, path) = (connection(self.session).await?, self.beside(&name));
+    /// Waits until another node may be gone, and returns its name. If the node is only kept for a `min_hold`, it is
+    /// deleted when that is over, because its process may have exited.
+    async fn watch_node(&self, name: String) -> Result<String, StoreError> {
+        let (connection, path) = (connection(self.session).await?, self.sibling(&name));
         let watch = async move |client: Client| client.get_and_watch_data(&path).await;
         let Some((data, stat, watcher)) = connection.call(Lane::Other, watch).await? else {
             return Ok(name);
@@ -145,15 +166,18 @@ impl Place<'_> {
         };
         tokio::select! {
             _ = watcher.changed() => {}
+            // Watches do not survive their connection, because the session is resumed with a new client.
             () = connection.driver.stop.cancelled() => {}
             () = sleep(kept.unwrap_or_default()), if kept.is_some() => {
-                connection.delete(self.beside(&name)).await?;
+                connection.delete(self.sibling(&name)).await?;
             }
         }
         Ok(name)
     }
 
-    /// Follows the deletions in the directory. A watch on its children would cost each waiter a list for each change.
+    /// Follows the deletions in the directory with one persistent watch, which names each deleted node. An ordinary
+    /// watch on the children only says that something has changed, so each waiter would list the directory after each
+    /// change.
     async fn watch_directory(&self, mut blockers: Blockers<String>) -> Result<(), StoreError> {
         let (connection, directory) =
             (connection(self.session).await?, node::directory(&self.path));
@@ -162,6 +186,7 @@ impl Place<'_> {
             client.watch(&path, AddWatchMode::PersistentRecursive).await
         };
         let Some(mut watcher) = connection.call(Lane::Other, watch).await? else { return Ok(()) };
+        // The watch reports only what happens from now on. A new list shows which blockers have left since the poll.
         let mut gone: HashSet<_> = blockers.names().into_iter().collect();
         for name in connection.queue(directory.to_owned()).await?.names() {
             gone.remove(name);
@@ -181,17 +206,17 @@ impl Place<'_> {
     }
 }
 
-impl Queued for Place<'_> {
+impl QueuedEntry for QueuedNode<'_> {
     type Ahead = Ahead;
 
-    async fn rank(&self) -> Result<Rank<Ahead>, StoreError> {
+    async fn poll(&self) -> Result<Position<Ahead>, StoreError> {
         let Some(connection) = self.session.handle.connection().await? else {
             self.session.end();
-            return Ok(Rank::Gone);
+            return Ok(Position::Gone);
         };
         let queue = connection.queue(node::directory(&self.path).to_owned());
-        let (queue, ()) = tokio::try_join!(queue, self.confirm(&connection))?;
-        Ok(queue.rank(node::name(&self.path)))
+        let (queue, ()) = tokio::try_join!(queue, self.confirm_session(&connection))?;
+        Ok(queue.position(node::name(&self.path)))
     }
 
     async fn watch(&self, Ahead { mut blockers, .. }: Ahead) -> Result<(), StoreError> {
@@ -199,7 +224,7 @@ impl Queued for Place<'_> {
             return self.watch_directory(blockers).await;
         }
         let mut changes: FuturesUnordered<_> =
-            blockers.names().into_iter().map(|name| self.changed(name)).collect();
+            blockers.names().into_iter().map(|name| self.watch_node(name)).collect();
         while let Some(name) = changes.next().await {
             if !blockers.block_without(&name?) {
                 break;

@@ -1,4 +1,7 @@
-//! [`Connection`]: the requests of a session to one server.
+//! [`Connection`]: the requests of one session to one server.
+//!
+//! All requests go through one `Sender`, which orders them by their lane, times them out, and hands them to the
+//! [`Pipeline`] in batches. A connection that has failed is stopped for good; [`super::reconnect`] opens the next.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -27,7 +30,7 @@ pub(super) struct Connection {
     pub(super) logins: Vec<String>,
     sender: Sender<Pipeline>,
     tree: Arc<Tree>,
-    /// A node of the session, which its refreshes write.
+    /// The path of the heartbeat node: an ephemeral node that is written to prove that the session is alive.
     heartbeat: String,
 }
 
@@ -64,8 +67,8 @@ impl Connection {
         }
     }
 
-    /// Creates the node of a new session, and the root if it is missing. Returns when the write was sent, on the
-    /// clock of leases.
+    /// Creates the heartbeat node of a new session, and the root if it is missing. Returns when that write was sent, on
+    /// the clock of leases; the session counts from then.
     pub(super) async fn set_up(&self) -> Result<Instant, StoreError> {
         if self.read_acl().await?.is_none() {
             let (root, acl) = (self.tree.root.clone(), self.tree.acl());
@@ -83,7 +86,7 @@ impl Connection {
         self.call(Lane::Renewal, create).await?.map(|_| sent).ok_or_else(deleted)
     }
 
-    /// Reads the permissions of the root, for new nodes.
+    /// Reads the permissions of the root, which new nodes inherit; `None` if there is no root.
     pub(super) async fn read_acl(&self) -> Found<()> {
         let root = self.tree.root.clone();
         let read = async move |client: Client| match client.get_acl(&root).await {
@@ -97,17 +100,19 @@ impl Connection {
         }))
     }
 
-    /// Reads the node of the session.
+    /// Reads the heartbeat node. This keeps the session active, but does not prove that it is alive.
     pub(super) async fn ping(&self) -> Found<()> {
         Ok(self.read(Lane::Renewal, self.heartbeat.clone()).await?.map(drop))
     }
 
-    /// Writes the node of the session. The leader confirms that the session exists, and reports its time.
-    pub(super) async fn beat(&self, lane: Lane<'_>) -> Found<Stat> {
+    /// Writes the heartbeat node. A reply proves that the leader knows the session, and its `mtime` is the leader's
+    /// time.
+    pub(super) async fn write_heartbeat(&self, lane: Lane<'_>) -> Found<Stat> {
         self.write(lane, self.heartbeat.clone(), Vec::new()).await
     }
 
-    /// Writes the node of the session, and then lists its other nodes, by their prefixes.
+    /// Writes the heartbeat node, and lists the session's entries by their prefixes. The server answers in order, so
+    /// the list is at least as recent as the write.
     pub(super) async fn refresh(&self) -> Found<HashSet<String>> {
         let (heartbeat, root) = (self.heartbeat.clone(), self.tree.root.clone());
         let refresh = async move |client: Client| {
@@ -141,6 +146,7 @@ impl Connection {
     pub(super) async fn delete(&self, path: String) -> Result<bool, StoreError> {
         let directory = node::directory(&path).to_owned();
         let (_, existed) = self.send(Lane::Release, |caller| Request::Delete(path, caller)).await?;
+        // The lock may have been held for so long that its directory was forgotten. This gets it pruned later.
         self.tree.note_use(&directory);
         Ok(existed)
     }
@@ -155,7 +161,8 @@ impl Connection {
         }
     }
 
-    /// Makes a request with the client in its turn.
+    /// Sends any other request through the sender. `call` has to return a lazy future, such as an async block, because
+    /// the client's own methods send at once, and would bypass the sender's queue.
     pub(super) async fn call<T, F>(
         &self,
         lane: Lane<'_>,
@@ -172,7 +179,7 @@ impl Connection {
         Ok(self.send(lane, request).await?.1)
     }
 
-    /// Returns an instant before a request was sent, and its reply.
+    /// Sends a request. Returns an instant before it was sent, and its reply.
     pub(super) async fn send<T>(
         &self,
         lane: Lane<'_>,
@@ -180,14 +187,15 @@ impl Connection {
     ) -> Result<(Instant, T), StoreError> {
         let (caller, mut reply) = oneshot::channel();
         let sent = match self.sender.send(lane, request(caller)).await {
-            // The session moves to the next server, which may reply.
+            // The session is moving to the next server, so a retry may work at once. The error keeps its cause, because
+            // `Builder::connect` goes on trying only after a timeout.
             Err(error) if self.driver.stop.is_cancelled() => {
-                return Err(StoreError::disconnected(error.to_string()));
+                return Err(StoreError::from(error).with_variant(StoreError::Disconnected));
             }
             sent => sent?,
         };
         let reply = reply.try_recv().unwrap_or_else(|_| Err(disconnected()));
-        if reply.as_ref().is_err_and(crate::error::store::StoreError::is_disconnected) {
+        if reply.as_ref().is_err_and(StoreError::is_disconnected) {
             self.driver.stop.cancel();
         }
         Ok((sent.at, reply?))

@@ -1,4 +1,7 @@
-//! [`Connector`]: how to begin a session, and how to resume it on another connection.
+//! [`Connector`]: opens a connection, either to begin a session or to resume one.
+//!
+//! A new session tries the servers side by side, and takes the first that answers. A session that is resumed tries them
+//! one at a time, because it belongs to its latest connection: a slow second attempt would take it from the first.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,34 +15,37 @@ use zookeeper_client::{Client, Error};
 
 use super::connection::Connection;
 use super::driver;
-use super::error::explain;
+use super::error::classify;
 use super::tree::Tree;
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
 use crate::backend::remote::authority;
+use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::jitter::Jitter;
-use crate::store::{StoreError, retry};
+use crate::store::StoreError;
 use crate::sync::lock;
 
-/// How many round trips it takes to connect.
+/// How many round trips it takes to connect. Each of them may take a timeout.
 const ROUND_TRIPS: u32 = 3;
+/// The delay between two attempts to connect. It does not grow, because a session runs out while it is disconnected.
+pub(super) const RECONNECT_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
 /// Connects to the servers of an ensemble.
 pub(super) struct Connector {
     hosts: Vec<String>,
     /// The index of the host that accepted the last connection. It begins at random, so that clients spread.
     preferred: AtomicUsize,
-    /// Cancelled when the last connection is lost.
-    latest: Mutex<Option<CancellationToken>>,
+    /// Cancelled when the most recent connection of any session is lost. Until then, the servers are known to be alive.
+    latest_lost: Mutex<Option<CancellationToken>>,
     login: Option<(String, String)>,
     credentials: Option<Credentials>,
     pub(super) timeout: Duration,
     /// How long the first connection may take.
-    pub(super) limit: Duration,
-    /// How long it took to connect the last time.
-    pace: Mutex<Duration>,
+    pub(super) connect_limit: Duration,
+    /// How long the last successful attempt to connect took.
+    last_connect_time: Mutex<Duration>,
     pub(super) tree: Arc<Tree>,
 }
 
@@ -51,19 +57,19 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    pub(super) fn new(group: &ServerList, root: String, options: &Options) -> Self {
-        let (login, credentials) = (group.login.clone(), options.credentials.clone());
+    pub(super) fn new(servers: &ServerList, root: String, options: &Options) -> Self {
+        let (login, credentials) = (servers.login.clone(), options.credentials.clone());
         let random = Jitter::random().up_to(Duration::from_secs(1)).subsec_millis();
         Self {
-            hosts: group.hosts.iter().map(|(host, port)| authority(host, *port)).collect(),
+            hosts: servers.hosts.iter().map(|(host, port)| authority(host, *port)).collect(),
             preferred: AtomicUsize::new(random as usize),
-            latest: Mutex::default(),
+            latest_lost: Mutex::default(),
             tree: Arc::new(Tree::new(root, login.is_some() || credentials.is_some())),
             login,
             credentials,
             timeout: options.timeout,
-            limit: options.connect_limit(),
-            pace: Mutex::default(),
+            connect_limit: options.connect_limit(),
+            last_connect_time: Mutex::default(),
         }
     }
 
@@ -76,55 +82,60 @@ impl Connector {
         Ok(login.map(|(user, password)| format!("{user}:{password}")))
     }
 
-    /// Begins a session of this length, clamped to the server's limits. Distant servers get longer to connect.
+    /// Begins a session of this length, which the server clamps to its limits. The time allowed is one timeout plus
+    /// what connecting took last time, so that distant servers can be reached, and near ones still fail fast.
     pub(super) async fn begin(&self, length: Duration) -> Result<Connection, StoreError> {
-        let patience = self.timeout + *lock(&self.pace);
-        self.begin_within(patience.min(self.timeout * ROUND_TRIPS), length).await
+        let min_wait = self.timeout + *lock(&self.last_connect_time);
+        self.begin_within(min_wait.min(self.timeout * ROUND_TRIPS), length).await
     }
 
-    /// Tries the servers side by side, each a little later, so that a silent one does not use up the time.
+    /// Tries the servers side by side, each a little later than the one before, so that a silent one does not use up
+    /// the time. Gives up after `min_wait`, or somewhat later if the servers are only busy.
     pub(super) async fn begin_within(
         &self,
-        patience: Duration,
+        min_wait: Duration,
         length: Duration,
     ) -> Result<Connection, StoreError> {
         let logins = &Vec::from_iter(self.login().await?);
         let first = self.preferred.load(Ordering::Relaxed);
-        let attempts = (first..first + self.hosts.len()).zip(0..).map(|(host, place)| {
+        let attempts = (first..first + self.hosts.len()).zip(0..).map(|(host, offset)| {
             Box::pin(async move {
-                sleep(self.timeout / 10 * place).await;
+                sleep(self.timeout / 10 * offset).await;
                 loop {
                     match self.connect(settings(length), host, logins).await {
-                        // Several servers may be electing a leader.
+                        // An ensemble rejects connections while it elects a leader. A URL with one host is taken for a
+                        // standalone server, which has no elections, so its error is reported at once.
                         Err(Error::NoHosts | Error::Timeout) if self.hosts.len() > 1 => {
-                            retry::delay().await;
+                            sleep(RECONNECT_BACKOFF.jittered(0)).await;
                         }
                         connected => return connected,
                     }
                 }
             })
         });
-        let limit = patience.max(self.timeout * ROUND_TRIPS);
+        let limit = min_wait.max(self.timeout * ROUND_TRIPS);
         tokio::select! {
             biased;
-            connected = select_ok(attempts) => Ok(connected.map_err(|error| explain(&error))?.0),
-            _ = timeout(limit, self.silence(patience)) => Err(no_connection()),
+            connected = select_ok(attempts) => Ok(connected.map_err(|error| classify(&error))?.0),
+            _ = timeout(limit, self.wait_while_busy(min_wait)) => Err(StoreError::no_connection()),
         }
     }
 
-    /// Waits for `patience`, and then for as long as another session shows that the servers are only busy.
-    async fn silence(&self, patience: Duration) {
-        sleep(patience).await;
-        let latest = lock(&self.latest).clone();
+    /// Waits for `min_wait`, and then for as long as the connection of another session shows that the servers are
+    /// alive.
+    async fn wait_while_busy(&self, min_wait: Duration) {
+        sleep(min_wait).await;
+        let latest = lock(&self.latest_lost).clone();
         if let Some(latest) = latest {
             latest.cancelled().await;
         }
     }
 
-    /// Resumes the session of a lost connection; `None` if it has ended. Tries one server at a time, because a
-    /// session belongs to its latest connection.
+    /// Resumes the session of a lost connection; `None` if it has ended. Tries one server after another, until one of
+    /// them accepts the session or reports its end.
     pub(super) async fn resume(&self, lost: &Connection) -> Option<Connection> {
-        // The first login has access to all nodes of the session.
+        // Each password is another identity to ZooKeeper. The first login is sent again, because it may be the only one
+        // with access to the session's older nodes. The current one is added for new nodes.
         let current = self.login().await.unwrap_or_else(|_| lost.logins.last().cloned());
         let mut logins: Vec<_> = lost.logins.first().cloned().into_iter().chain(current).collect();
         logins.dedup();
@@ -136,7 +147,8 @@ impl Connector {
             match timeout(limit, self.connect(settings.clone(), host, &logins)).await {
                 Ok(Ok(connection)) => return Some(connection),
                 Ok(Err(Error::SessionExpired | Error::AuthFailed)) => return None,
-                Ok(Err(_)) => retry::delay().await,
+                Ok(Err(_)) => sleep(RECONNECT_BACKOFF.jittered(0)).await,
+                // The servers may only be slow, so the next attempt gets more time.
                 Err(_) => limit = (limit + self.timeout).min(self.timeout * ROUND_TRIPS),
             }
         }
@@ -153,22 +165,19 @@ impl Connector {
         }
         let (host, began) = (host % self.hosts.len(), now());
         let connected = driver::connect(settings, &self.hosts[host]).await?;
-        *lock(&self.pace) = now() - began;
+        *lock(&self.last_connect_time) = now() - began;
         self.preferred.store(host, Ordering::Relaxed);
-        *lock(&self.latest) = Some(connected.1.stop.clone());
+        *lock(&self.latest_lost) = Some(connected.1.stop.clone());
         Ok(Connection::new(connected, host, logins.to_vec(), Arc::clone(&self.tree), self.timeout))
     }
 }
 
-/// The sender decides when a connection is dead, so the client's own limit is a long one.
+/// Returns the settings of the client library. Our sender decides when a connection is dead, so the library's own limit
+/// for silence is a long one. It fails eagerly, because the retries are ours too.
 fn settings(length: Duration) -> zookeeper_client::Connector {
     let silence = length / 2;
     Client::connector()
         .with_session_timeout(length)
         .with_connection_timeout(silence)
         .with_fail_eagerly()
-}
-
-pub(super) fn no_connection() -> StoreError {
-    StoreError::no_connection()
 }

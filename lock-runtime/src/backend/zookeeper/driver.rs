@@ -1,8 +1,9 @@
-//! [`Driver`]: the task of a client, which serves one connection and no further one.
+//! [`Driver`]: runs the background task of a `zookeeper_client::Client`, for one connection only.
 //!
-//! Left to itself, that task reconnects with a backoff that doubles without a limit, and does not report the session
-//! timeout that the next server grants. So it is taken over when the client spawns it, and stopped at the first
-//! disconnect.
+//! Left to itself, that task reconnects with a backoff that doubles without a limit, so it may sleep long after the
+//! servers are back. It also does not report the session timeout that the next server grants, which may be too short
+//! for our locks. The library has no option for either. So we intercept the task when the client spawns it, and stop
+//! polling it at the first disconnect. [`super::reconnect`] then resumes the session with a new client.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -27,6 +28,8 @@ pub(super) struct Driver {
 pub(super) async fn connect(connector: Connector, host: &str) -> Result<(Client, Driver), Error> {
     let (spawned, mut connecting) = (Spawned::default(), pin!(connector.connect(host)));
     let connecting = poll_fn(|cx| {
+        // While this scope exists, the library spawns its task into `spawned` instead of a runtime. The scope belongs
+        // to the thread, so it is entered anew for each poll.
         let _scope = spawns_core::enter(&spawned);
         connecting.as_mut().poll(cx)
     });
@@ -40,6 +43,7 @@ pub(super) async fn connect(connector: Connector, host: &str) -> Result<(Client,
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
+            // The client is connected now, so any change of its state means that the connection is lost.
             _ = states.changed() => {}
             () = &mut task => {}
         }
@@ -49,6 +53,7 @@ pub(super) async fn connect(connector: Connector, host: &str) -> Result<(Client,
     Ok((client, driver))
 }
 
+/// Catches the task that the client spawns.
 #[derive(Default)]
 struct Spawned(Mutex<Option<Task>>);
 

@@ -1,4 +1,4 @@
-//! What the errors of ZooKeeper mean. Pure.
+//! Turns the errors of the ZooKeeper client into [`StoreError`]s.
 
 use zookeeper_client::Error;
 
@@ -7,17 +7,18 @@ use crate::store::StoreError;
 /// The reply to a request about a node; `None` if the node, or the parent of a new one, does not exist.
 pub(super) type Found<T> = Result<Option<T>, StoreError>;
 
+/// Turns "no such node" into `None`, because it is an ordinary outcome for most requests.
 pub(super) fn found<T>(reply: Result<T, Error>) -> Found<T> {
     match reply {
         Ok(reply) => Ok(Some(reply)),
         Err(Error::NoNode) => Ok(None),
-        Err(error) => Err(explain(&error)),
+        Err(error) => Err(classify(&error)),
     }
 }
 
-/// Classifies an error.
-pub(super) fn explain(error: &Error) -> StoreError {
-    let kind = match error {
+/// Decides whether a failed request may have run and whether a retry can help, and adds advice for the operator.
+pub(super) fn classify(error: &Error) -> StoreError {
+    let variant = match error {
         Error::NoAuth
         | Error::AuthFailed
         | Error::InvalidAcl
@@ -42,7 +43,7 @@ pub(super) fn explain(error: &Error) -> StoreError {
         Error::AuthFailed => "; check the user and the password of the URL",
         _ => "",
     };
-    StoreError::new(kind, format!("{error}{advice}"))
+    StoreError::new(variant, format!("{error}{advice}"))
 }
 
 pub(super) fn disconnected() -> StoreError {

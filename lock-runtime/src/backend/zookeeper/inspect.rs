@@ -1,9 +1,8 @@
-//! [`Inspector`]: what operators do with the locks of any process.
+//! [`NodeInspector`]: reads and revokes the locks of any process.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _};
 use zookeeper_client::{Client, Error, Stat};
 
@@ -12,41 +11,41 @@ use super::error::Found;
 use super::node::{self, Content, Queue};
 use super::session::{ZooKeeper, connection};
 use crate::backend::remote::sender::Lane;
-use crate::backend::sessions::path::key_of;
-use crate::backend::sessions::session::ended;
-use crate::backend::sessions::{Sessions, fence, group};
+use crate::backend::sessions::group;
+use crate::backend::sessions::inspect::{Inspector, ListedEntry};
+use crate::backend::sessions::names::decode_key;
+use crate::backend::sessions::registry::Sessions;
+use crate::backend::sessions::session::session_ended;
 use crate::key::Key;
 use crate::store::{Holder, Limit, StoreError};
 use crate::token::Token;
 
-/// The ttl of the session that is begun if the manager has none.
-const TTL: Duration = Duration::from_secs(2);
-/// How many directories are listed at a time.
-const AT_ONCE: usize = 128;
+/// The ttl of the session that is begun if the manager has none. It is short, so that any server accepts it.
+const SESSION_TTL: Duration = Duration::from_secs(2);
+/// How many directories are listed at a time, so that listing all locks does not fill the connection's queue.
+const MAX_LISTED_AT_ONCE: usize = 128;
 
 /// Looks at locks over one connection.
-pub(super) struct Inspector<'a> {
-    pub(super) zookeeper: &'a ZooKeeper,
+pub(super) struct NodeInspector {
+    pub(super) zookeeper: Arc<ZooKeeper>,
     pub(super) connection: Arc<Connection>,
 }
 
-impl<'a> Inspector<'a> {
-    pub(super) async fn new(sessions: &'a Sessions<ZooKeeper>) -> Result<Self, StoreError> {
-        let seat = sessions.seat(sessions.ttl_in_use().unwrap_or(TTL), 1).await?;
-        Self::on(&sessions.backend, connection(&seat.session).await?).await
+impl NodeInspector {
+    /// Returns an inspector on an existing session if possible, because each new one costs a connection.
+    pub(super) async fn new(sessions: &Sessions<ZooKeeper>) -> Result<Self, StoreError> {
+        let reservation = sessions.reserve(sessions.ttl_in_use().unwrap_or(SESSION_TTL), 1).await?;
+        Self::synced(&sessions.backend, connection(&reservation.session).await?).await
     }
 
-    /// Waits until the server has caught up with the leader.
-    pub(super) async fn on(
-        zookeeper: &'a ZooKeeper,
+    /// Returns an inspector once the server has caught up with the leader. Otherwise, it could report a holder that has
+    /// already released the lock, or miss a new one.
+    pub(super) async fn synced(
+        zookeeper: &Arc<ZooKeeper>,
         connection: Arc<Connection>,
     ) -> Result<Self, StoreError> {
         connection.call(Lane::Other, async |client| client.sync("/").await).await?;
-        Ok(Self { zookeeper, connection })
-    }
-
-    pub(super) async fn holder(&self, key: &Key) -> Found<Holder> {
-        self.holder_against(key, Limit::ONE).await
+        Ok(Self { zookeeper: Arc::clone(zookeeper), connection })
     }
 
     /// Returns the holder of a lock, unless a claim with this limit could join it.
@@ -55,19 +54,20 @@ impl<'a> Inspector<'a> {
         if queue.admits(limit) {
             return Ok(None);
         }
+        // The first node may have left since the list, or be left over from a `min_hold`.
         for name in queue.names() {
-            if let Some(holder) = self.describe(key, name).await? {
-                return Ok(Some(group::led_by(holder)));
+            if let Some(holder) = self.describe_node(key, name).await? {
+                return Ok(Some(group::holder_from_oldest(holder)));
             }
         }
         Ok(None)
     }
 
     /// Returns the holder that a node belongs to; `None` if the node is gone, or its `min_hold` is over.
-    pub(super) async fn describe(&self, key: &Key, name: &str) -> Found<Holder> {
+    pub(super) async fn describe_node(&self, key: &Key, name: &str) -> Found<Holder> {
         let found = self.connection.read(Lane::Other, self.path(key, name)).await?;
         let Some((data, stat)) = found else { return Ok(None) };
-        // When a session ends is known to the leader only, so these are estimates.
+        // Only the leader knows when a session ends, so these are estimates. A node without a session never expires.
         let expires_in = match Content::parse(name, &data) {
             _ if stat.ephemeral_owner == 0 => None,
             None => Some(self.zookeeper.longest_session().await?),
@@ -79,46 +79,10 @@ impl<'a> Inspector<'a> {
         };
         let limit = node::limit(name);
         let holder = Holder::new(node::token(name), expires_in).with_limit(limit);
-        Ok(Some(holder.with_fence(fence(stat.czxid, limit))))
+        Ok(Some(holder.with_fence(group::fence(stat.czxid, limit))))
     }
 
-    pub(super) async fn members(&self, key: &Key) -> Result<Vec<Holder>, StoreError> {
-        let queue = self.queue(key).await?;
-        let mut names: Vec<_> = queue.names().take(queue.holders()).collect();
-        names.retain(|name| node::limit(name) != Limit::ONE);
-        let members = try_join_all(names.into_iter().map(|name| self.describe(key, name))).await?;
-        Ok(members.into_iter().flatten().collect())
-    }
-
-    pub(super) async fn waiters(&self, key: &Key) -> Result<Vec<Box<str>>, StoreError> {
-        let queue = self.queue(key).await?;
-        Ok(queue.names().skip(queue.holders()).map(|name| node::token(name).into()).collect())
-    }
-
-    /// Deletes the nodes that a token stands for, and returns whether there were any.
-    pub(super) async fn revoke(&self, key: &Key, token: Token) -> Result<bool, StoreError> {
-        let queue = self.queue(key).await?;
-        let claim = |name| (name, (Token::parse(node::token(name)), node::limit(name)));
-        let (names, claims): (Vec<_>, Vec<_>) = queue.names().map(claim).unzip();
-        group::revoke(token, &claims, |place| self.connection.delete(self.path(key, names[place])))
-            .await
-    }
-
-    /// Returns the locks that begin with `prefix`, and no other nodes below the root.
-    pub(super) async fn keys(&self, prefix: &str) -> Result<Vec<Key>, StoreError> {
-        let root = self.zookeeper.connector.tree.root.clone();
-        let list = async move |client: Client| client.list_children(&root).await;
-        let names = self.connection.call(Lane::Other, list).await?.unwrap_or_default();
-        let mut keys: Vec<_> = names.iter().filter_map(|name| key_of(name)).collect();
-        keys.retain(|key| key.as_str().starts_with(prefix));
-        let mut checked = stream::iter(keys).map(|key| self.if_lock(key)).buffer_unordered(AT_ONCE);
-        let mut locks = Vec::new();
-        while let Some(key) = checked.next().await {
-            locks.extend(key?);
-        }
-        Ok(locks)
-    }
-
+    /// Returns the key if its directory has entries. Other directories are empty, or belong to other applications.
     async fn if_lock(&self, key: Key) -> Found<Key> {
         let directory = self.directory(&key);
         let list = async move |client: Client| match client.list_children(&directory).await {
@@ -142,13 +106,57 @@ impl<'a> Inspector<'a> {
     }
 }
 
-/// Returns what is left of the time for which a node is kept, by the clock of the leader.
+impl Inspector for NodeInspector {
+    /// The name of a node.
+    type Stored = String;
+
+    async fn entries(&self, key: &Key) -> Result<Vec<ListedEntry<String>>, StoreError> {
+        let listed = |name: &str| ListedEntry {
+            label: node::token(name).into(),
+            token: Token::parse(node::token(name)),
+            limit: node::limit(name),
+            stored: name.to_owned(),
+        };
+        Ok(self.queue(key).await?.names().map(listed).collect())
+    }
+
+    async fn describe(&self, key: &Key, name: &String) -> Found<Holder> {
+        self.describe_node(key, name).await
+    }
+
+    async fn delete(&self, key: &Key, name: &String) -> Result<bool, StoreError> {
+        self.connection.delete(self.path(key, name)).await
+    }
+
+    async fn holder(&self, key: &Key) -> Found<Holder> {
+        self.holder_against(key, Limit::ONE).await
+    }
+
+    /// Returns the locks that begin with `prefix`, and no other nodes below the root.
+    async fn keys(&self, prefix: &str) -> Result<Vec<Key>, StoreError> {
+        let root = self.zookeeper.connector.tree.root.clone();
+        let list = async move |client: Client| client.list_children(&root).await;
+        let names = self.connection.call(Lane::Other, list).await?.unwrap_or_default();
+        let mut keys: Vec<_> = names.iter().filter_map(|name| decode_key(name)).collect();
+        keys.retain(|key| key.as_str().starts_with(prefix));
+        let mut checked =
+            stream::iter(keys).map(|key| self.if_lock(key)).buffer_unordered(MAX_LISTED_AT_ONCE);
+        let mut locks = Vec::new();
+        while let Some(key) = checked.next().await {
+            locks.extend(key?);
+        }
+        Ok(locks)
+    }
+}
+
+/// Returns how much of a node's `min_hold` is left. The clocks of clients may differ, so the current time is taken from
+/// the leader too, by writing the heartbeat node.
 pub(super) async fn time_left(
     connection: &Connection,
     keep: Duration,
     node: &Stat,
 ) -> Result<Duration, StoreError> {
-    let now = connection.beat(Lane::Other).await?.ok_or_else(ended)?.mtime;
+    let now = connection.write_heartbeat(Lane::Other).await?.ok_or_else(session_ended)?.mtime;
     let age = now.saturating_sub(node.mtime).try_into().unwrap_or(0);
     Ok(keep.saturating_sub(Duration::from_millis(age)))
 }

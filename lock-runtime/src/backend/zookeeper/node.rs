@@ -1,10 +1,14 @@
-//! The nodes of requests: their names, such as `_c_<token>-lock-0000000042`, their order and their content. Pure.
+//! The nodes of claims: their names, their order and their content. This is a stored format.
+//!
+//! A name is `_c_<token><limit>-lock-<number>`, such as `_c_…-permits3-lock-0000000042`. The server appends the number.
+//! The token is in the name so that a node can be found again if the reply to its creation is lost. The rest follows
+//! Curator, whose locks order nodes by what comes after `-lock-`.
 
 use std::time::Duration;
 
 use crate::backend::sessions::blockers::Blockers;
-use crate::backend::sessions::group;
-use crate::backend::sessions::queue::Rank;
+use crate::backend::sessions::names;
+use crate::backend::sessions::queue::Position;
 use crate::store::Limit;
 use crate::token::Token;
 
@@ -15,7 +19,7 @@ pub(super) const DIGITS: usize = 10;
 
 /// The path of a node without its sequence number, which the server adds.
 pub(super) fn prefix(directory: &str, token: &Token, limit: Limit) -> String {
-    format!("{directory}/_c_{token}{}{MARK}", group::suffix(limit))
+    format!("{directory}/_c_{token}{}{MARK}", names::limit_suffix(limit))
 }
 
 pub(super) fn path(prefix: &str, number: i64) -> String {
@@ -38,18 +42,18 @@ pub(super) fn name(path: &str) -> &str {
 
 /// The token in the name of a node, or the whole name if it belongs to another library.
 pub(super) fn token(name: &str) -> &str {
-    claim(name).0
+    token_and_limit(name).0
 }
 
 pub(super) fn limit(name: &str) -> Limit {
-    claim(name).1
+    token_and_limit(name).1
 }
 
-fn claim(name: &str) -> (&str, Limit) {
+fn token_and_limit(name: &str) -> (&str, Limit) {
     let Some((stem, _)) = name.strip_prefix("_c_").and_then(|name| name.split_once(MARK)) else {
         return (name, Limit::ONE);
     };
-    group::split(stem)
+    names::split_limit(stem)
         .filter(|(token, _)| Token::parse(token).is_some())
         .unwrap_or((stem, Limit::ONE))
 }
@@ -65,11 +69,13 @@ pub(super) fn is_exhausted(number: i64) -> bool {
     !(0..i32::MAX.into()).contains(&number)
 }
 
-/// The place of a node in the order of its lock; `None` if it has no sequence number.
+/// Returns the number by which a node is ordered; `None` if it has none, and so is not in the queue. Only the end of
+/// the name is read, so that the nodes of other libraries count too.
 fn sequence(name: &str) -> Option<u32> {
     let head = name.trim_end_matches(|c: char| c.is_ascii_digit());
     let digits = Some(&name[head.len()..]).filter(|digits| digits.len() >= DIGITS)?;
     let number: i64 = digits.parse().ok()?;
+    // The counter overflows into negative numbers. Read as unsigned, they sort after all others.
     let is_negative = head.ends_with("--");
     i32::try_from(if is_negative { -number } else { number }).ok().map(i32::cast_unsigned)
 }
@@ -81,6 +87,7 @@ pub(super) struct Queue(Vec<(u32, Limit, String)>);
 /// The nodes before a waiter that matter to it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Ahead {
+    /// The oldest node, which is reported as the holder if the wait ends.
     pub(super) first: String,
     pub(super) blockers: Blockers<String>,
 }
@@ -98,31 +105,28 @@ impl Queue {
         self.0.iter().map(|(.., name)| name.as_str())
     }
 
-    /// Counts the nodes that hold the lock.
-    pub(super) fn holders(&self) -> usize {
-        group::holders(self.0.iter().map(|(_, limit, _)| *limit))
-    }
-
     /// Whether a new node with this limit would hold the lock.
     pub(super) fn admits(&self, limit: Limit) -> bool {
         self.blockers(self.0.len(), limit).is_none()
     }
 
-    pub(super) fn rank(&self, name: &str) -> Rank<Ahead> {
-        let Some(place) = self.names().position(|other| other == name) else { return Rank::Gone };
-        let behind = |blockers| Rank::Behind(Ahead { first: self.0[0].2.clone(), blockers });
-        self.blockers(place, limit(name)).map_or(Rank::Admitted, behind)
+    pub(super) fn position(&self, name: &str) -> Position<Ahead> {
+        let Some(index) = self.names().position(|other| other == name) else {
+            return Position::Gone;
+        };
+        let behind = |blockers| Position::Behind(Ahead { first: self.0[0].2.clone(), blockers });
+        self.blockers(index, limit(name)).map_or(Position::Admitted, behind)
     }
 
-    fn blockers(&self, place: usize, own: Limit) -> Option<Blockers<String>> {
-        Blockers::among(self.0[..place].iter().map(|(_, limit, name)| (name, *limit)), own)
+    fn blockers(&self, index: usize, own: Limit) -> Option<Blockers<String>> {
+        Blockers::among(self.0[..index].iter().map(|(_, limit, name)| (name, *limit)), own)
     }
 }
 
 /// What a node of this crate contains.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Content {
-    /// The ttl of its lease.
+    /// The ttl of its lease. It serves only to tell other clients roughly how long the lock may last.
     Ttl(Duration),
     /// It was released with a `min_hold`. Any client may delete it this long after its last change.
     Kept(Duration),
@@ -143,6 +147,7 @@ impl Content {
     pub(super) fn to_bytes(self) -> Vec<u8> {
         match self {
             Self::Ttl(ttl) => ttl.as_millis().to_string().into(),
+            // One millisecond is added, because `as_millis` rounds down, and a `min_hold` must not end early.
             Self::Kept(keep) => format!("kept {}", keep.as_millis() + 1).into(),
         }
     }
@@ -159,10 +164,10 @@ mod tests {
     #[test]
     fn finds_the_node_ahead() {
         let queue = Queue::new([12, 7, 9].map(node).into());
-        let Rank::Behind(ahead) = queue.rank(&node(12)) else { panic!("it does not wait") };
+        let Position::Behind(ahead) = queue.position(&node(12)) else { panic!("it does not wait") };
         assert_eq!((ahead.first, ahead.blockers.names()), (node(7), vec![node(9)]));
-        assert_eq!(queue.rank(&node(7)), Rank::Admitted);
-        assert_eq!(queue.rank(&node(8)), Rank::Gone);
+        assert_eq!(queue.position(&node(7)), Position::Admitted);
+        assert_eq!(queue.position(&node(8)), Position::Gone);
         assert_eq!(token(&node(7)), "ab");
     }
 

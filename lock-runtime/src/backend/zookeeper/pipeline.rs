@@ -1,8 +1,12 @@
-//! [`Pipeline`]: how a batch of requests travels.
+//! [`Pipeline`]: sends a batch of requests in one round trip.
 //!
-//! The client sends a request when its method is called, and the servers execute those of a session in order, so a
-//! batch takes one round trip. Its creations are one transaction, and its deletions another. A transaction fails as
-//! a whole if one of its nodes is not as expected; each request is then sent by itself.
+//! The client library sends a request when its method is *called*, not when the future is awaited, and the server
+//! executes the requests of a session in order. This file relies on both. It calls `create` and then `list_children`
+//! before it awaits either, and the list is certain to include the new node.
+//!
+//! The creations of a batch share one transaction, and its deletions another, because each transaction costs the
+//! servers a commit. A transaction fails as a whole if one of its nodes is not as expected. Nothing has changed then,
+//! so each request is sent again by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,11 +16,11 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use zookeeper_client::{Acls, Client, CreateMode, Error, MultiWriteError, MultiWriteResult};
 
-use super::error::{Found, explain, found};
+use super::error::{Found, classify, found};
 use super::node::{self, Content, Queue};
 use super::tree::{SIGNATURE, Tree};
 use crate::backend::remote::sender::Transport;
-use crate::backend::sessions::creation::{Creation, InFlight};
+use crate::backend::sessions::creation::{Creation, SentCreation};
 use crate::store::{BoxFuture, StoreError};
 
 /// Receives a reply. It is dropped if the connection is lost.
@@ -34,6 +38,7 @@ pub(super) enum Request {
 
 /// The reply to a creation.
 pub(super) enum Created {
+    /// The new node, and the queue just after its creation.
     Node(Node, Listed),
     NoDirectory,
     NoRoot,
@@ -51,17 +56,18 @@ type Listed = Result<Arc<Queue>, StoreError>;
 pub(super) struct Pipeline {
     pub(super) client: Client,
     pub(super) tree: Arc<Tree>,
-    /// The node of the session.
+    /// The path of the session's heartbeat node.
     pub(super) heartbeat: String,
     pub(super) stop: CancellationToken,
 }
 
 /// A node to create.
-struct New {
+struct NewNode {
     prefix: String,
     content: Vec<u8>,
+    /// Whether the directory probably does not exist. A wrong guess costs a retry, and nothing else.
     needs_directory: bool,
-    creation: InFlight,
+    creation: SentCreation,
     caller: Caller<Created>,
 }
 
@@ -69,8 +75,8 @@ impl Transport for Pipeline {
     type Request = Request;
     type Reply = ();
 
-    /// Renewals wait in the server behind the batches of all sessions. Above 32, a transaction with the longest
-    /// keys would near the 1 MB that servers accept.
+    /// Both limits are small, because a renewal waits in the server behind the batches of all sessions. With more than
+    /// 32 of the longest keys, a transaction would also come close to the 1 MB that servers accept.
     const BATCH: usize = 16;
     const IN_FLIGHT: usize = 4;
 
@@ -78,12 +84,14 @@ impl Transport for Pipeline {
         let replies = vec![(); batch.len()];
         tokio::select! {
             biased;
+            // The client of a stopped connection is no longer polled, so its replies would never come.
             () = self.stop.cancelled() => {}
             () = self.execute(batch) => {}
         }
         replies
     }
 
+    /// Gives up a silent connection, so that the session can move to another server before it expires.
     fn stalled(&self) {
         self.stop.cancel();
     }
@@ -95,16 +103,18 @@ impl Pipeline {
         for request in batch {
             match request {
                 Request::Create(prefix, content, creation, caller) => {
+                    // A creation that was withdrawn meanwhile is left out, because its node would never be deleted.
                     let Some(creation) = creation.begin() else { continue };
                     let needs_directory = !self.tree.note_use(node::directory(&prefix));
                     let content = content.to_bytes();
-                    creations.push(New { prefix, content, needs_directory, creation, caller });
+                    creations.push(NewNode { prefix, content, needs_directory, creation, caller });
                 }
                 Request::Delete(path, caller) => deletions.push((path, caller)),
                 Request::List(directory, caller) => lists.push((directory, caller)),
                 Request::Call(call) => calls.push(call),
             }
         }
+        // Deletions are sent first, so that a claim in the same batch finds the released lock free.
         tokio::join!(
             self.delete(deletions),
             self.create(creations),
@@ -135,9 +145,9 @@ impl Pipeline {
         transaction.commit().await.map(drop)
     }
 
-    async fn create(&self, nodes: Vec<New>) {
-        // Two nodes of one lock must not share a transaction, whose number is the fence.
-        let directories: BTreeSet<_> = nodes.iter().map(New::directory).collect();
+    async fn create(&self, nodes: Vec<NewNode>) {
+        // Two nodes of one lock must not share a transaction, because they would get the same fence.
+        let directories: BTreeSet<_> = nodes.iter().map(NewNode::directory).collect();
         let may_share = nodes.len() > 1 && directories.len() == nodes.len();
         let replies =
             match OptionFuture::from(may_share.then(|| self.create_together(&nodes))).await {
@@ -146,7 +156,7 @@ impl Pipeline {
                 }
                 Some(Ok(replies)) => replies.into_iter().map(Ok).collect(),
                 Some(Err(MultiWriteError::RequestFailed { source })) => {
-                    nodes.iter().map(|_| Err(explain(&source))).collect()
+                    nodes.iter().map(|_| Err(classify(&source))).collect()
                 }
             };
         for (new, reply) in nodes.into_iter().zip(replies) {
@@ -158,27 +168,31 @@ impl Pipeline {
         }
     }
 
-    async fn create_together(&self, nodes: &[New]) -> Result<Vec<Created>, MultiWriteError> {
+    async fn create_together(&self, nodes: &[NewNode]) -> Result<Vec<Created>, MultiWriteError> {
         let (acl, mut transaction) = (self.tree.acl(), self.client.new_multi_writer());
         let container = CreateMode::Container.with_acls(Acls::new(&acl));
         let ephemeral = CreateMode::EphemeralSequential.with_acls(Acls::new(&acl));
         for new in nodes.iter().filter(|new| new.needs_directory) {
             transaction.add_create(new.directory(), SIGNATURE, &container)?;
         }
-        // Reveals the number of the transaction, which older servers omit for creations (ZOOKEEPER-4026).
+        // The reply to this write reveals the number of the transaction, which is the fence. Older servers omit it in
+        // the replies to creations (ZOOKEEPER-4026).
         transaction.add_set_data(&self.heartbeat, &[], None)?;
         for new in nodes {
             transaction.add_create(&new.prefix, &new.content, &ephemeral)?;
         }
+        // This sends the transaction. The lists follow it without waiting for its reply.
         let results = transaction.commit();
-        let shared = nodes.iter().filter(|new| !new.needs_directory).map(New::directory).collect();
+        let shared =
+            nodes.iter().filter(|new| !new.needs_directory).map(NewNode::directory).collect();
         let queues = self.queues(shared).await;
         let created = read_transaction(&results.await?, nodes, &queues);
         Ok(created
             .ok_or_else(|| Error::UnexpectedError("invalid reply to a transaction".into()))?)
     }
 
-    async fn create_each(&self, nodes: &[New]) -> Vec<Result<Created, StoreError>> {
+    /// Creates each node with a request of its own. All requests are sent before the first reply is awaited.
+    async fn create_each(&self, nodes: &[NewNode]) -> Vec<Result<Created, StoreError>> {
         let (acl, mut requests) = (self.tree.acl(), Vec::new());
         let container = CreateMode::Container.with_acls(Acls::new(&acl));
         let ephemeral = CreateMode::EphemeralSequential.with_acls(Acls::new(&acl));
@@ -191,7 +205,7 @@ impl Pipeline {
                 self.client.create(&new.prefix, &new.content, &ephemeral),
             ));
         }
-        let queues = self.queues(nodes.iter().map(New::directory).collect()).await;
+        let queues = self.queues(nodes.iter().map(NewNode::directory).collect()).await;
         let mut replies = Vec::new();
         for (new, directory, node) in requests {
             replies.push(match node.await {
@@ -199,15 +213,16 @@ impl Pipeline {
                     let node = Node { number: number.into_i64(), zxid: stat.czxid };
                     Ok(Created::Node(node, queues[new.directory()].clone()))
                 }
+                // The directory is missing. If we have just tried to create it, that reply shows why.
                 Err(Error::NoNode) => {
                     self.tree.note_missing(new.directory());
                     match directory.await {
                         None | Some(Ok(_) | Err(Error::NodeExists)) => Ok(Created::NoDirectory),
                         Some(Err(Error::NoNode)) => Ok(Created::NoRoot),
-                        Some(Err(error)) => Err(explain(&error)),
+                        Some(Err(error)) => Err(classify(&error)),
                     }
                 }
-                Err(error) => Err(explain(&error)),
+                Err(error) => Err(classify(&error)),
             });
         }
         replies
@@ -229,7 +244,7 @@ impl Pipeline {
     }
 }
 
-impl New {
+impl NewNode {
     fn directory(&self) -> &str {
         node::directory(&self.prefix)
     }
@@ -238,7 +253,7 @@ impl New {
 /// Reads the results of [`Pipeline::create_together`]. A node in a new directory is alone in its queue.
 fn read_transaction(
     results: &[MultiWriteResult],
-    nodes: &[New],
+    nodes: &[NewNode],
     queues: &BTreeMap<&str, Listed>,
 ) -> Option<Vec<Created>> {
     let (before, results) = results.split_at(results.len().checked_sub(nodes.len())?);

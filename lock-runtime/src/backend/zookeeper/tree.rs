@@ -1,4 +1,8 @@
-//! [`Tree`]: what a manager knows about the root and the directories of locks.
+//! [`Tree`]: what a manager remembers about the root and the directories of locks.
+//!
+//! A lock's directory has to exist before a node can be created in it, and should not stay for ever. Asking the server
+//! would cost each claim a round trip. So the manager assumes that a directory exists if it has used it within
+//! [`LINGER`], and deletes it after that. The guess may be wrong either way, which only costs a retry.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -7,13 +11,14 @@ use std::time::{Duration, Instant};
 
 use zookeeper_client::{Acl, Acls};
 
-use crate::backend::sessions::path::segment;
+use crate::backend::sessions::names::encode_key;
 use crate::clock::now;
 use crate::sync::lock;
 
 /// The content of the directories that this crate creates. It deletes no others.
 pub(super) const SIGNATURE: &[u8] = b"lock-runtime";
-/// How long a directory is kept for the next request.
+/// How long an unused directory is kept. Without it, each call of a busy lock would create and delete the directory
+/// too.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// The nodes above those of requests.
@@ -23,11 +28,11 @@ pub(super) struct Tree {
     /// The permissions of new nodes.
     acl: Mutex<Arc<[Acl]>>,
     /// The directories in use. They probably exist.
-    used: Mutex<HashMap<String, Use>>,
+    used: Mutex<HashMap<String, DirectoryUse>>,
 }
 
 /// The last use of a directory.
-struct Use {
+struct DirectoryUse {
     at: Instant,
     /// When a claim last found its lock busy.
     busy_at: Option<Instant>,
@@ -48,16 +53,19 @@ impl Tree {
 
     /// The node of one lock.
     pub(super) fn directory(&self, key: &str) -> String {
-        // The server rejects these, and all characters that Java stores as two.
+        // The server rejects these ranges. That includes all characters beyond U+FFFF, which Java stores as surrogate
+        // pairs.
         let is_invalid = |c| matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
-        format!("{}/{}", self.root, segment(key, is_invalid))
+        format!("{}/{}", self.root, encode_key(key, is_invalid))
     }
 
     pub(super) fn acl(&self) -> Arc<[Acl]> {
         Arc::clone(&lock(&self.acl))
     }
 
-    /// Opens new nodes to the users that the root names. They are open to all clients only without a login.
+    /// Gives new nodes the permissions of the root, because ZooKeeper does not inherit them, and processes with other
+    /// logins have to use the same locks. `world:anyone` is left out, or any client could delete a lock below an open
+    /// root.
     pub(super) fn inherit(&self, root: &[Acl]) {
         if self.has_login {
             let named = root.iter().filter(|acl| acl.scheme() != "world");
@@ -69,11 +77,12 @@ impl Tree {
     pub(super) fn note_use(&self, directory: &str) -> bool {
         let mut used = lock(&self.used);
         let busy_at = used.get(directory).and_then(|used| used.busy_at);
-        used.insert(directory.to_owned(), Use { at: now(), busy_at }).is_some()
+        used.insert(directory.to_owned(), DirectoryUse { at: now(), busy_at }).is_some()
     }
 
+    /// Records that a claim has found the lock busy; see [`was_busy`](Self::was_busy).
     pub(super) fn note_busy(&self, directory: String) {
-        lock(&self.used).insert(directory, Use { at: now(), busy_at: Some(now()) });
+        lock(&self.used).insert(directory, DirectoryUse { at: now(), busy_at: Some(now()) });
     }
 
     /// Whether a claim has found the lock busy shortly before.

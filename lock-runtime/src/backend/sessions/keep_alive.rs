@@ -1,0 +1,199 @@
+//! The background work on the manager's own thread: refreshes sessions, ends idle ones, and deletes left-over entries.
+//!
+//! Renewals refresh a session too, but only holders renew. Without the task here, a waiter would lose its position when
+//! the session expired, and each lock after a pause would have to begin a new session.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::registry::Sessions;
+use super::session::{IDLE_TIMEOUT, Session, SessionBackend};
+use crate::backoff::Backoff;
+use crate::store::Alarm;
+
+/// How often to look for new sessions and for overdue entries. An entry is deleted up to this much too late.
+const TICK: Duration = Duration::from_millis(100);
+/// How often a session is refreshed within its lifetime. With five, a new lock finds at least four fifths of the
+/// lifetime left, and several refreshes in a row may fail before the session expires.
+const REFRESHES_PER_LIFETIME: u32 = 5;
+/// The delay after a failed refresh. It is short and does not grow, because the session is running out meanwhile.
+const REFRESH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
+
+/// Runs until the manager's thread ends. Calls `alarm` when a session with entries has ended.
+pub(super) async fn run<B: SessionBackend>(sessions: Arc<Sessions<B>>, alarm: Alarm) {
+    let adopt_sessions = async {
+        loop {
+            sleep(TICK).await;
+            sessions.pool.drop_ended();
+            for session in sessions.pool.take_new() {
+                tokio::spawn(supervise(Arc::clone(&sessions), session, Arc::clone(&alarm)));
+            }
+        }
+    };
+    // A loop of its own, because a deletion may wait for a timeout, and a new session needs its refreshes before that.
+    let delete_entries = async {
+        loop {
+            sleep(TICK).await;
+            sessions.delete_overdue().await;
+        }
+    };
+    tokio::join!(adopt_sessions, delete_entries);
+}
+
+/// Keeps one session alive until it ends, whether the server ends it or this client.
+async fn supervise<B: SessionBackend>(
+    sessions: Arc<Sessions<B>>,
+    session: Arc<Session<B::Handle>>,
+    alarm: Alarm,
+) {
+    tokio::select! {
+        _ = session.until_end(refresh_until_idle(&sessions, &session)) => {}
+        () = sessions.backend.ended(&session) => session.end(),
+    }
+    // The alarm makes the manager renew all leases now. Holders then learn of the loss at once, instead of working on
+    // until their next renewal.
+    if session.has_users() {
+        alarm();
+    }
+}
+
+/// Refreshes a session at intervals, and ends it once it is idle. The caller drops this future when the session ends.
+async fn refresh_until_idle<B: SessionBackend>(
+    sessions: &Sessions<B>,
+    session: &Session<B::Handle>,
+) {
+    // The bound is for long ttls: each round also checks for idleness, and looks for stray entries.
+    let interval = (session.lifetime / REFRESHES_PER_LIFETIME).min(IDLE_TIMEOUT / 3);
+    let mut due = Instant::now() + interval;
+    loop {
+        sleep_until(due).await;
+        session.end_if_idle();
+        due = Instant::now() + interval;
+        match session.refresh(sessions.backend.refresh(session)).await {
+            // The clean-up must not delay the next refresh. That one lists any remaining strays again.
+            Ok(names) => drop(timeout_at(due, sessions.delete_strays(session, names)).await),
+            Err(_) => due = Instant::now() + REFRESH_BACKOFF.delay(0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{HashMap, HashSet};
+    use std::future::pending;
+    use std::sync::Mutex;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::sync::Notify;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::clock::lease::Clock;
+    use crate::store::StoreError;
+    use crate::sync::lock;
+    use crate::token::Token;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const TTL: Duration = Duration::from_secs(30);
+
+    /// A store that does not notice the end of its session by itself.
+    #[derive(Debug, Default)]
+    struct Unwatched {
+        entries: Mutex<HashMap<String, Token>>,
+        refreshes: AtomicUsize,
+    }
+
+    impl SessionBackend for Unwatched {
+        type Handle = ();
+        type Name = &'static str;
+
+        fn timeout(&self) -> Duration {
+            SECOND
+        }
+
+        async fn begin(&self, ttl: Duration) -> Result<Session<()>, StoreError> {
+            Ok(Session::new((), ttl, Clock::Machine.now()))
+        }
+
+        async fn refresh(&self, _: &Session<()>) -> Result<Option<HashSet<String>>, StoreError> {
+            self.refreshes.fetch_add(1, Ordering::Relaxed);
+            Ok(Some(lock(&self.entries).keys().cloned().collect()))
+        }
+
+        async fn ended(&self, _: &Session<()>) {
+            pending::<()>().await;
+        }
+
+        async fn find(
+            &self,
+            _: &Session<()>,
+            name: &str,
+        ) -> Result<Option<(Token, i64)>, StoreError> {
+            Ok(lock(&self.entries).get(name).map(|token| (*token, 1)))
+        }
+
+        async fn delete(
+            &self,
+            _: &Session<()>,
+            name: &str,
+            _: Token,
+            _: Option<i64>,
+        ) -> Result<bool, StoreError> {
+            Ok(lock(&self.entries).remove(name).is_some())
+        }
+    }
+
+    fn start() -> (Arc<Sessions<Unwatched>>, Arc<Notify>) {
+        let sessions = Arc::new(Sessions::new(Arc::<Unwatched>::default()));
+        let alarmed = Arc::new(Notify::new());
+        let notify = Arc::clone(&alarmed);
+        tokio::spawn(run(Arc::clone(&sessions), Arc::new(move || notify.notify_one())));
+        (sessions, alarmed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn raises_the_alarm_when_a_request_notices_the_end_of_a_session() {
+        let (sessions, alarmed) = start();
+        let reservation = sessions.reserve(TTL, 1).await.unwrap();
+        assert!(timeout(SECOND, alarmed.notified()).await.is_err());
+        reservation.session.end();
+        timeout(SECOND, alarmed.notified()).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn drops_a_session_only_when_it_is_idle() {
+        let (sessions, _) = start();
+        let reservation = sessions.reserve(TTL, 1).await.unwrap();
+        let session = Arc::downgrade(&reservation.session);
+        sleep(IDLE_TIMEOUT * 2).await;
+        assert!(!reservation.session.has_ended());
+        drop(reservation);
+        sleep(IDLE_TIMEOUT * 2).await;
+        assert!(sessions.backend.refreshes.swap(0, Ordering::Relaxed) > 0);
+        sleep(IDLE_TIMEOUT).await;
+        assert_eq!(sessions.backend.refreshes.load(Ordering::Relaxed), 0);
+        assert!(session.upgrade().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deletes_an_entry_that_is_created_after_its_deletion() {
+        let (sessions, _) = start();
+        let register = async |name| {
+            sessions.register(
+                Token::random().unwrap(),
+                name,
+                sessions.reserve(TTL, 1).await.unwrap(),
+            )
+        };
+        let (late, waiting) = (register("late").await, register("waiting").await);
+        drop(late.entry.creation.begin());
+        assert!(!sessions.delete(&late.entry).await.unwrap());
+        for entry in [&late.entry, &waiting.entry] {
+            lock(&sessions.backend.entries).insert(entry.name.to_owned(), entry.token);
+        }
+        sleep(TTL).await;
+        assert_eq!(lock(&sessions.backend.entries).keys().collect::<Vec<_>>(), ["waiting"]);
+    }
+}
