@@ -1,12 +1,20 @@
 //! [`Builder`]: the options of a manager, and [`Endpoint`]: where its locks are kept.
+//!
+//! This is where the core meets the built-in stores: `backend/url.rs` turns a URL into a `dyn Store`, and the manager
+//! sees only that trait. The ways to create a manager differ in where the store comes from, and in whether it is
+//! checked first:
+//!
+//! | | verifies the store, and starts the manager's thread | does not verify; the first call starts the thread |
+//! | --- | --- | --- |
+//! | a built-in store | [`Builder::connect`] | [`Builder::connect_lazy`] |
+//! | a custom store | [`Builder::connect_store`] | [`Builder::store`] |
 
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::backend::options::Credentials;
-use crate::backend::options::Options;
+use crate::backend::options::{Credentials, Options};
 use crate::backend::url;
 use crate::clock::now;
 use crate::error::{LockError, Step};
@@ -67,7 +75,7 @@ impl LockManager {
 
 /// The options of a [`LockManager`].
 #[derive(Debug, Clone)]
-#[must_use = "the manager is created by `connect` or `store`"]
+#[must_use = "the manager is created by `connect`, `connect_lazy`, `connect_store` or `store`"]
 pub struct Builder {
     options: Options,
     key_prefix: Box<str>,
@@ -81,8 +89,9 @@ impl Builder {
     /// How long a call waits for a silent store, connected or not: one second by default,
     /// at least 10 ms, at most one minute.
     ///
-    /// It limits the silence of a connection. While the store replies to others, a request of a burst may take 30
-    /// times as long, and 100,000 may wait for one connection; beyond that, they fail as overloaded.
+    /// It limits the silence of a connection, not the time of a request, so that a burst of calls does not fail on a
+    /// healthy store. As long as replies keep arriving, a request may take 30 timeouts, and 100,000 requests may be
+    /// queued for one connection. Beyond that, they fail as overloaded.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = timeout.clamp(Duration::from_millis(10), Duration::from_secs(60));
         self
@@ -234,17 +243,8 @@ impl Builder {
         endpoint: impl Into<Endpoint>,
     ) -> Result<LockManager, LockError> {
         let manager = self.open(endpoint.into())?;
-        let deadline = now() + self.options.connect_limit();
-        let failed = |source| manager.unavailable(None, Step::Connect, source);
-        while let Err(error) = manager.store().verify().await {
-            if !error.is_timeout() || error.is_refused() || now() >= deadline {
-                return Err(failed(error));
-            }
-        }
-        // The thread follows the sentinels, so that the first lock does not go to a replaced
-        // master.
-        manager.start().map_err(failed)?;
-        Ok(manager)
+        // Only now, because opening reads `connect_timeout` from the URL into the options.
+        verify_and_start(manager, self.options.connect_limit()).await
     }
 
     /// Returns a manager that connects when it is first used, for services that may start before their
@@ -277,12 +277,49 @@ impl Builder {
         Ok(LockManager::new(store, self.options.timeout, self.key_prefix.clone()))
     }
 
-    /// Creates a manager that keeps its locks in a custom store.
+    /// Creates a manager that keeps its locks in a [custom store](crate::store), after one call of [`Store::verify`]
+    /// has shown that the store works.
+    ///
+    /// The store sets its own time limits, also for `verify`. The [timeout](Self::timeout) of this builder is not
+    /// passed to it, but still limits for how long the manager retries after its errors.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Unavailable`], with the error of `verify` as its source.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the store is dropped.
+    pub async fn connect_store(self, store: impl Store) -> Result<LockManager, LockError> {
+        let limit = self.options.connect_limit();
+        verify_and_start(self.store(store), limit).await
+    }
+
+    /// Creates a manager that keeps its locks in a [custom store](crate::store), without checking that the store
+    /// works. [`connect_store`](Self::connect_store) checks it.
     #[must_use]
     pub fn store(self, store: impl Store) -> LockManager {
         self.options.warn_about_ignored("custom");
         LockManager::new(Arc::new(store), self.options.timeout, self.key_prefix)
     }
+}
+
+/// Returns the manager once its store works and its thread runs. A silent store gets `limit` to reply.
+async fn verify_and_start(manager: LockManager, limit: Duration) -> Result<LockManager, LockError> {
+    let deadline = now() + limit;
+    let failed = |source| manager.unavailable(None, Step::Connect, source);
+    while let Err(error) = manager.store().verify().await {
+        // A silent server may be a database that is waking up, so only a timeout is worth another try. It needs no
+        // backoff, because the try itself has taken that long. An error that sums up several servers can be a timeout
+        // and a refusal at once, and waiting does not mend the refusal.
+        if !error.is_timeout() || error.is_refused() || now() >= deadline {
+            return Err(failed(error));
+        }
+    }
+    // The thread runs the store's background work, such as following the sentinels. If it started only with the
+    // first lock, that lock could go to a master that has been replaced since.
+    manager.start().map_err(failed)?;
+    Ok(manager)
 }
 
 /// Where locks are kept: a URL or, with the feature `redis`, a `redis::Client` with settings that a

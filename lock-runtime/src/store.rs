@@ -1,11 +1,65 @@
-//! [`Store`]: the trait of the backends that keep locks.
+//! The contract between a [`LockManager`](crate::LockManager) and whatever keeps its locks.
+//!
+//! An application needs this module only to keep its locks in a system that is not built in. It implements [`Store`],
+//! and passes the store to [`Builder::connect_store`](crate::Builder::connect_store). The crate `lock-store-tests` has
+//! the tests that a store has to pass, and the guide's page "A store of your own" builds one on SQLite.
+//!
+//! The manager creates tokens, schedules renewals, stops a holder whose lease is over, retries, and cleans up after
+//! dropped calls. What is left for the store is a table from keys to tokens, whose rows expire:
+//!
+//! | method | receives | does, in one atomic step |
+//! | --- | --- | --- |
+//! | [`acquire`](Store::acquire) | a [`Claim`] | writes the token and its expiry, if the key is free |
+//! | [`renew`](Store::renew) | [`Renewal`]s | moves the expiry, if the key still holds the token |
+//! | [`release`](Store::release) | a [`Release`] | frees the key, if it still holds the token |
+//!
+//! Start with these three. [`name`](Store::name), [`holder`](Store::holder) and [`keys`](Store::keys) serve logs and
+//! operators. All other methods have defaults.
+//!
+//! # Rules
+//!
+//! - **A lease never ends early.** The holder counts its ttl from before it sent the request, on its own clock. If the
+//!   store frees the key sooner, two bodies run at once. Round a ttl up, and judge expiry by one clock for all clients.
+//! - **A lease ends without its holder**, which may have crashed.
+//! - **Only the token decides.** A holder may wake from a pause long after its lease, and must then neither renew nor
+//!   release the lock of its successor.
+//! - **An unknown outcome is an error that says so.** The variant of a [`StoreError`] tells the manager whether it has
+//!   to release a lock that the request may have taken.
+//! - **Each request has a timeout of the store's own.** The manager puts none around it, because only the store can
+//!   tell a waiter in a queue from a dead connection.
+//! - **No method blocks its thread.** One thread renews all leases of a manager, and stops their holders.
+//!
+//! # Testing a store
+//!
+//! A unit test can build the requests itself. Their fields are public:
+//!
+//! ```
+//! use std::time::{Duration, Instant};
+//! use lock_runtime::Token;
+//! use lock_runtime::store::{Acquired, Claim, Owned, Release, Standing, Store, StoreError};
+//!
+//! async fn takes_and_releases(store: &dyn Store) -> Result<(), StoreError> {
+//!     let (ttl, max_outage) = (Duration::from_secs(30), Duration::from_secs(5));
+//!     let mut claim = Claim::new("order:7".into(), Token::random()?, ttl, Some(Instant::now()), max_outage);
+//!     claim.fenced = true;
+//!     assert!(matches!(store.acquire(&claim).await?, Acquired::Granted { fence: Some(_), .. }));
+//!
+//!     let release = Release::new(claim.key, claim.token, Standing::Uncontended);
+//!     assert_eq!(store.release(&release).await?, Owned::Yes);
+//!     Ok(())
+//! }
+//! ```
 
+// The public types: `claim` for taking a lock, `lease` for renewing and releasing it, `holder` for who has it.
 mod claim;
 mod holder;
-mod limit;
+mod lease;
+
+// `memory` is the smallest complete store, and the one to read first. The stores with servers are in `backend/`.
 pub(crate) mod memory;
+
+// What the core and the built-in stores share about failed and dropped requests.
 pub(crate) mod reconnect;
-mod release;
 pub(crate) mod retry;
 pub(crate) mod send_count;
 
@@ -16,23 +70,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::claim::{Acquired, Claim};
-pub use self::holder::Holder;
-pub use self::limit::Limit;
-pub use self::release::{Release, Standing};
+pub use self::holder::{Holder, Limit};
+pub use self::lease::{Batching, Owned, Release, Renewal, Renewed, Report, Standing};
 pub use crate::error::store::StoreError;
 use crate::key::Key;
-use crate::token::Token;
 
 /// A boxed future, as the methods of [`Store`] return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Keeps locks: takes them under a token and a time to live, renews and releases them by token.
+/// What a store calls when leases may be lost, such as after a failover. The manager then renews all of them at once,
+/// so that a holder learns of its loss now, and not at its next regular renewal.
+pub type Alarm = Arc<dyn Fn() + Send + Sync>;
+
+/// Keeps locks: grants them to a token for a time, and renews and releases them for that token only.
 ///
-/// [`acquire`](Self::acquire) and [`release`](Self::release) run on the caller's runtime;
-/// [`start`](Self::start), [`renew`](Self::renew) and background releases run on the manager's own
-/// thread. Each future completes by itself, within a bounded time.
+/// The [module](self) lists the rules that all methods follow.
+///
+/// A store is called concurrently, and from several Tokio runtimes. [`acquire`](Self::acquire),
+/// [`release`](Self::release) and the look-ups run on the caller's runtime. [`start`](Self::start),
+/// [`renew`](Self::renew) and background releases run on the manager's own thread, so that a blocked application
+/// does not lose its locks. That works only if they use no connection that is driven by the application's runtime.
 pub trait Store: fmt::Debug + Send + Sync + 'static {
-    /// The address for errors and logs, without a password.
+    /// Returns the address of the store for errors, logs and metrics. It must not contain a password.
     fn name(&self) -> &str;
 
     /// Identifies the server that keeps a lock. Renewals of one shard are sent together, and do not
@@ -42,37 +101,40 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         0
     }
 
-    /// Why this store cannot keep a lock of this name, if it cannot. Calls then fail with
+    /// Returns why this store cannot keep a lock of this name, or `None` if it can. Calls then fail with
     /// [`InvalidKey`](crate::LockError::InvalidKey), without a request.
     fn key_error(&self, key: &Key) -> Option<String> {
         let _ = key;
         None
     }
 
-    /// Whether waiters are served in order. Otherwise, a manager lets only one of its requests for a lock
-    /// compete at a time.
+    /// Whether the store serves waiters in order of arrival. A store whose waiters just poll returns `false`. The
+    /// manager then lines up its own callers, and lets one at a time poll for each lock.
     fn has_queue(&self) -> bool {
         true
     }
 
-    /// About how many of a manager's requests may wait for one lock in the store, if a long queue slows it down.
-    /// Further ones wait in the process, in order.
+    /// Returns about how many of a manager's requests may wait for one lock in the store, for stores that a long
+    /// queue slows down. Further requests wait in the process, in order.
     fn max_waiters(&self) -> usize {
         usize::MAX
     }
 
-    /// Whether claims may have a [`Limit`] other than one. Otherwise, `permits` and `shared` are refused.
+    /// Whether a lock can be held by a group: several holders, each with its own token, lease and [`Limit`].
+    /// Otherwise, the manager refuses `permits` and `shared`, and every claim has the limit one.
     fn has_groups(&self) -> bool {
         false
     }
 
-    /// Whether the store keeps [records](Self::record). Otherwise, `once` is refused.
+    /// Whether the store keeps [records](Self::record). Otherwise, the manager refuses `once`.
     fn has_records(&self) -> bool {
         false
     }
 
     /// Checks that locks can be kept: that the servers reply, and accept what a lock needs. Called by
-    /// [`connect`](crate::LockManager::connect).
+    /// [`connect`](crate::LockManager::connect) and [`connect_store`](crate::Builder::connect_store), so that a wrong
+    /// setting stops a service at its start. A manager that is created otherwise never calls it, so the other methods
+    /// must not depend on it.
     ///
     /// # Errors
     ///
@@ -81,15 +143,15 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Box::pin(ready(Ok(())))
     }
 
-    /// How renewals are sent together.
+    /// Returns how renewals are sent together.
     fn batching(&self) -> Batching {
         Batching::default()
     }
 
-    /// Prepares for later calls: connects, and follows the servers for as long as the manager's thread runs, on which
-    /// this is called. A failure does not matter, because each later call connects as well.
+    /// Starts the store's background work, such as connecting ahead of time or watching for a failover.
     ///
-    /// The store calls `alarm` when leases may be lost. The manager then renews all of them at once.
+    /// It runs on the manager's thread, and may go on for as long as that thread does. Other calls do not wait for
+    /// it, so each of them has to be able to connect by itself. The store may keep the [`Alarm`].
     fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
         let _ = alarm;
         Box::pin(ready(()))
@@ -102,22 +164,33 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Box::pin(ready(()))
     }
 
-    /// Takes the lock in one atomic step, or waits for it as long as the claim allows.
+    /// Takes the lock in one atomic step, or waits for it until [`Claim::wait_until`].
+    ///
+    /// The store tries at least once, even if that time has passed. The waiting is the store's job: the manager
+    /// does not try again after [`Acquired::Busy`].
     ///
     /// # Errors
     ///
     /// Any [`StoreError`]. After an error that [may have run](StoreError::may_have_run), or that
-    /// follows [a reply](Claim::note_reply), the caller releases the token.
+    /// follows [a reply](Claim::note_reply), the manager releases the token.
     ///
     /// # Cancel safety
     ///
-    /// When the future is dropped, the lock may have been taken: the caller releases the token.
+    /// The future may be dropped at any point. The manager then releases the token, in case it has taken the lock.
+    /// That release should not overtake a request that is still on its way, or the lock stays taken for its ttl.
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>>;
 
-    /// Renews leases, and reports the result of each as soon as it is known, with its index.
+    /// Extends each lease whose token still holds its lock. A lock that is gone is never created again.
+    ///
+    /// The store calls `report` once for each lease, with its index in `leases`, as soon as it knows the result. That
+    /// way, a slow reply for one lease does not cost the others their time. [`Owned::No`] stops the holder at once.
+    /// After an error, the holder goes on, and the manager tries again until the lease is over.
     fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()>;
 
-    /// Releases a lock if the token still holds it.
+    /// Frees a lock if the token still holds it, and removes the token from the lock's queue if it waits there.
+    ///
+    /// If [`Release::keep`] returns a time, the lock expires after that time instead. A token that the store has
+    /// never seen is no error, but [`Owned::No`].
     ///
     /// # Errors
     ///
@@ -142,8 +215,10 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         refuse("this store keeps no groups")
     }
 
-    /// Looks up the record that the work of a lock is done, and returns for how much longer it is kept. The result
-    /// reflects every write that was acknowledged before the call.
+    /// Looks up the record that the work of a lock is done, and returns for how much longer it is kept.
+    ///
+    /// The result has to reflect every write that was acknowledged before the call. A stale read, as from a
+    /// replica, would let `once` run the work a second time.
     ///
     /// # Errors
     ///
@@ -153,8 +228,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         refuse(NO_RECORDS)
     }
 
-    /// Writes the [record](Self::record) as durably as a grant, whichever client holds the lock, and keeps it for at
-    /// least `keep`. Zero deletes it.
+    /// Writes the [record](Self::record) as durably as a grant, and keeps it for at least `keep`. Zero deletes it.
+    ///
+    /// It does not matter which client holds the lock: work that has succeeded is done, even if its lease is lost.
     ///
     /// # Errors
     ///
@@ -180,19 +256,21 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Looks up the network address of the process that holds a lock under this token; `None` if the store does
-    /// not know it, or may not say it.
+    /// not know it, or the user lacks the permission.
     fn address<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
         let _ = (key, token);
         Box::pin(ready(None))
     }
 
-    /// Looks up the `<pid>@<host>` of the holder with this token; `None` if the store does not know it, or may not say it.
+    /// Looks up the `<pid>@<host>` of the holder with this token; `None` if the store does not know it, or the user
+    /// lacks the permission.
     fn process<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
         let _ = (key, token);
         Box::pin(ready(None))
     }
 
-    /// Looks up the locks whose keys begin with `prefix`, in any order. Some may be free by now.
+    /// Looks up the locks whose keys begin with `prefix`, in any order. It may include free ones, because the
+    /// manager looks up the holder of each.
     ///
     /// # Errors
     ///
@@ -203,64 +281,5 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 const NO_RECORDS: &str = "this store keeps no records";
 
 fn refuse<T: Send + 'static>(why: &'static str) -> BoxFuture<'static, Result<T, StoreError>> {
-    Box::pin(ready(Err(StoreError::Refused(why.into()))))
-}
-
-/// How renewals are sent together.
-#[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
-pub struct Batching {
-    /// The most leases in one request.
-    pub size: usize,
-    /// Leases that are due within `ttl / early` are renewed together with others: 100 means within a hundredth
-    /// of the ttl. A smaller number means fewer requests.
-    pub early: u32,
-}
-
-impl Default for Batching {
-    fn default() -> Self {
-        Self { size: 256, early: 400 }
-    }
-}
-
-/// What a store calls when leases may be lost.
-pub type Alarm = Arc<dyn Fn() + Send + Sync>;
-
-/// The result of one renewal.
-pub type Renewed = Result<Owned, StoreError>;
-
-/// Receives the result of a renewal, and the index of its lease.
-pub type Report<'a> = dyn Fn(usize, Renewed) + Send + Sync + 'a;
-
-/// A lease to renew.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Renewal {
-    /// The lock.
-    pub key: Key,
-    /// Its holder.
-    pub token: Token,
-    /// The lease's new time to live, from now on.
-    pub ttl: Duration,
-    /// How long the reply may take before the connection becomes suspect.
-    pub patience: Duration,
-    /// The limit of its claim.
-    pub limit: Limit,
-}
-
-/// Whether the key held the token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owned {
-    /// The key held the token.
-    Yes,
-    /// The key held the token, and other clients wait for the lock. Only a renewal reports this.
-    Contended,
-    /// The key was gone, or held something else.
-    No,
-}
-
-impl From<bool> for Owned {
-    fn from(is_owned: bool) -> Self {
-        if is_owned { Self::Yes } else { Self::No }
-    }
+    Box::pin(ready(Err(StoreError::refused(why))))
 }

@@ -1,11 +1,15 @@
-//! [`Claim`]: one attempt to take a lock, and its outcome.
+//! [`Claim`]: one attempt to take a lock, and [`Acquired`]: its outcome.
+//!
+//! The public fields of a claim are the request. The private ones carry notes back from the store to the manager:
+//! whether anything was sent, and whether the store has replied. They are in the claim and not in the result, because
+//! the manager needs them most when `acquire` has failed or was dropped. It decides by them whether the token has to
+//! be released, and when an outage began.
 
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::holder::Holder;
-use super::limit::Limit;
-use super::release::{Release, Standing};
+use super::holder::{Holder, Limit};
+use super::lease::{Release, Standing};
 use super::retry::{self, Retry, Situation};
 use super::send_count::SendCount;
 use crate::clock::now;
@@ -15,7 +19,10 @@ use crate::key::Key;
 use crate::sync::lock;
 use crate::token::Token;
 
-/// One attempt to take a lock, under a token of its own.
+/// One attempt to take a lock.
+///
+/// Each attempt has a token of its own. A request of an earlier attempt may still be on its way, and so may the release
+/// that cleans up after it. With the same token, that release could free the lock of this attempt.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Claim {
@@ -25,7 +32,7 @@ pub struct Claim {
     pub token: Token,
     /// How long the lease lives without renewal.
     pub ttl: Duration,
-    /// When the wait for a busy lock ends; `None`: never. A past instant: try once.
+    /// When the wait for a busy lock ends, or `None` to wait for ever. With a past instant, the store tries once.
     pub wait_until: Option<Instant>,
     /// The number of earlier attempts of the same request that ended with [`Acquired::Again`].
     pub attempt: u32,
@@ -33,17 +40,20 @@ pub struct Claim {
     pub fenced: bool,
     /// How many holders the claim allows at a time.
     pub limit: Limit,
-    /// How long an outage may last while the claim waits.
+    /// For how long a store may repeat failed requests by itself, to keep a waiter's position in its queue. A store
+    /// without a queue just returns the error, and the manager retries.
     pub max_outage: Duration,
     pub(crate) send_count: SendCount,
+    /// Set by [`Self::note_keeper`].
     pub(crate) keeper: OnceLock<Box<str>>,
+    /// Set by [`Self::reject_key`].
     pub(crate) key_error: OnceLock<String>,
-    contact: Mutex<Contact>,
+    reachability: Mutex<Reachability>,
 }
 
-/// What a claim that waits knows about its store.
+/// What a waiting claim has seen of its store, by which an outage is measured.
 #[derive(Debug, Default)]
-struct Contact {
+struct Reachability {
     /// Whether the store has replied while the claim waited.
     has_replied: bool,
     /// When requests began to fail after the last reply.
@@ -51,15 +61,16 @@ struct Contact {
 }
 
 impl Claim {
-    /// The first attempt of a request for a plain lock.
-    pub(crate) fn new(
+    /// Creates the first attempt to take a plain lock without a fence. The test of a store can change that through
+    /// the public fields; see the [example](super#testing-a-store).
+    #[must_use]
+    pub fn new(
         key: Key,
         token: Token,
         ttl: Duration,
         wait_until: Option<Instant>,
         max_outage: Duration,
     ) -> Self {
-        let (send_count, keeper, key_error, contact) = Default::default();
         Self {
             key,
             token,
@@ -69,14 +80,14 @@ impl Claim {
             fenced: false,
             limit: Limit::ONE,
             max_outage,
-            send_count,
-            keeper,
-            key_error,
-            contact,
+            send_count: SendCount::default(),
+            keeper: OnceLock::new(),
+            key_error: OnceLock::new(),
+            reachability: Mutex::default(),
         }
     }
 
-    /// The release of whatever the claim may have taken.
+    /// Returns the release of whatever the claim may have taken: the lock, or a position in its queue.
     pub(crate) fn abandon(&self) -> Release {
         Release {
             limit: self.limit,
@@ -94,19 +105,23 @@ impl Claim {
         let _ = self.key_error.set(reason);
     }
 
-    /// Records a reply of the store while the claim waits. The token is released if the claim fails later.
+    /// Records that the store has replied, and the claim goes on waiting. A store calls this after each such reply.
+    ///
+    /// If the claim fails later, the manager then releases its token, which may have a position in a queue. It also
+    /// measures the outage from that failure, not from the start of the call. Otherwise, a call that has waited for a
+    /// minute would give up at its first error.
     pub fn note_reply(&self) {
-        *lock(&self.contact) = Contact { has_replied: true, failing_since: None };
+        *lock(&self.reachability) = Reachability { has_replied: true, failing_since: None };
     }
 
-    /// Whether the store has replied while the claim waited. The claim may then have a place in a queue.
+    /// Whether the store has replied while the claim waited. The claim may then have a position in a queue.
     pub(crate) fn has_waited(&self) -> bool {
-        lock(&self.contact).has_replied
+        lock(&self.reachability).has_replied
     }
 
     /// Records that a request has failed, and returns when the outage began.
     pub(crate) fn note_failure(&self) -> Instant {
-        *lock(&self.contact).failing_since.get_or_insert_with(now)
+        *lock(&self.reachability).failing_since.get_or_insert_with(now)
     }
 
     /// Returns whether a store should repeat a request that has failed while the claim waits, and waits for the
@@ -135,23 +150,24 @@ impl Claim {
 pub enum Acquired {
     /// The token has held the lock since some instant after `sent`.
     Granted {
-        /// An instant before the request that was granted was sent.
+        /// An instant before the store began to count the ttl, usually just before the successful request was sent.
+        /// The holder counts from here. With a later instant, it could still run when the store has freed the key.
         sent: Instant,
         /// The number of the grant, greater than those of all earlier grants of this lock that have one.
         /// Required if the claim is [fenced](Claim::fenced); otherwise it is not used.
         fence: Option<Fence>,
-        /// Whether other clients wait for the lock.
+        /// Whether other clients are known to wait for the lock. It only sets the [`Standing`] of the release.
         contended: bool,
     },
     /// Another holder has the lock, and the wait is over.
     Busy {
-        /// The content of the key.
+        /// The token of the holder, or what another program wrote into the key.
         holder: Option<Box<str>>,
         /// How long until the key expires; `None` if it never does.
         expires_in: Option<Duration>,
     },
-    /// The lock was not granted, and the token holds nothing. There is time left for another
-    /// attempt, under a new token.
+    /// The lock was not granted, and the token holds nothing. The manager makes another attempt at once, under a new
+    /// token. So the store has to pause before it returns this, and to return `Busy` once the wait is over.
     Again,
     /// The key holds something other than a lock.
     NotALock {
@@ -161,7 +177,7 @@ pub enum Acquired {
 }
 
 impl Acquired {
-    /// The lock is busy; `None` if its holder has left meanwhile.
+    /// Returns the outcome for a busy lock. `holder` is `None` if it left between the refusal and the look-up.
     pub(crate) fn busy(holder: Option<Holder>) -> Self {
         let expires_in = holder.as_ref().and_then(|holder| holder.expires_in);
         Self::Busy { holder: holder.map(|holder| holder.token), expires_in }

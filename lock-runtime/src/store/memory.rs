@@ -1,6 +1,13 @@
 //! `memory://`: locks of one process, for tests and local runs.
+//!
+//! One mutex guards a map from keys to [`LockEntry`]s, which makes each request atomic. This file has the map, the
+//! fences and the loop of a waiter; `entry.rs` has the rules for one key.
+//!
+//! There is no background task. A lease is over when its end has passed, and the next request for the key notices
+//! that. So a waiter sleeps until it is notified or the first lease ends, and then polls. All times are on the clock
+//! of Tokio's timers, which lets a test with a paused clock skip them.
 
-mod lock;
+mod entry;
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::ready;
@@ -10,14 +17,16 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
-use self::lock::Lock;
+use self::entry::LockEntry;
 use super::{
-    Acquired, BoxFuture, Claim, Holder, Limit, Owned, Release, Renewal, Report, Store, StoreError,
+    Acquired, BoxFuture, Claim, Holder, Limit, Owned, Release, Renewal, Report, Standing, Store,
+    StoreError,
 };
 use crate::clock::{now, runtime_with_timers};
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::sync::lock;
+use crate::token::Token;
 
 /// Keeps locks in the memory of this process, each with a fair queue, on the clock of Tokio's timers.
 #[derive(Debug, Default)]
@@ -25,7 +34,7 @@ pub(crate) struct MemoryStore(Mutex<Locks>);
 
 #[derive(Debug, Default)]
 struct Locks {
-    by_key: HashMap<Key, Lock>,
+    by_key: HashMap<Key, LockEntry>,
     /// How many entries there may be before unused ones are removed.
     sweep_at: usize,
     last_fence: u64,
@@ -42,14 +51,17 @@ enum Reply {
 }
 
 impl Locks {
+    /// Makes one try. A claim that may wait passes `wake`, and joins the queue if the lock is busy.
     fn request(&mut self, claim: &Claim, wake: Option<&Arc<Notify>>) -> Reply {
         let lock = self.entry(&claim.key);
         match lock.request(claim, wake) {
             None => Reply::Granted(self.next_fence()),
-            // All waiters poll then, because the runtime of the first one may be blocked.
+            // Every waiter polls when the first lease ends. If only the first one did, and its runtime were blocked,
+            // no request would notice the expiry.
             Some(poll_at) if wake.is_some() => Reply::Queued { poll_at },
             Some(first_end) => {
                 let (holder, last_end) = lock.holder().map(|it| (it.token, it.expires_in)).unzip();
+                // A plain claim has to outlast all holders. Any other may fit in as soon as one of them has left.
                 let is_plain = claim.limit == Limit::ONE;
                 let expires_in = last_end.filter(|_| is_plain).unwrap_or(Some(first_end - now()));
                 Reply::Busy(Acquired::Busy { holder, expires_in })
@@ -57,7 +69,11 @@ impl Locks {
         }
     }
 
-    fn entry(&mut self, key: &Key) -> &mut Lock {
+    /// Returns the entry of a key, creating it if necessary.
+    ///
+    /// A lease or a record that just expires leaves its entry behind. Those are swept whenever the map has grown by a
+    /// quarter, which bounds the memory at a constant average cost per request.
+    fn entry(&mut self, key: &Key) -> &mut LockEntry {
         if self.by_key.len() >= self.sweep_at {
             self.by_key.retain(|_, lock| lock.is_needed());
             self.sweep_at = self.by_key.len() * 5 / 4 + 64;
@@ -65,8 +81,8 @@ impl Locks {
         self.by_key.entry(key.clone()).or_default()
     }
 
-    /// Starts from the current time, as Redis does, so that fences grow from one run of a program
-    /// to the next.
+    /// Returns the next fence. It is at least the current time in microseconds, as in Redis, so that fences also grow
+    /// from one run of a program to the next.
     fn next_fence(&mut self) -> Fence {
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let time = time.as_micros().try_into().unwrap_or(u64::MAX);
@@ -85,7 +101,8 @@ impl Locks {
 }
 
 impl MemoryStore {
-    /// Returns the store with this name, which all managers of the process that use the name share.
+    /// Returns the store with this name, which all managers of the process that use the name share. Its locks
+    /// end with the last of those managers.
     pub(crate) fn named(name: &str) -> Arc<Self> {
         static NAMED: Mutex<BTreeMap<String, Weak<MemoryStore>>> = Mutex::new(BTreeMap::new());
         let mut named = lock(&NAMED);
@@ -100,47 +117,48 @@ impl MemoryStore {
 
     /// Returns the holder of a lock.
     pub(crate) fn look_up(&self, key: &Key) -> Option<Holder> {
-        self.read(key, Lock::holder)
+        self.read(key, LockEntry::holder)
     }
 
     /// Returns the members of the group that holds a lock.
     pub(crate) fn group(&self, key: &Key) -> Vec<Holder> {
-        self.read(key, Lock::members)
+        self.read(key, LockEntry::members)
     }
 
-    /// Returns the tokens of those that wait for a lock, in order.
+    /// Returns the tokens of the waiters of a lock, in order.
     pub(crate) fn queue(&self, key: &Key) -> Vec<Box<str>> {
-        self.read(key, Lock::waiters)
+        self.read(key, LockEntry::waiters)
     }
 
     /// Returns for how much longer the record of a lock is kept.
     pub(crate) fn done_for(&self, key: &Key) -> Option<Duration> {
-        self.read(key, Lock::record)
+        self.read(key, LockEntry::record)
     }
 
     /// Renews one lease.
     pub(crate) fn renew_one(&self, lease: &Renewal) -> Owned {
         let Renewal { key, token, ttl, .. } = lease;
-        let renew = |lock: &mut Lock| lock.renew(*token, *ttl);
+        let renew = |lock: &mut LockEntry| lock.renew(*token, *ttl);
         lock(&self.0).by_key.get_mut(key).map_or(Owned::No, renew)
     }
 
     /// Takes a lock away from its holders, and returns whether it had any.
     pub(crate) fn revoke(&self, key: &Key) -> bool {
         let mut locks = lock(&self.0);
-        let holder = locks.by_key.get(key).and_then(Lock::holder);
-        holder.and_then(|holder| crate::token::Token::parse(&holder.token)).is_some_and(|token| {
-            locks.release(&Release::new(key.clone(), token, super::Standing::Revoked)) == Owned::Yes
+        let holder = locks.by_key.get(key).and_then(LockEntry::holder);
+        holder.and_then(|holder| Token::parse(&holder.token)).is_some_and(|token| {
+            locks.release(&Release::new(key.clone(), token, Standing::Revoked)) == Owned::Yes
         })
     }
 
-    fn read<T: Default>(&self, key: &Key, read: fn(&Lock) -> T) -> T {
+    fn read<T: Default>(&self, key: &Key, read: fn(&LockEntry) -> T) -> T {
         lock(&self.0).by_key.get(key).map(read).unwrap_or_default()
     }
 
+    /// Polls until the lock is granted or the wait is over. The last poll passes no `wake`, and so leaves the queue.
     async fn take(&self, claim: &Claim) -> Result<Acquired, StoreError> {
         let wake = Arc::new(Notify::new());
-        let mut place = None;
+        let mut position = None;
         loop {
             let sent = now();
             let waits = claim.wait_until.is_none_or(|until| sent < until);
@@ -151,22 +169,24 @@ impl MemoryStore {
                 Reply::Busy(busy) => return Ok(busy),
                 Reply::Queued { poll_at } => poll_at,
             };
-            place.get_or_insert_with(|| Place { store: self, claim });
+            position.get_or_insert_with(|| QueuePosition { store: self, claim });
             claim.note_reply();
-            runtime_with_timers().map_err(|why| StoreError::Refused(why.into()))?;
+            // Without timers, `timeout_at` would panic.
+            runtime_with_timers().map_err(StoreError::refused)?;
             let until = claim.wait_until.map_or(poll_at, |until| until.min(poll_at));
             let _ = timeout_at(until.into(), wake.notified()).await;
         }
     }
 }
 
-/// A place in the queue of a lock, which ends with the request.
-struct Place<'a> {
+/// Takes a waiter out of the queue when its call is dropped. The manager releases the token as well, but only later
+/// and on its own thread, and the lock could be handed to the dropped call meanwhile.
+struct QueuePosition<'a> {
     store: &'a MemoryStore,
     claim: &'a Claim,
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueuePosition<'_> {
     fn drop(&mut self) {
         let Self { store, claim } = self;
         if let Some(queued) = lock(&store.0).by_key.get_mut(&claim.key) {

@@ -1,4 +1,9 @@
 //! [`SendCount`]: whether a claim may have left anything in its store.
+//!
+//! The manager releases the token of every dropped acquire, in case it has taken the lock. Under overload, most of
+//! them were dropped while their request still stood in the queue of a connection. A release for each would add load
+//! just when the store can least bear it, so the sender counts here, and the manager skips the release if nothing
+//! was sent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,18 +15,20 @@ pub(crate) struct SendCount {
 }
 
 impl SendCount {
-    /// Whether it is certain that nothing was sent. It never is for a store that does not count.
+    /// Whether it is certain that nothing was sent.
+    ///
+    /// Two zeros prove nothing: a custom store sends its requests without counting them.
     pub(crate) fn is_empty(&self) -> bool {
         let withdrawn = self.withdrawn.load(Ordering::Relaxed);
         withdrawn > 0 && withdrawn == self.submitted.load(Ordering::Relaxed)
     }
-}
 
-impl SendCount {
+    /// Records that a request has entered the queue of a sender.
     pub(crate) fn note_submitted(&self) {
         self.submitted.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Records that a request has left that queue without being sent.
     pub(crate) fn note_withdrawn(&self) {
         self.withdrawn.fetch_add(1, Ordering::Relaxed);
     }

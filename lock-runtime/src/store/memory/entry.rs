@@ -1,4 +1,7 @@
-//! [`Lock`]: the holders, the queue and the record of one key in memory.
+//! [`LockEntry`]: the holders, the queue and the record of one key in memory.
+//!
+//! Whichever request makes room also hands the lock over: it turns the first waiters into holders, and notifies
+//! them. The lock is therefore never free while a waiter fits in, and a newcomer cannot overtake the queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,17 +14,18 @@ use crate::store::{Claim, Holder, Limit, Owned, Release};
 use crate::token::Token;
 
 #[derive(Debug, Default)]
-pub(super) struct Lock {
-    holders: Vec<Held>,
+pub(super) struct LockEntry {
+    holders: Vec<Grant>,
     /// The token of the group that the holders form; `None` for a plain holder.
     group: Option<Token>,
     /// In order of arrival.
     waiters: VecDeque<Waiter>,
+    /// When the record of `once` expires.
     pub(super) done_until: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Held {
+struct Grant {
     token: Token,
     limit: Limit,
     until: Instant,
@@ -32,16 +36,18 @@ struct Waiter {
     token: Token,
     limit: Limit,
     ttl: Duration,
-    /// Notified when it holds the lock, and when the lock may be free earlier.
+    /// Notified when the waiter has been handed the lock, or has to poll earlier than it has planned.
     wake: Arc<Notify>,
 }
 
-impl Lock {
-    /// Takes the lock, or joins the queue if `wake` is given. A repeated request keeps its place. Returns
+impl LockEntry {
+    /// Takes the lock, or joins the queue if `wake` is given. A repeated request keeps its position. Returns
     /// when the first lease ends, or `None` if the claim is granted.
     pub(super) fn request(&mut self, claim: &Claim, wake: Option<&Arc<Notify>>) -> Option<Instant> {
         let &Claim { token, limit, ttl, .. } = claim;
         self.hand_over();
+        // A waiter that was handed the lock finds itself among the holders. Its lease starts afresh, because the
+        // caller counts the ttl from this poll, not from the hand-over.
         if self.renew(token, ttl) == Owned::Yes
             || self.waiters.is_empty() && self.admit(token, limit, ttl)
         {
@@ -67,8 +73,10 @@ impl Lock {
     pub(super) fn release(&mut self, release: &Release) -> Owned {
         let expected = self.first_end();
         let owned = if self.group == Some(release.token) {
+            // The token of a group revokes all its members.
             self.holders.drain(..).any(|held| held.until > now()).into()
         } else {
+            // A release is a renewal for the rest of `min_hold`, which is usually no time at all.
             self.renew(release.token, release.keep().unwrap_or_default())
         };
         self.waiters.retain(|waiter| waiter.token != release.token);
@@ -76,6 +84,7 @@ impl Lock {
         owned
     }
 
+    /// Removes a waiter. The next one may fit in at once, such as a reader behind a writer that has given up.
     pub(super) fn leave(&mut self, token: Token) {
         self.waiters.retain(|waiter| waiter.token != token);
         self.hand_over();
@@ -87,7 +96,7 @@ impl Lock {
     }
 
     pub(super) fn members(&self) -> Vec<Holder> {
-        let member = |held: &Held| {
+        let member = |held: &Grant| {
             Holder::new(held.token.to_string(), Some(held.until - now())).with_limit(held.limit)
         };
         self.live().filter(|held| held.limit != Limit::ONE).map(member).collect()
@@ -101,6 +110,7 @@ impl Lock {
         Some(self.done_until? - now()).filter(|left| !left.is_zero())
     }
 
+    /// Whether the entry still has a waiter, a holder or a record.
     pub(super) fn is_needed(&self) -> bool {
         !self.waiters.is_empty() || self.live().next().is_some() || self.record().is_some()
     }
@@ -109,8 +119,10 @@ impl Lock {
         self.admit_waiters(self.first_end());
     }
 
-    /// Drops the leases that are over, and admits the waiters that fit. If a lease now ends before `expected`, all
-    /// other waiters are notified, because the first one may not be polled.
+    /// Drops the leases that are over, and admits the waiters that fit.
+    ///
+    /// The remaining waiters plan to poll at `expected`. If a lease now ends before that, they would oversleep its
+    /// end, so they are notified: all of them, because the task of the first one may be blocked.
     fn admit_waiters(&mut self, expected: Option<Instant>) {
         let now = now();
         self.holders.retain(|held| held.until > now);
@@ -135,11 +147,11 @@ impl Lock {
             Some(smallest) if limit.admits(self.holders.len(), smallest) => {}
             Some(_) => return false,
         }
-        self.holders.push(Held { token, limit, until: now() + ttl });
+        self.holders.push(Grant { token, limit, until: now() + ttl });
         true
     }
 
-    fn live(&self) -> impl Iterator<Item = &Held> {
+    fn live(&self) -> impl Iterator<Item = &Grant> {
         let now = now();
         self.holders.iter().filter(move |held| held.until > now)
     }
