@@ -21,7 +21,7 @@ jobs:
       - run: |
           version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
-          cargo "+$version" check -p lock-runtime -p lockctl --all-features
+          cargo "+$version" check -p lock-runtime -p lock-store-tests -p lockctl --all-features
   nightly:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-latest

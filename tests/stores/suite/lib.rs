@@ -1,4 +1,8 @@
-//! The behaviour that every store has to show, whatever keeps the locks.
+//! The tests that every built-in store has to pass, and the servers that they run on.
+//!
+//! Most of the tests are those of `lock-store-tests`, which custom stores run too. This package adds the ones that
+//! need more than the trait: servers that stop, proxies that break connections, processes to kill, and users with
+//! few permissions.
 //!
 //! To test a store, implement [`Backend`] for its servers, and call [`suite!`] in a module of its own:
 //!
@@ -9,61 +13,34 @@
 #![allow(clippy::missing_panics_doc, reason = "a test that fails panics")]
 
 pub mod backends;
-mod cancellation;
 mod connections;
-mod exclusion;
-mod groups;
-mod holding;
-mod keys;
+mod hand_over;
 mod kills;
-mod load;
-mod once;
 mod outage;
 mod refusals;
 mod relay;
 mod restricted;
-mod several;
 mod sharing;
-mod steps;
 mod store;
-mod waiting;
 
 use std::future::Future;
-use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use lock_runtime::{LockGuard, LockManager};
+use lock_runtime::LockManager;
+use lock_store_tests::steps::{self, DAY, SOON, ms, token};
 use tokio::runtime::Builder;
 
-pub use cancellation::*;
 pub use connections::*;
-pub use exclusion::*;
-pub use groups::*;
-pub use holding::*;
-pub use keys::*;
+pub use hand_over::*;
 pub use kills::*;
-pub use load::*;
-pub use once::*;
+pub use lock_store_tests::cases::*;
+pub use lock_store_tests::list_cases;
 pub use outage::*;
 pub use refusals::*;
 pub use relay::Relay;
 pub use restricted::{Restrict, Restricted};
-pub use several::*;
 pub use sharing::*;
-pub use store::Store;
-pub use waiting::*;
-
-/// The limit for what should happen soon, on a busy machine.
-const SOON: Duration = Duration::from_secs(10);
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
-
-fn token(guard: &LockGuard) -> String {
-    guard.lease().token().expect("the lease has begun").to_string()
-}
+pub use store::{Store, UnderTest};
 
 /// A store under test, with its servers.
 pub trait Backend: Send + Sync + Sized + 'static {
@@ -89,7 +66,7 @@ pub trait Backend: Send + Sync + Sized + 'static {
 
     /// Returns a manager that also has the permissions for records and groups.
     fn connect_extended(&self) -> impl Future<Output = LockManager> {
-        Backend::connect(self)
+        self.connect()
     }
 
     /// Returns the names of all keys, rows or nodes that the servers store for locks.
@@ -114,25 +91,14 @@ pub trait Backend: Send + Sync + Sized + 'static {
 
 /// Defines the tests of a [`Backend`], which share its servers. `once` and `groups` add the tests of those options.
 ///
-/// `suite!(restricted: Backend)` defines those of its [second profile](Restricted).
+/// `suite!(restricted: Backend)` defines those of its [second profile](Restricted). It runs a selection of the
+/// portable tests.
 #[macro_export]
 macro_rules! suite {
     (restricted: $backend:ty $(; $($option:ident)+)?) => {
-        $($($crate::suite!(@$option $crate::Restricted<$backend>);)+)?
-        $crate::suite!(@common $crate::Restricted<$backend>);
+        $crate::suite!(@shared $crate::Restricted<$backend>);
+        $($($crate::suite!(@restricted $option $crate::Restricted<$backend>);)+)?
         $crate::suite! { $crate::Restricted<$backend>, shared().await =>
-            leaves_neighbouring_data_alone
-            lists_no_neighbouring_data
-            works_after_an_idle_time
-        }
-    };
-    (@common $backend:ty) => {
-        async fn shared() -> &'static $backend {
-            static SHARED: tokio::sync::OnceCell<$backend> = tokio::sync::OnceCell::const_new();
-            SHARED.get_or_init(<$backend as $crate::Backend>::start).await
-        }
-
-        $crate::suite! { $backend, shared().await =>
             excludes_other_holders
             names_the_holder_of_a_busy_lock
             lists_held_locks
@@ -158,16 +124,19 @@ macro_rules! suite {
             serves_a_burst
             #[ignore = "nightly: 10,000 calls"]
             nightly_serves_a_large_burst
+            leaves_neighbouring_data_alone
+            lists_no_neighbouring_data
+            works_after_an_idle_time
         }
     };
-    (@once $backend:ty) => {
+    (@restricted once $backend:ty) => {
         $crate::suite! { $backend, shared().await =>
             records_only_a_success
             shows_and_forgets_a_record
             records_a_success_after_a_loss
         }
     };
-    (@groups $backend:ty) => {
+    (@restricted groups $backend:ty) => {
         $crate::suite! { $backend, shared().await =>
             hands_over_the_permit_of_any_holder
             obeys_the_smallest_limit
@@ -177,42 +146,44 @@ macro_rules! suite {
             shows_and_revokes_a_group
         }
     };
+    (@shared $backend:ty) => {
+        async fn shared() -> &'static $backend {
+            static SHARED: tokio::sync::OnceCell<$backend> = tokio::sync::OnceCell::const_new();
+            SHARED.get_or_init(<$backend as $crate::Backend>::start).await
+        }
+    };
+    (@portable $backend:ty: $($list:ident)+) => {
+        $($crate::list_cases!($list => $crate::suite { $backend, shared().await => });)+
+    };
     (@all once $backend:ty) => {
-        $crate::suite!(@once $backend);
+        $crate::suite!(@portable $backend: records records_with_queue);
         $crate::suite! { $backend, shared().await =>
-            runs_one_of_many_deliveries
             #[ignore = "nightly: 100 calls"]
             nightly_runs_one_of_a_hundred_deliveries
-            expires_a_record
-            records_a_dropped_call_only_after_a_success
             runs_again_after_a_killed_delivery(env!("CARGO_BIN_EXE_victim"))
         }
     };
     (@all groups $backend:ty) => {
-        $crate::suite!(@groups $backend);
+        $crate::suite!(@portable $backend: groups groups_with_queue);
         $crate::suite! { $backend, shared().await =>
-            gives_no_holder_more_company_than_allowed
-            admits_readers_after_min_hold
-            leaves_nothing_of_a_dropped_member
             serves_a_group_after_a_kill(env!("CARGO_BIN_EXE_victim"))
         }
     };
     ($backend:ty $(; $($option:ident)+)?) => {
+        $crate::suite!(@shared $backend);
+        $crate::suite!(@portable $backend: plain queue);
         $($($crate::suite!(@all $option $backend);)+)?
-        $crate::suite!(@common $backend);
         $crate::suite! { $backend, shared().await =>
+            hands_over_without_polling
             refuses_only_what_it_cannot_do(<$backend as $crate::Backend>::REFUSED)
-            transfers_without_a_deadlock
-            keeps_and_loses_keys_together
-            leaves_no_key_of_a_dropped_call
-            #[ignore = "nightly: 10,000 calls"]
-            nightly_transfers_in_a_large_burst
-            takes_or_refuses_odd_keys
             names_a_missing_runtime
             replaces_a_forgotten_connection
             renews_the_first_lease_after_a_black_hole
             reports_a_loss_over_a_broken_connection
-            survives_a_storm_of_dropped_calls
+            #[ignore = "nightly: 10,000 calls"]
+            nightly_serves_a_large_burst
+            #[ignore = "nightly: 10,000 calls"]
+            nightly_transfers_in_a_large_burst
             #[ignore = "nightly: 40,000 calls"]
             nightly_survives_a_long_storm
         }
@@ -227,9 +198,9 @@ macro_rules! suite {
         fn $test() {
             if !$crate::is_exception::<$backend>(stringify!($test)) {
                 $crate::block_on(Box::pin(async {
-                    let store: &dyn $crate::Store = $start;
-                    $crate::$test(store $(, $argument)?).await;
-                    store.check().await;
+                    let backend: &$backend = $start;
+                    $crate::$test(&$crate::UnderTest(backend) $(, $argument)?).await;
+                    $crate::Backend::check(backend).await;
                 }));
             }
         }

@@ -2,52 +2,56 @@
 
 use futures_util::future::LocalBoxFuture;
 use lock_runtime::LockManager;
+use lock_store_tests::fixture::Fixture;
 
 use crate::{Backend, Relay};
 
-/// What a test uses of a [`Backend`].
+/// What the tests of this package use of a [`Backend`], beyond what the portable ones do.
 #[expect(missing_docs, reason = "these are the methods of `Backend`")]
-pub trait Store {
+pub trait Store: Fixture {
     fn url(&self) -> String;
-    fn connect(&self) -> LocalBoxFuture<'_, LockManager>;
-    fn connect_extended(&self) -> LocalBoxFuture<'_, LockManager>;
-    fn stored(&self) -> LocalBoxFuture<'_, Vec<String>>;
     fn relay(&self) -> LocalBoxFuture<'_, Relay>;
     fn check(&self) -> LocalBoxFuture<'_, ()>;
     fn pause(&self);
     fn resume(&self);
 }
 
-impl<B: Backend> Store for B {
-    fn url(&self) -> String {
-        Backend::url(self)
-    }
+/// A backend as the tests receive it. `Fixture` belongs to another crate, so it cannot be implemented for every `B`.
+#[derive(Debug)]
+pub struct UnderTest<'a, B>(pub &'a B);
 
+impl<B: Backend> Fixture for UnderTest<'_, B> {
     fn connect(&self) -> LocalBoxFuture<'_, LockManager> {
-        Box::pin(Backend::connect(self))
+        Box::pin(self.0.connect())
     }
 
     fn connect_extended(&self) -> LocalBoxFuture<'_, LockManager> {
-        Box::pin(Backend::connect_extended(self))
+        Box::pin(self.0.connect_extended())
     }
 
     fn stored(&self) -> LocalBoxFuture<'_, Vec<String>> {
-        Box::pin(Backend::stored(self))
+        Box::pin(self.0.stored())
+    }
+}
+
+impl<B: Backend> Store for UnderTest<'_, B> {
+    fn url(&self) -> String {
+        self.0.url()
     }
 
     fn relay(&self) -> LocalBoxFuture<'_, Relay> {
-        Box::pin(Backend::relay(self))
+        Box::pin(self.0.relay())
     }
 
     fn check(&self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(Backend::check(self))
+        Box::pin(self.0.check())
     }
 
     fn pause(&self) {
-        Backend::pause(self);
+        self.0.pause();
     }
 
     fn resume(&self) {
-        Backend::resume(self);
+        self.0.resume();
     }
 }

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use lock_runtime::{Fence, LockError};
 use tokio::task::{JoinSet, yield_now};
 
-use crate::{SOON, Store, ms};
+use crate::fixture::Fixture;
+use crate::steps::{SOON, ms};
 
 /// Tasks of three managers compete for one lock.
-pub async fn excludes_other_holders(store: &dyn Store) {
+pub async fn excludes_other_holders(store: &dyn Fixture) {
     let inside = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     for _ in 0..3 {
@@ -31,7 +32,7 @@ pub async fn excludes_other_holders(store: &dyn Store) {
 }
 
 /// A request for a busy lock gets the holder's token and the end of its lease, which may outlive the ttl by a third.
-pub async fn names_the_holder_of_a_busy_lock(store: &dyn Store) {
+pub async fn names_the_holder_of_a_busy_lock(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     assert_eq!(others.holder("busy").await.unwrap(), None);
     let guard = locks.lock("busy").ttl(SOON).await.unwrap();
@@ -49,7 +50,7 @@ pub async fn names_the_holder_of_a_busy_lock(store: &dyn Store) {
 }
 
 /// Lists locks by prefix, with unusual characters in their keys.
-pub async fn lists_held_locks(store: &dyn Store) {
+pub async fn lists_held_locks(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let keys = ["list*:a/b", "list*:%2F", "list*:é"];
     let mut guards = Vec::new();
@@ -74,7 +75,7 @@ pub async fn lists_held_locks(store: &dyn Store) {
 }
 
 /// A holder that has lost its lock cannot release that of the next one.
-pub async fn gives_each_grant_a_token_of_its_own(store: &dyn Store) {
+pub async fn gives_each_grant_a_token_of_its_own(store: &dyn Fixture) {
     let locks = store.connect().await;
     let first = locks.lock("token").ttl(ms(400)).renew(false).await.unwrap();
     let token = locks.holder("token").await.unwrap().expect("the lock is held").token;
@@ -86,7 +87,7 @@ pub async fn gives_each_grant_a_token_of_its_own(store: &dyn Store) {
 }
 
 /// Compares fences across managers, with unfenced grants in between.
-pub async fn grows_fences(store: &dyn Store) {
+pub async fn grows_fences(store: &dyn Fixture) {
     let managers = [store.connect().await, store.connect().await];
     let mut last = Fence::new(0);
     for _ in 0..5 {

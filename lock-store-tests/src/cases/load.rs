@@ -6,7 +6,8 @@ use lock_runtime::{LockGuard, LockManager};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::{SOON, Store, ms};
+use crate::fixture::Fixture;
+use crate::steps::{SOON, ms};
 
 /// The ttl of the leases that have to survive.
 const SHORT: Duration = ms(3_000);
@@ -15,27 +16,27 @@ const SHORT: Duration = ms(3_000);
 const LONG: Duration = ms(100_000);
 
 /// A thousand calls at once.
-pub async fn serves_a_burst(store: &dyn Store) {
+pub async fn serves_a_burst(store: &dyn Fixture) {
     burst(store, "burst:", 1_000).await;
 }
 
 /// Ten thousand calls at once.
-pub async fn nightly_serves_a_large_burst(store: &dyn Store) {
+pub async fn nightly_serves_a_large_burst(store: &dyn Fixture) {
     burst(store, "large-burst:", 10_000).await;
 }
 
 /// A thousand calls for one key that are dropped.
-pub async fn survives_a_storm_of_dropped_calls(store: &dyn Store) {
+pub async fn survives_a_storm_of_dropped_calls(store: &dyn Fixture) {
     storm(store, "storm:", 40, 25).await;
 }
 
 /// Forty thousand calls for one key that are dropped.
-pub async fn nightly_survives_a_long_storm(store: &dyn Store) {
+pub async fn nightly_survives_a_long_storm(store: &dyn Fixture) {
     storm(store, "long-storm:", 80, 500).await;
 }
 
 /// Ends locks in each way, on keys that are never used again.
-pub async fn stores_nothing_of_past_locks(store: &dyn Store) {
+pub async fn stores_nothing_of_past_locks(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let guard = locks.lock("past:contended").await.unwrap();
     assert!(store.stored().await.iter().any(|name| name.contains("past:contended")));
@@ -55,7 +56,7 @@ pub async fn stores_nothing_of_past_locks(store: &dyn Store) {
 }
 
 /// Calls for free keys, without a wait: none fails, none stays, and no held lease is lost.
-async fn burst(store: &dyn Store, prefix: &str, calls: usize) {
+async fn burst(store: &dyn Fixture, prefix: &str, calls: usize) {
     let locks = store.connect().await;
     let held = hold_until_renewals_begin(&locks, prefix).await;
     let mut tasks = JoinSet::new();
@@ -71,7 +72,7 @@ async fn burst(store: &dyn Store, prefix: &str, calls: usize) {
 }
 
 /// Drops waiting calls after some milliseconds: the lock is free afterwards, and no held lease is lost.
-async fn storm(store: &dyn Store, prefix: &str, tasks: u64, calls: u64) {
+async fn storm(store: &dyn Fixture, prefix: &str, tasks: u64, calls: u64) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let key = format!("{prefix}hot");
     locks.lock(&key).ttl(LONG).await.unwrap().release().await.unwrap();
@@ -112,7 +113,7 @@ async fn release_after_renewal(held: Vec<LockGuard>) {
 }
 
 /// Waits until no stored name contains `text`. Another lock is in use, since an idle manager does not clean up.
-pub(crate) async fn wait_until_gone(store: &dyn Store, locks: &LockManager, text: &str) {
+pub(super) async fn wait_until_gone(store: &dyn Fixture, locks: &LockManager, text: &str) {
     let began = Instant::now();
     loop {
         let mut left = store.stored().await;

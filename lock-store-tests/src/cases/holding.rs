@@ -3,14 +3,14 @@
 use std::future::pending;
 use std::time::Instant;
 
-use harness::eventually;
 use lock_runtime::{LockError, LossCause};
 use tokio::time::{sleep, timeout};
 
-use crate::{SOON, Store, ms, token};
+use crate::fixture::Fixture;
+use crate::steps::{SOON, eventually, ms, token};
 
 /// The holder counts on less time than the store does.
-pub async fn counts_a_lease_from_before_the_request(store: &dyn Store) {
+pub async fn counts_a_lease_from_before_the_request(store: &dyn Fixture) {
     let locks = store.connect().await;
     for _ in 0..5 {
         let before = Instant::now();
@@ -22,7 +22,7 @@ pub async fn counts_a_lease_from_before_the_request(store: &dyn Store) {
 }
 
 /// Holds a lock for longer than two ttls.
-pub async fn renews_a_held_lock(store: &dyn Store) {
+pub async fn renews_a_held_lock(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let guard = locks.lock("renewal").ttl(ms(1_500)).await.unwrap();
     guard.run(sleep(ms(3_500))).await.unwrap();
@@ -31,7 +31,7 @@ pub async fn renews_a_held_lock(store: &dyn Store) {
 }
 
 /// The holder stops before the next one begins.
-pub async fn expires_without_renewal(store: &dyn Store) {
+pub async fn expires_without_renewal(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let began = Instant::now();
     let first = locks.lock("expiry").ttl(ms(1_000)).renew(false).await.unwrap();
@@ -49,19 +49,24 @@ pub async fn expires_without_renewal(store: &dyn Store) {
     second.0.release().await.unwrap();
 }
 
-/// The next renewal shows that the lock is gone.
-pub async fn reports_the_loss_of_a_lock(store: &dyn Store) {
+/// The next renewal shows that the lock is gone, whether it is free by then or has another holder.
+pub async fn reports_the_loss_of_a_lock(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let guard = locks.lock("loss").ttl(ms(3_000)).await.unwrap();
-    let token = others.holder("loss").await.unwrap().expect("the lock is held").token;
-    assert!(others.force_release("loss", &token).await.unwrap());
-    assert!(!others.force_release("loss", &token).await.unwrap(), "it does not hold the lock");
+    let holder = others.holder("loss").await.unwrap().expect("the lock is held").token;
+    assert!(others.force_release("loss", &holder).await.unwrap());
+    assert!(!others.force_release("loss", &holder).await.unwrap(), "it does not hold the lock");
+    let replaced = locks.lock("loss:replaced").ttl(ms(3_000)).await.unwrap();
+    assert!(others.force_release("loss:replaced", &token(&replaced)).await.unwrap());
+    let next = others.lock("loss:replaced").wait(SOON).await.unwrap();
     assert_eq!(timeout(SOON, guard.lost()).await.unwrap(), LossCause::Taken);
+    assert_eq!(timeout(SOON, replaced.lost()).await.unwrap(), LossCause::Taken);
+    next.release().await.unwrap();
     others.lock("loss").await.unwrap().release().await.unwrap();
 }
 
 /// Renewals do not extend the whole hold.
-pub async fn stops_the_holder_at_max_hold(store: &dyn Store) {
+pub async fn stops_the_holder_at_max_hold(store: &dyn Fixture) {
     let locks = store.connect().await;
     let guard = locks.lock("max-hold").ttl(SOON).max_hold(ms(500)).await.unwrap();
     let error = guard.run(pending::<()>()).await.unwrap_err();
@@ -71,7 +76,7 @@ pub async fn stops_the_holder_at_max_hold(store: &dyn Store) {
 }
 
 /// A waiter begins when the time is over, and an operator can end it.
-pub async fn keeps_the_lock_for_min_hold(store: &dyn Store) {
+pub async fn keeps_the_lock_for_min_hold(store: &dyn Fixture) {
     let locks = store.connect().await;
     let began = Instant::now();
     locks.lock("min-hold").min_hold(ms(700)).await.unwrap().release().await.unwrap();
@@ -85,7 +90,7 @@ pub async fn keeps_the_lock_for_min_hold(store: &dyn Store) {
 }
 
 /// The release is the first request after the loss; the lock is free by then, or has another holder.
-pub async fn reports_a_loss_at_the_release(store: &dyn Store) {
+pub async fn reports_a_loss_at_the_release(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     for (is_kept, is_taken) in [(false, false), (false, true), (true, false), (true, true)] {
         let key = format!("late-loss:{is_kept}:{is_taken}");
@@ -101,7 +106,7 @@ pub async fn reports_a_loss_at_the_release(store: &dyn Store) {
 }
 
 /// The waiter gets a lock that `min_hold` kept, and a newcomer does not overtake it.
-pub async fn hands_over_a_kept_lock_by_force(store: &dyn Store) {
+pub async fn hands_over_a_kept_lock_by_force(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let guard = locks.lock("kept").min_hold(SOON * 3).await.unwrap();
     let kept = token(&guard);
@@ -117,7 +122,7 @@ pub async fn hands_over_a_kept_lock_by_force(store: &dyn Store) {
 }
 
 /// The lock of a job that has ended is kept for `min_hold`, and not for its ttl.
-pub async fn ends_min_hold_after_a_shutdown(store: &dyn Store) {
+pub async fn ends_min_hold_after_a_shutdown(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let began = Instant::now();
     let guard = locks.lock("job").ttl(SOON * 6).min_hold(ms(2_000)).await.unwrap();

@@ -7,8 +7,8 @@ use std::task::Poll;
 use lock_runtime::{LockError, LockManager, LockRequest};
 use tokio::time::sleep;
 
-use crate::steps::pair;
-use crate::{DAY, SOON, Store, ms};
+use crate::fixture::Fixture;
+use crate::steps::{DAY, SOON, ms, pair};
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -26,7 +26,7 @@ async fn drop_after(mut work: Work, polls: usize) -> bool {
 }
 
 /// Drops calls that take, wait for or release a lock, at every poll.
-pub async fn leaves_nothing_of_a_dropped_call(store: &dyn Store) {
+pub async fn leaves_nothing_of_a_dropped_call(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     for kind in ["take", "wait", "release"] {
         for polls in 0.. {
@@ -61,7 +61,7 @@ pub async fn leaves_nothing_of_a_dropped_call(store: &dyn Store) {
 }
 
 /// Drops calls for three keys at every poll, also while they wait for the last one.
-pub async fn leaves_no_key_of_a_dropped_call(store: &dyn Store) {
+pub async fn leaves_no_key_of_a_dropped_call(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let keys = ["dropped:a", "dropped:b", "dropped:c"];
     let is_free = async || others.lock_all(keys).wait(SOON).await.unwrap().release().await.unwrap();
@@ -69,7 +69,7 @@ pub async fn leaves_no_key_of_a_dropped_call(store: &dyn Store) {
 }
 
 /// Drops members at every poll: alone, behind a writer, and beside a member that stays.
-pub async fn leaves_nothing_of_a_dropped_member(store: &dyn Store) {
+pub async fn leaves_nothing_of_a_dropped_member(store: &dyn Fixture) {
     let (key, (locks, others)) = ("dropped:member", pair(store).await);
     let is_free = async || others.lock(key).wait(SOON).await.unwrap().release().await.unwrap();
     sweep(|| locks.lock(key).shared(), || others.lock(key), is_free).await;
@@ -81,7 +81,7 @@ pub async fn leaves_nothing_of_a_dropped_member(store: &dyn Store) {
 }
 
 /// Drops deliveries at every poll. Only a success leaves a record, and does so before the next delivery begins.
-pub async fn records_a_dropped_call_only_after_a_success(store: &dyn Store) {
+pub async fn records_a_dropped_call_only_after_a_success(store: &dyn Fixture) {
     let (key, (locks, others)) = ("dropped:once", pair(store).await);
     let deliver = |locks: &LockManager| locks.lock(key).ttl(SOON * 6).once(DAY).wait(SOON);
     let runs = async || deliver(&others).await.unwrap().release().await.unwrap();
@@ -131,7 +131,7 @@ async fn sweep(
 }
 
 /// Shuts down with dropped guards, and with a holder that finishes meanwhile.
-pub async fn releases_all_locks_at_shutdown(store: &dyn Store) {
+pub async fn releases_all_locks_at_shutdown(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let keys = (0..20).map(|number| format!("shutdown:{number}"));
     for key in keys.clone() {

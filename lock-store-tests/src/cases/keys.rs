@@ -4,7 +4,8 @@ use std::iter::repeat_with;
 
 use lock_runtime::LockError;
 
-use crate::{SOON, Store, ms, token};
+use crate::fixture::Fixture;
+use crate::steps::{SOON, ms, token};
 
 /// Syntax of paths, patterns, arrays and hash tags, and what a store might escape it to.
 const PRINTABLE: &[&str] = &[
@@ -35,7 +36,7 @@ const REFUSED: &[&str] =
     &["🍺", "\u{20BB7}", "\u{FFFD}", "\u{F8FF}", "\u{99}", "\0", "\r\n", "\u{1b}"];
 
 /// Each key is a lock of its own on every path, or is invalid and never held.
-pub async fn takes_or_refuses_odd_keys(store: &dyn Store) {
+pub async fn takes_or_refuses_odd_keys(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let mut random = fastrand::Rng::with_seed(1); // text that cannot be compressed
     let mut text = |length| repeat_with(|| random.alphanumeric()).take(length).collect::<String>();

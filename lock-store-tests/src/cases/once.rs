@@ -3,23 +3,24 @@
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use harness::eventually;
 use lock_runtime::LockError;
 
-use crate::steps::{assert_busy, assert_lost, enqueue, granted, pair};
-use crate::{DAY, SOON, Store, ms, token};
+use crate::fixture::Fixture;
+use crate::steps::{
+    DAY, SOON, assert_busy, assert_lost, enqueue, eventually, granted, ms, pair, token,
+};
 
 /// Delivers one event to three managers at once, and again afterwards.
-pub async fn runs_one_of_many_deliveries(store: &dyn Store) {
+pub async fn runs_one_of_many_deliveries(store: &dyn Fixture) {
     deliver_often(store, "event", 12).await;
 }
 
 /// The same at full size.
-pub async fn nightly_runs_one_of_a_hundred_deliveries(store: &dyn Store) {
+pub async fn nightly_runs_one_of_a_hundred_deliveries(store: &dyn Fixture) {
     deliver_often(store, "events", 100).await;
 }
 
-async fn deliver_often(store: &dyn Store, key: &str, deliveries: usize) {
+async fn deliver_often(store: &dyn Fixture, key: &str, deliveries: usize) {
     let managers = join_all((0..3).map(|_| store.connect_extended())).await;
     let deliver =
         async |number: usize| match managers[number % 3].lock(key).once(DAY).wait(SOON * 6).await {
@@ -36,7 +37,7 @@ async fn deliver_often(store: &dyn Store, key: &str, deliveries: usize) {
 }
 
 /// The first delivery fails, and the second succeeds and drops its guard.
-pub async fn records_only_a_success(store: &dyn Store) {
+pub async fn records_only_a_success(store: &dyn Fixture) {
     let (key, (locks, others)) = ("retried", pair(store).await);
     let first = locks.lock(key).once(DAY).await.unwrap();
     assert_busy(others.lock(key).once(DAY)).await;
@@ -49,7 +50,7 @@ pub async fn records_only_a_success(store: &dyn Store) {
 }
 
 /// A record is no lock, is also found while the lock is busy, and can be forgotten.
-pub async fn shows_and_forgets_a_record(store: &dyn Store) {
+pub async fn shows_and_forgets_a_record(store: &dyn Fixture) {
     let (key, keep, (locks, others)) = ("record:a/b 中", DAY * 400, pair(store).await);
     assert_eq!(others.record(key).await.unwrap(), None);
     let guard = locks.lock(key).once(keep).await.unwrap();
@@ -68,7 +69,7 @@ pub async fn shows_and_forgets_a_record(store: &dyn Store) {
 }
 
 /// A body that has succeeded is done, even if its lock has just been taken away.
-pub async fn records_a_success_after_a_loss(store: &dyn Store) {
+pub async fn records_a_success_after_a_loss(store: &dyn Fixture) {
     let (locks, others) = pair(store).await;
     let guard = locks.lock("late").once(DAY).await.unwrap();
     assert!(others.force_release("late", &token(&guard)).await.unwrap());
@@ -78,7 +79,7 @@ pub async fn records_a_success_after_a_loss(store: &dyn Store) {
 }
 
 /// Records outlive their manager, and each ends at its own time.
-pub async fn expires_a_record(store: &dyn Store) {
+pub async fn expires_a_record(store: &dyn Fixture) {
     let (keep, (locks, others)) = (ms(1_000), pair(store).await);
     let began = Instant::now();
     for (key, keep) in [("lapsed:before", DAY), ("lapsed", keep), ("lapsed:after", DAY)] {

@@ -2,15 +2,16 @@
 
 use std::future::IntoFuture as _;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::{SOON, Store, ms};
+use crate::fixture::Fixture;
+use crate::steps::{SOON, ms};
 
 /// Requests a held lock without a wait, with a limit, and without a limit.
-pub async fn waits_as_long_as_requested(store: &dyn Store) {
+pub async fn waits_as_long_as_requested(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let guard = locks.lock("wait").await.unwrap();
     assert!(others.lock("wait").await.unwrap_err().is_busy());
@@ -26,7 +27,7 @@ pub async fn waits_as_long_as_requested(store: &dyn Store) {
 }
 
 /// No task has more than a few turns before the others have theirs.
-pub async fn serves_waiters_alike(store: &dyn Store) {
+pub async fn serves_waiters_alike(store: &dyn Fixture) {
     const TASKS: usize = 6;
     let turns = Arc::new(Mutex::new(vec![0; TASKS]));
     let mut managers = Vec::new();
@@ -51,7 +52,7 @@ pub async fn serves_waiters_alike(store: &dyn Store) {
 }
 
 /// Waiters that arrive apart are served in this order.
-pub async fn serves_waiters_in_order(store: &dyn Store) {
+pub async fn serves_waiters_in_order(store: &dyn Fixture) {
     let (locks, served) = (store.connect().await, Arc::new(Mutex::new(Vec::new())));
     let guard = locks.lock("order").await.unwrap();
     let mut tasks = JoinSet::new();
@@ -70,26 +71,4 @@ pub async fn serves_waiters_in_order(store: &dyn Store) {
     tasks.join_all().await;
     let served: Vec<_> = served.lock().unwrap().drain(..).collect();
     assert_eq!(served, (0..5).zip(waiters).collect::<Vec<(i32, Box<str>)>>());
-}
-
-/// A waiter that only polls would be late most of the time. A free lock shows how busy the machine is.
-pub async fn hands_over_without_polling(store: &dyn Store) {
-    let (locks, others) = (store.connect().await, store.connect().await);
-    let (mut delays, mut floors) = (Vec::<Duration>::new(), Vec::<Duration>::new());
-    for _ in 0..9 {
-        let began = Instant::now();
-        locks.lock("free").await.unwrap().release().await.unwrap();
-        floors.push(began.elapsed());
-        let guard = locks.lock("hand-over").await.unwrap();
-        let waiting = tokio::spawn(others.lock("hand-over").wait(SOON).into_future());
-        sleep(ms(60)).await;
-        let released = Instant::now();
-        guard.release().await.unwrap();
-        let next = waiting.await.unwrap().unwrap();
-        delays.push(released.elapsed());
-        next.release().await.unwrap();
-    }
-    delays.sort_unstable();
-    floors.sort_unstable();
-    assert!(delays[4] < ms(50).max(floors[4] * 5), "{delays:?}, a free lock {floors:?}");
 }

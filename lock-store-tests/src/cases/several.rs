@@ -8,20 +8,20 @@ use futures_util::future::join_all;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use crate::steps::{assert_busy, await_census, granted};
-use crate::{SOON, Store, ms};
+use crate::fixture::Fixture;
+use crate::steps::{SOON, assert_busy, await_census, granted, ms};
 
 /// Transfers in both directions, and to the same account.
-pub async fn transfers_without_a_deadlock(store: &dyn Store) {
+pub async fn transfers_without_a_deadlock(store: &dyn Fixture) {
     transfer(store, ["transfer:a", "transfer:b"], 16).await;
 }
 
 /// The same at full size.
-pub async fn nightly_transfers_in_a_large_burst(store: &dyn Store) {
+pub async fn nightly_transfers_in_a_large_burst(store: &dyn Fixture) {
     transfer(store, ["transfers:a", "transfers:b"], 10_000).await;
 }
 
-async fn transfer(store: &dyn Store, accounts: [&str; 2], calls: usize) {
+async fn transfer(store: &dyn Fixture, accounts: [&str; 2], calls: usize) {
     let managers = join_all((0..4).map(|_| store.connect())).await;
     let balances = Arc::new([0, 0].map(AtomicI32::new));
     let call = |number: usize| {
@@ -47,7 +47,7 @@ async fn transfer(store: &dyn Store, accounts: [&str; 2], calls: usize) {
 }
 
 /// A busy key is named, and the call keeps none of the others. Each key has fences of its own.
-pub async fn takes_all_keys_or_none(store: &dyn Store) {
+pub async fn takes_all_keys_or_none(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let keys = ["all:c", "all:b", "all:a"];
     let held = others.lock("all:b").fenced().await.unwrap();
@@ -66,7 +66,7 @@ pub async fn takes_all_keys_or_none(store: &dyn Store) {
 }
 
 /// An earlier key outlasts its ttl during the wait. Then another one is taken away during the body.
-pub async fn keeps_and_loses_keys_together(store: &dyn Store) {
+pub async fn keeps_and_loses_keys_together(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let (keys, ttl) = (["together:a", "together:b", "together:c"], ms(2_000));
     let holder = async |key| others.holder(key).await.unwrap().expect("it is held").token;

@@ -9,12 +9,14 @@ use futures_util::future::join_all;
 use lock_runtime::{LockError, LockRequest, LossCause};
 use tokio::time::{sleep, timeout};
 
-use crate::load::wait_until_gone;
-use crate::steps::{assert_busy, assert_lost, await_census, census, enqueue, granted, pair};
-use crate::{SOON, Store, ms, token};
+use super::load::wait_until_gone;
+use crate::fixture::Fixture;
+use crate::steps::{
+    SOON, assert_busy, assert_lost, await_census, census, enqueue, granted, ms, pair, token,
+};
 
 /// The oldest, a middle and the newest holder leave, and each admits one waiter.
-pub async fn hands_over_the_permit_of_any_holder(store: &dyn Store) {
+pub async fn hands_over_the_permit_of_any_holder(store: &dyn Fixture) {
     let (key, (locks, others)) = ("permits", pair(store).await);
     let (mut holders, mut waiters) = (Vec::new(), Vec::new());
     for _ in 0..3 {
@@ -36,7 +38,7 @@ pub async fn hands_over_the_permit_of_any_holder(store: &dyn Store) {
 }
 
 /// Two versions of a service declare different numbers.
-pub async fn obeys_the_smallest_limit(store: &dyn Store) {
+pub async fn obeys_the_smallest_limit(store: &dyn Fixture) {
     let (key, (locks, others)) = ("smallest", pair(store).await);
     let strict = locks.lock(key).permits(2).await.unwrap();
     let _held = locks.lock(key).permits(5).await.unwrap();
@@ -50,7 +52,7 @@ pub async fn obeys_the_smallest_limit(store: &dyn Store) {
 }
 
 /// A writer waits for all readers. Later readers wait for the writer, and then run together.
-pub async fn alternates_readers_and_writers(store: &dyn Store) {
+pub async fn alternates_readers_and_writers(store: &dyn Fixture) {
     let (key, (locks, others)) = ("catalogue", pair(store).await);
     let before = locks.lock(key).fenced().await.unwrap();
     let fence = before.fence();
@@ -81,7 +83,7 @@ pub async fn alternates_readers_and_writers(store: &dyn Store) {
 }
 
 /// A waiting writer is dropped between two readers.
-pub async fn admits_a_reader_when_the_writer_gives_up(store: &dyn Store) {
+pub async fn admits_a_reader_when_the_writer_gives_up(store: &dyn Fixture) {
     let (key, (locks, others)) = ("given-up", pair(store).await);
     let first = locks.lock(key).shared().await.unwrap();
     let writer = enqueue(&others, key, identity).await;
@@ -92,7 +94,7 @@ pub async fn admits_a_reader_when_the_writer_gives_up(store: &dyn Store) {
 }
 
 /// Tasks with all kinds of limits compete, with and without a wait, and leave nothing in the store.
-pub async fn gives_no_holder_more_company_than_allowed(store: &dyn Store) {
+pub async fn gives_no_holder_more_company_than_allowed(store: &dyn Fixture) {
     let ((locks, others), inside) = (pair(store).await, RefCell::new(Vec::new()));
     let task = async |task: usize| {
         for turn in 0..8 {
@@ -117,7 +119,7 @@ pub async fn gives_no_holder_more_company_than_allowed(store: &dyn Store) {
 }
 
 /// One member is renewed, and another expires. A renewal then notices that its member was revoked.
-pub async fn gives_each_member_a_lease_of_its_own(store: &dyn Store) {
+pub async fn gives_each_member_a_lease_of_its_own(store: &dyn Fixture) {
     let (key, (locks, others)) = ("members", pair(store).await);
     let renewed = locks.lock(key).permits(2).ttl(ms(2_000)).await.unwrap();
     let expiring = locks.lock(key).permits(2).ttl(ms(2_200)).renew(false).await.unwrap();
@@ -131,7 +133,7 @@ pub async fn gives_each_member_a_lease_of_its_own(store: &dyn Store) {
 }
 
 /// An operator sees all members, and revokes one, and then the group.
-pub async fn shows_and_revokes_a_group(store: &dyn Store) {
+pub async fn shows_and_revokes_a_group(store: &dyn Fixture) {
     let (key, (locks, others)) = ("revoked", pair(store).await);
     let first = locks.lock(key).permits(3).await.unwrap();
     let second = locks.lock(key).permits(1_000_000).await.unwrap();
@@ -159,7 +161,7 @@ pub async fn shows_and_revokes_a_group(store: &dyn Store) {
 }
 
 /// The writer has shut down by then.
-pub async fn admits_readers_after_min_hold(store: &dyn Store) {
+pub async fn admits_readers_after_min_hold(store: &dyn Fixture) {
     let (key, (locks, others)) = ("kept-from-readers", pair(store).await);
     let began = Instant::now();
     locks.lock(key).min_hold(ms(500)).await.unwrap().release().await.unwrap();
