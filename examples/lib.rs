@@ -1,5 +1,7 @@
 //! What the examples share.
 
+#[path = "sqlite/store.rs"]
+pub mod sqlite_store;
 #[path = "wallet/service.rs"]
 pub mod wallet;
 

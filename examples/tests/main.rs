@@ -5,6 +5,7 @@ mod leader;
 mod nightly;
 mod race;
 mod shop;
+mod sqlite_store;
 mod support;
 mod testing;
 mod transfer;
