@@ -52,7 +52,9 @@ fn rows() -> impl Iterator<Item = &'static Row> {
 fn functions() -> BTreeSet<Function> {
     let root = root();
     let mut functions = BTreeSet::new();
-    for folder in ["lock-macros/src", "lock-runtime/src", "lockctl/tests", "tests"] {
+    for folder in
+        ["lock-macros/src", "lock-runtime/src", "lock-store-tests/src", "lockctl/tests", "tests"]
+    {
         for path in rust_files(&root.join(folder)) {
             let text = fs::read_to_string(&path).unwrap();
             let file = path.strip_prefix(&root).unwrap().display().to_string();

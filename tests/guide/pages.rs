@@ -20,6 +20,7 @@ fn pages() -> Vec<(PathBuf, String)> {
         "fuzz",
         "lock-macros",
         "lock-runtime",
+        "lock-store-tests",
         "lockctl",
         "tests",
     ];
