@@ -1,5 +1,6 @@
 //! Connections to Redis servers. Nothing here knows about locks.
 
+pub(super) mod checks;
 mod compare_delete;
 pub(super) mod config;
 pub(super) mod connection;
@@ -7,8 +8,7 @@ pub(super) mod connector;
 pub(super) mod error;
 mod eval;
 pub(super) mod fan_out;
-pub(super) mod handshake;
-mod introduction;
+mod handshake;
 pub(super) mod pubsub;
 pub(super) mod replication;
 pub(super) mod script;

@@ -14,11 +14,11 @@ use redis::{
     RedisConnectionInfo, RedisError,
 };
 
+use super::checks;
 use super::config::{Config, PushHandler};
 use super::connection::Connection;
 use super::error::{self, while_connecting};
-use super::handshake;
-use super::introduction::introduce;
+use super::handshake::handshake;
 use super::pubsub;
 use super::state::State;
 use super::tls_mismatch;
@@ -80,7 +80,7 @@ impl Connect for Connector {
             Target::Resolved(resolver) => {
                 let (info, epoch) = patience.suspend(resolver.resolve()).await?;
                 let connection = self.connect_to(&info, epoch, patience).await?;
-                patience.suspend(handshake::require_master(&connection)).await.map(|()| connection)
+                patience.suspend(checks::require_master(&connection)).await.map(|()| connection)
             }
         }
     }
@@ -178,7 +178,7 @@ impl Connector {
         let client = Client::open(with_tcp_settings(info).set_redis_settings(redis))?;
         let multiplexed = client.get_multiplexed_async_connection_with_config(&config).await?;
         patience.restart();
-        introduce(multiplexed.clone(), settings, &state, patience).await?;
+        handshake(multiplexed.clone(), settings, &state, patience).await?;
         Ok(Connection::new(multiplexed, state))
     }
 }

@@ -1,114 +1,86 @@
-//! The checks that a server has to pass before it is used.
+//! The first commands on a new connection.
 
-use redis::Value;
+use std::time::Instant;
 
-use super::connection::Connection;
-use super::error::{Cause, ErrorReply as _, Reply, unexpected};
-use super::script::{Call, Script};
-use crate::store::StoreError;
+use redis::aio::MultiplexedConnection;
+use redis::{Pipeline, RedisConnectionInfo, RedisError, Value, from_redis_value_ref};
 
-static CHECK: Script = Script::new(include_str!("lua/check.lua"));
+use super::compare_delete::CompareDelete;
+use super::error;
+use super::state::State;
+use crate::backend::remote::reply_timer::ReplyTimer;
+use crate::sync::lock;
+use crate::token::process_label;
 
-/// The keys of a script that runs at the start. Like the keys of a lock, they share a slot, and a user with
-/// the permissions of the guide may use them. A proxy needs keys to find a server.
-const KEYS: [&str; 3] = [
-    "lock-runtime:fence:{start}",
-    "lock-runtime:fence:{start}:queue",
-    "lock-runtime:fence:{start}:waiting",
-];
-
-/// The role that a server plays.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
-    /// It keeps all keys.
-    Standalone,
-    /// It keeps the keys of its slots.
-    ClusterNode,
-}
-
-/// Checks that a server replies, is a Redis server, accepts writes, permits the commands of a lock and has
-/// the required replicas. Warns of settings that let it evict keys.
-pub(crate) async fn verify(
-    connection: &Connection,
-    store: &str,
-    role: Role,
-) -> Result<(), StoreError> {
-    let mut requests = redis::pipe();
-    let call = Call { keys: &KEYS, args: &[] };
-    requests
-        .cmd("PING")
-        .add_command(CHECK.in_full(call))
-        .add_command(CHECK.by_hash(call))
-        .cmd("INFO");
-    let (replies, acknowledgement) =
-        tokio::join!(connection.send(&requests), connection.acknowledged(None));
-    let replies = replies?;
-    acknowledgement.check_at_start()?;
-    let Ok([pong, in_full, by_hash, info]) = <[_; 4]>::try_from(replies) else {
-        return Err(unexpected(&Value::Nil));
-    };
-    match pong? {
-        Value::SimpleString(pong) if pong == "PONG" => {}
-        other => return Err(unexpected(&other)),
+/// Logs in unless `HELLO` has, selects the database, names the connection, and finds out what the server can do.
+pub(super) async fn handshake(
+    mut connection: MultiplexedConnection,
+    settings: &RedisConnectionInfo,
+    state: &State,
+    patience: &ReplyTimer,
+) -> Result<(), RedisError> {
+    let refused = if state.is_resp3 { None } else { greet(&connection, settings).await? };
+    patience.restart();
+    let database = settings.db();
+    let mut introduction = Pipeline::new();
+    if database != 0 {
+        introduction.cmd("SELECT").arg(database);
     }
-    let check = |script: Reply| match script {
-        // The user may be limited to the keys of some locks.
-        Err(error) if error.is(&Cause::ForbiddenKey) => Ok(()),
-        Err(error) if error.is(&Cause::NoScript) => Ok(()),
-        // Another node has the slot, or none.
-        Err(error) if role == Role::ClusterNode && !error.is_refused() => Ok(()),
-        script => script.map(drop),
-    };
-    let script = check(in_full).and(check(by_hash));
-    // Without permission for `INFO`, the remaining checks are skipped.
-    let Ok(info) = info else { return script };
-    let field = |name| self::field(&info, name);
-    // Envoy always reports a cluster, but no process.
-    let is_node = field("cluster_enabled") == Some("1") && field("process_id").is_some();
-    if is_node && role == Role::Standalone {
-        return Err(StoreError::refused("this server is a cluster node; use redis-cluster://"));
+    introduction.cmd("CLIENT").arg("SETNAME").arg(&state.config.client_name);
+    let library = format!("lock-runtime({})", process_label());
+    for (name, value) in [("LIB-NAME", &*library), ("LIB-VER", env!("CARGO_PKG_VERSION"))] {
+        introduction.cmd("CLIENT").arg("SETINFO").arg(name).arg(value);
     }
-    if field("role") == Some("slave") && role == Role::Standalone {
-        let what =
-            "this server is a replica, which accepts no writes; use the address of its master";
-        return Err(StoreError::refused(what));
+    if state.is_resp3 {
+        introduction.cmd("HELLO").arg(3); // `redis` has discarded the reply to its own
     }
-    script?;
-    let policy = field("maxmemory_policy").filter(|policy| *policy != "noeviction");
-    if let Some(policy) = policy
-        && field("maxmemory") != Some("0")
-    {
-        tracing::warn!(
-            store,
-            policy,
-            "the server may evict locks when its memory is full; set `maxmemory-policy noeviction`"
-        );
+    introduction.add_command(CompareDelete::request());
+    let (sent, count) = (Instant::now(), introduction.len());
+    let replies = connection.send_packed_commands(&introduction, 0, count).await;
+    let mut replies = replies.map_err(|error| refused.unwrap_or(error))?.into_iter();
+    if database != 0 {
+        replies.next().unwrap_or(Value::Nil).extract_error()?;
     }
+    // Other refusals do not matter: names are for readers of `CLIENT LIST`, and the rest has a fallback.
+    state.compare_delete.record(&replies.next_back().unwrap_or(Value::Nil));
+    state.set_unsharded(replies.next_back().is_some_and(|hello| is_standalone(&hello)));
+    *lock(&state.pace) = sent.elapsed();
     Ok(())
 }
 
-/// Checks that a server that the sentinels reported is a master. Without permission for `INFO`, the first
-/// write shows it.
-pub(super) async fn require_master(connection: &Connection) -> Result<(), StoreError> {
-    let request = redis::cmd("INFO").arg("replication").take();
-    match connection.call(&request).await {
-        Ok(info) if field(&info, "role").is_some_and(|role| role != "master") => {
-            let address = connection.address();
-            Err(StoreError::not_executed(format!("{address} is not a master yet")))
-        }
-        Err(error) if !connection.is_healthy() => {
-            Err(StoreError::not_executed(error.to_string()).timeout_if(error.is_timeout()))
-        }
-        _ => Ok(()),
-    }
+/// Whether a reply to `HELLO` is that of a server that keeps all keys. The command needs no permission.
+fn is_standalone(hello: &Value) -> bool {
+    let Value::Map(fields) = hello else { return false };
+    let is = |value, text| from_redis_value_ref::<String>(value).is_ok_and(|value| value == text);
+    let has = |name, text| fields.iter().any(|(key, value)| is(key, name) && is(value, text));
+    has("mode", "standalone") && (has("server", "redis") || has("server", "valkey"))
 }
 
-/// A field of a reply to `INFO`.
-pub(crate) fn field<'a>(info: &'a Value, name: &str) -> Option<&'a str> {
-    let text = match info {
-        Value::BulkString(text) => std::str::from_utf8(text).ok()?,
-        Value::VerbatimString { text, .. } => text,
-        _ => return None,
+/// Sends the first command on a connection with RESP2: the login, if there is one. Returns the error of
+/// another command, which does not matter unless the server closes the connection after it.
+async fn greet(
+    connection: &MultiplexedConnection,
+    settings: &RedisConnectionInfo,
+) -> Result<Option<RedisError>, RedisError> {
+    let call = async |command: &str, args: &[&str]| {
+        let command = redis::cmd(command).arg(args).take();
+        connection.clone().send_packed_command(&command).await?.extract_error()
     };
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    let Some(password) = settings.password() else {
+        return match call("PING", &[]).await {
+            Err(error) if matches!(error.code(), None | Some("NOAUTH")) => Err(error),
+            greeted => Ok(greeted.err()),
+        };
+    };
+    let login = match settings.username() {
+        Some(user) => call("AUTH", &[user, password]).await,
+        None => call("AUTH", &[password]).await,
+    };
+    match login {
+        // Redis before 6 knows no users.
+        Err(error) if error::text(&error).starts_with("wrong number of arguments") => {
+            call("AUTH", &[password]).await.map(|_| None)
+        }
+        login => login.map(|_| None),
+    }
 }

@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use redis::Value;
 
+use crate::backend::redis::client::checks;
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::error::unexpected;
-use crate::backend::redis::client::handshake;
 use crate::backend::redis::keys::DURABLE_SINCE;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -99,7 +99,7 @@ impl Identity {
         // The settings show only that the server is durable now. It may have been restarted with them a moment ago,
         // after running without. So the first client that sees them stores the time in the server itself. If that key
         // survives a restart, the votes since then have too. A client that sees other settings deletes it.
-        match (since, handshake::field(&info, "server_time_usec")) {
+        match (since, checks::info_field(&info, "server_time_usec")) {
             (None, Some(now)) if is_durable => {
                 connection.call(redis::cmd("SET").arg(DURABLE_SINCE).arg(now).arg("NX")).await?;
             }
@@ -112,7 +112,7 @@ impl Identity {
     }
 
     fn read(info: &Value, durable_since: Option<u64>) -> Option<Self> {
-        let field = |name| handshake::field(info, name);
+        let field = |name| checks::info_field(info, name);
         let number = |name| field(name)?.parse::<u64>().ok();
         let uptime = Duration::from_secs(number("uptime_in_seconds")?);
         let durable_for = durable_since

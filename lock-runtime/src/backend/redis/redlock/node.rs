@@ -12,12 +12,12 @@ use super::eligibility::{Identity, LastServer, Voters};
 use super::error;
 use super::pending::{Attempt, ReleaseOrder};
 use super::quorum::quorum;
+use crate::backend::redis::client::checks::{self, Role};
 use crate::backend::redis::client::config::Config;
 use crate::backend::redis::client::connection::{Connection, PerConnection};
 use crate::backend::redis::client::connector::{Connector, Target};
 use crate::backend::redis::client::error::{Cause, ErrorReply as _};
 use crate::backend::redis::client::fan_out::FanOut;
-use crate::backend::redis::client::handshake::{self, Role};
 use crate::backend::redis::client::script::{Call, Script, millis};
 use crate::backend::redis::client::url;
 use crate::backend::redis::client::{Pool, SingleFlight};
@@ -153,7 +153,7 @@ impl Node {
     /// Checks the server, and identifies it.
     pub(super) async fn verify(self: Arc<Self>) -> Result<Identity, StoreError> {
         let connection = self.pool.connection().await?;
-        handshake::verify(&connection, &self.name, Role::Standalone).await?;
+        checks::verify(&connection, &self.name, Role::Standalone).await?;
         self.identity(&connection).await
     }
 

@@ -16,7 +16,7 @@ use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::connector::{Connector, Target};
 use crate::backend::redis::client::error::{Cause, unexpected, with_address};
 use crate::backend::redis::client::{Pool, SingleFlight};
-use crate::backend::redis::client::{fan_out, handshake, url};
+use crate::backend::redis::client::{checks, fan_out, url};
 use crate::backend::remote::current_runtime;
 use crate::backend::remote::sender::Lane;
 use crate::jitter::Jitter;
@@ -258,8 +258,8 @@ async fn query(address: Arc<str>, node: Arc<Pool>) -> Result<(u64, Ranges), Stor
             return Err(unexpected(&Value::Nil));
         };
         let info = info?;
-        let is_ok = handshake::field(&info, "cluster_state") == Some("ok");
-        let epoch = handshake::field(&info, "cluster_current_epoch");
+        let is_ok = checks::info_field(&info, "cluster_state") == Some("ok");
+        let epoch = checks::info_field(&info, "cluster_current_epoch");
         let epoch = epoch.and_then(|epoch| epoch.parse().ok()).filter(|_| is_ok).unwrap_or(0);
         let ranges: Vec<Vec<Value>> =
             from_redis_value(slots?).map_err(|error| StoreError::unknown(error.to_string()))?;

@@ -10,11 +10,11 @@ use tokio::sync::watch;
 use super::cluster::Cluster;
 use super::sentinel::Sentinels;
 use crate::backend::redis::client::Pool;
+use crate::backend::redis::client::checks::{self, Role};
 use crate::backend::redis::client::config::Config;
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::connector::{Connector, Target};
 use crate::backend::redis::client::error::{Cause, ErrorReply as _, with_address};
-use crate::backend::redis::client::handshake::{self, Role};
 use crate::backend::redis::client::url::SentinelSettings;
 use crate::store::StoreError;
 
@@ -133,7 +133,7 @@ impl Router {
     pub(crate) async fn verify(&self, store: &str) -> Result<(), StoreError> {
         let role = if self.is_cluster() { Role::ClusterNode } else { Role::Standalone };
         for connection in self.connections().await? {
-            let verified = handshake::verify(&connection, store, role).await;
+            let verified = checks::verify(&connection, store, role).await;
             verified.map_err(|error| self.with_address(&connection, error))?;
         }
         Ok(())

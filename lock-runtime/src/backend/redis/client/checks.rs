@@ -1,0 +1,114 @@
+//! The checks that a server has to pass before it is used.
+
+use redis::Value;
+
+use super::connection::Connection;
+use super::error::{Cause, ErrorReply as _, Reply, unexpected};
+use super::script::{Call, Script};
+use crate::store::StoreError;
+
+static CHECK: Script = Script::new(include_str!("lua/check.lua"));
+
+/// The keys of a script that runs at the start. Like the keys of a lock, they share a slot, and a user with
+/// the permissions of the guide may use them. A proxy needs keys to find a server.
+const KEYS: [&str; 3] = [
+    "lock-runtime:fence:{start}",
+    "lock-runtime:fence:{start}:queue",
+    "lock-runtime:fence:{start}:waiting",
+];
+
+/// The role that a server plays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It keeps all keys.
+    Standalone,
+    /// It keeps the keys of its slots.
+    ClusterNode,
+}
+
+/// Checks that a server replies, is a Redis server, accepts writes, permits the commands of a lock and has
+/// the required replicas. Warns of settings that let it evict keys.
+pub(crate) async fn verify(
+    connection: &Connection,
+    store: &str,
+    role: Role,
+) -> Result<(), StoreError> {
+    let mut requests = redis::pipe();
+    let call = Call { keys: &KEYS, args: &[] };
+    requests
+        .cmd("PING")
+        .add_command(CHECK.in_full(call))
+        .add_command(CHECK.by_hash(call))
+        .cmd("INFO");
+    let (replies, acknowledgement) =
+        tokio::join!(connection.send(&requests), connection.acknowledged(None));
+    let replies = replies?;
+    acknowledgement.check_at_start()?;
+    let Ok([pong, in_full, by_hash, info]) = <[_; 4]>::try_from(replies) else {
+        return Err(unexpected(&Value::Nil));
+    };
+    match pong? {
+        Value::SimpleString(pong) if pong == "PONG" => {}
+        other => return Err(unexpected(&other)),
+    }
+    let check = |script: Reply| match script {
+        // The user may be limited to the keys of some locks.
+        Err(error) if error.is(&Cause::ForbiddenKey) => Ok(()),
+        Err(error) if error.is(&Cause::NoScript) => Ok(()),
+        // Another node has the slot, or none.
+        Err(error) if role == Role::ClusterNode && !error.is_refused() => Ok(()),
+        script => script.map(drop),
+    };
+    let script = check(in_full).and(check(by_hash));
+    // Without permission for `INFO`, the remaining checks are skipped.
+    let Ok(info) = info else { return script };
+    let field = |name| info_field(&info, name);
+    // Envoy always reports a cluster, but no process.
+    let is_node = field("cluster_enabled") == Some("1") && field("process_id").is_some();
+    if is_node && role == Role::Standalone {
+        return Err(StoreError::refused("this server is a cluster node; use redis-cluster://"));
+    }
+    if field("role") == Some("slave") && role == Role::Standalone {
+        let what =
+            "this server is a replica, which accepts no writes; use the address of its master";
+        return Err(StoreError::refused(what));
+    }
+    script?;
+    let policy = field("maxmemory_policy").filter(|policy| *policy != "noeviction");
+    if let Some(policy) = policy
+        && field("maxmemory") != Some("0")
+    {
+        tracing::warn!(
+            store,
+            policy,
+            "the server may evict locks when its memory is full; set `maxmemory-policy noeviction`"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a server that the sentinels reported is a master. Without permission for `INFO`, the first
+/// write shows it.
+pub(super) async fn require_master(connection: &Connection) -> Result<(), StoreError> {
+    let request = redis::cmd("INFO").arg("replication").take();
+    match connection.call(&request).await {
+        Ok(info) if info_field(&info, "role").is_some_and(|role| role != "master") => {
+            let address = connection.address();
+            Err(StoreError::not_executed(format!("{address} is not a master yet")))
+        }
+        Err(error) if !connection.is_healthy() => {
+            Err(StoreError::not_executed(error.to_string()).timeout_if(error.is_timeout()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A field of a reply to `INFO`.
+pub(crate) fn info_field<'a>(info: &'a Value, name: &str) -> Option<&'a str> {
+    let text = match info {
+        Value::BulkString(text) => std::str::from_utf8(text).ok()?,
+        Value::VerbatimString { text, .. } => text,
+        _ => return None,
+    };
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
