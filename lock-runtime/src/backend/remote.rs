@@ -12,6 +12,8 @@ pub(crate) mod single_flight;
 
 use tokio::runtime;
 
+#[cfg(feature = "tls")]
+pub(crate) use self::certificates::rejects_certificate;
 use crate::clock::runtime_with_timers;
 use crate::store::StoreError;
 
@@ -19,9 +21,13 @@ use crate::store::StoreError;
 /// balancers forget it.
 pub(crate) const KEEP_ALIVE: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// Whether the text of an error says that one side of a TLS handshake rejects the certificate of the other. The
-/// clients pass on no more of rustls' error than its text.
-pub(crate) fn rejects_certificate(text: &str) -> bool {
+/// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
+///
+/// Our feature `tls` is off, so rustls' error type cannot be named, and only its text is left. The error can still
+/// occur: an application may turn on TLS in the `redis` crate itself, and pass us its own client.
+#[cfg(not(feature = "tls"))]
+pub(crate) fn rejects_certificate(error: &(dyn std::error::Error + 'static)) -> bool {
+    let text = error.to_string();
     let alert = text.split_once("received fatal alert: ").map_or("", |(_, alert)| alert);
     text.contains("invalid peer certificate")
         || alert.contains("Certificate")

@@ -85,7 +85,7 @@ impl Connector {
         let began = now();
         let mut grpc = Grpc::new(member.connect().await.map_err(|error| {
             let cause = root_cause(&error);
-            if rejects_certificate(&cause) {
+            if rejects_certificate(&error) {
                 return StoreError::refused(cause);
             }
             // The time shows that the connect timeout has run out. It is reported as a timeout, which

@@ -191,6 +191,7 @@ fn not_connected(error: &tokio_postgres::Error) -> StoreError {
     const UNTRUSTED: [&str; 3] = ["UnknownIssuer", "BadSignature", "CaUsedAsEndEntity"];
     const MISMATCHES: [&str; 3] =
         ["password missing", "does not support TLS", "did not use channel binding"];
+    let is_rejected = rejects_certificate(error);
     let error = not_sent(explain(error));
     let text = error.to_string();
     let advice = if text == "connection timed out" {
@@ -202,8 +203,7 @@ fn not_connected(error: &tokio_postgres::Error) -> StoreError {
     } else {
         ""
     };
-    let is_final =
-        rejects_certificate(&text) || MISMATCHES.iter().any(|cause| text.contains(cause));
+    let is_final = is_rejected || MISMATCHES.iter().any(|cause| text.contains(cause));
     let error = error.map_message(|text| text + advice);
     if is_final { error.with_variant(StoreError::Refused) } else { error }
 }

@@ -1,5 +1,10 @@
 //! What the TLS connections of all stores share: a check of the certificates, and the algorithms.
 
+use std::error::Error;
+use std::sync::Arc;
+use std::{io, iter};
+
+use rustls::AlertDescription;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -23,4 +28,62 @@ impl Certificates {
 #[allow(deprecated, reason = "`ring` lacks post-quantum algorithms, but is a much smaller build")]
 pub(crate) fn provider() -> CryptoProvider {
     ring::default_provider()
+}
+
+/// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
+pub(crate) fn rejects_certificate(error: &(dyn Error + 'static)) -> bool {
+    let mut causes = iter::successors(Some(error), |error| cause_of(*error));
+    match causes.find_map(|cause| cause.downcast_ref()) {
+        // We reject the certificate of the server.
+        Some(rustls::Error::InvalidCertificate(_)) => true,
+        // The server rejects ours, or demands one.
+        Some(rustls::Error::AlertReceived(alert)) => matches!(
+            alert,
+            AlertDescription::BadCertificate
+                | AlertDescription::BadCertificateHashValue
+                | AlertDescription::BadCertificateStatusResponse
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateRequired
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::CertificateUnobtainable
+                | AlertDescription::NoCertificate
+                | AlertDescription::UnknownCA
+                | AlertDescription::UnsupportedCertificate
+        ),
+        _ => false,
+    }
+}
+
+/// Returns the error that another one wraps. [`Error::source`] alone would miss rustls' error, because it skips the
+/// content of two wrappers: the `io::Error` in which rustls reports it, and the `Arc` in which `redis` keeps that.
+fn cause_of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
+    if let Some(error) = error.downcast_ref::<io::Error>() {
+        return Some(error.get_ref()?);
+    }
+    if let Some(error) = error.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
+        return Some(&**error);
+    }
+    error.source()
+}
+
+#[cfg(test)]
+mod tests {
+    use redis::RedisError;
+    use rustls::CertificateError;
+
+    use super::*;
+
+    #[test]
+    fn finds_a_rejected_certificate_by_its_type() {
+        for (cause, is_rejected) in [
+            (rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer), true),
+            (rustls::Error::AlertReceived(AlertDescription::CertificateRequired), true),
+            (rustls::Error::AlertReceived(AlertDescription::InternalError), false),
+            (rustls::Error::General("invalid peer certificate".into()), false),
+        ] {
+            let error = RedisError::from(io::Error::new(io::ErrorKind::InvalidData, cause));
+            assert_eq!(rejects_certificate(&error), is_rejected, "{error}");
+        }
+    }
 }

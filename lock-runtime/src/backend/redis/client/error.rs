@@ -180,7 +180,7 @@ pub(crate) fn is_refusal(error: &RedisError) -> bool {
         || matches!(error.kind(), ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig)
         // A password for a server that has none.
         || error.detail().is_some_and(|detail| detail.contains("AUTH"))
-        || remote::rejects_certificate(&error.to_string())
+        || remote::rejects_certificate(error)
 }
 
 /// Whether the connection was closed, after it had been accepted.
