@@ -1,5 +1,11 @@
-//! What the errors of Redis mean: whether a command was executed, whether a retry may help, and what an operator
-//! can do about it.
+//! Turns the errors of Redis into [`StoreError`]s: was the command executed, can a retry help, and what can an operator
+//! do about it?
+//!
+//! An error reply counts as "not executed" only if it is listed here. Any other is an unknown outcome, because a script
+//! may have failed halfway, or a proxy after forwarding the command. Assuming the opposite could leave a lock held.
+//!
+//! Redis gives many errors the same code, `ERR`, and proxies do too. So this file has to search some texts. It does so
+//! once, where the reply is read, and attaches a [`Cause`] for the rest of the code.
 
 use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisError, Value};
 
@@ -11,10 +17,10 @@ use crate::store::StoreError;
 const TEMPORARY: [&str; 7] =
     ["BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
 
-/// Codes of error replies to commands that were not executed; no retry succeeds.
+/// Codes of error replies to commands that were not executed; no retry succeeds. `FENCE` comes from our own scripts.
 const PERMANENT: [&str; 6] = ["CROSSSLOT", "DENIED", "FENCE", "NOPERM", "WRONGPASS", "WRONGTYPE"];
 
-/// Texts of error replies to commands that the server, or a proxy, does not know in this form.
+/// Texts of error replies to commands that the server, or a proxy, does not know in this form. They have no code.
 const REJECTED: [&str; 5] = [
     "unknown command",
     "unsupported command",
@@ -86,7 +92,7 @@ pub(crate) fn while_connecting(error: &RedisError, settings: &ConnectionInfo) ->
             StoreError::not_executed("the server does not speak the Redis protocol")
         }
         _ if error.is_timeout() => StoreError::no_connection(),
-        // Over TLS, a server cannot say why.
+        // Before the TLS handshake, a server has no way to send its error.
         _ if is_closed(error) && matches!(settings.addr(), ConnectionAddr::TcpTls { .. }) => {
             StoreError::not_executed(
                 "the server closed the connection before the TLS handshake; it may have reached \
@@ -129,7 +135,8 @@ pub(crate) fn with_address(error: StoreError, address: &str) -> StoreError {
 
 fn cause_of(code: &str, error: &RedisError) -> Cause {
     let node = || error.redirect_node().map(|(address, _)| address.to_owned());
-    let detail = error.detail().unwrap_or_default();
+    // Not the raw detail, which may quote a key or the name of the user, and so contain any of the words below.
+    let text = text(error);
     match code {
         "MOVED" => node().map_or(Cause::Other, Cause::Moved),
         "ASK" => node().map_or(Cause::Other, Cause::Ask),
@@ -137,11 +144,9 @@ fn cause_of(code: &str, error: &RedisError) -> Cause {
         "NOSCRIPT" => Cause::NoScript,
         _ if breaks_connection(error) => Cause::Stale,
         // Before Redis 7, an error inside a script has the code `ERR`, and its own code only in the text.
-        _ if code == "WRONGTYPE" || detail.contains("WRONGTYPE") => Cause::WrongType,
+        _ if text.contains("WRONGTYPE") => Cause::WrongType,
         // A forbidden key and a forbidden command have the same code, `NOPERM`.
-        _ if detail.contains("permissions to access") && detail.contains("key") => {
-            Cause::ForbiddenKey
-        }
+        _ if text.contains("permissions to access") && text.contains("key") => Cause::ForbiddenKey,
         _ => Cause::Other,
     }
 }
@@ -178,7 +183,7 @@ pub(crate) fn quotes_password(error: &RedisError, settings: &ConnectionInfo) -> 
 pub(crate) fn is_refusal(error: &RedisError) -> bool {
     matches!(error.code(), Some("DENIED" | "WRONGPASS" | "NOAUTH" | "NOPERM"))
         || matches!(error.kind(), ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig)
-        // A password for a server that has none.
+        // A password was sent to a server that has none. This error has no code.
         || error.detail().is_some_and(|detail| detail.contains("AUTH"))
         || remote::rejects_certificate(error)
 }
@@ -253,6 +258,21 @@ mod tests {
 
     fn connecting(error: impl Into<RedisError>, url: &str) -> StoreError {
         while_connecting(&error.into(), &url.into_connection_info().unwrap())
+    }
+
+    #[test]
+    fn takes_no_cause_from_a_quoted_key_or_user() {
+        for (reply, cause) in [
+            ("ERR unknown command 'DELEX', with args beginning with: 'WRONGTYPE' ", Cause::Other),
+            ("NOPERM User valkey has no permissions to access the 'a' channel", Cause::Other),
+            ("NOPERM User app has no permissions to access the 'a' key", Cause::ForbiddenKey),
+            ("WRONGTYPE Operation against a key holding the wrong kind of value", Cause::WrongType),
+            ("ERR Error running script: WRONGTYPE Operation against a key", Cause::WrongType),
+        ] {
+            let value = redis::parse_redis_value(format!("-{reply}\r\n").as_bytes()).unwrap();
+            let error = after_sending(&value.extract_error().unwrap_err());
+            assert_eq!(error.find_cause(), Some(&cause), "{reply}");
+        }
     }
 
     #[test]

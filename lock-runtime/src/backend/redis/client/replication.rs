@@ -1,4 +1,7 @@
-//! [`Replication`]: how many replicas acknowledge a write, and what their acknowledgement means.
+//! [`Replication`]: how many replicas have to acknowledge a write, and how to read the reply to `WAIT`.
+//!
+//! Redis replicates in the background, so a failover can lose a lock that was just granted, and grant it again. With
+//! `Builder::replicas`, a grant or a renewal counts only once the replicas have it. `write.rs` sends the `WAIT`.
 
 use std::time::{Duration, Instant};
 
@@ -46,8 +49,8 @@ pub(super) struct Unacknowledged {
 }
 
 impl Replication {
-    /// Replication to this many replicas. The server waits half a timeout for them, so that its own
-    /// reply comes in time.
+    /// Requires this many replicas. The server waits only half a timeout for them. Otherwise, a missing replica would
+    /// look like a silent master, and the connection would be replaced.
     pub(crate) fn to(replicas: u32, timeout: Duration) -> Self {
         Self { replicas, limit: timeout / 2 }
     }
@@ -69,7 +72,8 @@ impl Acknowledgement {
         Self { wanted: 0, reply: None }
     }
 
-    /// Fails unless enough replicas have acknowledged. The write itself was executed in any case.
+    /// Fails unless enough replicas have acknowledged. The error is always an unknown outcome, even if `WAIT` itself
+    /// was refused: the write before it was executed, and may have to be undone.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         let wanted = self.wanted;
         match &self.reply {
@@ -79,7 +83,9 @@ impl Acknowledgement {
                 "{count} of {wanted} replicas have acknowledged it in time"
             ))),
             Some(Ok(other)) => Err(unexpected(other)),
-            Some(Err(error)) => Err(StoreError::unknown(error.to_string())),
+            Some(Err(error)) => {
+                Err(StoreError::unknown(error.to_string()).timeout_if(error.is_timeout()))
+            }
         }
     }
 
