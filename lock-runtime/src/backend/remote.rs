@@ -1,25 +1,46 @@
-//! What all stores with servers share: one connection for each runtime, and work that does not depend on
-//! one caller.
+//! What every store needs to talk to a server: addresses, connections, batches and timeouts.
+//!
+//! A backend implements two traits. [`Connect`](pool::Connect) opens a connection, and [`Transport`](sender::Transport)
+//! sends a batch of requests over it. A request then takes this way, which is also the order in which to read:
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`pool`] | returns the connection of the current runtime, and replaces it when it is broken |
+//! | [`sender`] | queues the requests of one connection, batches them, and fails them if the server is silent |
+//! | [`single_flight`] | runs work that many callers need, such as connecting, once and in a task of its own |
+//! | [`reply_timer`] | limits the steps of connecting, where there is no sender yet |
+//! | [`address`], `certificates` | split URLs; check certificates |
+//!
+//! Three rules explain most of the code:
+//!
+//! 1. **No caller depends on another caller's future.** An application may drop a future, or keep it without polling
+//!    it. So work that several callers wait for runs in a task.
+//! 2. **No runtime depends on another.** A socket and its tasks belong to one Tokio runtime, which may end or be
+//!    blocked. Renewals run on the manager's own runtime, and have to go on when the application's is stuck.
+//! 3. **A timeout measures the server, not us.** In a burst, replies may lie unread while the runtime works through its
+//!    tasks. Counting that time would fail requests, and replace a healthy connection, just when the load is highest.
 
 pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;
-mod credentials;
 pub(crate) mod pool;
 pub(crate) mod reply_timer;
 pub(crate) mod sender;
 pub(crate) mod single_flight;
 
+use std::time::Duration;
+
 use tokio::runtime;
 
 #[cfg(feature = "tls")]
 pub(crate) use self::certificates::rejects_certificate;
+use super::options::Credentials;
 use crate::clock::runtime_with_timers;
 use crate::store::StoreError;
 
-/// How long a connection is idle before TCP keep-alive begins: less than the minute after which the most eager
-/// balancers forget it.
-pub(crate) const KEEP_ALIVE: std::time::Duration = std::time::Duration::from_secs(30);
+/// How long a connection is idle before TCP keep-alive begins. Some load balancers silently drop a connection after a
+/// minute without traffic, and the next request would then wait for a whole timeout.
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
 ///
@@ -34,13 +55,25 @@ pub(crate) fn rejects_certificate(error: &(dyn std::error::Error + 'static)) -> 
         || alert.starts_with("UnknownCA")
 }
 
-/// Host and port, as in a URL.
+/// Returns `host:port` as a URL has it, with brackets around an IPv6 address.
 pub(crate) fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// The runtime that this is called on. Tokio panics where its timers or sockets are used without
-/// one.
+/// Returns the current runtime. Call it before using a timer or a socket, because Tokio panics if there is no runtime.
 pub(crate) fn current_runtime() -> Result<runtime::Handle, StoreError> {
     runtime_with_timers().map_err(StoreError::refused)
+}
+
+impl Credentials {
+    /// Asks the application for the user and the password of a new connection.
+    ///
+    /// A failure is temporary, not a refusal: the callback may fetch a token from a service that is briefly down.
+    pub(crate) async fn provide(&self, limit: Duration) -> Result<(String, String), StoreError> {
+        let provided = reply_timer::timeout(limit, (self.0)()).await;
+        let provided = provided.map_err(|_| {
+            StoreError::not_executed("the application did not provide credentials in time")
+        })?;
+        provided.map_err(|error| StoreError::not_executed(format!("no credentials: {error}")))
+    }
 }

@@ -1,4 +1,7 @@
-//! The table of URL schemes: which store each of them opens.
+//! Chooses the store by the scheme of a URL. This is the only place that names all backends.
+//!
+//! The table lists every scheme in every build, so that the error for a store that was not compiled can name the
+//! missing feature.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +18,15 @@ type Open = fn(&str, &Options) -> Result<Arc<dyn Store>, LockError>;
 /// One kind of URL.
 struct Scheme {
     name: &'static str,
-    /// The Cargo feature that it needs; empty: none.
+    /// The Cargo feature that it needs. Empty for `memory://`, which is always there.
     feature: &'static str,
     /// `None` without the feature.
     open: Option<Open>,
 }
 
 impl Scheme {
-    /// The kind of server, whatever the topology. etcd counts as two kinds, because only `etcds` reads certificates.
+    /// Returns the kind of server, by which [`Options::warn_about_ignored`] decides which options apply. etcd counts as
+    /// two kinds, because only `etcds` reads certificates.
     fn family(&self) -> &'static str {
         match self.feature {
             "" | "etcd-tls" => self.name,
@@ -69,18 +73,18 @@ const SCHEMES: &[Scheme] = &[
     scheme!("zookeeper", "zookeeper", super::zookeeper::open),
 ];
 
-/// Opens the store of a URL, without connecting. Errors quote no more of the URL than its scheme, because
-/// the rest may be a password. A limit for connecting in the URL completes the `options`.
+/// Opens the store of a URL, without connecting. If `options` has no `connect_timeout`, it gets that of the URL.
 ///
 /// # Errors
 ///
-/// [`LockError::NotConfigured`] for a URL that cannot be used.
+/// [`LockError::NotConfigured`] for an invalid URL. It quotes only the scheme, because the rest may be a password.
 pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, LockError> {
     let (name, rest) = trim(url).split_once(':').unwrap_or_default();
     let name = name.to_ascii_lowercase();
-    let is_word = name.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '+' | '-'));
+    // The error for an unknown scheme quotes it. This check keeps `user:password@host` and the like out of there.
+    let is_scheme = name.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '+' | '-'));
     let has_host = rest.starts_with("//") || name == "memory";
-    if name.is_empty() || !is_word || !has_host {
+    if name.is_empty() || !is_scheme || !has_host {
         let help = "use the form redis://localhost:6379/0";
         return Err(LockError::not_configured(format!("the URL has no scheme; {help}")));
     }
@@ -95,6 +99,7 @@ pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, L
         let what = format!("{name}:// needs the feature `{feature}` of lock-runtime");
         return Err(LockError::not_configured(what));
     };
+    // A paused clock jumps to the next timer whenever the runtime is idle, as it is while it waits for a server.
     if !scheme.feature.is_empty() && is_paused() {
         let what = format!(
             "{name}:// does not work while Tokio's clock is paused, because every timeout ends at once; \

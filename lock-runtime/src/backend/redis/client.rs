@@ -1,4 +1,28 @@
-//! Connections to Redis servers. Nothing here knows about locks.
+//! The Redis client: connections, scripts and errors, on top of the `redis` crate's multiplexed connection.
+//!
+//! The client knows single servers. It knows neither which server keeps a key (`topology`) nor how a lock is taken
+//! (`queue`, `redlock`). Locks appear in two places only, both for the operator's sake: [`checks`] tries the commands
+//! that every lock needs, and [`error`] gives advice that names the keys of a lock.
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`url`], [`config`], `tls` | the settings of a server, and those that all connections share |
+//! | [`connector`], [`handshake`], [`tls_mismatch`] | open a connection |
+//! | [`checks`] | find out at the start whether a server can keep locks |
+//! | [`connection`], [`state`] | send requests, and track the health of a connection; **start here** |
+//! | [`wire`] | turns a batch of requests into one pipeline |
+//! | [`script`], [`eval`], [`compare_delete`] | run scripts, and delete a key if it holds a value |
+//! | [`mod@write`], [`replication`] | wait until replicas have a write |
+//! | [`pubsub`] | subscribes to push messages |
+//! | [`error`] | decides whether a failed command may have been executed |
+//! | [`fan_out`] | sends requests to several servers at once |
+//!
+//! A [`Connection`](connection::Connection) never reconnects; the pool replaces it. The protocols rely on that:
+//! commands on one connection run in order, and `WAIT` covers only the writes of its own connection. A client that
+//! reconnected unnoticed would break both.
+//!
+//! `eval`, `write` and `pubsub` add methods to `Connection`. They stand apart from `script` and `replication`, whose
+//! types the connection itself uses, so that imports run one way.
 
 pub(super) mod checks;
 mod compare_delete;
@@ -21,7 +45,7 @@ mod wire;
 mod write;
 
 use self::connector::Connector;
-use crate::backend::remote::{pool, single_flight};
+use crate::backend::remote::pool;
+pub(super) use crate::backend::remote::single_flight::SingleFlight;
 
 pub(super) type Pool = pool::Pool<Connector>;
-pub(super) type SingleFlight<T> = single_flight::SingleFlight<T>;

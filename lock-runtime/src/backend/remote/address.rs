@@ -1,4 +1,8 @@
-//! The parts of URLs that name servers.
+//! Splits the URLs of all stores, which may name several hosts. A standard URL parser accepts only one.
+//!
+//! Most of the checks protect the password. If it contains an unencoded `/`, `?` or `#`, the rest of it looks like a
+//! path, an option or a port, and would appear in errors and in the name of the store. So such a URL is rejected, and
+//! errors describe the problem without quoting the URL.
 
 use std::net::IpAddr;
 
@@ -19,11 +23,13 @@ pub(crate) struct UrlParts<'a> {
 }
 
 impl<'a> UrlParts<'a> {
+    /// Splits a URL, and fails if a part of the password seems to have ended up in the path.
     pub(crate) fn split(url: &'a str) -> Result<Self, &'static str> {
         let (_, rest) = url.split_once("://").ok_or("it has no scheme")?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        // The path of a socket may contain an `@`.
+        // An `@` in the path usually means that the password contains a `/`. The exception is the path of a Unix
+        // socket, which has no host before it and may contain an `@`.
         let is_login = |text: &str| !authority.is_empty() || text.contains(':');
         if path.rsplit_once('@').is_some_and(|(before, _)| is_login(before)) {
             return Err("`/` comes before the `@`");
@@ -31,6 +37,7 @@ impl<'a> UrlParts<'a> {
         if contains_password(path) {
             return Err("there is no `?` before the options");
         }
+        // The last `@` ends the login, so an unencoded one in the password does no harm.
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = login.split_once(':').unzip();
         Ok(Self { user: user.unwrap_or(login), password, hosts, path, query })
@@ -77,9 +84,12 @@ impl<'a> UrlParts<'a> {
             } else if self.query.contains('@') {
                 return Err("`?` comes before the `@`, or an option is unknown".into());
             } else {
-                let is_word = name.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
+                // Naming the option helps with a typo. But after `password=a&b`, the "option" `b` is the rest of the
+                // password.
+                let is_plain_name =
+                    name.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
                 let may_be_secret = options.iter().any(|(earlier, _)| earlier.contains("pass"));
-                let name = if is_word && !may_be_secret { &format!(" `{name}`") } else { "" };
+                let name = if is_plain_name && !may_be_secret { &format!(" `{name}`") } else { "" };
                 return Err(format!("unknown option{name}: {help}"));
             }
         }
@@ -115,7 +125,7 @@ pub(crate) fn decode(text: &str) -> Result<String, String> {
     Ok(decoded.map_err(|_| "a percent-encoded part is not UTF-8")?.into_owned())
 }
 
-/// A URL that names the members of a group: `scheme://user:password@host:port,host:port/path`.
+/// A URL of etcd or ZooKeeper, which lists the servers: `scheme://user:password@host:port,host:port/path`.
 #[derive(Debug)]
 pub(crate) struct ServerList {
     pub(crate) login: Option<(String, String)>,
@@ -131,6 +141,7 @@ impl ServerList {
         Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))
     }
 
+    /// Parses a URL, and returns only the problem if it is invalid.
     fn read(url: &str, default_port: u16) -> Result<Self, String> {
         let parts = UrlParts::split(url)?;
         if !parts.query.is_empty() || url.contains('#') {
@@ -145,14 +156,14 @@ impl ServerList {
         Ok(Self { login, hosts: parts.servers(default_port)?, path })
     }
 
-    /// The hosts and their ports.
+    /// Returns `host:port,host:port`.
     pub(crate) fn addresses(&self) -> String {
         let addresses: Vec<_> =
             self.hosts.iter().map(|(host, port)| authority(host, *port)).collect();
         addresses.join(",")
     }
 
-    /// The URL without user and password.
+    /// Returns the URL without user and password, for errors and logs.
     pub(crate) fn name(&self, scheme: &str) -> String {
         let path = if self.path.is_empty() { String::new() } else { format!("/{}", self.path) };
         format!("{scheme}://{}{path}", self.addresses())
@@ -169,10 +180,10 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_members_of_a_group() {
-        let group = ServerList::parse("etcd://app:a%2Fb@a, [::1]:2/locks/", 2379).unwrap();
-        assert_eq!(group.name("etcd"), "etcd://a:2379,[::1]:2/locks");
-        assert_eq!(group.login, Some(("app".to_owned(), "a/b".to_owned())));
+    fn reads_a_list_of_servers() {
+        let list = ServerList::parse("etcd://app:a%2Fb@a, [::1]:2/locks/", 2379).unwrap();
+        assert_eq!(list.name("etcd"), "etcd://a:2379,[::1]:2/locks");
+        assert_eq!(list.login, Some(("app".to_owned(), "a/b".to_owned())));
         for (url, problem) in [
             ("etcd://app:s3cret/1@a", "comes before the `@`"),
             ("etcd://app:s3cret@a?x=1", "contains a `?`"),

@@ -1,4 +1,4 @@
-//! What the TLS connections of all stores share: a check of the certificates, and the algorithms.
+//! What the TLS connections of all stores share: checking certificates, choosing algorithms, and reading errors.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use rustls::pki_types::pem::PemObject as _;
 use crate::backend::options::Certificates;
 
 impl Certificates {
-    /// Fails if a PEM text contains no certificate.
+    /// Fails if a PEM text contains no certificate, as when a path was passed instead of the file's content. Otherwise,
+    /// the mistake would show only later, as a failed handshake.
     pub(crate) fn check(&self) -> Result<(), String> {
         let client = self.client.as_ref().map(|(certificate, _)| certificate);
         for pem in self.roots.iter().chain(client) {

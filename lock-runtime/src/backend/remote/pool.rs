@@ -1,4 +1,8 @@
-//! [`Pool`]: the connections to one server, one for each runtime, replaced when they are dead.
+//! [`Pool`]: the connections to one server, one for each Tokio runtime.
+//!
+//! One connection is enough for a runtime, because requests are pipelined. Runtimes cannot share one, because the task
+//! that reads its replies stops when its own runtime ends or is blocked. The [`Dialer`] of each runtime opens the
+//! connection when it is first needed, and again when it is broken.
 
 mod dialer;
 
@@ -33,13 +37,14 @@ impl<C: Connect> Pool<C> {
         self.of_current_runtime()?.dialer.connection(Duration::MAX).await
     }
 
-    /// The same for a renewal, which joins no attempt to connect that has taken longer than `patience`. That
-    /// attempt may have begun in an outage, and fail only after the lease has run out.
+    /// Like [`connection`](Self::connection), but starts a new attempt to connect if the pending one is older than
+    /// `max_age`. Renewals need this: an attempt that began during an outage may hang until the lease has expired,
+    /// although the server is back.
     pub(crate) async fn connection_within(
         &self,
-        patience: Duration,
+        max_age: Duration,
     ) -> Result<C::Connection, StoreError> {
-        self.of_current_runtime()?.dialer.connection(patience).await
+        self.of_current_runtime()?.dialer.connection(max_age).await
     }
 
     fn of_current_runtime(&self) -> Result<Arc<RuntimeConnection<C>>, StoreError> {
@@ -49,6 +54,7 @@ impl<C: Connect> Pool<C> {
         if let Some((_, entry)) = found.filter(|(_, entry)| !entry.has_ended()) {
             return Ok(Arc::clone(entry));
         }
+        // Without this, a program that creates a runtime for each job would collect dead connections.
         by_runtime.retain(|(_, entry)| !entry.has_ended());
         let entry = Arc::new(RuntimeConnection::new(Arc::clone(&self.connector), &runtime));
         by_runtime.push((runtime.id(), Arc::clone(&entry)));
@@ -66,16 +72,17 @@ struct RuntimeConnection<C: Connect> {
 
 impl<C: Connect> RuntimeConnection<C> {
     fn new(connector: Arc<C>, runtime: &runtime::Handle) -> Self {
-        /// Dropped when the runtime ends, which takes the driver of the connection with it.
-        struct End(Arc<AtomicBool>);
-        impl Drop for End {
+        /// Sets the flag when it is dropped. Tokio has no way to ask whether a runtime has ended, but a runtime drops
+        /// its tasks when it does. So a task that never finishes holds this value.
+        struct SetOnDrop(Arc<AtomicBool>);
+        impl Drop for SetOnDrop {
             fn drop(&mut self) {
                 self.0.store(true, Ordering::Release);
             }
         }
 
         let runtime_ended = Arc::new(AtomicBool::new(false));
-        let end = End(Arc::clone(&runtime_ended));
+        let end = SetOnDrop(Arc::clone(&runtime_ended));
         let watch = runtime.spawn(async move {
             let _end = end;
             std::future::pending::<()>().await;

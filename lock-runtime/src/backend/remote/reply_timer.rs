@@ -1,4 +1,12 @@
-//! [`ReplyTimer`]: a timeout that does not blame the server for a busy runtime.
+//! [`ReplyTimer`]: a timeout that does not count the time in which our own runtime is too busy to read the reply.
+//!
+//! Tokio's timers fire on time even while thousands of tasks wait to run, among them the one that would read the reply.
+//! So this timer sleeps in short intervals, checks after each whether the runtime was behind, and moves its deadline by
+//! the time that was lost.
+//!
+//! It is one of two detectors of a silent server. This one times a single operation, mainly connecting. The requests on
+//! an open connection share the other one, in `sender/progress.rs`, which costs less for each request, and for which
+//! any reply on the connection is a sign of life.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,14 +16,16 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::sync::lock;
 
-/// How often the runtime is checked during one limit.
+/// Into how many intervals the limit is divided. A single sleep would miss a stall that ends before the deadline.
 const CHECKS: u32 = 10;
-/// How many tasks in the global queue of a runtime are a backlog. Timers overtake them, but other tasks do not.
+/// Above how many tasks in its global queue a runtime counts as behind. Timers still fire on time then, so their
+/// lateness does not show it, but a task that reads replies may wait behind all of these.
 const BACKLOG: usize = 64;
-/// By how many limits a busy runtime can extend the wait.
+/// By how many limits a busy runtime can extend the wait. Without a bound, a process that is always busy would never
+/// notice a dead server.
 const MAX_EXTENSION: u32 = 10;
 
-/// How long to wait for the next reply of a server.
+/// Limits the wait for the next reply of a server.
 #[derive(Debug)]
 pub(crate) struct ReplyTimer {
     limit: Duration,
@@ -29,11 +39,11 @@ pub(crate) struct Elapsed;
 
 /// Awaits `future` for `limit`, plus the time in which the runtime is behind with its tasks.
 pub(crate) async fn timeout<F: Future>(limit: Duration, future: F) -> Result<F::Output, Elapsed> {
-    let patience = ReplyTimer::new(limit);
+    let timer = ReplyTimer::new(limit);
     tokio::select! {
         biased;
         output = future => Ok(output),
-        () = patience.run_out() => Err(Elapsed),
+        () = timer.expired() => Err(Elapsed),
     }
 }
 
@@ -52,7 +62,7 @@ impl ReplyTimer {
         *lock(&self.deadline) = Some(Instant::now() + self.limit);
     }
 
-    /// Awaits a step that has a limit of its own.
+    /// Stops the timer during a step that has a limit of its own, and restarts it afterwards.
     pub(crate) async fn suspend<F: Future>(&self, step: F) -> F::Output {
         *lock(&self.deadline) = None;
         let output = step.await;
@@ -61,8 +71,8 @@ impl ReplyTimer {
     }
 
     /// Completes when the server has been silent for the limit.
-    pub(super) async fn run_out(&self) {
-        let (interval, mut spare) = (self.limit / CHECKS, self.limit * MAX_EXTENSION);
+    pub(super) async fn expired(&self) {
+        let (interval, mut extension_left) = (self.limit / CHECKS, self.limit * MAX_EXTENSION);
         loop {
             let began = Instant::now();
             let due = match *lock(&self.deadline) {
@@ -71,12 +81,15 @@ impl ReplyTimer {
                 None => began + interval,
             };
             sleep_until(due).await;
-            let lost = if has_backlog() { began.elapsed() } else { due.elapsed() }.min(spare);
+            // With a backlog, the whole interval is lost. Otherwise, only the time by which the sleep ended late.
+            let lost =
+                if has_backlog() { began.elapsed() } else { due.elapsed() }.min(extension_left);
+            // Every sleep ends a little late. Counting that would stretch each timeout, even on an idle runtime.
             if let Some(deadline) = &mut *lock(&self.deadline)
                 && lost > interval / 2
             {
                 *deadline += lost;
-                spare -= lost;
+                extension_left -= lost;
             }
         }
     }

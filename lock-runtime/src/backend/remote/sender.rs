@@ -1,15 +1,19 @@
-//! [`Sender`]: the way of all requests onto one connection.
+//! [`Sender`]: queues the requests of one connection, sends them in batches, and limits how long they wait.
 //!
-//! - A request on an idle connection goes out directly, from the caller's task. So does a hand-over while nothing
-//!   is queued.
-//! - Any other request joins a queue. The sender's task yields once, so that more can arrive, and sends what it
-//!   finds in batches, of which a bounded number are in flight.
-//! - Releases go before acquires, so that a burst does not keep finished locks. A release never passes its own
-//!   acquire, which was either sent or withdrawn. Renewals have places in flight of their own.
-//! - A request that is dropped in the queue is never sent, except a release, whose acquire may be on its way.
-//!   A request that was sent runs to its end.
-//! - A request fails when the connection has had no reply at all for one timeout. While replies arrive, it may
-//!   take [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) times as long, among at most [`MAX_QUEUED`] others.
+//! Batching saves system calls and work on the server. The queue is ours, and not the socket's buffer, so that a
+//! request can still be passed or withdrawn while it waits.
+//!
+//! - **A lone request goes out directly**, from the caller's task, which saves it two task switches. So does a
+//!   hand-over while nothing is queued, because a waiter is idle until it arrives.
+//! - **Any other request joins the queue.** The [`SenderTask`] sends what it finds there in batches. Only a bounded
+//!   number of them is in flight, or a renewal would wait behind a whole burst on the wire.
+//! - **Renewals go first, then releases, then the rest** (see [`Lane`]), so that a burst of acquires neither lets
+//!   leases expire nor keeps finished locks held. A release never passes its own acquire, which was either sent or
+//!   withdrawn by then.
+//! - **A request that is dropped in the queue is never sent.** The exception is a release, without which the lock would
+//!   stay held until its ttl is over. A request that was sent runs to its end, even if its caller has gone.
+//! - **A request fails when the whole connection has been silent for one timeout.** While other replies arrive, the
+//!   server is only busy, and the request may wait [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) times as long.
 
 mod error;
 mod progress;
@@ -29,15 +33,16 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, unconstrained, yield_now};
 
 pub(crate) use self::error::SendError;
-use self::progress::{Counted, Progress};
+use self::progress::{Progress, SilenceStart};
 pub(crate) use self::queue::Lane;
-use self::queue::{Place, Queue, Track};
+use self::queue::{EntryId, Queue, Track};
 use crate::clock::now;
 use crate::store::BoxFuture;
 use crate::sync::lock;
 
-/// How many requests may wait for one connection. Renewals and releases are accepted beyond that, because the
-/// held locks bound their number, and [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) their age.
+/// How many requests may wait for one connection; this bounds the memory under overload. Renewals and releases are
+/// accepted beyond that, because refusing them would lose locks or leave them held. The held locks bound their number,
+/// and [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) their age.
 const MAX_QUEUED: usize = 100_000;
 
 /// Carries batches of requests to a server.
@@ -50,13 +55,13 @@ pub(crate) trait Transport: Send + Sync + 'static {
     /// The most batches in flight, apart from one direct request. Renewals have as many again.
     const IN_FLIGHT: usize;
 
-    /// Whether `next` may travel with a batch. Otherwise, it begins the next one.
+    /// Whether `next` may be added to `batch`. Otherwise, it begins the next batch.
     fn joins(&self, _batch: &[Self::Request], _next: &Self::Request) -> bool {
         true
     }
 
-    /// Sends a batch, and returns one reply for each request. The futures are first polled in the order of the
-    /// batches, and need no timeout.
+    /// Sends a batch, and returns one reply for each request, in the same order. The futures are first polled in the
+    /// order of the batches. They need no timeout, because the sender applies one.
     fn send(&self, batch: Vec<Self::Request>) -> impl Future<Output = Vec<Self::Reply>> + Send;
 
     /// Called when the connection has become [stalled](Sender::is_stalled).
@@ -66,7 +71,8 @@ pub(crate) trait Transport: Send + Sync + 'static {
 /// The reply to a request.
 #[derive(Debug)]
 pub(crate) struct Sent<R> {
-    /// An instant after the request's time in the queue, and before it was sent.
+    /// An instant after the request's time in the queue, and before it was sent. A lease can safely be counted from
+    /// here, because the server cannot have started it earlier.
     pub(crate) at: Instant,
     pub(crate) reply: R,
 }
@@ -75,81 +81,94 @@ type Outcome<T> = Result<Sent<<T as Transport>::Reply>, SendError>;
 
 /// Sends the requests of one connection. Dropping it drops those in flight.
 pub(crate) struct Sender<T: Transport> {
-    shared: Arc<Shared<T>>,
+    inner: Arc<SenderInner<T>>,
     task: AbortHandle,
     runtime: runtime::Id,
 }
 
-struct Shared<T: Transport> {
+/// What the callers and the task share.
+struct SenderInner<T: Transport> {
     transport: T,
     progress: Progress,
-    state: Mutex<State<T>>,
+    state: Mutex<SenderState<T>>,
     /// Notified when the task has work.
     wake: Notify,
 }
 
-struct State<T: Transport> {
+struct SenderState<T: Transport> {
     queue: Queue<T::Request, oneshot::Sender<Outcome<T>>>,
     /// The batches in flight, by [`Track`].
     in_flight: [usize; 2],
-    /// Whether a caller awaits a direct request. It takes no place in flight, because it may not be polled.
+    /// Whether a caller awaits a direct request. That request is not counted in `in_flight`: its caller may stop
+    /// polling it, and would then block the queue of a transport that allows only one batch.
     has_direct: bool,
-    /// Direct requests whose callers have gone.
-    orphans: Vec<Flight<T>>,
+    /// Direct requests whose callers have gone. The task takes them over and polls them to their end.
+    orphans: Vec<PendingBatch<T>>,
     /// Whether the task has ended with its runtime.
     is_closed: bool,
 }
 
-type Flight<T> = BoxFuture<'static, Result<Vec<<T as Transport>::Reply>, SendError>>;
+/// A batch on its way, which yields the replies.
+type PendingBatch<T> = BoxFuture<'static, Result<Vec<<T as Transport>::Reply>, SendError>>;
 
 impl<T: Transport> Sender<T> {
     /// Starts the sender's task on the current runtime.
     pub(crate) fn new(transport: T, timeout: Duration) -> Self {
-        let (queue, in_flight, has_direct, orphans, is_closed) = Default::default();
-        let state = Mutex::new(State { queue, in_flight, has_direct, orphans, is_closed });
+        let state = Mutex::new(SenderState {
+            queue: Queue::default(),
+            in_flight: [0, 0],
+            has_direct: false,
+            orphans: Vec::new(),
+            is_closed: false,
+        });
         let progress = Progress::new(timeout);
-        let shared = Arc::new(Shared { transport, progress, state, wake: Notify::new() });
-        let task = tokio::spawn(Task(Arc::clone(&shared)).run()).abort_handle();
-        Self { shared, task, runtime: Handle::current().id() }
+        let inner = Arc::new(SenderInner { transport, progress, state, wake: Notify::new() });
+        let task = tokio::spawn(SenderTask(Arc::clone(&inner)).run()).abort_handle();
+        Self { inner, task, runtime: Handle::current().id() }
     }
 
     /// Whether a request has waited for a timeout without any reply on the connection, and none has come since.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.shared.progress.is_stalled()
+        self.inner.progress.is_stalled()
     }
 
-    /// Sends a request in its turn, and returns its reply.
+    /// Sends a request with the priority of its lane, and returns its reply.
     ///
     /// # Cancel safety
     ///
     /// A request that is still in the queue is withdrawn, unless it is a release; any other runs to its end.
     pub(crate) async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
-        match &mut self.shared.admit(lane, request)? {
+        match &mut self.inner.admit(lane, request)? {
             Admitted::Direct(direct) => {
                 let reply = poll_fn(|cx| direct.poll(cx)).await?.pop();
                 Ok(Sent { at: direct.at, reply: reply.ok_or(SendError::NoReply)? })
             }
-            Admitted::Queued(ticket, reply) => {
-                let reply = match self.counted() {
-                    // The timer of its batch suffices.
-                    Counted::FromSend if ticket.leaves_next => reply.await,
-                    counted => {
+            Admitted::Queued(queued, reply) => {
+                let reply = match self.silence_start() {
+                    // The request leaves with the next batch, which has a timer, so it can save its own.
+                    SilenceStart::FirstSend if queued.leaves_next => reply.await,
+                    silence_start => {
                         let at = now();
-                        self.shared.progress.note_queued(at);
-                        let reply = Box::pin(self.shared.in_time(at, counted, reply)).await;
-                        reply.map_err(|error| ticket.fail(error))?
+                        self.inner.progress.record_queued(at);
+                        // Boxed, so that the timer does not enlarge the future of every request.
+                        let reply =
+                            Box::pin(self.inner.await_reply(at, silence_start, reply)).await;
+                        reply.map_err(|error| queued.fail(error))?
                     }
                 };
-                ticket.place = None;
+                // The request has left the queue, so the drop need not lock it and search.
+                queued.entry = None;
                 reply.unwrap_or(Err(SendError::Closed))
             }
         }
     }
 
-    /// A caller on another runtime cannot rely on the next batch to be sent: the sender's may be blocked.
-    fn counted(&self) -> Counted {
+    /// Returns from when the current caller counts silence. On the sender's runtime, a batch that is not sent yet only
+    /// means that we are busy. A caller on another runtime cannot wait for the send: the sender's runtime may be
+    /// blocked for good.
+    fn silence_start(&self) -> SilenceStart {
         let is_local = Handle::try_current().is_ok_and(|current| current.id() == self.runtime);
-        if is_local { Counted::FromSend } else { Counted::FromReply }
+        if is_local { SilenceStart::FirstSend } else { SilenceStart::LastReply }
     }
 }
 
@@ -161,16 +180,17 @@ impl<T: Transport> Drop for Sender<T> {
 
 impl<T: Transport> fmt::Debug for Sender<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sender").field("progress", &self.shared.progress).finish_non_exhaustive()
+        f.debug_struct("Sender").field("progress", &self.inner.progress).finish_non_exhaustive()
     }
 }
 
 enum Admitted<'a, T: Transport> {
-    Direct(Direct<'a, T>),
-    Queued(Ticket<'a, T>, oneshot::Receiver<Outcome<T>>),
+    Direct(DirectRequest<'a, T>),
+    Queued(QueuedRequest<'a, T>, oneshot::Receiver<Outcome<T>>),
 }
 
-impl<T: Transport> Shared<T> {
+impl<T: Transport> SenderInner<T> {
+    /// Decides whether a request is refused, sent directly or queued.
     fn admit<'a>(
         self: &'a Arc<Self>,
         lane: Lane<'a>,
@@ -195,88 +215,95 @@ impl<T: Transport> Shared<T> {
             if is_idle {
                 self.progress.resume(at);
             }
-            let flight = Some(self.fly(vec![request], at));
-            return Ok(Admitted::Direct(Direct { shared: self, at, flight }));
+            let pending = Some(self.send_batch(vec![request], at));
+            return Ok(Admitted::Direct(DirectRequest { inner: self, at, pending }));
         }
         let (caller, reply) = oneshot::channel();
         let is_first = !state.queue.has(lane.track());
-        let place = Some(state.queue.push(lane, request, caller));
-        // With a wide margin, because releases may still pass the request.
+        let entry = Some(state.queue.push(lane, request, caller));
+        // A request that leaves with the next batch needs no timer. Releases can jump the queue, so we rely on that
+        // only while the window is nearly empty: less than a tenth of it is taken.
         let batches_ahead = state.in_flight[lane.track() as usize] + state.queue.len() / T::BATCH;
         let leaves_next = batches_ahead < T::IN_FLIGHT / 10;
         drop(state);
+        // If others are queued already, the task has been woken for them, or wakes when a batch finishes.
         if is_first {
             self.wake.notify_one();
         }
-        Ok(Admitted::Queued(Ticket { shared: self, lane, place, leaves_next }, reply))
+        Ok(Admitted::Queued(QueuedRequest { inner: self, lane, entry, leaves_next }, reply))
     }
 
-    fn fly(self: &Arc<Self>, batch: Vec<T::Request>, at: Instant) -> Flight<T> {
-        let shared = Arc::clone(self);
+    /// Returns the future that sends a batch and awaits its replies, under the timeout.
+    fn send_batch(self: &Arc<Self>, batch: Vec<T::Request>, at: Instant) -> PendingBatch<T> {
+        let inner = Arc::clone(self);
         Box::pin(async move {
-            // Tokio's budget could otherwise hold a batch back at its first poll, and let the next one pass.
-            let replies = std::pin::pin!(unconstrained(shared.transport.send(batch)));
-            shared.progress.note_send(at);
-            let replies = shared.in_time(at, Counted::FromReply, replies).await?;
-            shared.progress.note_reply();
+            // Tokio makes a task yield once it has used up its budget. That could stop this batch before it is written,
+            // and let a later one pass it, such as the one with the release of an acquire in this batch.
+            let replies = std::pin::pin!(unconstrained(inner.transport.send(batch)));
+            inner.progress.record_send(at);
+            let replies = inner.await_reply(at, SilenceStart::LastReply, replies).await?;
+            inner.progress.record_reply();
             Ok(replies)
         })
     }
 
-    fn in_time<F: Future + Unpin>(
+    fn await_reply<F: Future + Unpin>(
         &self,
         since: Instant,
-        counted: Counted,
+        silence_start: SilenceStart,
         reply: F,
     ) -> impl Future<Output = Result<F::Output, SendError>> {
-        self.progress.in_time(since, counted, reply, || self.transport.stalled())
+        self.progress.await_reply(since, silence_start, reply, || self.transport.stalled())
     }
 }
 
-/// A request that its caller sends. If the caller goes, the sender's task takes it over.
-struct Direct<'a, T: Transport> {
-    shared: &'a Shared<T>,
+/// A request that is sent from its caller's task. If the caller drops it, the sender's task takes it over.
+struct DirectRequest<'a, T: Transport> {
+    inner: &'a SenderInner<T>,
     at: Instant,
-    flight: Option<Flight<T>>,
+    pending: Option<PendingBatch<T>>,
 }
 
-impl<T: Transport> Direct<'_, T> {
+impl<T: Transport> DirectRequest<'_, T> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<T::Reply>, SendError>> {
-        let Some(mut flight) = self.flight.take() else { return Poll::Pending };
-        let replies = flight.as_mut().poll(cx);
-        self.flight = replies.is_pending().then_some(flight);
+        let Some(mut pending) = self.pending.take() else { return Poll::Pending };
+        let replies = pending.as_mut().poll(cx);
+        self.pending = replies.is_pending().then_some(pending);
         replies
     }
 }
 
-impl<T: Transport> Drop for Direct<'_, T> {
+impl<T: Transport> Drop for DirectRequest<'_, T> {
     fn drop(&mut self) {
-        let mut state = lock(&self.shared.state);
+        let mut state = lock(&self.inner.state);
         state.has_direct = false;
-        if let Some(flight) = self.flight.take_if(|_| !state.is_closed) {
+        if let Some(pending) = self.pending.take_if(|_| !state.is_closed) {
             state.in_flight[Track::Common as usize] += 1;
-            state.orphans.push(flight);
-            self.shared.wake.notify_one();
+            state.orphans.push(pending);
+            self.inner.wake.notify_one();
         }
     }
 }
 
-/// A request that may still be in the queue.
-struct Ticket<'a, T: Transport> {
-    shared: &'a Shared<T>,
+/// A request that may still be in the queue. Dropping it withdraws the request, unless it is a release.
+struct QueuedRequest<'a, T: Transport> {
+    inner: &'a SenderInner<T>,
     lane: Lane<'a>,
-    place: Option<Place>,
+    /// `None` once the request is known to have left the queue.
+    entry: Option<EntryId>,
     /// Whether there is room in flight for the request when the task runs next.
     leaves_next: bool,
 }
 
-impl<T: Transport> Ticket<'_, T> {
-    /// Ends the wait for a reply, and returns what is known about the request.
+impl<T: Transport> QueuedRequest<'_, T> {
+    /// Ends the wait for a reply. If the request can still be withdrawn, the error says that it was not executed, so
+    /// the caller has nothing to clean up.
     fn fail(&mut self, error: SendError) -> SendError {
         if !self.lane.is_release() {
             return if self.withdraw() { error.unsent() } else { error };
         }
-        // Callers do not slow down for a minority of Redlock, whose queue would grow without a limit.
+        // A release normally stays queued, in case the server recovers. An overdue one has to go: Redlock's callers
+        // wait only for a majority, so the queue of one slow server would grow without a limit.
         if matches!(error, SendError::Overdue(_)) {
             self.withdraw();
         }
@@ -285,12 +312,12 @@ impl<T: Transport> Ticket<'_, T> {
 
     /// Takes the request out of the queue, and returns whether it was still there.
     fn withdraw(&mut self) -> bool {
-        let entry = self.place.take().and_then(|at| lock(&self.shared.state).queue.remove(at));
+        let entry = self.entry.take().and_then(|at| lock(&self.inner.state).queue.remove(at));
         entry.inspect(|_| self.lane.note_withdrawn()).is_some()
     }
 }
 
-impl<T: Transport> Drop for Ticket<'_, T> {
+impl<T: Transport> Drop for QueuedRequest<'_, T> {
     fn drop(&mut self) {
         if !self.lane.is_release() {
             self.withdraw();
@@ -299,51 +326,53 @@ impl<T: Transport> Drop for Ticket<'_, T> {
 }
 
 /// The task that sends what is in the queue.
-struct Task<T: Transport>(Arc<Shared<T>>);
+struct SenderTask<T: Transport>(Arc<SenderInner<T>>);
 
-impl<T: Transport> Task<T> {
+impl<T: Transport> SenderTask<T> {
     async fn run(self) {
-        let Shared { transport, state, wake, .. } = &*self.0;
-        let mut flights = FuturesUnordered::new();
+        let SenderInner { transport, state, wake, .. } = &*self.0;
+        let mut batches = FuturesUnordered::new();
         loop {
-            let landed = poll_fn(|cx| {
-                let mut landed = Poll::Pending;
-                while flights.poll_next_unpin(cx) == Poll::Ready(Some(())) {
-                    landed = Poll::Ready(());
+            let finished = poll_fn(|cx| {
+                let mut finished = Poll::Pending;
+                while batches.poll_next_unpin(cx) == Poll::Ready(Some(())) {
+                    finished = Poll::Ready(());
                 }
-                landed
+                finished
             });
             tokio::select! {
                 biased;
-                () = landed => {}
+                () = finished => {}
                 () = wake.notified() => {}
             }
-            // Tokio runs a woken task next, before the other callers that are about to send.
+            // Tokio runs a woken task next, ahead of the other callers that are about to send. Without this yield, most
+            // batches would hold a single request.
             yield_now().await;
             let (mut state, at) = (lock(state), now());
-            for flight in state.orphans.drain(..) {
-                flights.push(self.land(flight, Track::Common, at, Vec::new()));
+            for pending in state.orphans.drain(..) {
+                batches.push(self.deliver(pending, Track::Common, at, Vec::new()));
             }
+            // Each track has its own window, so renewals leave even while acquires fill theirs.
             for track in [Track::Renewals, Track::Common] {
                 while state.in_flight[track as usize] < T::IN_FLIGHT && state.queue.has(track) {
                     let joins = |batch: &[_], next: &_| transport.joins(batch, next);
                     let (batch, callers) = state.queue.take(track, T::BATCH, joins);
                     state.in_flight[track as usize] += 1;
-                    flights.push(self.land(self.0.fly(batch, at), track, at, callers));
+                    batches.push(self.deliver(self.0.send_batch(batch, at), track, at, callers));
                 }
             }
         }
     }
 
     /// Awaits the replies to a batch, and passes them to the callers that are still there.
-    async fn land(
+    async fn deliver(
         &self,
-        flight: Flight<T>,
+        pending: PendingBatch<T>,
         track: Track,
         at: Instant,
         callers: Vec<oneshot::Sender<Outcome<T>>>,
     ) {
-        let (mut replies, error) = match flight.await {
+        let (mut replies, error) = match pending.await {
             Ok(replies) => (replies.into_iter(), SendError::NoReply),
             Err(error) => (Vec::new().into_iter(), error),
         };
@@ -354,10 +383,12 @@ impl<T: Transport> Task<T> {
     }
 }
 
-impl<T: Transport> Drop for Task<T> {
+/// Fails the queued requests when the task ends, as with its runtime. Callers on other runtimes would wait in vain.
+impl<T: Transport> Drop for SenderTask<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
         state.is_closed = true;
+        // Dropped after the mutex is released, because that wakes callers and runs the destructors of requests.
         let _dropped_unlocked = (mem::take(&mut state.queue), mem::take(&mut state.orphans));
         drop(state);
     }

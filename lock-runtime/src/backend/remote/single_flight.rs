@@ -1,6 +1,11 @@
-//! [`SingleFlight`]: a value that one task makes for all callers.
+//! [`SingleFlight`]: work that many callers need at once, such as connecting, is done once for all of them.
+//!
+//! The first caller starts an attempt, and later callers wait for the same outcome. The attempt runs in a task of its
+//! own. Inside the first caller's future, it would stop for all callers when that future is dropped or not polled.
+//!
+//! Callers may be on other runtimes than the task. They cannot rely on its timeout, because its runtime may be blocked,
+//! so they keep a timer of their own.
 
-use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,13 +18,12 @@ use super::reply_timer::timeout;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// Makes a value in a task of its own, one attempt at a time. The attempt does not depend on any of
-/// its callers: they may be dropped, or not be polled for a long time.
+/// Runs one attempt at a time to produce a value, and keeps the last value.
 #[derive(Debug)]
-pub(crate) struct SingleFlight<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct SingleFlight<T>(Arc<Mutex<FlightState<T>>>);
 
 #[derive(Debug)]
-struct State<T> {
+struct FlightState<T> {
     /// The outcome of the last attempt that succeeded.
     value: Option<T>,
     attempt: Option<Attempt<T>>,
@@ -36,12 +40,12 @@ struct Attempt<T> {
 
 impl<T> Default for SingleFlight<T> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(State { value: None, attempt: None })))
+        Self(Arc::new(Mutex::new(FlightState { value: None, attempt: None })))
     }
 }
 
 impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
-    /// The value of the last attempt that succeeded.
+    /// Returns the value of the last attempt that succeeded.
     pub(crate) fn value(&self) -> Option<T> {
         lock(&self.0).value.clone()
     }
@@ -116,6 +120,7 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
         runtime.spawn(async move {
             let made = timeout(limit, attempt).await;
             let made = made.unwrap_or_else(|_| Err(StoreError::no_connection()));
+            // Stored before the callers wake, or their next call could miss it and start another attempt.
             if let Ok(value) = &made {
                 lock(&shared).value = Some(value.clone());
             }
@@ -126,8 +131,10 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
 }
 
 impl<T> Attempt<T> {
-    /// Whether the outcome is still to come. It never comes if the runtime has ended, or is blocked.
+    /// Whether a new caller should join this attempt. It should not if the attempt has finished, if its runtime has
+    /// ended, or if it is past its limit on another runtime, which is then probably blocked.
     fn is_in_progress(&self) -> bool {
+        // Fails when the sender is gone, which happens when the task ends or is dropped with its runtime.
         let is_running = self.outcome.has_changed().is_ok();
         let has_time = self.is_local() || Instant::now() < self.until;
         is_running && self.outcome.borrow().is_none() && has_time
@@ -152,7 +159,7 @@ mod tests {
     #[tokio::test]
     async fn callers_share_an_attempt() {
         let (flight, attempts) = (SingleFlight::default(), Arc::new(AtomicU32::new(0)));
-        for outcome in [Err(StoreError::refused("down".to_owned())), Ok(7)] {
+        for outcome in [Err(StoreError::refused("down")), Ok(7)] {
             let attempt = || {
                 let (attempts, outcome) = (Arc::clone(&attempts), outcome.clone());
                 async move {

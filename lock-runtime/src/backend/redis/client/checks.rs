@@ -1,4 +1,7 @@
-//! The checks that a server has to pass before it is used.
+//! Checks whether a server can keep locks, so that a wrong setup fails at `connect` and not at the first lock.
+//!
+//! Users with few permissions and proxies refuse some of these commands, and work well nevertheless. So a check that
+//! cannot be made is skipped.
 
 use redis::Value;
 
@@ -34,6 +37,7 @@ pub(crate) async fn verify(
     role: Role,
 ) -> Result<(), StoreError> {
     let mut requests = redis::pipe();
+    // The script is sent in both forms, because permissions and proxies may allow only one of `EVAL` and `EVALSHA`.
     let call = Call { keys: &KEYS, args: &[] };
     requests
         .cmd("PING")
@@ -54,8 +58,9 @@ pub(crate) async fn verify(
     let check = |script: Reply| match script {
         // The user may be limited to the keys of some locks.
         Err(error) if error.is(&Cause::ForbiddenKey) => Ok(()),
+        // `EVALSHA` is allowed. The script is missing if the `EVAL` before it was refused, or went to another server.
         Err(error) if error.is(&Cause::NoScript) => Ok(()),
-        // Another node has the slot, or none.
+        // Every node is checked with the same keys, so all but one reply with a redirection.
         Err(error) if role == Role::ClusterNode && !error.is_refused() => Ok(()),
         script => script.map(drop),
     };
@@ -63,7 +68,7 @@ pub(crate) async fn verify(
     // Without permission for `INFO`, the remaining checks are skipped.
     let Ok(info) = info else { return script };
     let field = |name| info_field(&info, name);
-    // Envoy always reports a cluster, but no process.
+    // Envoy reports `cluster_enabled:1` although clients use it as one server. Unlike a node, it has no process id.
     let is_node = field("cluster_enabled") == Some("1") && field("process_id").is_some();
     if is_node && role == Role::Standalone {
         return Err(StoreError::refused("this server is a cluster node; use redis-cluster://"));
@@ -73,6 +78,7 @@ pub(crate) async fn verify(
             "this server is a replica, which accepts no writes; use the address of its master";
         return Err(StoreError::refused(what));
     }
+    // Only now, because a wrong role also fails the script, and the errors above explain it better.
     script?;
     let policy = field("maxmemory_policy").filter(|policy| *policy != "noeviction");
     if let Some(policy) = policy
@@ -87,8 +93,8 @@ pub(crate) async fn verify(
     Ok(())
 }
 
-/// Checks that a server that the sentinels reported is a master. Without permission for `INFO`, the first
-/// write shows it.
+/// Checks that the server that the sentinels reported is a master; during a failover, it may still be a replica.
+/// Without permission for `INFO`, the first write shows it by a `READONLY`.
 pub(super) async fn require_master(connection: &Connection) -> Result<(), StoreError> {
     let request = redis::cmd("INFO").arg("replication").take();
     match connection.call(&request).await {
@@ -103,7 +109,7 @@ pub(super) async fn require_master(connection: &Connection) -> Result<(), StoreE
     }
 }
 
-/// A field of a reply to `INFO`.
+/// Returns a field of a reply to `INFO` or `CLUSTER INFO`.
 pub(crate) fn info_field<'a>(info: &'a Value, name: &str) -> Option<&'a str> {
     let text = match info {
         Value::BulkString(text) => std::str::from_utf8(text).ok()?,

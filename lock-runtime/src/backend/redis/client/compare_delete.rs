@@ -1,4 +1,7 @@
-//! The command that deletes a key if it holds a given value, where the server has one.
+//! [`CompareDelete`]: the server's own command for deleting a key if it holds a given value.
+//!
+//! That is the release of an uncontended lock. Newer servers have a command for it, which costs them less than a
+//! script. The handshake asks which one exists.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -14,24 +17,24 @@ enum Dialect {
     Delex,
 }
 
-/// What is known about one connection. A failover behind a proxy may lead to a server without the
-/// command, and permissions may change: a refusal is remembered.
+/// The [`Dialect`] of one connection.
 #[derive(Debug)]
 pub(super) struct CompareDelete(AtomicU8);
 
 impl CompareDelete {
     const DIALECTS: [Dialect; 3] = [Dialect::None, Dialect::Delifeq, Dialect::Delex];
 
-    /// The state before the reply to [`request`](Self::request).
+    /// Returns the state before the handshake, in which the script is used.
     pub(super) fn unknown() -> Self {
         Self(AtomicU8::new(Dialect::None as u8))
     }
 
-    /// The request for both commands. An error in the reply means that the server has neither.
+    /// Returns the command that asks for both. An error reply counts as neither.
     pub(super) fn request() -> Cmd {
         redis::cmd("COMMAND").arg(&["INFO", "DELIFEQ", "DELEX"]).take()
     }
 
+    /// Reads the reply to [`request`](Self::request): an array for each command that exists, and nil for the others.
     pub(super) fn record(&self, reply: &Value) {
         let dialect = match reply {
             Value::Array(known) => match &known[..] {
@@ -44,7 +47,9 @@ impl CompareDelete {
         self.0.store(dialect as u8, Ordering::Relaxed);
     }
 
-    pub(super) fn note_refusal(&self) {
+    /// Switches to the script for good. The user may lack the permission, or a proxy may have failed over to an older
+    /// server. Trying the command again would cost every release a second round trip.
+    pub(super) fn record_refusal(&self) {
         self.0.store(Dialect::None as u8, Ordering::Relaxed);
     }
 

@@ -14,6 +14,7 @@ use crate::backend::options::Credentials;
 pub(crate) struct Config {
     /// How long a caller waits for a silent server.
     pub(crate) timeout: Duration,
+    /// How long an attempt to connect may take in total.
     pub(crate) connect_limit: Duration,
     pub(crate) replication: Replication,
     /// The login of each new connection, in place of that of the URL.
@@ -22,8 +23,8 @@ pub(crate) struct Config {
     pub(crate) client_name: String,
     /// Receives the push messages of all connections.
     pub(crate) on_push: Arc<PushHandler>,
-    /// The newest failover epoch that the sentinels have reported; constant without sentinels. The server of an
-    /// older epoch is no longer the master.
+    /// The newest failover epoch that the sentinels have reported; constant without sentinels. A connection from any
+    /// other epoch leads to a server that is no longer the master.
     pub(crate) newest_epoch: watch::Receiver<u64>,
     /// Whether it was logged that push messages do not arrive.
     pub(crate) warned_no_push: AtomicBool,

@@ -1,4 +1,10 @@
-//! [`Connection`]: one connection to a server, and its health.
+//! [`Connection`]: sends requests to one server, and knows how far the connection can be trusted.
+//!
+//! There are two degrees of trust:
+//!
+//! - It is *usable* until it is closed, or its server is no longer the master. A request that has to stay behind an
+//!   earlier one, such as a release behind its acquire, can still follow it on this connection.
+//! - It is *healthy* if it is usable and replies arrive. The pool hands out only healthy connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -11,38 +17,40 @@ use tokio::task::unconstrained;
 
 use super::error::{Reply, unexpected};
 use super::replication::Replication;
-use super::state::{ReservedWait, State};
+use super::state::{ConnectionState, ReservedWait};
 use super::wire::{Request, Wire};
 use crate::backend::remote::sender::{Lane, Sender, Sent};
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// For how long a reply shows that a connection is open.
+/// For how long a reply proves that a connection is open. It spares a busy RESP2 connection the cost of
+/// [`Connection::has_ended`].
 const RECENT: Duration = Duration::from_millis(5);
 
 /// One connection to a server, which executes commands in the order in which they are sent.
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
-    shared: Arc<Shared>,
+    inner: Arc<ConnectionInner>,
     /// Whether commands are for a slot that is still being moved to this server.
     asking: bool,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ConnectionInner {
     sender: Sender<Wire>,
     multiplexed: MultiplexedConnection,
-    state: Arc<State>,
+    state: Arc<ConnectionState>,
 }
 
 impl Connection {
-    pub(super) fn new(multiplexed: MultiplexedConnection, state: Arc<State>) -> Self {
+    pub(super) fn new(multiplexed: MultiplexedConnection, state: Arc<ConnectionState>) -> Self {
         let wire = Wire { multiplexed: multiplexed.clone(), state: Arc::clone(&state) };
         let sender = Sender::new(wire, state.config.timeout);
-        Self { shared: Arc::new(Shared { sender, multiplexed, state }), asking: false }
+        Self { inner: Arc::new(ConnectionInner { sender, multiplexed, state }), asking: false }
     }
 
-    /// Returns the same connection for one command about a slot that is being moved to its server.
+    /// Returns the same connection, but with `ASKING` before each command. A cluster node serves a slot that is still
+    /// being moved to it only after that command, which holds for the next command alone.
     pub(crate) fn asking(self) -> Self {
         Self { asking: true, ..self }
     }
@@ -60,7 +68,7 @@ impl Connection {
         Ok(self.request_all(Lane::Other, commands.cmd_iter().cloned().collect(), None).await?.reply)
     }
 
-    /// Sends a command in the turn of its lane, and returns its reply.
+    /// Sends a command with the priority of its lane, and returns its reply.
     pub(crate) fn request(
         &self,
         lane: Lane<'_>,
@@ -77,16 +85,17 @@ impl Connection {
         self.asking
     }
 
+    /// Passes a request to the sender, and [checks](Self::check) the reply.
     pub(super) async fn submit(
         &self,
         lane: Lane<'_>,
         request: Request,
     ) -> Result<Sent<Value>, StoreError> {
-        let Sent { at, reply } = self.shared.sender.send(lane, request).await?;
+        let Sent { at, reply } = self.inner.sender.send(lane, request).await?;
         Ok(Sent { at, reply: self.check(reply?)? })
     }
 
-    /// Sends commands together in the turn of their lane, and returns the reply to each.
+    /// Sends commands together with the priority of their lane, and returns the reply to each.
     pub(super) async fn request_all(
         &self,
         lane: Lane<'_>,
@@ -98,7 +107,7 @@ impl Connection {
                 commands.into_iter().flat_map(|command| [redis::cmd("ASKING"), command]).collect();
         }
         let Sent { at, reply } =
-            self.shared.sender.send(lane, Request::Commands(commands, wait)).await?;
+            self.inner.sender.send(lane, Request::Commands(commands, wait)).await?;
         let replies = reply?.into_sequence().map_err(|other| unexpected(&other))?;
         let step = if self.asking { 2 } else { 1 }; // without the replies to `ASKING`
         let replies = replies.into_iter().skip(step - 1).step_by(step);
@@ -107,13 +116,14 @@ impl Connection {
 
     /// Reserves the next `WAIT` for one write, so that both are sent together, unless one is pending.
     pub(super) fn reserve_wait(&self) -> Option<ReservedWait> {
-        self.is_replicated().then(|| ReservedWait::new(&self.shared.state))?
+        self.is_replicated().then(|| ReservedWait::new(&self.inner.state))?
     }
 
-    /// Fails for an error reply, and for any reply of a server that is no longer the master.
+    /// Fails for an error reply, and for any reply of a server that is no longer the master. A replaced master accepts
+    /// writes for some seconds, and would grant or renew a lock that the new master gives to another client.
     fn check(&self, reply: Value) -> Reply {
         self.state().check_epoch()?;
-        reply.extract_error().map_err(|error| self.state().note_error(&error))
+        reply.extract_error().map_err(|error| self.state().record_error(&error))
     }
 
     /// Waits until the connection is unusable, and push messages no longer arrive.
@@ -125,8 +135,7 @@ impl Connection {
         self.state().unusable().await;
     }
 
-    /// Whether commands that are sent now may be executed and count: the connection is neither
-    /// broken nor stale.
+    /// Whether the connection is open, and its server is still the master.
     pub(crate) fn is_usable(&self) -> bool {
         if !self.state().is_resp3 && self.silent_for() > RECENT && self.has_ended() {
             self.state().disconnect();
@@ -134,25 +143,26 @@ impl Connection {
         self.state().is_usable()
     }
 
-    /// Whether the connection was closed, which `redis` reports only with RESP3. It then fails a command at the
-    /// first poll. Otherwise it discards the command, unless another thread has sent it in the meantime.
+    /// Whether the connection was closed. The `redis` crate reports that only with RESP3, so this polls a `PING` once:
+    /// on a closed connection it fails at once. On an open one, the dropped command is discarded, or at worst sent.
+    /// `unconstrained` keeps Tokio's budget from making the poll return early.
     fn has_ended(&self) -> bool {
-        let (mut multiplexed, ping) = (self.shared.multiplexed.clone(), redis::cmd("PING"));
+        let (mut multiplexed, ping) = (self.inner.multiplexed.clone(), redis::cmd("PING"));
         matches!(unconstrained(multiplexed.send_packed_command(&ping)).now_or_never(), Some(Err(_)))
     }
 
     /// Whether the connection is usable, and replies arrive.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is_usable() && !self.shared.sender.is_stalled() && !self.state().is_suspect()
+        self.is_usable() && !self.inner.sender.is_stalled() && !self.state().is_suspect()
     }
 
-    /// The time since the last reply.
+    /// Returns the time since the last reply.
     pub(crate) fn silent_for(&self) -> Duration {
         self.state().silent_for()
     }
 
-    /// Whether any keys may share a script: the server has said that it keeps all keys, and no reply has
-    /// contradicted it.
+    /// Whether one script may use unrelated keys: the server has said that it keeps all keys, and no reply has
+    /// contradicted it. A cluster refuses such a script, and a proxy may run it on the server of its first key.
     pub(crate) fn is_unsharded(&self) -> bool {
         self.state().is_unsharded()
     }
@@ -191,16 +201,17 @@ impl Connection {
         self.state().config.timeout
     }
 
-    pub(super) fn state(&self) -> &State {
-        &self.shared.state
+    pub(super) fn state(&self) -> &ConnectionState {
+        &self.inner.state
     }
 }
 
-/// One value for each open connection, dropped with the connection.
+/// One value for each connection, for facts that a restart or a failover makes invalid. Either leads to a new
+/// connection, which starts with a new value.
 #[derive(Debug)]
 pub(crate) struct PerConnection<T>(Mutex<BTreeMap<usize, Entry<T>>>);
 
-type Entry<T> = (Weak<State>, Arc<T>);
+type Entry<T> = (Weak<ConnectionState>, Arc<T>);
 
 impl<T> Default for PerConnection<T> {
     fn default() -> Self {
@@ -215,8 +226,9 @@ impl<T> PerConnection<T> {
         if let Some((_, value)) = values.get(&connection.id()) {
             return Arc::clone(value);
         }
+        // A new connection usually replaces an old one, so this is the time to forget those that have gone.
         values.retain(|_, (state, _)| state.strong_count() > 0);
-        let (state, value) = (Arc::downgrade(&connection.shared.state), Arc::new(new()));
+        let (state, value) = (Arc::downgrade(&connection.inner.state), Arc::new(new()));
         values.insert(connection.id(), (state, Arc::clone(&value)));
         value
     }

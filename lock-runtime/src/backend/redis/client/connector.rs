@@ -1,7 +1,10 @@
-//! [`Connector`]: how to connect to one server.
+//! [`Connector`]: opens a connection to one server.
+//!
+//! It finds the address (through the sentinels, if there are any), asks the application for credentials, connects with
+//! RESP3 or else RESP2, and runs the [`handshake()`]. RESP3 comes first, because it carries push messages on the same
+//! connection as commands, and because the `redis` crate then reports a disconnect at once.
 
 use std::fmt;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,16 +23,16 @@ use super::connection::Connection;
 use super::error::{self, while_connecting};
 use super::handshake::handshake;
 use super::pubsub;
-use super::state::State;
+use super::state::ConnectionState;
 use super::tls_mismatch;
 use crate::backend::remote::KEEP_ALIVE;
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::store::StoreError;
 
-/// Finds the server anew for each connection.
+/// Finds the current master for each new connection. The sentinels implement it, so the client need not know them.
 pub(crate) trait Resolver: Send + Sync {
-    /// The settings of the server. Its address may differ.
+    /// Returns the settings of the server. The address in them is a placeholder.
     fn settings(&self) -> &ConnectionInfo;
 
     /// Finds how to connect to the server now, and its failover epoch.
@@ -74,13 +77,14 @@ impl Connect for Connector {
         self.config.connect_limit
     }
 
-    async fn connect(&self, patience: &ReplyTimer) -> Result<Connection, StoreError> {
+    async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
         match &self.target {
-            Target::Fixed(info) => self.connect_to(info, 0, patience).await,
+            Target::Fixed(info) => self.connect_to(info, 0, timer).await,
             Target::Resolved(resolver) => {
-                let (info, epoch) = patience.suspend(resolver.resolve()).await?;
-                let connection = self.connect_to(&info, epoch, patience).await?;
-                patience.suspend(checks::require_master(&connection)).await.map(|()| connection)
+                // The resolver and the check of the role have timeouts of their own.
+                let (info, epoch) = timer.suspend(resolver.resolve()).await?;
+                let connection = self.connect_to(&info, epoch, timer).await?;
+                timer.suspend(checks::require_master(&connection)).await.map(|()| connection)
             }
         }
     }
@@ -105,16 +109,17 @@ impl Connector {
         }
     }
 
+    /// Connects to an address. Credentials are requested anew each time, because the tokens of cloud services expire.
     async fn connect_to(
         &self,
         info: &ConnectionInfo,
         epoch: u64,
-        patience: &ReplyTimer,
+        timer: &ReplyTimer,
     ) -> Result<Connection, StoreError> {
         let Config { timeout, credentials, .. } = &*self.config;
         let info = &match credentials {
             Some(credentials) => {
-                let (user, password) = patience.suspend(credentials.provide(*timeout)).await?;
+                let (user, password) = timer.suspend(credentials.provide(*timeout)).await?;
                 let user = if user.is_empty() { "default" } else { &user };
                 let settings =
                     info.redis_settings().clone().set_username(user).set_password(password);
@@ -122,7 +127,7 @@ impl Connector {
             }
             None => info.clone(),
         };
-        let connecting = self.negotiate(info, epoch, patience);
+        let connecting = self.negotiate(info, epoch, timer);
         let connected = tls_mismatch::explain(info.addr(), *timeout, connecting).await;
         connected.map_err(|error| while_connecting(&error, info))
     }
@@ -132,19 +137,19 @@ impl Connector {
         &self,
         info: &ConnectionInfo,
         epoch: u64,
-        patience: &ReplyTimer,
+        timer: &ReplyTimer,
     ) -> Result<Connection, RedisError> {
         if self.resp3.load(Ordering::Relaxed) {
-            match self.connect_with(ProtocolVersion::RESP3, info, epoch, patience).await {
+            match self.connect_with(ProtocolVersion::RESP3, info, epoch, timer).await {
                 Err(error) if error::is_resp3_unknown(&error) => {
                     tracing::info!("the server does not support RESP3, using RESP2");
                     self.resp3.store(false, Ordering::Relaxed);
-                    patience.restart();
+                    timer.restart();
                 }
                 connected => return connected,
             }
         }
-        self.connect_with(ProtocolVersion::RESP2, info, epoch, patience).await
+        self.connect_with(ProtocolVersion::RESP2, info, epoch, timer).await
     }
 
     async fn connect_with(
@@ -152,23 +157,25 @@ impl Connector {
         protocol: ProtocolVersion,
         info: &ConnectionInfo,
         epoch: u64,
-        patience: &ReplyTimer,
+        timer: &ReplyTimer,
     ) -> Result<Connection, RedisError> {
         let resp3 = protocol.supports_resp3();
         let address = info.addr().to_string();
-        let state = Arc::new(State::new(Arc::clone(&self.config), address, epoch, resp3));
+        let state = Arc::new(ConnectionState::new(Arc::clone(&self.config), address, epoch, resp3));
+        // The crate's own timeouts are off, because they would take a busy runtime for a silent server.
         let mut config = AsyncConnectionConfig::new()
             .set_connection_timeout(None)
             .set_response_timeout(None)
-            // When the buffer is full, the next place in it belongs to a request whose future may not be polled,
-            // and all others wait. Its memory is allocated when it is used.
+            // So large that it never fills. A full buffer gives its next free slot to the request that has waited
+            // longest, and if that future is not polled, all others hang. Memory is allocated only as it is used.
             .set_pipeline_buffer_size(1 << 20);
         if resp3 {
             let receiver = push_receiver(Arc::clone(&state), Arc::clone(&self.config.on_push));
             config = config.set_push_sender(receiver);
         }
-        // The first command goes alone: a server that accepts no further clients replies once and closes
-        // the connection, and the client reports only the end if further replies are missing.
+        // The crate may send `HELLO` and nothing else; our handshake does the rest. A server that has reached
+        // `maxclients` sends one error and closes the connection. If several commands were pipelined, the crate would
+        // report only the disconnect, and the operator would never see the reason.
         let settings = info.redis_settings();
         let login = settings.clone().set_db(0).set_protocol(protocol);
         let login = if resp3 { login } else { RedisConnectionInfo::default() };
@@ -177,8 +184,8 @@ impl Connector {
         super::tls::install_provider(info.addr());
         let client = Client::open(with_tcp_settings(info).set_redis_settings(redis))?;
         let multiplexed = client.get_multiplexed_async_connection_with_config(&config).await?;
-        patience.restart();
-        handshake(multiplexed.clone(), settings, &state, patience).await?;
+        timer.restart();
+        handshake(multiplexed.clone(), settings, &state, timer).await?;
         Ok(Connection::new(multiplexed, state))
     }
 }
@@ -193,7 +200,7 @@ pub(crate) fn with_tcp_settings(info: &ConnectionInfo) -> ConnectionInfo {
 
 /// Receives the push messages of one connection, and the report of its end.
 fn push_receiver(
-    state: Arc<State>,
+    state: Arc<ConnectionState>,
     on_push: Arc<PushHandler>,
 ) -> impl Fn(PushInfo) -> Result<(), SendError> {
     move |push| {

@@ -1,4 +1,7 @@
-//! Running scripts on a connection: by their hash, and in full if the server does not know it.
+//! Runs scripts on a connection.
+//!
+//! A script is called by its hash. The server forgets its scripts at a restart or a `SCRIPT FLUSH`, and then replies
+//! `NOSCRIPT` without executing anything. So it is safe to repeat the call with the script in full.
 
 use std::time::Duration;
 
@@ -22,6 +25,7 @@ impl Script {
     ) -> Result<Sent<Value>, StoreError> {
         match connection.request(lane, self.command(connection, call)).await {
             Err(error) if error.is(&Cause::NoScript) => {
+                // Boxed, so that this rare case does not enlarge the future of every call.
                 Box::pin(connection.request(lane, self.in_full(call))).await
             }
             reply => reply,
@@ -48,10 +52,10 @@ impl Script {
         &self,
         connection: &Connection,
         calls: &[Call<'_>],
-        patience: Duration,
+        suspect_after: Duration,
     ) -> Result<Written<Vec<Reply>>, StoreError> {
         let commands = calls.iter().map(|call| self.command(connection, *call));
-        let written = connection.write_timed(commands.collect(), patience).await?;
+        let written = connection.write_timed(commands.collect(), suspect_after).await?;
         let is_unknown =
             |reply: &Reply| reply.as_ref().is_err_and(|error| error.is(&Cause::NoScript));
         if !written.reply.iter().any(is_unknown) {
@@ -59,7 +63,7 @@ impl Script {
         }
         // All in full, because a proxy may send each call to another server.
         connection
-            .write_timed(calls.iter().map(|call| self.in_full(*call)).collect(), patience)
+            .write_timed(calls.iter().map(|call| self.in_full(*call)).collect(), suspect_after)
             .await
     }
 
@@ -80,13 +84,16 @@ impl Connection {
         let known = &self.state().compare_delete;
         if let Some(command) = known.command(key, value) {
             match self.request(Lane::Release, command).await {
+                // A key of another type does not hold the value. The script gives the same answer.
                 Err(error) if error.is(&Cause::WrongType) => return Ok(Value::Int(0)),
                 Err(error) if error.is_rejection() => {
-                    known.note_refusal();
+                    known.record_refusal();
                 }
                 sent => return Ok(sent?.reply),
             }
         }
+        // As a `Delete`, it can share one script with the other releases of its batch. But that request cannot carry
+        // `ASKING`, so a slot that is being moved takes the last way.
         if !self.is_asking() {
             match self
                 .submit(Lane::Release, Request::Delete(Deletion::new(key, value, script)))

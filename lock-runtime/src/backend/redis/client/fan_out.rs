@@ -1,6 +1,9 @@
-//! [`FanOut`]: requests to several servers at once.
+//! [`FanOut`]: requests to several servers at once, for callers that go on as soon as a majority has replied.
+//!
+//! Unlike `FuturesUnordered`, it polls every future before it returns a result. So each request has been started, even
+//! if the caller stops at the first result.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
@@ -59,7 +62,7 @@ impl<T: Send + 'static> FanOut<T> {
         while self.next().await.is_some() {}
     }
 
-    /// Lets the remaining futures finish in the background.
+    /// Lets the remaining futures finish in the background, so that slow servers get their requests too.
     pub(crate) fn detach(self) {
         if !self.running.is_empty() {
             tokio::spawn(self.join());

@@ -1,4 +1,4 @@
-//! The first commands on a new connection.
+//! The first commands on a new connection. Apart from the login, they share one round trip.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use redis::{Pipeline, RedisConnectionInfo, RedisError, Value, from_redis_value_r
 
 use super::compare_delete::CompareDelete;
 use super::error;
-use super::state::State;
+use super::state::ConnectionState;
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::sync::lock;
 use crate::token::process_label;
@@ -16,35 +16,38 @@ use crate::token::process_label;
 pub(super) async fn handshake(
     mut connection: MultiplexedConnection,
     settings: &RedisConnectionInfo,
-    state: &State,
-    patience: &ReplyTimer,
+    state: &ConnectionState,
+    timer: &ReplyTimer,
 ) -> Result<(), RedisError> {
-    let refused = if state.is_resp3 { None } else { greet(&connection, settings).await? };
-    patience.restart();
+    let refused =
+        if state.is_resp3 { None } else { first_resp2_command(&connection, settings).await? };
+    timer.restart();
     let database = settings.db();
-    let mut introduction = Pipeline::new();
+    let mut commands = Pipeline::new();
     if database != 0 {
-        introduction.cmd("SELECT").arg(database);
+        commands.cmd("SELECT").arg(database);
     }
-    introduction.cmd("CLIENT").arg("SETNAME").arg(&state.config.client_name);
+    commands.cmd("CLIENT").arg("SETNAME").arg(&state.config.client_name);
     let library = format!("lock-runtime({})", process_label());
     for (name, value) in [("LIB-NAME", &*library), ("LIB-VER", env!("CARGO_PKG_VERSION"))] {
-        introduction.cmd("CLIENT").arg("SETINFO").arg(name).arg(value);
+        commands.cmd("CLIENT").arg("SETINFO").arg(name).arg(value);
     }
     if state.is_resp3 {
-        introduction.cmd("HELLO").arg(3); // `redis` has discarded the reply to its own
+        commands.cmd("HELLO").arg(3); // again, because the crate discards the first reply
     }
-    introduction.add_command(CompareDelete::request());
-    let (sent, count) = (Instant::now(), introduction.len());
-    let replies = connection.send_packed_commands(&introduction, 0, count).await;
+    commands.add_command(CompareDelete::request());
+    let (sent, count) = (Instant::now(), commands.len());
+    let replies = connection.send_packed_commands(&commands, 0, count).await;
+    // If the server closed the connection, its earlier error reply says why.
     let mut replies = replies.map_err(|error| refused.unwrap_or(error))?.into_iter();
+    // `SELECT` has to succeed, or this client would take its locks in another database than the others.
     if database != 0 {
         replies.next().unwrap_or(Value::Nil).extract_error()?;
     }
     // Other refusals do not matter: names are for readers of `CLIENT LIST`, and the rest has a fallback.
     state.compare_delete.record(&replies.next_back().unwrap_or(Value::Nil));
     state.set_unsharded(replies.next_back().is_some_and(|hello| is_standalone(&hello)));
-    *lock(&state.pace) = sent.elapsed();
+    *lock(&state.round_trip) = sent.elapsed();
     Ok(())
 }
 
@@ -56,9 +59,12 @@ fn is_standalone(hello: &Value) -> bool {
     has("mode", "standalone") && (has("server", "redis") || has("server", "valkey"))
 }
 
-/// Sends the first command on a connection with RESP2: the login, if there is one. Returns the error of
-/// another command, which does not matter unless the server closes the connection after it.
-async fn greet(
+/// Sends the first command alone: the login, or else a `PING`. That way, the error of a server that closes the
+/// connection after one reply is not lost.
+///
+/// An error reply to `PING` is returned as a value. It may only mean that the user lacks this permission, and matters
+/// only if the connection ends after it.
+async fn first_resp2_command(
     connection: &MultiplexedConnection,
     settings: &RedisConnectionInfo,
 ) -> Result<Option<RedisError>, RedisError> {
@@ -77,7 +83,7 @@ async fn greet(
         None => call("AUTH", &[password]).await,
     };
     match login {
-        // Redis before 6 knows no users.
+        // Redis before 6 knows no users, and has no code for this error.
         Err(error) if error::text(&error).starts_with("wrong number of arguments") => {
             call("AUTH", &[password]).await.map(|_| None)
         }

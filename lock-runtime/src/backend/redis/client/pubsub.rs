@@ -1,4 +1,7 @@
-//! Push messages: the channel of each connection, and what arrives there.
+//! Push messages, by which a waiter learns of a release without polling.
+//!
+//! Each connection has a channel of its own, its *inbox*. Messages only save time: with RESP2, behind some proxies, or
+//! without permission to subscribe, none arrive, and waiters poll. So a refused subscription is no error.
 
 use redis::{PushInfo, PushKind, Value};
 
@@ -7,7 +10,7 @@ use super::error::ErrorReply as _;
 use crate::backend::remote::sender::Lane;
 use crate::store::StoreError;
 
-/// The channel and the payload of a push message, if it is a message of a channel.
+/// Returns the channel and the payload of a published message, and `None` for any other push message.
 pub(super) fn message(push: &PushInfo) -> Option<(&[u8], &[u8])> {
     match (&push.kind, &push.data[..]) {
         (PushKind::Message, [Value::BulkString(channel), Value::BulkString(payload)]) => {
@@ -34,12 +37,13 @@ impl Connection {
         Ok(&state.inbox)
     }
 
-    /// Has priority, because all waiters depend on it.
+    /// Uses the lane of releases, to pass a burst of acquires: no waiter can join a queue until this is done.
     async fn subscribe_to_inbox(&self) -> Result<(), StoreError> {
         self.subscribe(Lane::Release, &self.state().inbox).await
     }
 
-    /// Subscribes to a channel, and records whether the server allows it. A temporary error decides nothing.
+    /// Subscribes to a channel, and records whether the server allows it. A temporary error is not recorded, or one
+    /// hiccup would leave the connection polling for good.
     async fn subscribe(&self, lane: Lane<'_>, channel: &str) -> Result<(), StoreError> {
         let push = match self.request(lane, redis::cmd("SUBSCRIBE").arg(channel).take()).await {
             Ok(_) => Ok(()),

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use redis::Cmd;
 
-use super::state::State;
+use super::state::ConnectionState;
 
-/// A script. Each call passes all keys that it uses.
+/// A script. Each call passes all keys that it uses, because clusters and proxies route it by them.
 #[derive(Debug)]
 pub(crate) struct Script {
     code: &'static str,
@@ -26,13 +26,13 @@ impl Script {
         Self { code, hash: OnceLock::new() }
     }
 
-    /// Returns the beginning of a command. It has the script in full in its first call on a connection: the server
-    /// may be new, and a renewal may have no time for a second round trip.
-    pub(super) fn head(&self, state: &State) -> [&str; 2] {
+    /// Returns the first two words of a call. The first call on a connection carries the script in full: the server may
+    /// have restarted, and a renewal may have no time for a `NOSCRIPT` and a second round trip.
+    pub(super) fn head(&self, state: &ConnectionState) -> [&str; 2] {
         if state.is_first_call(self.code) { ["EVAL", self.code] } else { ["EVALSHA", self.hash()] }
     }
 
-    /// `EVAL` also adds the script to the server's cache.
+    /// Returns a call with the whole script, which also adds it to the server's cache.
     pub(super) fn in_full(&self, call: Call<'_>) -> Cmd {
         command(["EVAL", self.code], call)
     }

@@ -1,4 +1,8 @@
-//! [`State`]: what is known about one connection and its server.
+//! [`ConnectionState`]: what is known about one connection and its server.
+//!
+//! It stands apart from `Connection`, because the handshake, the receiver of push messages and the transport all need
+//! it before the connection exists. A connection is given up for three reasons that are recorded here: it is *broken*
+//! (closed), *stale* (its server is no longer the master), or *suspect* (renewals get no reply).
 
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,13 +20,13 @@ use super::replication::Unacknowledged;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// How many renewals in a row may be late before a connection is replaced. A short lease cannot wait until the
-/// connection counts as stalled.
+/// How many renewals in a row may be late before the connection is suspect, and is replaced. The sender notices silence
+/// only after a whole timeout, by which a short lease may have expired. A single late renewal may be chance.
 const MAX_LATE: u32 = 2;
 
 /// What all users of a connection share.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct ConnectionState {
     pub(super) id: usize,
     pub(super) address: String,
     /// The failover epoch of the server; 0 without sentinels.
@@ -31,9 +35,9 @@ pub(super) struct State {
     pub(super) is_resp3: bool,
     broken: AtomicBool,
     disconnected: Notify,
-    silence: Mutex<Silence>,
-    /// How long the last batch of renewals took; at first, the introduction.
-    pub(super) pace: Mutex<Duration>,
+    last_reply: Mutex<LastReply>,
+    /// How long the last batch of renewals took; at first, how long the handshake took.
+    pub(super) round_trip: Mutex<Duration>,
     pub(super) unacknowledged: Mutex<Unacknowledged>,
     /// The scripts that were called on this connection; a list, because there are few.
     called: Mutex<Vec<&'static str>>,
@@ -46,14 +50,15 @@ pub(super) struct State {
     pub(super) subscribing: SingleFlight<()>,
 }
 
-/// The `WAIT` that is sent together with one write. It travels with the request, because a dropped call does not
-/// stop it. Other calls do not depend on it, because the future of this one may not be polled.
+/// The right to send a `WAIT` together with one write. The request owns it, not the caller: the `WAIT` of a dropped
+/// call still blocks the connection, and if the drop freed the reservation, further ones would pile up behind it. Other
+/// calls never wait for this `WAIT`, because its caller may stop polling.
 #[derive(Debug)]
-pub(super) struct ReservedWait(Arc<State>);
+pub(super) struct ReservedWait(Arc<ConnectionState>);
 
 impl ReservedWait {
     /// Returns `None` while another `WAIT` is pending.
-    pub(super) fn new(state: &Arc<State>) -> Option<Self> {
+    pub(super) fn new(state: &Arc<ConnectionState>) -> Option<Self> {
         let mut unacknowledged = lock(&state.unacknowledged);
         let is_free = !unacknowledged.is_waiting && !unacknowledged.is_reserved;
         unacknowledged.is_reserved |= is_free;
@@ -67,19 +72,18 @@ impl Drop for ReservedWait {
     }
 }
 
-/// The time since the last reply.
+/// The last reply on the connection.
 #[derive(Debug)]
-struct Silence {
-    since: Instant,
-    /// How many renewals were sent in this time, and are late.
+struct LastReply {
+    at: Instant,
+    /// How many renewals were sent since then, and are late.
     late: u32,
 }
 
-impl State {
+impl ConnectionState {
     pub(super) fn new(config: Arc<Config>, address: String, epoch: u64, is_resp3: bool) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let id = NEXT.fetch_add(1, Ordering::Relaxed);
-        let (broken, disconnected, pace, unacknowledged, called, unsharded) = Default::default();
         let no_push = || Err("the connection uses RESP2".to_owned()).into();
         Self {
             id,
@@ -88,14 +92,14 @@ impl State {
             inbox: format!("{}:{id}", config.client_name),
             config,
             is_resp3,
-            broken,
-            disconnected,
-            silence: Mutex::new(Silence { since: Instant::now(), late: 0 }),
-            pace,
-            unacknowledged,
-            called,
+            broken: AtomicBool::new(false),
+            disconnected: Notify::new(),
+            last_reply: Mutex::new(LastReply { at: Instant::now(), late: 0 }),
+            round_trip: Mutex::new(Duration::ZERO),
+            unacknowledged: Mutex::new(Unacknowledged::default()),
+            called: Mutex::new(Vec::new()),
             compare_delete: CompareDelete::unknown(),
-            unsharded,
+            unsharded: AtomicBool::new(false),
             push: if is_resp3 { OnceLock::new() } else { no_push() },
             subscribing: SingleFlight::default(),
         }
@@ -109,6 +113,7 @@ impl State {
     /// Whether this is the first call of `script` on this connection.
     pub(super) fn is_first_call(&self, script: &'static str) -> bool {
         let mut called = lock(&self.called);
+        // Scripts are statics, so their addresses identify them without comparing the code.
         let is_first = called.iter().all(|known| !ptr::eq(*known, script));
         if is_first {
             called.push(script);
@@ -129,26 +134,26 @@ impl State {
         self.unsharded.store(is_unsharded, Ordering::Relaxed);
     }
 
-    pub(super) fn note_reply(&self) {
-        *lock(&self.silence) = Silence { since: Instant::now(), late: 0 };
+    pub(super) fn record_reply(&self) {
+        *lock(&self.last_reply) = LastReply { at: Instant::now(), late: 0 };
     }
 
     /// Records that the reply to a renewal is late, unless other replies have arrived since it was `sent`.
-    pub(super) fn note_late(&self, sent: Instant) {
-        let mut silence = lock(&self.silence);
-        silence.late += u32::from(silence.since <= sent);
+    pub(super) fn record_late_renewal(&self, sent: Instant) {
+        let mut last_reply = lock(&self.last_reply);
+        last_reply.late += u32::from(last_reply.at <= sent);
     }
 
     pub(super) fn is_suspect(&self) -> bool {
-        lock(&self.silence).late >= MAX_LATE
+        lock(&self.last_reply).late >= MAX_LATE
     }
 
     pub(super) fn silent_for(&self) -> Duration {
-        lock(&self.silence).since.elapsed()
+        lock(&self.last_reply).at.elapsed()
     }
 
     /// Records what an error says about the connection, and classifies it.
-    pub(super) fn note_error(&self, error: &RedisError) -> StoreError {
+    pub(super) fn record_error(&self, error: &RedisError) -> StoreError {
         if error::breaks_connection(error) {
             self.disconnect();
         }
@@ -165,6 +170,7 @@ impl State {
         !self.broken.load(Ordering::Acquire) && !self.is_stale()
     }
 
+    /// Waits until the connection is broken or stale.
     pub(super) async fn unusable(&self) {
         let Self { epoch, disconnected, broken, .. } = self;
         let mut newest_epoch = self.config.newest_epoch.clone();
@@ -173,6 +179,7 @@ impl State {
                 std::future::pending::<()>().await; // the sentinels are gone, and the manager with them
             }
         };
+        // Created before the flag is read, so that a disconnect between the two is not missed.
         let disconnected = disconnected.notified();
         if !broken.load(Ordering::Acquire) {
             tokio::select! {

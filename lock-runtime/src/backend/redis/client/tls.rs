@@ -26,8 +26,9 @@ pub(crate) fn apply(
     Ok(client.get_connection_info().clone())
 }
 
-/// Installs a crypto provider for the process before a connection that needs it, unless the application
-/// has installed one.
+/// Installs a crypto provider for the process, unless the application has. The `redis` crate uses the process-wide
+/// provider, and rustls panics if none is installed and the build has several. This is done as late as possible, and
+/// only for TLS, because the application's own call to install one would fail afterwards.
 pub(crate) fn install_provider(address: &ConnectionAddr) {
     let is_encrypted = matches!(address, ConnectionAddr::TcpTls { .. });
     if is_encrypted && rustls::crypto::CryptoProvider::get_default().is_none() {

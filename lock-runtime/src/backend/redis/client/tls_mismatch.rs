@@ -1,6 +1,9 @@
-//! TLS on one side only: a URL with TLS that leads to a plain port, or the other way round.
+//! Explains a common mistake: `rediss://` for a plain port, or `redis://` for a TLS port.
+//!
+//! Neither gives a useful error. A plain server takes the TLS handshake for half a command, and stays silent. A TLS
+//! server closes the connection. So when connecting hangs or is cut, a second connection probes what the port speaks.
 
-use std::future::{Future, pending};
+use std::future::pending;
 use std::io;
 use std::time::Duration;
 
@@ -22,6 +25,7 @@ pub(crate) async fn explain<T>(
     let connected = tokio::select! {
         biased;
         connected = connecting => connected,
+        // After half the limit, so that the probe can finish before the callers time out.
         () = is_plain(address, limit / 2) => {
             let what = "this port does not speak TLS; use redis:// in place of rediss://";
             return Err((ErrorKind::InvalidClientConfig, what).into());
@@ -36,11 +40,11 @@ pub(crate) async fn explain<T>(
     connected
 }
 
-/// Completes if a server that should speak TLS replies without it. It is asked after `patience`: a plain
-/// server takes a TLS handshake for half a command, and waits for the rest.
-async fn is_plain(address: &ConnectionAddr, patience: Duration) {
+/// Completes only if a server that should speak TLS replies in plain text. The `delay` spares normal connections the
+/// probe.
+async fn is_plain(address: &ConnectionAddr, delay: Duration) {
     if let ConnectionAddr::TcpTls { host, port, .. } = address {
-        sleep(patience).await;
+        sleep(delay).await;
         if replies_plainly(host, *port).await {
             return;
         }
@@ -48,8 +52,8 @@ async fn is_plain(address: &ConnectionAddr, patience: Duration) {
     pending::<()>().await;
 }
 
-/// Whether a server that should not speak TLS does. A plain server is ruled out first, because it would not reply
-/// to the handshake, and no new connection is made in that time.
+/// Whether a server that should be plain speaks TLS. The `PING` comes first, because a plain server answers it at once.
+/// It would leave the `ClientHello` unanswered, and delay the next attempt to connect by a whole timeout.
 async fn speaks_tls(address: &ConnectionAddr) -> bool {
     const ALERT: u8 = 21;
     match address {

@@ -60,7 +60,7 @@ pub(crate) fn sentinels(url: &str) -> Result<SentinelSettings, String> {
     })
 }
 
-/// The address without user, password and options.
+/// Returns the URL of a server for errors and logs: without user, password and options.
 pub(crate) fn name(info: &ConnectionInfo) -> String {
     let database = info.redis_settings().db();
     match info.addr() {
@@ -81,7 +81,7 @@ fn host(addr: &ConnectionAddr) -> String {
     }
 }
 
-/// The addresses of several servers without user, password and options.
+/// Returns the URL of several servers for errors and logs. With TLS, the scheme gets its `s`.
 pub(crate) fn names(scheme: &str, infos: &[ConnectionInfo]) -> String {
     let is_encrypted = |info: &ConnectionInfo| matches!(info.addr(), ConnectionAddr::TcpTls { .. });
     let scheme = match scheme.split_once('-') {

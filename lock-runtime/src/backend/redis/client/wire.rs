@@ -1,4 +1,8 @@
-//! [`Wire`]: a batch of requests as one pipeline.
+//! [`Wire`]: sends a batch of requests as one pipeline, and gives each request its reply.
+//!
+//! Requests and commands do not correspond one to one. A request may have several commands, and the deletions of a
+//! batch share one script, because starting a script costs the server more than a deletion does. So a [`ReplyPosition`]
+//! records for each request where its reply will be.
 
 use std::sync::Arc;
 
@@ -7,7 +11,7 @@ use redis::{Cmd, Pipeline, RedisResult, Value};
 
 use super::error::{Cause, ErrorReply as _, Reply, unexpected};
 use super::script::Script;
-use super::state::{ReservedWait, State};
+use super::state::{ConnectionState, ReservedWait};
 use crate::backend::remote::sender::Transport;
 use crate::store::StoreError;
 
@@ -26,9 +30,10 @@ pub(super) enum Request {
 
 /// The deletion of a key if it holds a value.
 pub(super) struct Deletion {
+    /// Both in one allocation, because every release creates this.
     key_and_value: Box<[u8]>,
     key_length: usize,
-    /// Does this deletion alone.
+    /// The script for this deletion if it is not merged with others.
     script: &'static Script,
 }
 
@@ -45,7 +50,7 @@ impl Deletion {
         self.key_and_value.split_at(self.key_length)
     }
 
-    fn command(&self, state: &State) -> Cmd {
+    fn command(&self, state: &ConnectionState) -> Cmd {
         let ((key, value), [name, script]) = (self.parts(), self.script.head(state));
         let mut command = Cmd::with_capacity(5, 64 + self.key_and_value.len());
         command.arg(name).arg(script).arg("1").arg(key).arg(value);
@@ -54,17 +59,20 @@ impl Deletion {
 }
 
 /// Where the reply to a request is among those of its pipeline.
-enum Source {
+enum ReplyPosition {
     Next,
+    /// After the reply to `ASKING`.
     AfterNext,
+    /// The next replies. The reservation is kept until they have arrived.
     Several(usize, Option<ReservedWait>),
+    /// The next digit in the reply of the shared script.
     DeleteAll,
 }
 
 /// Carries batches over one connection. Error replies of the server remain values.
 pub(super) struct Wire {
     pub(super) multiplexed: MultiplexedConnection,
-    pub(super) state: Arc<State>,
+    pub(super) state: Arc<ConnectionState>,
 }
 
 impl Transport for Wire {
@@ -78,12 +86,13 @@ impl Transport for Wire {
 
     async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
         let mut multiplexed = self.multiplexed.clone();
+        // A lone command skips the pipeline and its allocations. That is the path of an uncontended lock.
         let command = match &batch[..] {
             [Request::Command(command)] => command,
             [Request::Delete(deletion)] => &deletion.command(&self.state),
             _ => return Box::pin(self.send_pipeline(multiplexed, batch)).await,
         };
-        vec![self.note(multiplexed.send_packed_command(command).await)]
+        vec![self.record(multiplexed.send_packed_command(command).await)]
     }
 }
 
@@ -94,31 +103,33 @@ impl Wire {
         batch: Vec<Request>,
     ) -> Vec<Reply> {
         let mut pipeline = Pipeline::with_capacity(batch.len());
+        // The shared script goes first. That changes no order that matters: a release is queued only after its own
+        // acquire was sent, in an earlier batch.
         let is_merged = self.delete_all(&batch).map(|all| pipeline.add_command(all)).is_some();
-        let sources: Vec<_> = batch
+        let positions: Vec<_> = batch
             .into_iter()
             .map(|request| request.add_to(&mut pipeline, &self.state, is_merged))
             .collect();
         let replies = multiplexed.send_packed_commands(&pipeline, 0, pipeline.len()).await;
-        let mut replies = match self.note(replies) {
+        let mut replies = match self.record(replies) {
             Ok(replies) => replies.into_iter(),
-            Err(error) => return vec![Err(error); sources.len()],
+            Err(error) => return vec![Err(error); positions.len()],
         };
         let deleted = if is_merged { self.deleted(replies.next()) } else { Ok(Vec::new()) };
         let mut deleted = deleted
             .map(|digits| digits.into_iter().map(|digit| Value::Int((digit == b'1').into())));
-        let reply = |source| {
-            let reply = match source {
-                Source::Next => replies.next(),
-                Source::AfterNext => replies.nth(1),
-                Source::Several(count, _wait) => {
+        let reply = |position| {
+            let reply = match position {
+                ReplyPosition::Next => replies.next(),
+                ReplyPosition::AfterNext => replies.nth(1),
+                ReplyPosition::Several(count, _wait) => {
                     Some(Value::Array(replies.by_ref().take(count).collect()))
                 }
-                Source::DeleteAll => deleted.as_mut().map_err(|error| error.clone())?.next(),
+                ReplyPosition::DeleteAll => deleted.as_mut().map_err(|error| error.clone())?.next(),
             };
             reply.ok_or_else(|| unexpected(&Value::Nil))
         };
-        sources.into_iter().map(reply).collect()
+        positions.into_iter().map(reply).collect()
     }
 
     /// Returns one script for the deletions of a batch, if there are several and they may share it.
@@ -141,8 +152,9 @@ impl Wire {
         let error = match reply.unwrap_or(Value::Nil).extract_error() {
             Ok(Value::BulkString(digits)) => return Ok(digits),
             Ok(other) => unexpected(&other),
-            Err(error) => self.state.note_error(&error),
+            Err(error) => self.state.record_error(&error),
         };
+        // The next batch must not fail in the same way: it sends the script in full, or does not merge.
         if error.is(&Cause::NoScript) {
             self.state.forget_scripts();
         } else if error.is_rejection() {
@@ -152,8 +164,10 @@ impl Wire {
     }
 
     /// Records a reply, or the end of the connection.
-    fn note<T>(&self, reply: RedisResult<T>) -> Result<T, StoreError> {
-        reply.inspect(|_| self.state.note_reply()).map_err(|error| self.state.note_error(&error))
+    fn record<T>(&self, reply: RedisResult<T>) -> Result<T, StoreError> {
+        reply
+            .inspect(|_| self.state.record_reply())
+            .map_err(|error| self.state.record_error(&error))
     }
 }
 
@@ -165,25 +179,30 @@ impl Request {
     }
 
     /// Adds the commands to a pipeline, except a deletion that `is_merged` with others.
-    fn add_to(self, pipeline: &mut Pipeline, state: &State, is_merged: bool) -> Source {
+    fn add_to(
+        self,
+        pipeline: &mut Pipeline,
+        state: &ConnectionState,
+        is_merged: bool,
+    ) -> ReplyPosition {
         match self {
-            Self::Delete(_) if is_merged => Source::DeleteAll,
+            Self::Delete(_) if is_merged => ReplyPosition::DeleteAll,
             Self::Delete(deletion) => {
                 pipeline.add_command(deletion.command(state));
-                Source::Next
+                ReplyPosition::Next
             }
             Self::Command(command) => {
                 pipeline.add_command(command);
-                Source::Next
+                ReplyPosition::Next
             }
             Self::Asking(command) => {
                 pipeline.cmd("ASKING").add_command(command);
-                Source::AfterNext
+                ReplyPosition::AfterNext
             }
             Self::Commands(commands, wait) => {
                 let count = commands.len();
                 commands.into_iter().fold(pipeline, Pipeline::add_command);
-                Source::Several(count, wait)
+                ReplyPosition::Several(count, wait)
             }
         }
     }

@@ -1,7 +1,12 @@
-//! Commands that write, and `WAIT` behind them if replicas have to acknowledge.
+//! Sends commands that write, and `WAIT` behind them if replicas have to acknowledge.
 //!
-//! `WAIT` blocks its connection, so one for each write would add up. A write takes its own along only if none is
-//! pending; all others share the next one.
+//! `WAIT` blocks its connection until the replicas have all earlier writes of that connection. With one for each write,
+//! a hundred concurrent grants would wait for a hundred round trips to the replicas, one after another. So there are
+//! two ways:
+//!
+//! - If no `WAIT` is pending, a write takes its own along, and is acknowledged in the same round trip.
+//! - Otherwise, the write goes alone. Its caller then calls [`Connection::acknowledged`], and shares the next `WAIT`
+//!   with all others that arrive in the meantime.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -18,7 +23,7 @@ use crate::store::StoreError;
 use crate::sync::lock;
 
 impl Connection {
-    /// Sends a command that probably has to be [acknowledged](Self::acknowledged).
+    /// Sends a command that may write. If it did, the caller passes the result to [`acknowledged`](Self::acknowledged).
     pub(crate) async fn write(
         &self,
         lane: Lane<'_>,
@@ -32,6 +37,7 @@ impl Connection {
         Ok(Written { at, reply: last(&mut reply)?, acknowledgement })
     }
 
+    /// Sends commands together, with a `WAIT` behind them unless one is pending.
     async fn write_all(
         &self,
         lane: Lane<'_>,
@@ -47,24 +53,26 @@ impl Connection {
         Ok(Written { at, reply, acknowledgement })
     }
 
-    /// Sends renewals together. If the connection is silent for longer than `patience`, and twice as long
-    /// as the last renewals took, it becomes suspect; the replies are awaited nevertheless. A slow
-    /// connection is not replaced, because the next one would be as slow.
+    /// Sends renewals together, and records if they are late, so that a dead connection is replaced while the leases
+    /// still last. The replies are awaited in any case.
+    ///
+    /// They are late after `suspect_after`, or twice the last round trip if that is longer. Replacing a connection that
+    /// is merely slow would not help, because the next one would be as slow.
     pub(super) async fn write_timed(
         &self,
         commands: Vec<Cmd>,
-        patience: Duration,
+        suspect_after: Duration,
     ) -> Result<Written<Vec<Reply>>, StoreError> {
         let (state, sent) = (self.state(), Instant::now());
-        let patience = patience.max(*lock(&state.pace) * 2);
+        let suspect_after = suspect_after.max(*lock(&state.round_trip) * 2);
         let mut written = pin!(self.write_all(Lane::Renewal, commands));
-        let written = if let Ok(written) = timeout(patience, written.as_mut()).await {
+        let written = if let Ok(written) = timeout(suspect_after, written.as_mut()).await {
             written?
         } else {
-            state.note_late(sent);
+            state.record_late_renewal(sent);
             written.await?
         };
-        *lock(&state.pace) = sent.elapsed();
+        *lock(&state.round_trip) = sent.elapsed();
         Ok(written)
     }
 
@@ -104,8 +112,10 @@ impl Connection {
                     unacknowledged.is_waiting = false;
                     return;
                 }
+                // Taken before `WAIT` is sent. A call that arrives later may have a write that it does not cover.
                 std::mem::take(&mut unacknowledged.waiting)
             };
+            // In the lane of renewals, because renewals share this `WAIT`, and must not queue behind acquires.
             let reply =
                 self.request(Lane::Renewal, replication.command()).await.map(|sent| sent.reply);
             for sender in waiting {

@@ -1,4 +1,8 @@
-//! [`Cluster`]: the nodes of a Redis Cluster, and the owners of its slots.
+//! [`Cluster`]: finds the node of a Redis Cluster that owns a key.
+//!
+//! The slot map is a cache, and may be out of date. Mostly that is harmless, because a node redirects a request for a
+//! slot that it does not own. `MOVED` corrects that one slot. The whole map is refreshed if a slot has no owner, or if
+//! a node is unreachable or cannot execute a request, since a replica may have taken over.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,22 +23,25 @@ use crate::backend::redis::client::{Pool, SingleFlight};
 use crate::backend::redis::client::{checks, fan_out, url};
 use crate::backend::remote::current_runtime;
 use crate::backend::remote::sender::Lane;
-use crate::jitter::Jitter;
+use crate::backoff::Backoff;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// The delay before a request is retried because its keys are being moved.
-const TRY_AGAIN_DELAY: Duration = Duration::from_millis(20);
-/// The shortest time between two refreshes of the slot map; jitter adds up to half of it.
-const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay after `TRYAGAIN`, which means that only some keys of the request have moved to their new node yet. With
+/// the router's 50 redirections, the rest get about a second.
+const TRY_AGAIN_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(20));
+/// The shortest time between two refreshes of the slot map. While a node is down, every failed request asks for one.
+const REFRESH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
 /// The nodes of a cluster, and the slot map.
 pub(crate) struct Cluster {
+    /// The nodes that the URL names. All nodes are reached with the settings of the first.
     seeds: Vec<ConnectionInfo>,
     config: Arc<Config>,
     map: Mutex<SlotMap>,
     refreshing: SingleFlight<()>,
-    /// Grows whenever a node may have received a slot.
+    /// Grows whenever a node may have received a slot. Fences contain the epoch of their node, which can change then,
+    /// so this tells the protocol to read it again.
     version: AtomicUsize,
 }
 
@@ -43,8 +50,13 @@ type Ranges = Vec<(u16, u16, Arc<str>)>;
 
 impl Cluster {
     pub(super) fn new(seeds: Vec<ConnectionInfo>, config: Arc<Config>) -> Arc<Self> {
-        let (map, refreshing, version) = Default::default();
-        Arc::new(Self { seeds, config, map, refreshing, version })
+        Arc::new(Self {
+            seeds,
+            config,
+            map: Mutex::new(SlotMap::default()),
+            refreshing: SingleFlight::default(),
+            version: AtomicUsize::new(0),
+        })
     }
 
     /// Returns a connection to the node that owns the slot of `key`, as far as is known. If the node cannot
@@ -52,7 +64,7 @@ impl Cluster {
     pub(super) async fn connection(
         self: &Arc<Self>,
         key: &str,
-        patience: Duration,
+        max_age: Duration,
     ) -> Result<Connection, StoreError> {
         let slot = Slot::of(key);
         let owner = || lock(&self.map).owner(slot).cloned();
@@ -65,22 +77,24 @@ impl Cluster {
                 StoreError::not_executed(format!("no node of the cluster owns slot {number}"))
             })?
         };
-        let connection = self.connection_to(&known, patience).await;
+        let connection = self.connection_to(&known, max_age).await;
         if connection.is_err() {
+            // The error may be that there is no runtime, in which case `timeout` would panic.
             current_runtime()?;
+            // Only briefly, because the caller may have waited a whole timeout already.
             let _ = timeout(self.config.timeout / 2, self.refresh()).await;
             if let Some(successor) = owner().filter(|owner| *owner != known) {
-                return self.connection_to(&successor, patience).await;
+                return self.connection_to(&successor, max_age).await;
             }
         }
         connection
     }
 
-    /// Refreshes the slot map unless each node still serves one of its slots. A master that was demoted keeps its
-    /// connections.
+    /// Refreshes the slot map unless each node still serves one of its slots. A demoted master keeps its connections
+    /// open, so without this request, the failover would show only at the next renewal.
     pub(super) async fn check_owners(self: &Arc<Self>) {
         let serves = |(owner, slot): (Arc<str>, Slot)| async move {
-            // A key that every user may read.
+            // Any key of the slot gets the redirection. This one is covered by the permissions that the guide lists.
             let request = Cmd::exists(format!("lock-runtime:fence:{{{}}}", slot.tag()));
             self.node(&owner).connection().await?.request(Lane::Renewal, request).await
         };
@@ -94,9 +108,9 @@ impl Cluster {
     async fn connection_to(
         self: &Arc<Self>,
         owner: &Arc<str>,
-        patience: Duration,
+        max_age: Duration,
     ) -> Result<Connection, StoreError> {
-        let connection = self.node(owner).connection_within(patience).await;
+        let connection = self.node(owner).connection_within(max_age).await;
         connection.map_err(|error| {
             self.refresh_soon(); // a replica may have taken over
             with_address(error, owner)
@@ -117,12 +131,13 @@ impl Cluster {
                 lock(&self.map).set_owner(Slot::of(key), Arc::clone(&address));
                 self.new_owner(&address).connection().await.map(Some)
             }
+            // The slot is still being moved, and its other keys may be on the old node. So the map stays as it is.
             Some(Cause::Ask(address)) => {
                 let address = complete(address, connection.address());
                 Ok(Some(self.new_owner(&address).connection().await?.asking()))
             }
             Some(Cause::TryAgain) => {
-                sleep(TRY_AGAIN_DELAY).await;
+                sleep(TRY_AGAIN_BACKOFF.delay(0)).await;
                 self.connection(key, Duration::MAX).await.map(Some)
             }
             _ if matches!(error, StoreError::NotExecuted(_)) => {
@@ -171,7 +186,7 @@ impl Cluster {
         gap.into_iter().chain(connections).collect()
     }
 
-    /// The connections to the node at an address.
+    /// Returns the pool of the node at an address, which is created on first use.
     fn node(&self, address: &Arc<str>) -> Arc<Pool> {
         let new = || {
             let (host, port) = split(address).unwrap_or((address, 6_379));
@@ -181,7 +196,7 @@ impl Cluster {
         Arc::clone(lock(&self.map).nodes.entry(Arc::clone(address)).or_insert_with(new))
     }
 
-    /// The connections to a node that may have just received a slot.
+    /// Like [`node`](Self::node), for a node that may have just received a slot.
     fn new_owner(&self, address: &Arc<str>) -> Arc<Pool> {
         self.version.fetch_add(1, Ordering::AcqRel);
         self.node(address)
@@ -190,21 +205,20 @@ impl Cluster {
     /// Refreshes the slot map in the background.
     fn refresh_soon(self: &Arc<Self>) {
         let this = Arc::clone(self);
-        self.refreshing.start(self.config.timeout * 3, || this.query_soon());
+        self.refreshing.start(self.config.timeout * 3, || this.refresh_after_backoff());
     }
 
     /// Waits for a refresh of the slot map.
     pub(super) async fn refresh(self: &Arc<Self>) -> Result<(), StoreError> {
         let this = Arc::clone(self);
-        self.refreshing.run(self.config.timeout * 3, || this.query_soon()).await
+        self.refreshing.run(self.config.timeout * 3, || this.refresh_after_backoff()).await
     }
 
     /// Rebuilds the slot map, as soon as the last refresh is long enough ago.
-    async fn query_soon(self: Arc<Self>) -> Result<(), StoreError> {
+    async fn refresh_after_backoff(self: Arc<Self>) -> Result<(), StoreError> {
         let last = lock(&self.map).refreshed;
         if let Some(last) = last {
-            let jitter = Jitter::random().up_to(REFRESH_INTERVAL / 2);
-            sleep_until((last + REFRESH_INTERVAL + jitter).into()).await;
+            sleep_until((last + REFRESH_BACKOFF.jittered(0)).into()).await;
         }
         let known: Vec<_> = {
             let mut map = lock(&self.map);
@@ -220,7 +234,8 @@ impl Cluster {
         self.query_nodes(seeds).await
     }
 
-    /// Rebuilds the slot map from the replies of a majority of these nodes.
+    /// Rebuilds the slot map from the replies of these nodes. It waits for a majority: a single node may have missed a
+    /// failover, and waiting for all would let one dead node delay every refresh.
     async fn query_nodes(&self, addresses: Vec<Arc<str>>) -> Result<(), StoreError> {
         let queries =
             addresses.iter().map(|address| query(Arc::clone(address), self.node(address)));
@@ -232,6 +247,7 @@ impl Cluster {
         };
         let in_use = |address: &Arc<str>| ranges.iter().any(|(_, _, owner)| owner == address);
         let mut map = lock(&self.map);
+        // Drops the connections to nodes that own nothing, or every later refresh would still query them.
         map.nodes.retain(|address, _| in_use(address));
         map.ranges =
             ranges.into_iter().map(|(first, last, owner)| (first, (last, owner))).collect();
@@ -284,7 +300,7 @@ fn range(parts: Vec<Value>, from: &str) -> Option<(u16, u16, Arc<str>)> {
     Some((first, last, complete(&format!("{host}:{port}"), from)))
 }
 
-/// Completes an address without a host with the host of the node that reported it.
+/// Completes an address such as `:7001`, by which a node means "on the host on which you reached me".
 fn complete(address: &str, from: &str) -> Arc<str> {
     match (address.strip_prefix(':'), split(from)) {
         (Some(port), Some((host, _))) => format!("{host}:{port}").into(),

@@ -1,4 +1,7 @@
 //! [`Monitor`]: notices when a server may have lost its locks.
+//!
+//! A restart or a failover leads to a new connection. When the monitor sees one, the manager renews all leases at once.
+//! Otherwise, a holder would work on without its lock until its next renewal, up to two thirds of the ttl later.
 
 use std::mem;
 use std::sync::Mutex;
@@ -11,7 +14,8 @@ use crate::backend::redis::client::connection::Connection;
 use crate::backend::remote::sender::Lane;
 use crate::sync::lock;
 
-/// How long a connection may be silent before it is checked. Its end is noticed without a request.
+/// How long a connection may be silent before it gets a `PING`. That can be rare, because a closed connection is
+/// noticed without a request. The `PING` is for a server that has vanished without closing it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The connections on which the servers replied at the last check.
@@ -29,7 +33,8 @@ impl Monitor {
         replying.iter().any(|id| !known.contains(id))
     }
 
-    /// Identifies a connection if its server replies. While it loads its data, it does not count.
+    /// Returns the id of a connection if its server replies. A server that is still loading its data does not count
+    /// yet, because renewals would fail there. A refusal does count: the user may lack the permission for `PING`.
     async fn replying(&self, connection: &Connection) -> Option<usize> {
         let id = connection.id();
         if connection.silent_for() < CHECK_INTERVAL && lock(&self.0).contains(&id) {

@@ -1,6 +1,5 @@
 //! [`Router`]: finds the server that keeps a key, and follows redirections.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +17,8 @@ use crate::backend::redis::client::error::{Cause, ErrorReply as _, with_address}
 use crate::backend::redis::client::url::SentinelSettings;
 use crate::store::StoreError;
 
-/// How many redirections a request follows before it fails.
+/// How many redirections a request follows. Nodes that disagree could send it back and forth for ever. The number is
+/// high, because each `TRYAGAIN` during the move of a slot counts as one.
 const MAX_REDIRECTIONS: u32 = 50;
 
 /// The servers of one manager.
@@ -37,7 +37,8 @@ impl Router {
         Self::Server(Pool::new(Connector::new(Target::Fixed(info.into()), Arc::new(config))))
     }
 
-    /// The connections become stale when `newest_epoch` grows.
+    /// Routes to the master of a service. `config` has to hold the receiver of `newest_epoch`, by which connections
+    /// learn that they are stale.
     pub(crate) fn sentinel(
         settings: SentinelSettings,
         config: Config,
@@ -60,15 +61,15 @@ impl Router {
         self.connection_within(key, Duration::MAX)
     }
 
-    /// The same for a renewal: see [`Pool::connection_within`].
+    /// Like [`connection`](Self::connection), for a renewal: see [`Pool::connection_within`].
     pub(crate) async fn connection_within(
         &self,
         key: &str,
-        patience: Duration,
+        max_age: Duration,
     ) -> Result<Connection, StoreError> {
         match self {
-            Self::Server(pool) | Self::Sentinel(pool, _) => pool.connection_within(patience).await,
-            Self::Cluster(cluster) => Box::pin(cluster.connection(key, patience)).await,
+            Self::Server(pool) | Self::Sentinel(pool, _) => pool.connection_within(max_age).await,
+            Self::Cluster(cluster) => Box::pin(cluster.connection(key, max_age)).await,
         }
     }
 
@@ -90,8 +91,8 @@ impl Router {
         Box::pin(self.resend(key, &connection, error, request)).await
     }
 
-    /// Sends a request about `key` again after `error` on `connection`: where a cluster redirects it, or once on
-    /// the successor of a stale connection. Returns any other error.
+    /// Repeats a request after an `error` on `connection` that proves that it was not executed: a redirection, or the
+    /// reply of a server that was demoted or has forgotten the login. Returns any other error.
     pub(crate) async fn resend<T, F>(
         &self,
         key: &str,
@@ -105,6 +106,8 @@ impl Router {
         let mut connection = connection.clone();
         for redirections in 0..MAX_REDIRECTIONS {
             let next = match self {
+                // Only once: if a new connection gets the same reply, the cause is lasting, such as the URL of a
+                // replica.
                 _ if error.is(&Cause::Stale) && redirections == 0 => {
                     Some(self.connection(key).await?)
                 }

@@ -1,5 +1,15 @@
-//! [`Sentinels`]: the master of a service, as the sentinels report it, and the end of its
-//! predecessors: connections to a demoted master become stale.
+//! [`Sentinels`]: finds the master of a service, and stops the use of a master that was replaced.
+//!
+//! After a failover, the old master may accept writes for about ten more seconds. A holder that went on renewing there
+//! would keep a lock that the new master can grant again. So the sentinels' *epoch*, which grows with each failover, is
+//! tracked:
+//!
+//! - Each new connection asks the sentinels for the master, and remembers its epoch.
+//! - A task for each sentinel listens for failovers, and publishes the newest epoch.
+//! - A connection from another epoch is stale, and its replies no longer count (see `client/state.rs`).
+//!
+//! A single sentinel is enough to raise the epoch. Lowering it takes all of them, or a majority for
+//! [`LONGEST_DISAGREEMENT`], because a sentinel with an older epoch has usually just missed the failover.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -15,26 +25,28 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::backend::redis::client::connector::{Resolver, Resolving, with_tcp_settings};
-use crate::backend::redis::client::error::{self};
+use crate::backend::redis::client::error;
 use crate::backend::redis::client::fan_out;
 #[cfg(feature = "tls")]
 use crate::backend::redis::client::tls;
 use crate::backend::redis::client::tls_mismatch;
 use crate::backend::redis::client::url::{self, SentinelSettings};
 use crate::backend::remote::reply_timer;
+use crate::backoff::Backoff;
 use crate::clock::timed_out;
 use crate::store::StoreError;
 use crate::sync::lock;
 
 /// The channel on which a sentinel announces a new master.
 const SWITCH: &str = "+switch-master";
-/// The delay before reconnecting to a sentinel.
-const RECONNECT_DELAY: Duration = Duration::from_secs(1);
-/// How often an idle connection to a sentinel is checked.
+/// The delay before listening to a sentinel again. No request waits for this, and the other sentinels announce the same
+/// failovers meanwhile.
+const RECONNECT_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(1));
+/// How often an idle subscription is checked. If a firewall had dropped it unnoticed, we would miss the next failover.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a majority may know an older master than another sentinel. They exchange what they know every two
-/// seconds.
+/// How long a majority has to report an older master before we believe it. Sentinels exchange what they know every two
+/// seconds, so by then they would have learned of a real failover.
 const LONGEST_DISAGREEMENT: Duration = Duration::from_secs(10);
 
 /// The sentinels of a service.
@@ -44,7 +56,7 @@ pub(crate) struct Sentinels {
     /// The epoch of the newest master that a sentinel has reported.
     newest_epoch: watch::Sender<u64>,
     /// The newest epoch when a majority first reported an older master, and when that was.
-    outvoted: Mutex<Option<(u64, Instant)>>,
+    disagreement: Mutex<Option<(u64, Instant)>>,
 }
 
 /// The master that one sentinel reports.
@@ -62,38 +74,40 @@ impl Sentinels {
         timeout: Duration,
         newest_epoch: watch::Sender<u64>,
     ) -> Self {
-        Self { settings, timeout, newest_epoch, outvoted: Mutex::default() }
+        Self { settings, timeout, newest_epoch, disagreement: Mutex::default() }
     }
 
     /// Returns how to connect to the master, and its epoch.
     async fn master(&self) -> Result<(ConnectionInfo, u64), StoreError> {
         let all = self.settings.sentinels.len();
+        // A majority comes first, so that a dead sentinel causes no delay. All are awaited only if that majority
+        // reports an older master than we know.
         for enough in [all / 2 + 1, all] {
             let known = *self.newest_epoch.borrow();
             let (Master { host, port, epoch }, votes) = self.query(enough).await?;
-            // Some sentinels may have missed the last failover; all or most of them may have been set up
-            // anew, or the sentinel that led the failover may have been cut off before it told the others.
+            // An older epoch can be right: the sentinels may have been set up anew, or the one that led a failover may
+            // have been cut off before it told the others. Never accepting it would lock us out for good.
             let is_current = if epoch >= known {
                 self.record_epoch(epoch)
             } else {
-                (votes == all || votes > all / 2 && self.is_outvoted(known))
+                (votes == all || votes > all / 2 && self.has_disagreed_too_long(known))
                     && self.reset_epoch(known, epoch)
             };
             if is_current {
-                *lock(&self.outvoted) = None;
+                *lock(&self.disagreement) = None;
                 return Ok((url::at(&self.settings.master, &host, port), epoch));
             }
         }
         Err(StoreError::not_executed("the sentinels that reply know only an older master"))
     }
 
-    /// Whether a majority, which reports an older master than that of the epoch `known`, has done so for a while.
-    fn is_outvoted(&self, known: u64) -> bool {
-        let mut outvoted = lock(&self.outvoted);
-        let since = outvoted
+    /// Records that a majority reports an older epoch than `known`, and returns whether it has done so for long enough.
+    fn has_disagreed_too_long(&self, known: u64) -> bool {
+        let mut disagreement = lock(&self.disagreement);
+        let since = disagreement
             .filter(|(epoch, _)| *epoch == known)
             .map_or_else(Instant::now, |(_, since)| since);
-        *outvoted = Some((known, since));
+        *disagreement = Some((known, since));
         since.elapsed() > LONGEST_DISAGREEMENT
     }
 
@@ -114,6 +128,8 @@ impl Sentinels {
         if let Some(newest) = masters.into_iter().max_by_key(|master| master.epoch) {
             return Ok((newest, votes));
         }
+        // No sentinel has named a master. The rest picks the error that helps the operator most. `None` stands for a
+        // sentinel that replied, but does not know the service.
         let is_unknown = errors.iter().any(Option::is_none);
         let errors: Vec<RedisError> = errors.into_iter().flatten().collect();
         if errors.iter().any(error::is_resp3_unknown) {
@@ -162,7 +178,7 @@ impl Sentinels {
         *self.newest_epoch.borrow() <= epoch
     }
 
-    /// Replaces the newest epoch by an older one, if it is still `known`.
+    /// Lowers the newest epoch, unless it has changed from `known` during the query: that would undo a real failover.
     fn reset_epoch(&self, known: u64, epoch: u64) -> bool {
         self.newest_epoch.send_if_modified(|newest| {
             let is_known = *newest == known;
@@ -184,7 +200,7 @@ impl Sentinels {
                     // An error does not matter: there are other sentinels, and this one is tried
                     // again.
                     let _ = listen(&sentinel, &service, timeout, &this).await;
-                    sleep(RECONNECT_DELAY).await;
+                    sleep(RECONNECT_BACKOFF.delay(0)).await;
                 }
             });
         }
@@ -255,6 +271,7 @@ async fn listen(
     loop {
         match timeout(PING_INTERVAL, announcements.recv()).await {
             Ok(Some(Some(announcement))) => {
+                // The announcement contains no epoch, so the sentinel has to be asked.
                 if announcement.split(' ').next() == Some(service) {
                     record_master(&connection, service, sentinels).await?;
                 }
@@ -279,6 +296,7 @@ async fn record_master(
     Ok(())
 }
 
+/// Connects to a sentinel. It has to speak RESP3, because `listen` sends commands on a subscribed connection.
 async fn connect(
     sentinel: &ConnectionInfo,
     config: AsyncConnectionConfig,
@@ -296,6 +314,7 @@ async fn connect(
     tls_mismatch::explain(sentinel.addr(), timeout, in_time(timeout, Box::pin(connecting))).await
 }
 
+/// Awaits a reply for `limit`. A timeout becomes an error that `RedisError::is_timeout` recognises.
 async fn in_time<T>(
     limit: Duration,
     reply: impl Future<Output = Result<T, RedisError>>,

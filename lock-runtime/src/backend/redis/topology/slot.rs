@@ -28,12 +28,14 @@ impl Slot {
         self.0
     }
 
-    /// Returns a short number whose digits are in this slot: as a hash tag, it puts any key there.
+    /// Returns the smallest number whose digits hash to this slot. As a hash tag, it puts any key there, such as the
+    /// fence counter that a script uses together with a lock. The result is part of stored keys, and must not change.
     pub(crate) fn tag(self) -> usize {
         static TAGS: LazyLock<Vec<usize>> = LazyLock::new(|| {
             let mut tags = vec![None; Slot::COUNT.into()];
             let mut missing = Slot::COUNT;
-            // One CRC for each number; the digits before its last one are an earlier number.
+            // About 110,000 numbers have to be tried. Each continues the checksum of its first digits, which are an
+            // earlier number, so it costs only one step.
             let mut crcs = Vec::new();
             while missing > 0 {
                 let number = crcs.len();

@@ -7,12 +7,14 @@ use std::time::Instant;
 use super::slot::Slot;
 use crate::backend::redis::client::Pool;
 
+/// The owners of the slots, as far as this client knows, and the connections to them.
 #[derive(Debug, Default)]
 pub(super) struct SlotMap {
     /// When the last refresh began.
     pub(super) refreshed: Option<Instant>,
+    /// The pool of each node, by its address.
     pub(super) nodes: BTreeMap<Arc<str>, Arc<Pool>>,
-    /// The address of the owner of each range, by the first slot of the range, with the last slot.
+    /// Ranges of slots that do not overlap: from the first slot to the last slot and the address of the owner.
     pub(super) ranges: BTreeMap<u16, (u16, Arc<str>)>,
 }
 
@@ -22,13 +24,14 @@ impl SlotMap {
         (slot.number() <= *last).then_some(owner)
     }
 
-    /// Changes the owner of one slot.
+    /// Changes the owner of one slot, and splits the range that contained it.
     pub(super) fn set_owner(&mut self, slot: Slot, owner: Arc<str>) {
         let number = slot.number();
         if let Some((&first, range)) = self.ranges.range_mut(..=number).next_back()
             && number <= range.0
         {
             let (last, before) = range.clone();
+            // This wraps only for slot 0, whose range is removed in the next step.
             range.0 = number.wrapping_sub(1);
             if first == number {
                 self.ranges.remove(&first);

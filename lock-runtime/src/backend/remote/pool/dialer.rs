@@ -1,8 +1,15 @@
-//! [`Dialer`]: replaces a broken connection when it is needed next.
+//! [`Dialer`]: opens the connection of one runtime, and replaces it when a caller finds it broken.
 //!
-//! Callers share an attempt, and fail when the server has been silent for a timeout. The attempt is then overdue:
-//! the server may be slow, or the packets lost. So it goes on in the background, up to the limit for connecting,
-//! while the next caller starts another. The first to succeed is used. One overdue attempt is kept at a time.
+//! All callers share one attempt to connect. If the server is silent for one timeout, they fail, and the attempt is
+//! *overdue*. That has two possible causes, which need opposite cures:
+//!
+//! - The server is slow, like a database that wakes up. Starting again after each timeout would never succeed. So the
+//!   overdue attempt continues in the background, up to [`Connect::limit`].
+//! - The packets are lost, as after a failover. Waiting for that attempt would prolong the outage. So the next caller
+//!   starts another one.
+//!
+//! The first attempt to succeed provides the connection. Only one overdue attempt is kept, so that a server that is
+//! down does not cost a further socket with every timeout.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -14,15 +21,16 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::single_flight::SingleFlight;
+use crate::backoff::Backoff;
 use crate::clock::now;
-use crate::jitter::Jitter;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// The shortest time between two connections of one runtime; jitter adds up to half of it. A server that
-/// drops connections, or refuses writes, would otherwise get a new one with each request.
-const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
-/// How long callers wait for an attempt that makes progress, in timeouts.
+/// The shortest time between two attempts to connect. A server that drops connections, or refuses writes, would
+/// otherwise get a new connection with each request.
+const RECONNECT_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
+/// How long callers wait for an attempt in total, in timeouts. Each step of connecting restarts the timer, so the timer
+/// alone would not bound the wait.
 const MAX_TIMEOUTS: u32 = 10;
 
 /// Connects to one server.
@@ -32,11 +40,12 @@ pub(crate) trait Connect: fmt::Debug + Send + Sync + 'static {
     /// How long callers wait for a silent server.
     fn timeout(&self) -> Duration;
 
-    /// How long an attempt may take that its callers have given up.
+    /// How long an attempt may take in total, if it continues after its callers have failed.
     fn limit(&self) -> Duration;
 
-    /// Connects for as long as it takes, and restarts `patience` after each step.
-    fn connect(&self, patience: &ReplyTimer) -> impl Future<Output = Outcome<Self>> + Send;
+    /// Connects, without a timeout of its own. Restarts `timer` after each reply, so that every round trip gets a whole
+    /// timeout, however many the handshake has.
+    fn connect(&self, timer: &ReplyTimer) -> impl Future<Output = Outcome<Self>> + Send;
 
     /// Whether a connection can be used for further requests.
     fn is_healthy(connection: &Self::Connection) -> bool;
@@ -58,14 +67,20 @@ pub(super) struct Dialer<C: Connect> {
 #[derive(Debug, Default)]
 struct Overdue {
     task: Option<AbortOnDropHandle<()>>,
-    /// Why the last overdue attempt failed, as the end of a message.
+    /// Why the last overdue attempt failed. Its callers had gone by then, so this is appended to later timeouts.
+    /// Otherwise, a slow server that rejects the login would only ever be reported as silent.
     cause: String,
 }
 
 impl<C: Connect> Dialer<C> {
     pub(super) fn new(connector: Arc<C>) -> Self {
-        let (current, connecting_since, overdue, connected) = Default::default();
-        Self { connector, current, connecting_since, overdue, connected }
+        Self {
+            connector,
+            current: SingleFlight::default(),
+            connecting_since: Mutex::new(None),
+            overdue: Mutex::new(Overdue::default()),
+            connected: Notify::new(),
+        }
     }
 
     /// Returns a healthy connection, without joining an attempt that is older than `max_age`.
@@ -76,7 +91,8 @@ impl<C: Connect> Dialer<C> {
         if lock(&self.connecting_since).is_some_and(|since| since.elapsed() > max_age) {
             self.current.detach();
         }
-        let limit = self.connector.timeout() * MAX_TIMEOUTS + RECONNECT_INTERVAL * 2;
+        // The attempt first sleeps for the backoff and its jitter, which must not shorten its time.
+        let limit = self.connector.timeout() * MAX_TIMEOUTS + RECONNECT_BACKOFF.delay(0) * 2;
         // Boxed, because most calls find a connection, and this would be part of their future.
         Box::pin(self.current.run(limit, || Arc::clone(self).attempt(self.next_start()))).await
     }
@@ -85,31 +101,35 @@ impl<C: Connect> Dialer<C> {
         self.current.value().filter(C::is_healthy)
     }
 
+    /// Reserves the time at which the next attempt begins: now, or one backoff after the previous one.
     fn next_start(&self) -> Instant {
         let (now, mut last) = (Instant::now(), lock(&self.connecting_since));
-        let interval = RECONNECT_INTERVAL + Jitter::random().up_to(RECONNECT_INTERVAL / 2);
+        let interval = RECONNECT_BACKOFF.jittered(0);
         let start = last.map_or(now, |last| now.max(last + interval));
         *last.insert(start)
     }
 
+    /// Connects at `start`. Ends early if the overdue attempt succeeds first, or if the server is silent.
     async fn attempt(self: Arc<Self>, start: Instant) -> Outcome<C> {
         sleep_until(start.into()).await;
         let deadline = now() + self.connector.limit();
-        let patience = Arc::new(ReplyTimer::new(self.connector.timeout()));
-        let (connector, progress) = (Arc::clone(&self.connector), Arc::clone(&patience));
+        let timer = Arc::new(ReplyTimer::new(self.connector.timeout()));
+        let (connector, progress) = (Arc::clone(&self.connector), Arc::clone(&timer));
         let mut connecting = Box::pin(async move { connector.connect(&progress).await });
         let outcome = tokio::select! {
             biased;
             connection = self.connected() => Ok(connection),
             outcome = &mut connecting => outcome,
-            () = patience.run_out() => return Err(self.keep_overdue(connecting, deadline)),
+            () = timer.expired() => return Err(self.keep_overdue(connecting, deadline)),
         };
+        // With a connection, the overdue attempt is no longer needed. Dropping its handle aborts it.
         outcome.inspect(|_| *lock(&self.overdue) = Overdue::default())
     }
 
-    /// Waits until an earlier attempt has succeeded.
+    /// Waits until the overdue attempt has succeeded.
     async fn connected(&self) -> C::Connection {
         loop {
+            // Created before the check, so that a notification between the two is not lost.
             let notified = self.connected.notified();
             match self.healthy() {
                 Some(connection) => return connection,
@@ -118,12 +138,14 @@ impl<C: Connect> Dialer<C> {
         }
     }
 
-    /// Lets an attempt go on unless an older one does, and returns the error for its callers.
+    /// Moves an attempt to the background, and returns the error for its callers. If an older attempt is still there,
+    /// this one is dropped instead: the older one is closer to the reply of a slow server.
     fn keep_overdue(
         self: &Arc<Self>,
         connecting: impl Future<Output = Outcome<C>> + Send + 'static,
         deadline: Instant,
     ) -> StoreError {
+        // Weak, because the dialer owns the task. A strong reference would keep both alive.
         let this = Arc::downgrade(self);
         let go_on = async move {
             if let Ok(outcome) = timeout_at(deadline.into(), connecting).await
@@ -139,6 +161,7 @@ impl<C: Connect> Dialer<C> {
         StoreError::no_connection().map_message(|message| message + &overdue.cause)
     }
 
+    /// Records the result of the overdue attempt. A healthy connection is not replaced, because it is already in use.
     fn finish_overdue(&self, outcome: Outcome<C>) {
         let cause = outcome.as_ref().err().map(|error| format!("; an earlier attempt: {error}"));
         lock(&self.overdue).cause = cause.unwrap_or_default();

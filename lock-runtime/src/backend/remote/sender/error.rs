@@ -8,19 +8,23 @@ use crate::store::StoreError;
 /// Why a request has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SendError {
-    /// The connection is silent.
+    /// The connection is silent. The request may have been executed.
     #[error("{}", timed_out("no reply"))]
     NoReply,
     /// The connection is silent, and the request never left the queue.
     #[error("{}", timed_out("no reply"))]
     NotSent,
-    /// The connection is silent after an idle time, so a new one may work.
+    /// The connection is silent after an idle time. A load balancer may have dropped it without notice, so this counts
+    /// as a disconnect, after which the manager repeats the request once on a new connection.
     #[error("{}", timed_out("no reply"))]
     Stale,
+    /// The sender's task has ended.
     #[error("the runtime of the connection has ended")]
     Closed,
+    /// Other requests get replies, but this one has waited too long. It may have been executed.
     #[error("the store is overloaded: no reply within {0:?}")]
     Overdue(Duration),
+    /// Like `Overdue`, but the request never left the queue.
     #[error("the store is overloaded: the request could not be sent within {0:?}")]
     QueuedTooLong(Duration),
     #[error("the store is overloaded: {0} requests are waiting to be sent")]
@@ -28,7 +32,7 @@ pub(crate) enum SendError {
 }
 
 impl SendError {
-    /// The same error of a request that never left the queue.
+    /// Returns the corresponding error for a request that never left the queue.
     pub(super) fn unsent(self) -> Self {
         match self {
             Self::NoReply => Self::NotSent,

@@ -1,4 +1,15 @@
-//! [`Progress`]: when a connection last had a reply, and so how long its requests may wait.
+//! [`Progress`]: tells a dead connection from a busy one.
+//!
+//! A fixed timeout for each request would fail the tail of every large burst, although the server works well. So a
+//! request whose timer fires looks at the connection:
+//!
+//! 1. If any reply has arrived within the last timeout, the server is alive, and the request waits on.
+//! 2. If our own runtime was behind, the replies may only be unread, and the deadline is extended.
+//! 3. Otherwise, the request fails, and the connection is *stalled*, which makes the pool replace it.
+//!
+//! This is one of two detectors of a silent server. It serves all requests of an open connection, and does nothing
+//! until a timer fires. The other one, [`ReplyTimer`](crate::backend::remote::reply_timer::ReplyTimer), times a single
+//! operation such as connecting, where there are no other replies to go by.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,18 +22,21 @@ use crate::backend::remote::reply_timer::has_backlog;
 use crate::clock::now;
 use crate::sync::lock;
 
-/// How long a request may take while others get replies, in timeouts.
+/// How long a request may take while others get replies, in timeouts. Without it, an overloaded server would keep
+/// callers waiting without a bound.
 pub(super) const MAX_TIMEOUTS: u32 = 30;
-/// How often one silence is excused: a request and its reply pass several tasks, and each may wait for a
-/// busy runtime.
-const MAX_EXCUSES: u8 = 10;
+/// How often one silence is extended for a busy runtime. Once is not enough, because a request and its reply pass
+/// several tasks, and each may have to wait. Without a bound, a busy process would never notice a dead server.
+const MAX_EXTENSIONS: u8 = 10;
 
 /// From when a request counts the silence of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Counted {
-    FromReply,
-    /// From the first batch after the last reply, because a busy runtime may be slow to send it.
-    FromSend,
+pub(super) enum SilenceStart {
+    /// From the last reply.
+    LastReply,
+    /// From the first batch after the last reply. A busy runtime may be slow to send it, and the server cannot reply to
+    /// what it has not received.
+    FirstSend,
 }
 
 #[derive(Debug)]
@@ -36,14 +50,15 @@ pub(super) struct Progress {
 #[derive(Debug)]
 struct Silence {
     since: Instant,
+    /// When the first batch after the last reply was sent.
     first_send: Option<Instant>,
+    /// When a request with a timer of its own last joined the queue. A recent one shows that a burst is still arriving.
     last_queued: Instant,
-    /// Whether it began with a timeout or more without requests, in which a balancer may have forgotten the
-    /// connection.
+    /// Whether the silence began with a timeout or more without requests. See [`SendError::Stale`].
     began_idle: bool,
-    /// Until when it is excused, because this process was too busy to send or to read.
-    excused_until: Instant,
-    excuses: u8,
+    /// The deadline after the last extension.
+    extended_until: Instant,
+    extensions: u8,
 }
 
 impl Silence {
@@ -54,35 +69,39 @@ impl Silence {
             first_send: None,
             last_queued: since,
             began_idle: false,
-            excused_until: since,
-            excuses: 0,
+            extended_until: since,
+            extensions: 0,
         }
     }
 
-    /// Returns when it has lasted too long. `late` is how long after its timer the request was polled.
+    /// Returns when the silence has lasted too long, and extends that time if our runtime is to blame. `late` is how
+    /// long after its timer the request was polled.
     fn deadline(
         &mut self,
-        counted: Counted,
+        start: SilenceStart,
         timeout: Duration,
         now: Instant,
         late: Duration,
     ) -> Instant {
-        let begin = match counted {
-            Counted::FromReply => self.since,
-            Counted::FromSend => self.first_send.unwrap_or(now),
+        let begin = match start {
+            SilenceStart::LastReply => self.since,
+            SilenceStart::FirstSend => self.first_send.unwrap_or(now),
         };
-        let deadline = self.excused_until.max(begin + timeout);
-        if deadline > now || self.excuses == MAX_EXCUSES {
+        let deadline = self.extended_until.max(begin + timeout);
+        if deadline > now || self.extensions == MAX_EXTENSIONS {
             return deadline;
         }
-        // While a burst still arrives, the task that reads the replies may wait behind it, although timers do not.
+        // During a burst, the task that reads replies may wait behind the new callers. Timers still fire on time, so
+        // `late` does not show it.
         let is_in_burst = now - self.last_queued < timeout / 4 && has_backlog();
         let late = if is_in_burst { timeout } else { late };
+        // Every timer is a little late, which is no sign of a busy runtime.
         if late <= timeout / 10 {
             return deadline;
         }
-        (self.excused_until, self.excuses) = (now + late.min(timeout), self.excuses + 1);
-        self.excused_until
+        // The reader gets as much time again as the runtime was behind.
+        (self.extended_until, self.extensions) = (now + late.min(timeout), self.extensions + 1);
+        self.extended_until
     }
 }
 
@@ -95,32 +114,33 @@ impl Progress {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Records a request on a connection that had none.
+    /// Records a request on an idle connection. On a stalled one, the time without replies was an outage and no idle
+    /// time.
     pub(super) fn resume(&self, at: Instant) {
         let mut silence = lock(&self.silence);
         silence.began_idle |= !self.is_stalled() && at - silence.since >= self.timeout;
     }
 
-    pub(super) fn note_queued(&self, at: Instant) {
+    pub(super) fn record_queued(&self, at: Instant) {
         lock(&self.silence).last_queued = at;
     }
 
-    pub(super) fn note_send(&self, at: Instant) {
+    pub(super) fn record_send(&self, at: Instant) {
         lock(&self.silence).first_send.get_or_insert(at);
     }
 
-    pub(super) fn note_reply(&self) {
+    pub(super) fn record_reply(&self) {
         let mut silence = lock(&self.silence);
         *silence = Silence::begin();
         self.is_stalled.store(false, Ordering::Relaxed);
     }
 
-    /// Awaits the reply to a request that began at `since`, for as long as the connection makes progress. Calls
-    /// `stalled` if it is the first to see that there is none.
-    pub(super) async fn in_time<F: Future + Unpin>(
+    /// Awaits the reply to a request that began at `since`, for as long as the connection makes progress. The first
+    /// request to find the connection silent calls `stalled`.
+    pub(super) async fn await_reply<F: Future + Unpin>(
         &self,
         since: Instant,
-        counted: Counted,
+        start: SilenceStart,
         mut reply: F,
         stalled: impl FnOnce(),
     ) -> Result<F::Output, SendError> {
@@ -130,11 +150,12 @@ impl Progress {
                 return Ok(reply);
             }
             let (mut silence, now) = (lock(&self.silence), now());
-            deadline = silence.deadline(counted, self.timeout, now, now - deadline);
+            deadline = silence.deadline(start, self.timeout, now, now - deadline);
             if deadline <= now {
                 let error = if silence.began_idle { SendError::Stale } else { SendError::NoReply };
                 let was_stalled = self.is_stalled.swap(true, Ordering::Relaxed);
                 drop(silence);
+                // Outside the mutex, because this runs code of the backend.
                 if !was_stalled {
                     stalled();
                 }

@@ -1,26 +1,32 @@
-//! [`Queue`]: the requests that wait for a connection, by [`Lane`] and then by arrival.
+//! [`Queue`]: the requests that wait for a connection, ordered by [`Lane`] and then by arrival.
+//!
+//! When a server stalls, thousands of callers may withdraw their requests at once. Removing each from the middle of a
+//! deque would take quadratic time. So entries are numbered, a withdrawal finds its entry by binary search and leaves a
+//! gap, and the gaps are removed together.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::store::send_count::SendCount;
 
-/// The kind of a request, which decides its turn.
+/// The kind of a request, which decides its priority and what happens when it is dropped.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Lane<'a> {
-    /// Keeps leases alive, and waits for no request of another kind.
+    /// Keeps leases alive. It waits for no request of another kind, because a late renewal loses the lock.
     Renewal,
-    /// Frees a lock.
+    /// Frees a lock. It goes before acquires, and is sent even if its caller has gone.
     Release,
-    /// Frees a lock for the next waiter. All requests of its claim have their replies, so it may pass any batch.
+    /// Frees a lock for the next waiter. All requests of its claim have their replies, so it cannot overtake its own
+    /// acquire, and may be sent beside any batch.
     HandOver,
-    /// May take a lock, or a place in its queue. All such requests of a claim have to name its send_count.
+    /// May take a lock, or join its queue. The claim counts these requests, and needs no release if all of them were
+    /// withdrawn. So a request that may leave something in the store must not use another lane.
     Acquire(&'a SendCount),
-    /// Anything else, in turn with the acquires.
+    /// Anything else, with the same priority as acquires.
     Other,
 }
 
-/// The lanes that share places in flight.
+/// The lanes that share a window of batches in flight. Renewals have their own, so that a burst cannot fill it.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Track {
     Renewals,
@@ -53,14 +59,14 @@ impl Lane<'_> {
     }
 }
 
-/// Where a request is in the queue: its line, and the number of its arrival there.
+/// Identifies a queued request: the index of its deque, and the number of its arrival.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place(usize, u64);
+pub(super) struct EntryId(usize, u64);
 
 /// Requests `R`, each with its caller `C`.
 pub(super) struct Queue<R, C> {
     /// Renewals, releases, and all others. A withdrawn request leaves a gap, but never at the front.
-    lines: [VecDeque<Entry<R, C>>; 3],
+    deques: [VecDeque<Entry<R, C>>; 3],
     len: usize,
     arrivals: u64,
 }
@@ -68,8 +74,8 @@ pub(super) struct Queue<R, C> {
 type Entry<R, C> = (u64, Option<(R, C)>);
 
 impl Track {
-    /// Its lines, in the order of their priority.
-    fn lines(self) -> Range<usize> {
+    /// Returns the indices of its deques, in the order of their priority.
+    fn deques(self) -> Range<usize> {
         match self {
             Self::Renewals => 0..1,
             Self::Common => 1..3,
@@ -79,7 +85,7 @@ impl Track {
 
 impl<R, C> Default for Queue<R, C> {
     fn default() -> Self {
-        Self { lines: Default::default(), len: 0, arrivals: 0 }
+        Self { deques: Default::default(), len: 0, arrivals: 0 }
     }
 }
 
@@ -89,10 +95,10 @@ impl<R, C> Queue<R, C> {
     }
 
     pub(super) fn has(&self, track: Track) -> bool {
-        self.lines[track.lines()].iter().any(|line| !line.is_empty())
+        self.deques[track.deques()].iter().any(|deque| !deque.is_empty())
     }
 
-    pub(super) fn push(&mut self, lane: Lane<'_>, request: R, caller: C) -> Place {
+    pub(super) fn push(&mut self, lane: Lane<'_>, request: R, caller: C) -> EntryId {
         let index = match lane {
             Lane::Renewal => 0,
             Lane::Release | Lane::HandOver => 1,
@@ -100,19 +106,21 @@ impl<R, C> Queue<R, C> {
         };
         self.len += 1;
         self.arrivals += 1;
-        self.lines[index].push_back((self.arrivals, Some((request, caller))));
-        Place(index, self.arrivals)
+        self.deques[index].push_back((self.arrivals, Some((request, caller))));
+        EntryId(index, self.arrivals)
     }
 
-    pub(super) fn remove(&mut self, Place(line, arrival): Place) -> Option<(R, C)> {
-        let line = &mut self.lines[line];
-        let index = line.binary_search_by_key(&arrival, |(arrival, _)| *arrival).ok()?;
-        let entry = line[index].1.take()?;
+    /// Withdraws a request. Returns `None` if it has left the queue.
+    pub(super) fn remove(&mut self, EntryId(deque, arrival): EntryId) -> Option<(R, C)> {
+        let deque = &mut self.deques[deque];
+        let index = deque.binary_search_by_key(&arrival, |(arrival, _)| *arrival).ok()?;
+        let entry = deque[index].1.take()?;
         self.len -= 1;
-        if line.len() > 2 * self.len {
-            line.retain(|(_, entry)| entry.is_some());
+        // Compacts only when more than half are gaps, so that the cost for each withdrawal stays constant.
+        if deque.len() > 2 * self.len {
+            deque.retain(|(_, entry)| entry.is_some());
         }
-        trim(line);
+        trim(deque);
         Some(entry)
     }
 
@@ -125,27 +133,27 @@ impl<R, C> Queue<R, C> {
     ) -> (Vec<R>, Vec<C>) {
         let size = most.min(self.len);
         let (mut batch, mut callers) = (Vec::with_capacity(size), Vec::with_capacity(size));
-        let waiting = &mut self.lines[track.lines()];
+        let waiting = &mut self.deques[track.deques()];
         while batch.len() < most
-            && let Some(line) = waiting.iter_mut().find(|line| !line.is_empty())
+            && let Some(deque) = waiting.iter_mut().find(|deque| !deque.is_empty())
             && let Some((request, caller)) =
-                line[0].1.take_if(|(next, _)| batch.is_empty() || joins(&batch, next))
+                deque[0].1.take_if(|(next, _)| batch.is_empty() || joins(&batch, next))
         {
             batch.push(request);
             callers.push(caller);
-            trim(line);
+            trim(deque);
         }
         self.len -= batch.len();
         (batch, callers)
     }
 }
 
-/// Removes the gaps at the front of a line, and returns the memory of a burst.
-fn trim<R, C>(line: &mut VecDeque<Entry<R, C>>) {
-    while line.front().is_some_and(|(_, entry)| entry.is_none()) {
-        line.pop_front();
+/// Removes the gaps at the front, on which `has` and `take` rely, and frees the memory that a burst has left.
+fn trim<R, C>(deque: &mut VecDeque<Entry<R, C>>) {
+    while deque.front().is_some_and(|(_, entry)| entry.is_none()) {
+        deque.pop_front();
     }
-    if line.is_empty() {
-        line.shrink_to(256);
+    if deque.is_empty() {
+        deque.shrink_to(256);
     }
 }

@@ -37,7 +37,7 @@ fn sender(delay: Duration) -> Sender<Echo> {
 }
 
 fn batches(sender: &Sender<Echo>) -> Vec<Vec<usize>> {
-    lock(&sender.shared.transport.batches).clone()
+    lock(&sender.inner.transport.batches).clone()
 }
 
 async fn burst(sender: &Sender<Echo>, size: usize) -> Vec<Outcome<Echo>> {
@@ -71,7 +71,7 @@ async fn finishes_a_dropped_request_only_if_it_was_sent() {
     assert!(sender.send(Lane::Acquire(&sent), 1).now_or_never().is_none());
     assert!(sender.send(Lane::Acquire(&queued), 2).now_or_never().is_none());
     sender.send(Lane::Other, 3).await.unwrap();
-    assert_eq!(*lock(&sender.shared.transport.finished), [1, 3]);
+    assert_eq!(*lock(&sender.inner.transport.finished), [1, 3]);
     assert!(!sent.is_empty() && queued.is_empty());
 }
 
@@ -111,7 +111,7 @@ async fn limits_the_time_in_the_queue() {
 #[tokio::test(start_paused = true)]
 async fn refuses_acquires_but_no_releases_when_full() {
     let sender = sender(SLOW);
-    let admit = |lane| sender.shared.admit(lane, 0);
+    let admit = |lane| sender.inner.admit(lane, 0);
     let _waiting: Vec<_> = (0..=MAX_QUEUED).map(|_| admit(Lane::Other).ok().unwrap()).collect();
     assert_eq!(admit(Lane::Other).err(), Some(SendError::QueueFull(MAX_QUEUED)));
     assert!(admit(Lane::Release).is_ok() && admit(Lane::Renewal).is_ok());
@@ -120,10 +120,11 @@ async fn refuses_acquires_but_no_releases_when_full() {
 #[tokio::test(start_paused = true)]
 async fn counts_no_silence_before_a_batch_is_sent() {
     let (progress, began) = (Progress::new(TIMEOUT), now());
-    let queued = progress.in_time(began, Counted::FromSend, std::future::pending::<()>(), || {});
+    let queued =
+        progress.await_reply(began, SilenceStart::FirstSend, std::future::pending::<()>(), || {});
     let send_late = async {
         sleep(SLOW * 4).await;
-        progress.note_send(now());
+        progress.record_send(now());
     };
     assert_eq!(tokio::join!(queued, send_late).0, Err(SendError::NoReply));
     assert_eq!(now() - began, SLOW * 4 + TIMEOUT);
@@ -143,16 +144,16 @@ async fn forgets_releases_that_are_overdue() {
     let sender = sender(SLOW);
     let sent = join_all((0..1_000).map(|n| sender.send(Lane::Release, n))).await;
     assert!(matches!(sent[999], Err(SendError::Overdue(_))));
-    assert_eq!(lock(&sender.shared.state).queue.len(), 0);
+    assert_eq!(lock(&sender.inner.state).queue.len(), 0);
 }
 
 #[test]
 fn keeps_the_order_around_withdrawn_requests() {
     let mut queue = Queue::default();
-    let places: Vec<_> = (0..10).map(|n| queue.push(Lane::Other, n, ())).collect();
+    let entries: Vec<_> = (0..10).map(|n| queue.push(Lane::Other, n, ())).collect();
     for n in [4, 0, 1, 9, 5, 6, 7] {
-        assert_eq!(queue.remove(places[n]), Some((n, ())));
-        assert_eq!(queue.remove(places[n]), None);
+        assert_eq!(queue.remove(entries[n]), Some((n, ())));
+        assert_eq!(queue.remove(entries[n]), None);
     }
     assert_eq!(queue.take(Track::Common, 10, |_, _| true).0, [2, 3, 8]);
     assert!(queue.len() == 0 && !queue.has(Track::Common));

@@ -1,4 +1,7 @@
-//! [`Url`]: the parts of a URL, decoded.
+//! [`Url`]: the decoded parts of a Redis URL.
+//!
+//! The `redis` crate's parser knows neither several hosts nor our schemes. It is not used even for single servers, so
+//! that a password is read in the same way in every URL.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +17,14 @@ const SENTINEL_PORT: u16 = 26_379;
 /// Parses a URL and reads what is needed. An error describes the URL as it should be.
 pub(super) fn read<T>(url: &str, read: impl Fn(&Url) -> Result<T, String>) -> Result<T, String> {
     let (scheme, _) = url.split_once("://").unwrap_or_default();
-    let kind = Kind::of(scheme);
+    let kind = UrlKind::of(scheme);
     let read = Url::parse(scheme, kind, url).and_then(|url| read(&url));
     read.map_err(|problem| explain(url, &problem, kind.example()))
 }
 
 /// What a URL leads to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum UrlKind {
     Server,
     Socket,
     Sentinels,
@@ -29,7 +32,7 @@ enum Kind {
     Redlock,
 }
 
-impl Kind {
+impl UrlKind {
     fn of(scheme: &str) -> Self {
         match scheme {
             "redis+unix" | "unix" | "valkey+unix" => Self::Socket,
@@ -73,14 +76,14 @@ pub(super) struct Url {
 
 impl Url {
     /// Parses a URL, or describes what is wrong.
-    fn parse(scheme: &str, kind: Kind, text: &str) -> Result<Self, String> {
+    fn parse(scheme: &str, kind: UrlKind, text: &str) -> Result<Self, String> {
         let (text, fragment) = text.split_once('#').unwrap_or((text, ""));
         if fragment.contains('@') {
             return Err("`#` comes before the `@`".into());
         }
         let parts = UrlParts::split(text)?;
         let (user, password, path) = (parts.user, parts.password.unwrap_or_default(), parts.path);
-        let is_socket = kind == Kind::Socket;
+        let is_socket = kind == UrlKind::Socket;
         let is_encrypted = matches!(scheme, "redlocks" | "valkeys") || scheme.starts_with("rediss");
         let insecure = is_encrypted && fragment == "insecure";
         if !insecure && !fragment.is_empty() {
@@ -88,15 +91,18 @@ impl Url {
         }
         let whole_login = [user, password].concat();
         let addresses = match kind {
-            Kind::Socket if whole_login.is_empty() && parts.hosts.is_empty() && path.len() > 1 => {
+            UrlKind::Socket
+                if whole_login.is_empty() && parts.hosts.is_empty() && path.len() > 1 =>
+            {
                 vec![ConnectionAddr::Unix(decode(path)?.into())]
             }
-            Kind::Socket => return Err("it names no socket".into()),
+            UrlKind::Socket => return Err("it names no socket".into()),
+            // In `user:pw@a,user:pw@b`, the first host would be taken for a part of the password.
             _ if whole_login.split_once('@').is_some_and(|(_, more)| more.contains(',')) => {
                 return Err("the login belongs before the first host only".into());
             }
             _ => {
-                let port = if kind == Kind::Sentinels { SENTINEL_PORT } else { PORT };
+                let port = if kind == UrlKind::Sentinels { SENTINEL_PORT } else { PORT };
                 let address = |(host, port)| {
                     if is_encrypted {
                         ConnectionAddr::TcpTls { host, port, insecure, tls_params: None }
@@ -109,8 +115,8 @@ impl Url {
         };
         let options = Options::parse(kind, &parts)?;
         let (service, database) = match (kind, path.trim_matches('/')) {
-            (Kind::Socket, _) => ("", ""),
-            (Kind::Sentinels, path) => path.split_once('/').unwrap_or((path, "")),
+            (UrlKind::Socket, _) => ("", ""),
+            (UrlKind::Sentinels, path) => path.split_once('/').unwrap_or((path, "")),
             (_, path) => ("", path),
         };
         let login = if is_socket {
@@ -119,7 +125,7 @@ impl Url {
             login(&decode(user)?, &decode(password)?)
         };
         let settings = login.set_db(options.database(database)?).set_protocol(options.protocol()?);
-        if kind == Kind::Cluster && settings.db() != 0 {
+        if kind == UrlKind::Cluster && settings.db() != 0 {
             return Err("Redis Cluster supports only database 0".into());
         }
         Ok(Self { addresses, settings, service: decode(service)?, options })
@@ -159,7 +165,7 @@ pub(super) fn login(user: &str, password: &str) -> RedisConnectionInfo {
 struct Options(BTreeMap<&'static str, String>);
 
 impl Options {
-    fn parse(kind: Kind, parts: &UrlParts<'_>) -> Result<Self, String> {
+    fn parse(kind: UrlKind, parts: &UrlParts<'_>) -> Result<Self, String> {
         let help = format!(
             "a URL can set `{}`; `LockManager::builder()` sets the rest, such as the timeout",
             kind.options().join("`, `")
@@ -188,7 +194,8 @@ impl Options {
         Ok(number.parse::<u32>().map_err(|_| "invalid database number")?.into())
     }
 
-    /// RESP3 reports a disconnection at once, so it is used unless the URL says otherwise.
+    /// Returns the protocol. RESP3 is the default, because only it brings push messages, and reports a disconnect at
+    /// once.
     fn protocol(&self) -> Result<ProtocolVersion, String> {
         match self.get("protocol") {
             "" | "3" | "resp3" => Ok(ProtocolVersion::RESP3),
