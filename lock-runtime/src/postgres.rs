@@ -16,7 +16,10 @@
 //! use tokio_postgres::Client;
 //!
 //! # #[derive(Debug, thiserror::Error)]
-//! # enum AppError { #[error(transparent)] Lock(#[from] LockError), #[error(transparent)] Sql(#[from] tokio_postgres::Error) }
+//! # enum AppError {
+//! #     #[error(transparent)] Lock(#[from] LockError),
+//! #     #[error(transparent)] Sql(#[from] tokio_postgres::Error),
+//! # }
 //! #[redis_lock(key = "account:<id>", ttl = "30s", wait = "5s", lease = lease)]
 //! async fn withdraw(database: &mut Client, id: i64, amount: i64) -> Result<(), AppError> {
 //!     let transaction = database.transaction().await?;
@@ -58,8 +61,10 @@ use crate::key::Key;
 use crate::lease::Lease;
 use crate::store::{Limit, StoreError};
 
-/// The SQL that creates or upgrades the schema `lock_runtime`, with the tables and functions that keep the locks. It
-/// can run at any time, also while locks are held, and leaves a later version alone.
+/// The SQL that creates or upgrades the schema `lock_runtime`, with the tables and functions that keep the locks.
+///
+/// It can run at any time, also while locks are held and older processes work. It does nothing if the database already
+/// has this version or a later one. An upgrade keeps the owners and privileges of what exists.
 pub const SCHEMA: &str = crate::backend::postgres::SCHEMA;
 
 /// The statement of [`hold`], with the key and the token of the lease as parameters.
@@ -69,7 +74,8 @@ pub const HOLD: &str = "SELECT lock_runtime.hold($1, $2)";
 const LOST: &str = "LK001";
 
 /// Makes a transaction fail unless the lock is held, and keeps the next holder from starting until the
-/// transaction has ended. Call it before all other statements. It covers all keys of the lease, with a round trip for each.
+/// transaction has ended. Call it before all other statements. It covers all keys of the lease, with a round trip
+/// for each.
 ///
 /// # Errors
 ///
@@ -79,7 +85,7 @@ const LOST: &str = "LK001";
 ///
 /// # Cancel safety
 ///
-/// The transaction may be locked when the future is dropped.
+/// If the future is dropped, the statement may still run. The transaction then keeps the lock until it ends.
 pub async fn hold(transaction: &Transaction<'_>, lease: &Lease) -> Result<(), LockError> {
     for hold in Hold::all(lease)? {
         let parameters = [(&hold.key.as_str() as _, Type::TEXT), (&hold.token as _, Type::TEXT)];
@@ -108,6 +114,7 @@ macro_rules! __hold_sqlx {
         let holds = $crate::postgres::Hold::all($lease);
         async move {
             for hold in holds? {
+                // A statement that sqlx keeps prepared would not work through a pooler.
                 let query = ::sqlx::query($crate::postgres::HOLD).persistent(false);
                 let query = query.bind(hold.key.as_str()).bind(&hold.token);
                 query.execute(&mut **transaction).await.map_err(|error| {
@@ -129,7 +136,7 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Returns one for each key of a lease, in their order.
+    /// Returns the parameters for each key of a lease, in the order of the keys.
     ///
     /// # Errors
     ///
@@ -149,7 +156,7 @@ impl Hold {
         }
     }
 
-    /// Converts the error of a driver, which has this SQLSTATE.
+    /// Converts the error of a driver, given its SQLSTATE as `code`.
     pub fn failed(
         &self,
         code: Option<String>,

@@ -1,14 +1,37 @@
-//! Locks in PostgreSQL: a row for each held lock, and a fair queue. The functions in `schema/` are the protocol.
-//! Requests that arrive together share one call of a function, and so one commit.
+//! Locks in PostgreSQL: a row for each held lock, and a fair queue.
+//!
+//! The protocol is the SQL functions in `schema/`. Start with `schema/tables/3.sql` and `schema/functions/common.sql`,
+//! and then follow a request from [`acquire`]. The Rust code carries requests to those functions, in these layers:
+//!
+//! | layer | modules | job |
+//! | --- | --- | --- |
+//! | operations | [`acquire`], [`renew`], [`release`], [`record`], [`inspect`] | turn outcomes into results |
+//! | retries | [`connection`] | repeats a request while another transaction is in its way |
+//! | batches | [`batch`], [`call`], [`dialect`] | make one statement of the requests that arrive together |
+//! | transactions | [`session`], [`statement`], [`error`] | execute a statement, and classify its failure |
+//! | connecting | [`connector`], [`url`], `tls`, [`schema`] | open a connection, and upgrade the schema |
+//!
+//! Three tasks run on the manager's thread: [`listener`] wakes waiters, [`sweeper`] deletes expired rows, and
+//! [`unanswered`] cleans up after acquires whose reply was lost.
+//!
+//! All parts follow these rules:
+//!
+//! - No lock depends on a connection, so locks outlive a reconnect and work through a pooler.
+//! - A grant, a renewal or a record counts only when its commit is durable. That commit is the main cost, which is why
+//!   requests share statements.
+//! - Many locks share a connection, so no statement waits long for a row.
 
 mod acquire;
 mod batch;
 mod call;
 mod connection;
 mod connector;
+mod dialect;
 mod error;
 mod inspect;
 mod listener;
+#[cfg(not(feature = "postgres-tls"))]
+mod no_tls;
 mod record;
 mod release;
 mod renew;
@@ -29,6 +52,8 @@ use tokio::join;
 use self::connection::Connection;
 use self::connector::Connector;
 use self::listener::Listener;
+#[cfg(not(feature = "postgres-tls"))]
+use self::no_tls as tls;
 use self::renew::Renewer;
 pub(crate) use self::schema::SCHEMA;
 use self::statement::Statement;
@@ -55,7 +80,7 @@ struct PostgresStore {
     renewer: Renewer,
     sweeper: Sweeper,
     unanswered: Unanswered,
-    /// The connection of the manager's thread at the last probe.
+    /// The connection that the manager's thread had at the last probe, to notice when it has been replaced.
     probed: Mutex<Option<Connection>>,
 }
 
@@ -85,7 +110,7 @@ impl Store for PostgresStore {
             .then(|| "keys in PostgreSQL are limited to text without NUL".to_owned())
     }
 
-    /// Each poll of a waiter locks the holder's row.
+    /// Each poll of a waiter locks the holder's row, so thousands of waiters would keep the holder from renewing.
     fn max_waiters(&self) -> usize {
         64
     }
@@ -105,7 +130,7 @@ impl Store for PostgresStore {
         })
     }
 
-    /// Each statement that writes costs a flush of the server's disk.
+    /// Each statement that writes costs a flush of the server's disk, so renewals are sent early and in large batches.
     fn batching(&self) -> Batching {
         Batching { size: 2_000, early: 10 }
     }
@@ -123,7 +148,8 @@ impl Store for PostgresStore {
         })
     }
 
-    /// A new connection may lead to a promoted standby that lacks the last leases.
+    /// A new connection may lead to a promoted standby that lacks the last leases. The alarm makes the manager renew
+    /// all leases at once, which shows the lost ones.
     fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
         Box::pin(async {
             let Ok(connection) = self.pool.connection().await else { return };
@@ -155,7 +181,7 @@ impl Store for PostgresStore {
             }
             match self.unanswered.release(release).await {
                 Some(owned) => Ok(owned),
-                None => Ok(release::release_on(&self.pool.connection().await?, release).await?),
+                None => release::release_on(&self.pool.connection().await?, release).await,
             }
         })
     }

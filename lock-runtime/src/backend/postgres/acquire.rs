@@ -1,4 +1,11 @@
-//! Taking a lock: a request, and then polls from a place in the queue until the lock is handed over.
+//! Taking a lock, and waiting for it.
+//!
+//! There is only one request. It takes the lock if possible, and otherwise joins the queue or keeps the token's
+//! position there. A waiter repeats it (polls) until the lock is granted. When the wait is over, a last request without
+//! a poll interval takes the lock or leaves the queue.
+//!
+//! The [`Waiter`] decides when to poll. A notification from the [`Listener`] only brings the next poll forward, so a
+//! lost one costs time and nothing else.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +16,7 @@ use super::call::{Acquire, Call};
 use super::connector::Connector;
 use super::error::Failure;
 use super::listener::Listener;
-use super::statement::{duration, read, read_fence, read_keeper, unexpected};
+use super::statement::{duration, read, read_fence, read_open_transaction, unexpected};
 use super::unanswered::Unanswered;
 use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::{Lane, Sent};
@@ -18,7 +25,8 @@ use crate::fence::Fence;
 use crate::jitter::Jitter;
 use crate::store::{Acquired, Claim, Limit, StoreError};
 
-/// The poll interval of the first waiter while notifications do not arrive.
+/// The poll interval of the first waiter while notifications do not arrive, as behind a pooler. With the usual
+/// interval, a released lock would stay unused for up to a second.
 const WITHOUT_NOTIFICATIONS: Duration = Duration::from_millis(100);
 
 /// Takes a lock, or waits for it as long as the claim allows.
@@ -30,6 +38,7 @@ pub(super) async fn take(
 ) -> Result<Acquired, StoreError> {
     let Claim { token, ttl, wait_until, fenced: is_fenced, limit, .. } = *claim;
     let fence_above = is_fenced.then_some(Fence::new(0));
+    // A notification proves no grant: a hand-over has a short lease and no fence until the waiter confirms it.
     let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages: false };
     let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(token.seed()));
     let mut subscription = None;
@@ -42,7 +51,7 @@ pub(super) async fn take(
         let acquire = Acquire { key, token, ttl, is_fenced, limit, interval, inbox };
         let Sent { at: sent, reply } = match request(pool, unanswered, claim, acquire).await {
             Ok(reply) => reply,
-            // The place in the queue belongs to the token.
+            // Repeating the request with the same token keeps the position in the queue.
             Err(error) if claim.outlasts_failure(&error).await => {
                 unanswered.note_repetition(token);
                 continue;
@@ -58,12 +67,14 @@ pub(super) async fn take(
                 });
             }
             "queued" => claim.note_reply(),
+            // `Connection::call` has already retried for a timeout, so this loop does not spin.
             "locked" if waiter.may_queue(Instant::now()) => continue,
-            // The group may have room.
+            // The server could not look at the group, which may have room, so "busy" could be untrue.
             "locked" if limit != Limit::ONE && !claim.has_waited() => {
                 return Err(Failure::Conflict.into());
             }
             outcome @ ("busy" | "locked") => {
+                // With `locked`, the last request could not remove the waiter from the queue.
                 let is_still_queued = outcome == "locked" && claim.has_waited();
                 unanswered.end_without_release(claim, is_still_queued);
                 return read_busy(&reply, claim);
@@ -71,11 +82,12 @@ pub(super) async fn take(
             outcome => return Err(unexpected(outcome)),
         }
         waiter.queued(sent, read_queued(&reply)?, Instant::now());
-        drop(reply); // it keeps the buffer of its whole batch
+        drop(reply); // a row keeps the buffer of its whole batch alive, and the wait may be long
         let subscription = if let Some(subscription) = &subscription {
             subscription
         } else {
-            // A notification may have been missed before this, so the next poll follows at once.
+            // Only a request that has to wait subscribes, so that free locks need no listener. A notification may have
+            // been missed before this, so the next poll follows at once.
             let subscribed = listener.subscribe(token, waiter.poll_at()).await;
             waiter.receive(Message::Free(Duration::ZERO), Instant::now());
             subscription.insert(subscribed)
@@ -83,7 +95,7 @@ pub(super) async fn take(
         let notified = timeout_at(waiter.poll_at().into(), subscription.notified()).await;
         if let Ok(message) = notified {
             waiter.receive(message, Instant::now());
-            // A timer would round up to the next millisecond.
+            // Even a timer that is already due may wait for the next millisecond, which would slow each hand-over.
             if waiter.poll_at() > Instant::now() {
                 sleep_until(waiter.poll_at().into()).await;
             }
@@ -91,7 +103,7 @@ pub(super) async fn take(
     }
 }
 
-/// Requests the lock once.
+/// Requests the lock once. If the reply is lost, or this future is dropped, `unanswered` records the request.
 async fn request(
     pool: &Pool<Connector>,
     unanswered: &Unanswered,
@@ -100,11 +112,10 @@ async fn request(
 ) -> Result<Sent<Row>, StoreError> {
     let connection = pool.connection().await?;
     if claim.limit != Limit::ONE {
-        connection.require_current_schema().await?;
+        connection.require_groups().await?;
     }
     let in_flight = unanswered.track(claim, &connection);
-    let reply =
-        connection.call(Lane::Acquire(&claim.send_count), true, Call::Acquire(acquire)).await;
+    let reply = connection.call(Lane::Acquire(&claim.send_count), Call::Acquire(acquire)).await;
     if let Err(Failure::InvalidKey(reason)) = &reply {
         claim.reject_key(reason.clone());
     }
@@ -126,8 +137,9 @@ fn read_queued(row: &Row) -> Result<Queued, StoreError> {
 fn read_busy(row: &Row, claim: &Claim) -> Result<Acquired, StoreError> {
     let holder: Option<Box<str>> = read(row, "holder")?;
     let expires_in = read::<Option<_>>(row, "free_in_ms")?.map(duration);
+    // A holder without an expiry means that the lease is over, and an open transaction keeps the lock.
     if holder.is_some() && expires_in.is_none() {
-        claim.note_keeper(read_keeper(row)?);
+        claim.note_keeper(read_open_transaction(row)?);
     }
     Ok(Acquired::Busy { holder, expires_in })
 }

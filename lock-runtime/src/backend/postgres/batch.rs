@@ -1,35 +1,54 @@
-//! [`Batcher`]: makes one statement of the calls of each kind that arrive together. Acquires and releases never share
-//! a batch, because only a grant has to wait for the disk.
+//! [`Batcher`]: turns the requests that arrive together into as few statements as possible.
+//!
+//! The server executes one statement of a connection at a time, and each grant has to wait for the disk. With a commit
+//! for each request, a burst would take longer than its callers wait. So while a batch is on its way, the `Sender`
+//! queues new requests. It then forms the next batch from the front of that queue:
+//!
+//! 1. [`Batcher::joins`] decides where the batch ends.
+//! 2. [`Batcher::send`] makes one statement for each kind of [`Call`] in the batch, and sends them without waiting for
+//!    replies in between. Any other request is a statement already.
+//! 3. [`distribute`] gives each call its row of the reply.
 
 use std::collections::{BTreeMap, HashMap};
+use std::iter;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tokio_postgres::Row;
 
-use super::call::{self, Acquire, Call, Manner};
+use super::call::{self, Acquire, BatchRules, Call};
+use super::dialect::Dialect;
 use super::error::Failure;
-use super::schema::Dialect;
 use super::session::Session;
 use super::statement::{Statement, read};
 use crate::backend::remote::sender::Transport;
 use crate::key::Key;
 
-/// How many requests travel together if each needs a statement of its own. All have to fit into one timeout.
-const PIPELINE: usize = 16;
-/// The most fenced requests in a batch. The batches of all clients that share a fence slot commit one after another.
+/// The most requests in a batch if each needs a statement of its own. Each may wait for the disk, and the whole batch
+/// has to finish within one timeout.
+const MAX_STATEMENTS: usize = 16;
+/// The most fenced requests in a batch. Each locks a fence slot until the commit. Batches that share a slot commit one
+/// after another, and large batches of different clients would nearly always share one.
 const MAX_FENCED: usize = 32;
-/// The most waiters for one key in a batch. Its holders cannot renew or release until the batch ends.
+/// The most waiters for one key in a batch. They keep the key's row locked, so its holders cannot renew or release
+/// until the batch ends.
 const MAX_WAITERS: usize = 32;
 
+/// What the `Sender` of a connection queues.
 pub(super) enum Request {
-    Call(Call, Manner),
+    /// A request that can share a statement with others.
+    Call(Call, BatchRules),
+    /// A complete statement, such as a query or a whole batch of renewals.
     Other(Statement),
 }
 
 impl Request {
-    /// The key whose queue it may join.
-    fn awaited(&self) -> Option<&Key> {
+    fn is_fenced(&self) -> bool {
+        matches!(self, Self::Call(Call::Acquire(Acquire { is_fenced: true, .. }), _))
+    }
+
+    /// Returns the key whose queue the request may join.
+    fn awaited_key(&self) -> Option<&Key> {
         match self {
             Self::Call(Call::Acquire(Acquire { key, interval: Some(_), .. }), _) => Some(key),
             _ => None,
@@ -40,6 +59,7 @@ impl Request {
 /// The rows that concern one request.
 pub(super) type Reply = Result<Vec<Row>, Failure>;
 
+/// Sends the batches of one connection.
 pub(super) struct Batcher {
     pub(super) session: Arc<Session>,
     pub(super) dialect: &'static Dialect,
@@ -54,46 +74,52 @@ impl Transport for Batcher {
     const IN_FLIGHT: usize = 1;
 
     fn joins(&self, batch: &[Request], next: &Request) -> bool {
-        let is_fenced = |request: &&Request| {
-            matches!(request, Request::Call(Call::Acquire(Acquire { is_fenced: true, .. }), _))
-        };
-        if is_fenced(&next) && batch.iter().filter(is_fenced).count() == MAX_FENCED {
+        if next.is_fenced() && batch.iter().filter(|other| other.is_fenced()).count() == MAX_FENCED
+        {
             return false;
         }
-        if let key @ Some(_) = next.awaited()
-            && batch.iter().filter(|other| other.awaited() == key).count() == MAX_WAITERS
+        if let key @ Some(_) = next.awaited_key()
+            && batch.iter().filter(|other| other.awaited_key() == key).count() == MAX_WAITERS
         {
             return false;
         }
         match (batch.first(), next) {
-            (Some(Request::Call(first_call, first)), Request::Call(call, next)) => {
-                let most = if self.dialect.has_batches { next.max_batch } else { PIPELINE };
-                (first.max_batch, first.is_repeated) == (next.max_batch, next.is_repeated)
-                    && first_call.releases() == call.releases()
-                    && batch.len() < most
+            (Some(Request::Call(first_call, first_rules)), Request::Call(call, rules)) => {
+                let max_len =
+                    if self.dialect.has_batches { rules.max_batch } else { MAX_STATEMENTS };
+                // A batch is answered as a whole. Releases stay apart from acquires, so that they need not wait
+                // for the commit of a grant to reach the disk.
+                first_call.is_acquire() == call.is_acquire()
+                    // The parts of a batch that was split must not grow together again.
+                    && first_rules.max_batch == rules.max_batch
+                    && first_rules.is_repeated == rules.is_repeated
+                    && batch.len() < max_len
             }
-            (Some(Request::Other(_)), Request::Other(next)) => {
-                !next.is_large && batch.len() < PIPELINE
+            // A large statement is a batch in itself. Several of them might not finish within one timeout.
+            (Some(Request::Other(_)), Request::Other(statement)) => {
+                !statement.is_large && batch.len() < MAX_STATEMENTS
             }
             _ => false,
         }
     }
 
     async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
-        let (mut calls, mut others) = (Vec::new(), Vec::new());
+        // `joins` never mixes the two, so one list stays empty, and the replies keep the order of the batch.
+        let (mut calls, mut statements) = (Vec::new(), Vec::new());
         for request in batch {
             match request {
-                Request::Call(call, manner) => calls.push((call, manner)),
-                Request::Other(statement) => others.push(statement),
+                Request::Call(call, rules) => calls.push((call, rules)),
+                Request::Other(statement) => statements.push(statement),
             }
         }
         if self.dialect.has_batches && calls.len() > 1 {
             return self.send_by_kind(&calls).await;
         }
-        others.extend(
-            calls.iter().map(|one| call::statement(one.0.sql(self.dialect), [one].into_iter())),
-        );
-        join_all(others.iter().map(|statement| self.session.execute(statement))).await
+        // A single call, or a schema without batches: each call is a statement, and gets all of its rows.
+        for entry @ (call, _) in &calls {
+            statements.push(call::statement(call.sql(self.dialect), iter::once(entry)));
+        }
+        join_all(statements.iter().map(|statement| self.session.execute(statement))).await
     }
 
     fn stalled(&self) {
@@ -102,17 +128,18 @@ impl Transport for Batcher {
 }
 
 impl Batcher {
-    /// Sends a statement for each kind at once. With a batch for each, calls whose kinds alternate would commit one
-    /// by one.
-    async fn send_by_kind(&self, calls: &[(Call, Manner)]) -> Vec<Reply> {
+    /// Sends one statement for each kind of call, such as plain locks and members of groups. If a batch ended at each
+    /// change of the kind, calls whose kinds alternate would commit one by one.
+    async fn send_by_kind(&self, calls: &[(Call, BatchRules)]) -> Vec<Reply> {
         let mut kinds = BTreeMap::<_, Vec<_>>::new();
-        for (index, one) in calls.iter().enumerate() {
-            kinds.entry(one.0.sql(self.dialect)).or_default().push((index, one));
+        for (index, entry @ (call, _)) in calls.iter().enumerate() {
+            kinds.entry(call.sql(self.dialect)).or_default().push((index, entry));
         }
         let mut statements = Vec::new();
         for (sql, calls) in &kinds {
-            let mut statement = call::statement(sql, calls.iter().map(|(_, one)| *one));
-            statement.is_large |= kinds.len() > 1; // it may begin at the end of a packet
+            let mut statement = call::statement(sql, calls.iter().map(|(_, entry)| *entry));
+            // Behind another statement, even a small one may be split across two packets.
+            statement.is_large |= kinds.len() > 1;
             statements.push(statement);
         }
         let executed =
@@ -128,7 +155,8 @@ impl Batcher {
     }
 }
 
-/// Gives each request the row with its claimant.
+/// Splits the reply to a statement into one reply for each claimant: its row, or a copy of the failure. The functions
+/// return their rows in any order.
 pub(super) fn distribute<'a>(
     reply: Reply,
     claimants: impl Iterator<Item = &'a [u8]>,
@@ -136,6 +164,7 @@ pub(super) fn distribute<'a>(
     match reply {
         Ok(rows) => {
             let claimant = |row| Some((read::<&str>(row, "claimant").ok()?.as_bytes(), row));
+            // In reverse, so that the first row wins if a claimant has several.
             let rows: HashMap<_, _> = rows.iter().rev().filter_map(claimant).collect();
             claimants.map(|own| Ok(rows.get(own).copied().cloned().into_iter().collect())).collect()
         }

@@ -1,11 +1,13 @@
-//! [`Call`]: a request that shares a statement with others of its kind.
+//! [`Call`]: a request that can share a statement with others of its kind, and how that statement is built.
+//!
+//! The SQL functions take a batch as parallel arrays: one with all keys, one with all tokens, and so on.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_postgres::types::Type;
 
-use super::schema::Dialect;
+use super::dialect::Dialect;
 use super::statement::{Statement, millis};
 use crate::key::Key;
 use crate::store::{Limit, Release, Standing};
@@ -17,6 +19,7 @@ const RELEASE_MEMBERS: &str = "SELECT * FROM lock_runtime.release_members($1, $2
 const READ_RECORDS: &str = "SELECT * FROM lock_runtime.read_records($1)";
 const WRITE_RECORDS: &str = "SELECT * FROM lock_runtime.write_records($1, $2)";
 
+/// A request to one of the SQL functions that serve batches.
 #[derive(Clone)]
 pub(super) enum Call {
     Acquire(Acquire),
@@ -34,25 +37,26 @@ pub(super) struct Acquire {
     pub(super) ttl: Duration,
     pub(super) is_fenced: bool,
     pub(super) limit: Limit,
-    /// The poll interval, if it may join the queue.
+    /// The poll interval, or `None` if the request must not join the queue, or has to leave it.
     pub(super) interval: Option<Duration>,
-    /// The channel of the manager.
+    /// The channel on which the manager listens for notifications.
     pub(super) inbox: Arc<str>,
 }
 
-/// How a request behaves towards the others in its batch.
+/// Which batch one try of a call may join, and what it may do there. `Connection::call` sets this for each try.
 #[derive(Clone, Copy)]
-pub(super) struct Manner {
-    /// Whether it may delay them for a moment if its row is locked.
+pub(super) struct BatchRules {
+    /// Whether the server may wait a moment if the lock's row is locked. That delays the whole batch.
     pub(super) may_wait: bool,
-    /// The size of the largest batch that it joins.
+    /// The size of the largest batch that the call may join.
     pub(super) max_batch: usize,
-    /// Repetitions travel apart from first tries, whose grants would send them back again.
+    /// Whether this is a retry. A batch that grants a lock sends back the requests that could only queue (see
+    /// `acquire_all`). Retries therefore get batches of their own, or a stream of new grants could starve them.
     pub(super) is_repeated: bool,
 }
 
 impl Call {
-    /// The statement that serves calls of this kind.
+    /// Returns the statement that serves calls of this kind.
     pub(super) fn sql(&self, dialect: &Dialect) -> &'static str {
         match self {
             Self::Acquire(Acquire { limit: Limit::ONE, .. }) => dialect.acquire,
@@ -64,7 +68,7 @@ impl Call {
         }
     }
 
-    /// The column `claimant` of its row.
+    /// Returns the value in the column `claimant` that marks the reply to this call.
     pub(super) fn claimant(&self) -> &[u8] {
         match self {
             Self::Acquire(Acquire { token, .. }) | Self::Release(Release { token, .. }) => {
@@ -74,22 +78,27 @@ impl Call {
         }
     }
 
-    /// Whether it travels in the lane of releases.
-    pub(super) fn releases(&self) -> bool {
-        !matches!(self, Self::Acquire(_))
+    pub(super) fn is_acquire(&self) -> bool {
+        matches!(self, Self::Acquire(_))
+    }
+
+    /// Whether the call needs a statement of its own. A forced release uses the token of another client, which may
+    /// be releasing at the same moment. Within one batch, their replies could not be told apart.
+    pub(super) fn must_run_alone(&self) -> bool {
+        matches!(self, Self::Release(Release { standing: Standing::Revoked, .. }))
     }
 }
 
 /// Makes one statement of calls that all have this [`sql`](Call::sql).
 pub(super) fn statement<'a>(
     sql: &'static str,
-    calls: impl Iterator<Item = &'a (Call, Manner)>,
+    calls: impl Iterator<Item = &'a (Call, BatchRules)>,
 ) -> Statement {
     let (mut acquires, mut releases, mut records) = (Vec::new(), Vec::new(), Vec::new());
-    for (call, manner) in calls {
+    for (call, rules) in calls {
         match call {
-            Call::Acquire(acquire) => acquires.push((acquire, manner)),
-            Call::Release(release) => releases.push((release, manner)),
+            Call::Acquire(acquire) => acquires.push((acquire, rules)),
+            Call::Release(release) => releases.push((release, rules)),
             Call::ReadRecord(key) => records.push((key, None)),
             Call::WriteRecord(key, keep) => records.push((key, *keep)),
         }
@@ -104,13 +113,14 @@ pub(super) fn statement<'a>(
     }
 }
 
-fn acquire(sql: &'static str, batch: &[(&Acquire, &Manner)]) -> Statement {
+fn acquire(sql: &'static str, batch: &[(&Acquire, &BatchRules)]) -> Statement {
     let each = || batch.iter().map(|(acquire, _)| acquire);
     let statement = Statement::for_keys(sql, each().map(|acquire| acquire.key.as_str()))
         .bind_all(Type::TEXT_ARRAY, each().map(|acquire| acquire.token.to_string()))
-        .bind_all(Type::BOOL_ARRAY, batch.iter().map(|(_, manner)| manner.may_wait))
+        .bind_all(Type::BOOL_ARRAY, batch.iter().map(|(_, rules)| rules.may_wait))
         .bind_all(Type::INT8_ARRAY, each().map(|acquire| millis(acquire.ttl)));
-    let statement = if sql == ACQUIRE_MEMBERS {
+    // The fifth parameter is the limits for `acquire_members`, and the need for fences for `acquire_all`.
+    let statement = if each().any(|acquire| acquire.limit != Limit::ONE) {
         let limits = each().map(|acquire| acquire.limit.permits().map(u32::cast_signed));
         statement.bind_all(Type::INT4_ARRAY, limits).flushed()
     } else {
@@ -118,14 +128,15 @@ fn acquire(sql: &'static str, batch: &[(&Acquire, &Manner)]) -> Statement {
     };
     statement
         .bind_all(Type::INT8_ARRAY, each().map(|acquire| acquire.interval.map(millis)))
+        // All calls on a connection come from one manager, and so have the same channel.
         .bind_text(each().next().map_or("", |acquire| &acquire.inbox))
 }
 
-fn release(sql: &'static str, batch: &[(&Release, &Manner)]) -> Statement {
+fn release(sql: &'static str, batch: &[(&Release, &BatchRules)]) -> Statement {
     let each = || batch.iter().map(|(release, _)| release);
     Statement::for_keys(sql, each().map(|release| release.key.as_str()))
         .bind_all(Type::TEXT_ARRAY, each().map(|release| release.token.to_string()))
-        .bind_all(Type::BOOL_ARRAY, batch.iter().map(|(_, manner)| manner.may_wait))
+        .bind_all(Type::BOOL_ARRAY, batch.iter().map(|(_, rules)| rules.may_wait))
         .bind_all(Type::INT8_ARRAY, each().map(|release| release.keep().map(millis)))
         .bind_all(Type::BOOL_ARRAY, each().map(|release| release.standing == Standing::Revoked))
 }

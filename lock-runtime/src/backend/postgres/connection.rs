@@ -1,4 +1,17 @@
-//! [`Connection`]: the requests to a database, and their repetition while another transaction is in the way.
+//! [`Connection`]: sends requests to a database, and repeats them while another transaction is in the way.
+//!
+//! Many locks share a connection, and the server executes its statements one at a time. A request that waited in the
+//! server for a locked row would hold up all others. So the waiting happens here, in [`Connection::call`]. A try can
+//! end in three ways that are worth another one:
+//!
+//! | the try ends with | because | the next try |
+//! | --- | --- | --- |
+//! | the outcome `locked` | another transaction has locked the lock's row | follows after a backoff |
+//! | a failure of the whole batch | one request has an invalid key, or met a conflict | joins a smaller batch |
+//! | a conflict, alone in its batch | a lock timeout or a deadlock | follows after a backoff |
+//!
+//! In each case, the server has confirmed that the request changed nothing. A request with an unknown outcome is never
+//! repeated here.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,19 +20,21 @@ use tokio::time::sleep;
 use tokio_postgres::Row;
 
 use super::batch::{Batcher, Reply, Request};
-use super::call::{Call, Manner};
+use super::call::{BatchRules, Call};
+use super::dialect::{Dialect, GROUPS_SINCE};
 use super::error::Failure;
-use super::schema::{CURRENT, Database, Dialect};
+use super::schema::Database;
 use super::session::Session;
 use super::statement::{Statement, only_row, read, unexpected};
 use crate::backend::remote::sender::{Lane, Sender, Sent, Transport as _};
+use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::store::StoreError;
 
-/// By how much the delay grows from one repetition to the next.
-const BACKOFF: Duration = Duration::from_millis(5);
-/// Into how many parts a batch is split that has failed as a whole.
-const SPLIT: usize = 16;
+/// The delays while a row stays locked. Usually that lasts for one commit of another client, so they begin short.
+const LOCKED_ROW: Backoff = Backoff::doubling(Duration::from_millis(5), Duration::from_millis(50));
+/// Into how many parts a failed batch is split. Two rounds isolate the request that is to blame: 256, 16, 1.
+const SPLIT_INTO: usize = 16;
 
 /// A connection that has passed its handshake.
 #[derive(Debug, Clone)]
@@ -28,6 +43,7 @@ pub(super) struct Connection {
     sender: Arc<Sender<Batcher>>,
     pub(super) dialect: &'static Dialect,
     pub(super) timeout: Duration,
+    /// When a migration that failed in the handshake may be tried again.
     retry_at: Option<Instant>,
 }
 
@@ -48,27 +64,29 @@ impl Connection {
     }
 
     /// Returns whether the schema has groups and records. Its owner may have upgraded it since the handshake.
-    pub(super) async fn has_current_schema(&self) -> Result<bool, StoreError> {
-        if self.dialect.version == CURRENT {
+    pub(super) async fn has_groups(&self) -> Result<bool, StoreError> {
+        if self.dialect.has_groups {
             return Ok(true);
         }
         let rows = self.query(Lane::Other, Statement::new("SELECT lock_runtime.version()")).await?;
-        let is_upgraded = read::<i32>(only_row(&rows)?, "version")? >= CURRENT;
+        let is_upgraded = read::<i32>(only_row(&rows)?, "version")? >= GROUPS_SINCE;
         if is_upgraded {
+            // This connection still uses the old statements. The handshake of its successor finds the new ones.
             self.session.retire();
         }
         Ok(is_upgraded)
     }
 
-    pub(super) async fn require_current_schema(&self) -> Result<(), StoreError> {
-        if self.has_current_schema().await? {
+    /// Fails with advice unless the schema has groups and records.
+    pub(super) async fn require_groups(&self) -> Result<(), StoreError> {
+        if self.has_groups().await? {
             return Ok(());
         }
         if self.retry_at.is_some_and(|at| at <= now()) {
-            self.session.retire(); // the next handshake migrates
+            self.session.retire(); // only a handshake migrates, so make the pool connect again
         }
         let what = format!(
-            "`once`, `permits` and `shared` need version {CURRENT} of the schema `lock_runtime`; connect once as \
+            "`once`, `permits` and `shared` need version {GROUPS_SINCE} of the schema `lock_runtime`; connect once as \
              its owner, or run the SQL of `postgres::SCHEMA` as that owner"
         );
         Err(StoreError::refused(what))
@@ -79,26 +97,22 @@ impl Connection {
         self.sender.send(lane, Request::Other(statement)).await.map_err(StoreError::from)?.reply
     }
 
-    /// Sends a call, and returns its row. While the outcome is `locked`, it is repeated for up to a
-    /// timeout. A batch that one request has made fail is split until that request is alone.
-    pub(super) async fn call(
-        &self,
-        lane: Lane<'_>,
-        may_share: bool,
-        call: Call,
-    ) -> Result<Sent<Row>, Failure> {
-        let mut max_batch = if may_share { Batcher::BATCH } else { 1 };
-        let (mut tries, mut first_reply) = (1_u32, None);
+    /// Sends a call, and returns its row.
+    ///
+    /// Retries end one timeout after the first try that found the row locked. The caller then gets the last result,
+    /// which may be a row with the outcome `locked`.
+    pub(super) async fn call(&self, lane: Lane<'_>, call: Call) -> Result<Sent<Row>, Failure> {
+        let mut max_batch = if call.must_run_alone() { 1 } else { Batcher::BATCH };
+        let mut tries = 1_u32;
+        let mut blocked_since = None;
         loop {
-            // A wait in the server is fair, but delays the batch, so it becomes ever rarer.
-            let manner =
-                Manner { may_wait: tries.is_power_of_two(), max_batch, is_repeated: tries > 1 };
-            let Sent { at, reply } = self
-                .sender
-                .send(lane, Request::Call(call.clone(), manner))
-                .await
-                .map_err(StoreError::from)?;
-            let has_time = first_reply.is_none_or(|first| now() - first < self.timeout);
+            // Waiting for a locked row is fair, but stalls the whole batch. So only tries 1, 2, 4, 8, … wait, and
+            // the others skip the row.
+            let may_wait = tries.is_power_of_two();
+            let rules = BatchRules { may_wait, max_batch, is_repeated: tries > 1 };
+            let sent = self.sender.send(lane, Request::Call(call.clone(), rules)).await;
+            let Sent { at, reply } = sent.map_err(StoreError::from)?;
+            let has_time = blocked_since.is_none_or(|since| now() - since < self.timeout);
             match reply {
                 Ok(mut rows) => {
                     let row = rows.pop().ok_or_else(|| unexpected("no row"))?;
@@ -106,16 +120,19 @@ impl Connection {
                         return Ok(Sent { at, reply: row });
                     }
                 }
+                // The error does not say which request of the batch has caused it. This one is probably innocent,
+                // so the round counts neither as a try nor against its time.
                 Err(Failure::Conflict | Failure::InvalidKey(_)) if max_batch > 1 => {
-                    max_batch = max_batch.div_ceil(SPLIT);
+                    max_batch = max_batch.div_ceil(SPLIT_INTO);
                     continue;
                 }
                 Err(Failure::Conflict) if has_time => {}
                 Err(failure) => return Err(failure),
             }
-            first_reply.get_or_insert_with(now);
+            blocked_since.get_or_insert_with(now);
+            // The second try follows at once: often, the first was sent back only because its batch had a grant.
             if tries > 1 {
-                sleep(BACKOFF * (tries - 1)).await;
+                sleep(LOCKED_ROW.delay(tries - 2)).await;
             }
             tries += 1;
         }

@@ -1,8 +1,12 @@
-//! [`Connector`]: how to connect to the database of a URL.
+//! [`Connector`]: opens connections to the database of a URL.
+//!
+//! Connecting has three steps: get the login, find the first host that accepts it, and check the schema. The hosts are
+//! tried here and not by the driver, which would wait out each silent host before it tries the next.
 
-use std::fmt;
+use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
@@ -13,7 +17,8 @@ use tokio_postgres::{Client, Config};
 use super::connection::Connection;
 use super::error::explain;
 use super::schema::Migrator;
-use super::session::{Driver, Session, Tls};
+use super::session::{Driver, Session};
+use super::tls::{self, Tls};
 use super::url::{SslMode, Url, is_tcp};
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
@@ -36,7 +41,9 @@ pub(super) struct Connector {
     ssl_mode: SslMode,
     tls: Tls,
     credentials: Option<Credentials>,
+    /// How long a caller waits for a silent server.
     timeout: Duration,
+    /// How long an attempt to connect may take in all.
     limit: Duration,
     migrator: Arc<Migrator>,
 }
@@ -52,14 +59,17 @@ impl Connector {
     /// Reads a URL, or describes what is wrong with it, without any part of a login.
     pub(super) fn new(url: &str, options: &Options) -> Result<Self, String> {
         let url = Url::parse(url)?;
-        let tls = tls(&url, options)?;
+        let tls = tls::connector(&url, options)?;
         let Url { name, mut hosts, ssl_mode, .. } = url;
         for host in &mut hosts {
-            // A host may have several addresses, which are tried in order.
+            // The driver tries the addresses of a host in order, each for this long. Half a timeout leaves time for a
+            // second one.
             host.connect_timeout(options.timeout / 2);
+            // The driver's default is two hours. A balancer would have forgotten an idle connection long before.
             if host.get_keepalives_idle() == Config::new().get_keepalives_idle() {
                 host.keepalives_idle(KEEP_ALIVE);
             }
+            // `inspect` finds the connections of a holder by this name.
             if host.get_application_name().is_none() {
                 host.application_name(connection_name());
             }
@@ -74,10 +84,13 @@ impl Connector {
         &self.name
     }
 
-    /// Connects without a pool. As there, a slow attempt goes on while new ones are made.
+    /// Opens a connection for the listener, which drives it itself and needs no schema.
+    ///
+    /// An attempt may be slow because the server is waking up, or because its packets are lost. So, as in the pool, the
+    /// first attempt goes on up to the limit, while new ones start after each timeout.
     pub(super) async fn open(&self) -> Result<Opened, StoreError> {
-        let patience = ReplyTimer::new(self.limit);
-        let attempt = |limit| timeout(limit, Box::pin(self.log_in(&patience)));
+        let timer = ReplyTimer::new(self.limit);
+        let attempt = |limit| timeout(limit, Box::pin(self.log_in(&timer)));
         let further = async {
             sleep(self.timeout).await;
             loop {
@@ -94,11 +107,11 @@ impl Connector {
         }
     }
 
-    async fn log_in(&self, patience: &ReplyTimer) -> Result<Opened, StoreError> {
+    async fn log_in(&self, timer: &ReplyTimer) -> Result<Opened, StoreError> {
         let mut hosts = self.hosts.clone();
         if let Some(credentials) = &self.credentials {
             let login = credentials.provide(self.timeout);
-            let (user, password) = patience.suspend(login).await?;
+            let (user, password) = timer.suspend(login).await?;
             for host in &mut hosts {
                 host.user(&user).password(&password);
             }
@@ -106,9 +119,11 @@ impl Connector {
         self.open_first(&hosts).await.map_err(|error| not_connected(&error))
     }
 
-    /// Connects to the hosts in order: to the next one when the last one has failed, or takes its time.
+    /// Returns the first connection that succeeds. The hosts are started in order, each when the one before it has
+    /// failed or has used up its head start.
     async fn open_first(&self, hosts: &[Config]) -> Result<Opened, tokio_postgres::Error> {
-        let patience = self.timeout / u32::try_from(hosts.len() + 1).unwrap_or(u32::MAX);
+        // Even the last host starts early enough to reply within the caller's timeout.
+        let head_start = self.timeout / u32::try_from(hosts.len() + 1).unwrap_or(u32::MAX);
         let mut left = hosts.iter();
         let mut attempts = FuturesUnordered::new();
         let mut failure: Option<tokio_postgres::Error> = None;
@@ -120,20 +135,22 @@ impl Connector {
                         Ok(opened) => return Ok(opened),
                         Err(error) => error,
                     };
-                    // The reply of a server says more than the silence of others.
+                    // Keep an error that a server has sent, such as a wrong password. It says more than the fact that
+                    // another host is down.
                     let error = failure.take().filter(|first| first.code().is_some()).unwrap_or(error);
                     if attempts.is_empty() && left.len() == 0 {
                         return Err(error);
                     }
                     failure = Some(error);
                 }
-                () = sleep(patience), if left.len() > 0 => {}
+                () = sleep(head_start), if left.len() > 0 => {}
             }
         }
     }
 
     /// Connects to one host. Where TLS is optional and the server rejects the first choice, tries the other.
     async fn open_host(&self, mut host: Config) -> Result<Opened, tokio_postgres::Error> {
+        // The server has no line in `pg_hba.conf` for this connection. It may have one with or without TLS.
         const NO_RULE: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
         let has_tls = cfg!(feature = "postgres-tls") && is_tcp(&host);
         let mode = if has_tls { self.ssl_mode } else { SslMode::Disable };
@@ -152,6 +169,7 @@ impl Connector {
             _ => return Err(first),
         });
         let second = host.connect(Tls::clone(&self.tls)).await;
+        // If the second choice has no rule, the first error is the one to mend.
         second.map_err(|second| if second.code() == Some(&NO_RULE) { first } else { second })
     }
 }
@@ -167,11 +185,11 @@ impl Connect for Connector {
         self.limit
     }
 
-    async fn connect(&self, patience: &ReplyTimer) -> Result<Connection, StoreError> {
-        let (client, driver) = self.log_in(patience).await?;
+    async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
+        let (client, driver) = self.log_in(timer).await?;
         let mut session = Session::new(client, driver, Tls::clone(&self.tls));
         let database =
-            patience.suspend(self.migrator.handshake(&session.client)).await.map_err(not_sent)?;
+            timer.suspend(self.migrator.handshake(&session.client)).await.map_err(not_sent)?;
         session.reads_committed = database.reads_committed;
         Ok(Connection::new(session, &database, self.timeout))
     }
@@ -181,46 +199,34 @@ impl Connect for Connector {
     }
 }
 
-/// No request has run on a connection that was not made.
+/// Marks an error of connecting as "not executed": the caller's request has not been sent yet.
 fn not_sent(error: StoreError) -> StoreError {
     if error.may_have_run() { error.with_variant(StoreError::NotExecuted) } else { error }
 }
 
-/// Explains why there is no connection.
+/// Explains why there is no connection. Mistakes in the configuration become `Refused`, so that callers stop retrying.
 fn not_connected(error: &tokio_postgres::Error) -> StoreError {
-    const UNTRUSTED: [&str; 3] = ["UnknownIssuer", "BadSignature", "CaUsedAsEndEntity"];
+    // The URL and the server disagree about the login. The driver has neither a code nor a type for these errors.
     const MISMATCHES: [&str; 3] =
         ["password missing", "does not support TLS", "did not use channel binding"];
-    let is_rejected = rejects_certificate(error);
-    let error = not_sent(explain(error));
-    let text = error.to_string();
-    let advice = if text == "connection timed out" {
+    if is_connect_timeout(error) {
         return StoreError::no_connection();
-    } else if text.contains("not valid for name") {
-        "; with `sslrootcert`, the mode `verify-ca` does not check the name"
-    } else if UNTRUSTED.iter().any(|cause| text.contains(cause)) {
-        "; set `sslrootcert` to the file of the authority that signed it"
-    } else {
-        ""
-    };
-    let is_final = is_rejected || MISMATCHES.iter().any(|cause| text.contains(cause));
-    let error = error.map_message(|text| text + advice);
-    if is_final { error.with_variant(StoreError::Refused) } else { error }
-}
-
-#[cfg(feature = "postgres-tls")]
-fn tls(url: &Url, options: &Options) -> Result<Tls, String> {
-    super::tls::connector(url, &options.certificates)
-}
-
-#[cfg(not(feature = "postgres-tls"))]
-fn tls(url: &Url, _options: &Options) -> Result<Tls, String> {
-    if url.ssl_mode >= SslMode::Require {
-        let option = if url.options.get("sslmode").is_some() { "sslmode" } else { "sslrootcert" };
-        let option = super::url::UrlOptions::label(option);
-        return Err(format!("{option} needs the feature `postgres-tls` of lock-runtime"));
     }
-    Ok(tokio_postgres::NoTls)
+    let explained = not_sent(explain(error)).map_message(|text| text + tls::advice(error));
+    let text = explained.to_string();
+    if rejects_certificate(error) || MISMATCHES.iter().any(|cause| text.contains(cause)) {
+        explained.with_variant(StoreError::Refused)
+    } else {
+        explained
+    }
+}
+
+/// Whether the driver's `connect_timeout` has run out. A timeout of the operating system keeps its own message.
+fn is_connect_timeout(error: &tokio_postgres::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| {
+        cause.kind() == io::ErrorKind::TimedOut && cause.raw_os_error().is_none()
+    })
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! What the errors of the server mean.
+//! Classifies the errors of the server by their SQLSTATE. Their messages depend on the server's language.
+//!
+//! [`Failure`] sets apart the two cases that this backend handles itself. [`explain`] turns all others into a
+//! [`StoreError`], whose variant says whether the statement may have run.
 
 use std::error::Error as _;
 
@@ -26,6 +29,7 @@ impl Failure {
                 | SqlState::T_R_DEADLOCK_DETECTED
                 | SqlState::T_R_SERIALIZATION_FAILURE),
             ) => Self::Conflict,
+            // With the name of an index, this code means that an entry is too large for that index.
             Some(&SqlState::PROGRAM_LIMIT_EXCEEDED)
                 if error.as_db_error().and_then(DbError::constraint).is_some() =>
             {
@@ -35,13 +39,15 @@ impl Failure {
             Some(&(SqlState::UNTRANSLATABLE_CHARACTER | SqlState::CHARACTER_NOT_IN_REPERTOIRE)) => {
                 Self::InvalidKey(text(error))
             }
-            // The handshake found the schema, and the next one creates it again.
+            // The schema was dropped after the handshake. As `Disconnected`, the request is repeated on a new
+            // connection, whose handshake creates the schema again.
             _ if is_missing(error) => StoreError::disconnected(text(error)).into(),
             _ => explain(error).into(),
         }
     }
 
-    /// The same failure for a request that may have taken effect before it.
+    /// Converts the failure of a step after the commit. The request has taken effect, so it must not count as "not
+    /// executed".
     pub(super) fn after_commit(self) -> Self {
         let error = StoreError::from(self);
         Self::Other(if error.may_have_run() {
@@ -75,7 +81,8 @@ pub(super) fn is_missing(error: &Error) -> bool {
     matches!(error.code(), Some(&(SqlState::INVALID_SCHEMA_NAME | SqlState::UNDEFINED_FUNCTION)))
 }
 
-/// Whether the connection has to be replaced: it ends, or what its handshake found is no longer true.
+/// Whether the connection has to be replaced, because it is ending or because its handshake is out of date: the schema
+/// is gone, the server has become read-only, or the isolation level is stricter than was found.
 pub(super) fn is_stale(error: &Error) -> bool {
     let changed = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::T_R_SERIALIZATION_FAILURE];
     is_fatal(error) || is_missing(error) || error.code().is_some_and(|code| changed.contains(code))
@@ -89,12 +96,15 @@ fn is_fatal(error: &Error) -> bool {
 /// Classifies an error, and adds advice.
 pub(super) fn explain(error: &Error) -> StoreError {
     let text = text(error);
-    // With a code, it comes from the server, and with most codes, the statement has changed nothing.
+    // An error without a code comes from the driver, so the statement may have run. One with a code comes from the
+    // server, which has rolled the statement back, except in the cases marked `Disconnected` below.
     let Some(code) = error.code() else {
-        let kind = if error.is_closed() { StoreError::Disconnected } else { StoreError::Unknown };
-        return StoreError::new(kind, text);
+        let variant =
+            if error.is_closed() { StoreError::Disconnected } else { StoreError::Unknown };
+        return StoreError::new(variant, text);
     };
-    let (kind, advice): (Variant, _) = match code.code().get(..2).unwrap_or_default() {
+    let class = code.code().get(..2).unwrap_or_default();
+    let (variant, advice): (Variant, _) = match class {
         _ if *code == SqlState::READ_ONLY_SQL_TRANSACTION => (
             StoreError::NotExecuted,
             "; this server is a standby; add `?target_session_attrs=read-write` and all hosts to the URL",
@@ -104,19 +114,23 @@ pub(super) fn explain(error: &Error) -> StoreError {
             "; run `GRANT USAGE ON SCHEMA lock_runtime TO` this user, and, if `PUBLIC` may not execute \
              functions, `GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA lock_runtime TO` this user",
         ),
-        // A pooler has lost the server, which may have executed the statement.
+        // Connection exception: a pooler has lost the server, which may have executed the statement.
         "08" => (StoreError::Disconnected, ""),
+        // Invalid authorization.
         "28" => (StoreError::Refused, "; check the user and the password of the URL"),
+        // Invalid catalog name.
         "3D" => (StoreError::Refused, "; check the name of the database in the URL"),
+        // Syntax error or access rule violation. Our SQL is fixed, so the tables are not the ones that it expects.
         "42" => (StoreError::Refused, "; the schema `lock_runtime` is used for something else"),
-        // Written before the connection was closed: long before the statement, or during its commit.
+        // The server is closing the connection. It may have sent this long before the statement, or during its commit.
         _ if is_fatal(error) => (StoreError::Disconnected, ""),
         _ => (StoreError::NotExecuted, ""),
     };
-    StoreError::new(kind, text + advice)
+    StoreError::new(variant, text + advice)
 }
 
-/// The text of an error, without the name of a user.
+/// Returns the message of an error, without the name of the user: in a malformed URL, the password may end up in that
+/// name. The server has no field for the name, so it is cut out of the English text.
 pub(super) fn text(error: &Error) -> String {
     let text = match (error.as_db_error(), error.source()) {
         (Some(error), _) => error.message().to_owned(),

@@ -1,4 +1,10 @@
 //! [`Listener`]: the connection that receives notifications, for all waiters of a manager.
+//!
+//! Each manager has one channel. The server sends a waiter's token on it when that waiter should poll, and the listener
+//! wakes the waiter with that token. The connection is opened when the first request has to wait.
+//!
+//! Behind a pooler in transaction mode, `LISTEN` succeeds and yet notifications do not arrive. So the listener first
+//! tests the connection, and waiters poll more often until the test has passed.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -17,6 +23,7 @@ use super::statement::{Statement, only_row, read};
 use crate::backend::remote::pool::{Connect as _, Pool};
 use crate::backend::remote::sender::Lane;
 use crate::backend::waiter::Message;
+use crate::backoff::Backoff;
 use crate::fence::Fence;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -24,10 +31,10 @@ use crate::token::{Token, connection_name};
 
 /// The payload of the notification that shows whether notifications arrive.
 const PROBE: &str = "probe";
-/// The delay before the next attempt to listen.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The delay while notifications do not arrive, which a retry seldom changes.
-const LONG_DELAY: Duration = Duration::from_secs(60);
+/// The delay after the connection has failed. Waiters poll meanwhile, so there is no hurry.
+const RECONNECT: Backoff = Backoff::constant(Duration::from_millis(500));
+/// The delay after a test has shown that notifications do not arrive. The cause is usually a pooler, which stays.
+const TEST_AGAIN: Backoff = Backoff::constant(Duration::from_secs(60));
 /// How often backends are compared. A busy pooler may look like a direct connection by chance.
 const COMPARISONS: u32 = 4;
 
@@ -37,22 +44,23 @@ pub(super) struct Listener {
     connector: Connector,
     /// The channel of this manager.
     channel: Arc<str>,
+    /// What wakes each waiter, by the payload of its notifications: its token.
     waiters: Mutex<BTreeMap<String, Arc<Notify>>>,
-    state: watch::Sender<State>,
+    state: watch::Sender<ListenerState>,
     /// Notified when there is a waiter.
     wanted: Notify,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum ListenerState {
     /// There is no connection yet, or no longer.
     Idle,
     Listening,
-    /// Notifications do not arrive, although there was a connection.
-    Deaf,
+    /// Connecting works, but notifications do not arrive.
+    Unavailable,
 }
 
-/// A waiter. Dropped, it is forgotten.
+/// The registration of one waiter. Dropping it unregisters the waiter.
 #[derive(Debug)]
 pub(super) struct Subscription<'a> {
     listener: &'a Listener,
@@ -61,7 +69,7 @@ pub(super) struct Subscription<'a> {
 }
 
 impl Subscription<'_> {
-    /// Waits until the lock was handed over to the waiter, or notifications no longer arrive.
+    /// Waits for a notification to this waiter, or until notifications no longer arrive.
     ///
     /// # Cancel safety
     ///
@@ -69,7 +77,7 @@ impl Subscription<'_> {
     pub(super) async fn notified(&self) -> Message {
         self.wake.notified().await;
         if self.listener.is_listening() {
-            // The next poll receives place and fence.
+            // The waiter does not trust messages, so it ignores these values and polls at once.
             Message::Held { position: 0, fence: Fence::new(0) }
         } else {
             Message::Disconnected
@@ -85,12 +93,13 @@ impl Drop for Subscription<'_> {
 
 impl Listener {
     pub(super) fn new(connector: Connector) -> Self {
+        // A process may have several managers, and each needs a channel of its own.
         let number = Token::random().map_or(0, |token| token.seed());
         Self {
             connector,
             channel: format!("{}:{number:x}", connection_name()).into(),
             waiters: Mutex::default(),
-            state: watch::Sender::new(State::Idle),
+            state: watch::Sender::new(ListenerState::Idle),
             wanted: Notify::new(),
         }
     }
@@ -100,18 +109,18 @@ impl Listener {
     }
 
     pub(super) fn is_listening(&self) -> bool {
-        *self.state.borrow() == State::Listening
+        *self.state.borrow() == ListenerState::Listening
     }
 
-    /// Waits for the notifications to a token from now on. Returns once they arrive, or it is clear that they
-    /// do not, or at `until`.
+    /// Registers a waiter. Returns when it is known whether notifications arrive, or at `until`, so that the waiter's
+    /// next poll can choose the right interval.
     pub(super) async fn subscribe(&self, token: Token, until: Instant) -> Subscription<'_> {
         let (token, wake) = (token.to_string(), Arc::new(Notify::new()));
         lock(&self.waiters).insert(token.clone(), Arc::clone(&wake));
         let subscription = Subscription { listener: self, token, wake };
         self.wanted.notify_one();
         let mut state = self.state.subscribe();
-        let known = state.wait_for(|state| *state != State::Idle);
+        let known = state.wait_for(|state| *state != ListenerState::Idle);
         let _ = timeout_at(until.into(), known).await;
         subscription
     }
@@ -123,20 +132,27 @@ impl Listener {
                 self.wanted.notified().await;
             }
             let ended = self.listen(pool).await;
-            let is_deaf = ended.as_ref().is_ok_and(|arrived| !arrived);
-            self.state.send_replace(if is_deaf { State::Deaf } else { State::Idle });
+            let is_unavailable = ended.as_ref().is_ok_and(|arrived| !arrived);
+            self.state.send_replace(if is_unavailable {
+                ListenerState::Unavailable
+            } else {
+                ListenerState::Idle
+            });
             if let Err(error) = ended {
                 let store = self.connector.name();
                 tracing::debug!(store, %error, "notifications are interrupted");
             }
+            // Notifications may have been lost, so all waiters poll, and change to the shorter interval.
             for waiter in lock(&self.waiters).values() {
                 waiter.notify_one();
             }
-            sleep(if is_deaf { LONG_DELAY } else { RETRY_DELAY }).await;
+            let backoff = if is_unavailable { TEST_AGAIN } else { RECONNECT };
+            sleep(backoff.delay(0)).await;
         }
     }
 
-    /// Connects, and delivers notifications until the connection ends. Returns whether any arrived.
+    /// Connects, and delivers notifications until the connection ends. Returns `false` at once if the test shows that
+    /// they do not arrive.
     async fn listen(&self, pool: &Pool<Connector>) -> Result<bool, StoreError> {
         let (client, mut connection) = self.connector.open().await?;
         let mut delivering = pin!(async {
@@ -150,12 +166,13 @@ impl Listener {
                 }
             }
         });
+        // The test gets its replies only while `delivering` drives the connection.
         let arrives = tokio::select! {
             () = &mut delivering => return Ok(true),
             arrives = self.probe(&client, pool) => arrives?,
         };
         if arrives {
-            self.state.send_replace(State::Listening);
+            self.state.send_replace(ListenerState::Listening);
             delivering.await;
         } else {
             tracing::warn!(
@@ -181,6 +198,7 @@ impl Listener {
             other.query(Lane::Other, notify.bind_text(&self.channel).bind_text(PROBE)).await?;
             let is_delivered = timeout(self.connector.timeout(), arrived.notified()).await.is_ok();
             if !is_delivered {
+                // This may be a pooler after all, whose backend would keep the subscription.
                 self.query(client, &format!("UNLISTEN \"{}\"", self.channel)).await?;
             }
             Ok(is_delivered)
@@ -190,8 +208,8 @@ impl Listener {
         probed
     }
 
-    /// Whether the client's backend changes, or also serves another connection. A subscription would then stay with
-    /// a backend that other applications use.
+    /// Detects a pooler: the client's backend changes, or also serves another connection. This comes before `LISTEN`,
+    /// because the subscription would stay behind on a backend that other applications use.
     async fn is_pooled(&self, client: &Client, other: &Connection) -> Result<bool, StoreError> {
         const BACKEND: &str = "SELECT pg_backend_pid()";
         let backend = |rows: Vec<Row>| read::<i32>(only_row(&rows)?, "pg_backend_pid");

@@ -1,4 +1,7 @@
-//! The records of `once`. A key that the database cannot store has none.
+//! Reading and writing the records of `once`.
+//!
+//! Both happen while the caller holds the lock, so they use the lane of releases. Behind a burst of acquires, they
+//! would keep that lock held for longer.
 
 use std::time::Duration;
 
@@ -10,26 +13,29 @@ use crate::backend::remote::sender::Lane;
 use crate::key::Key;
 use crate::store::StoreError;
 
-/// Fails on a schema without records, so that no body runs whose success could not be recorded.
+/// Returns how long the record of a key is still kept. Fails on a schema without records, so that no body runs whose
+/// success could not be recorded.
 pub(super) async fn get(
     connection: &Connection,
     key: &Key,
 ) -> Result<Option<Duration>, StoreError> {
-    connection.require_current_schema().await?;
-    match connection.call(Lane::Release, true, Call::ReadRecord(key.clone())).await {
+    connection.require_groups().await?;
+    match connection.call(Lane::Release, Call::ReadRecord(key.clone())).await {
+        // A key that the database cannot store has no record.
         Err(Failure::InvalidKey(_)) => Ok(None),
         sent => Ok(read::<Option<_>>(&sent?.reply, "left_ms")?.map(duration)),
     }
 }
 
+/// Keeps a record for `keep`, or deletes it if that is zero.
 pub(super) async fn set(
     connection: &Connection,
     key: &Key,
     keep: Duration,
 ) -> Result<(), StoreError> {
-    connection.require_current_schema().await?;
+    connection.require_groups().await?;
     let keep = (!keep.is_zero()).then_some(keep);
-    match connection.call(Lane::Release, true, Call::WriteRecord(key.clone(), keep)).await {
+    match connection.call(Lane::Release, Call::WriteRecord(key.clone(), keep)).await {
         Err(Failure::InvalidKey(_)) if keep.is_none() => Ok(()),
         sent => Ok(sent.map(drop)?),
     }

@@ -7,45 +7,50 @@ use tokio::time::sleep;
 use super::call::Call;
 use super::connection::Connection;
 use super::error::Failure;
-use super::statement::{read, read_keeper, unexpected};
+use super::statement::{read, read_open_transaction, unexpected};
 use crate::backend::remote::sender::Lane;
-use crate::store::{Limit, Owned, Release, Standing, StoreError};
+use crate::backoff::Backoff;
+use crate::store::{Limit, Owned, Release, StoreError};
 
-/// The longest delay of a release that waits for a rollback.
-const LONGEST_ROLLBACK: Duration = Duration::from_millis(64);
+/// The delays while a transaction keeps the lock, 63 ms in all. That is enough for a rollback that is on its way. A
+/// transaction that is really open may last for any time, so the caller gets an error instead of a longer wait.
+const AWAIT_ROLLBACK: Backoff =
+    Backoff::doubling(Duration::from_millis(1), Duration::from_millis(32));
+const ROLLBACK_RETRIES: u32 = 6;
 
-/// Releases a lock. A body that returns early drops its transaction, and the rollback may arrive after the
-/// release, so the release is repeated for a moment.
+/// Releases a lock, or leaves its queue.
+///
+/// A transaction that has called `hold` prevents the release. A body that returns early drops its transaction, and
+/// the rollback travels on the application's connection, so it may arrive after the release. That is why the release
+/// is repeated for a moment.
 pub(super) async fn release_on(
     connection: &Connection,
     release: &Release,
 ) -> Result<Owned, StoreError> {
-    if release.limit != Limit::ONE && !connection.has_current_schema().await? {
+    // A schema without groups has no members, and lacks the function that would release one.
+    if release.limit != Limit::ONE && !connection.has_groups().await? {
         return Ok(Owned::No);
     }
-    // The replies of a batch go by token, and the holder may release the same one.
-    let may_share = release.standing != Standing::Revoked;
-    let mut delay = Duration::from_millis(1);
+    let mut retry = 0;
     loop {
-        let row =
-            match connection.call(Lane::Release, may_share, Call::Release(release.clone())).await {
-                Err(Failure::InvalidKey(_)) => return Ok(Owned::No),
-                sent => sent?.reply,
-            };
+        let row = match connection.call(Lane::Release, Call::Release(release.clone())).await {
+            // A key that the database cannot store was never held.
+            Err(Failure::InvalidKey(_)) => return Ok(Owned::No),
+            sent => sent?.reply,
+        };
         match read(&row, "outcome")? {
             "held" => return Ok(Owned::Yes),
             "lost" => return Ok(Owned::No),
-            "kept" if delay < LONGEST_ROLLBACK => sleep(delay).await,
+            "kept" if retry < ROLLBACK_RETRIES => sleep(AWAIT_ROLLBACK.delay(retry)).await,
             "kept" => {
-                let keeper = read_keeper(&row)?;
-                let what = format!(
-                    "{keeper} keeps the lock; end a transaction that relies on the lease first"
-                );
-                return Err(StoreError::not_executed(what));
+                let transaction = read_open_transaction(&row)?;
+                return Err(StoreError::not_executed(format!(
+                    "{transaction} keeps the lock; end a transaction that relies on the lease first"
+                )));
             }
             "locked" => return Err(Failure::Conflict.into()),
             outcome => return Err(unexpected(outcome)),
         }
-        delay *= 2;
+        retry += 1;
     }
 }

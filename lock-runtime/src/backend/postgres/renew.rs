@@ -1,4 +1,9 @@
-//! [`Renewer`]: renews leases, so that neither a locked row nor a silent connection costs healthy ones.
+//! [`Renewer`]: renews leases in batches, so that neither a locked row nor a dead connection costs a healthy lease.
+//!
+//! - The first statement skips locked rows, so that one of them cannot delay the rest. A second statement waits briefly
+//!   for the skipped ones. If that fails too, the manager retries them.
+//! - A connection may die without any error, and a short lease would be over before a timeout shows that. So a renewal
+//!   whose reply is late is also sent on a new, spare connection. Renewing twice does no harm.
 
 use std::time::Duration;
 
@@ -17,12 +22,12 @@ use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::Lane;
 use crate::store::{Limit, Owned, Renewal, Report, StoreError};
 
-/// After which part of its ttl a renewal without a reply is also sent on a new connection. A short lease would be
-/// over before a timeout shows that the usual one is dead.
+/// A renewal that has no reply after `ttl / SPARE_AFTER` is also sent on a spare connection.
 const SPARE_AFTER: u32 = 12;
-/// Which part of the ttl that connection has for its reply; after that, the lease is over.
+/// The spare connection has `ttl / SPARE_LIMIT` for its reply. A renewal begins with about a third of the ttl left, so
+/// the lease is over after that.
 const SPARE_LIMIT: u32 = 4;
-/// The longest wait for locked rows.
+/// The longest wait for locked rows. All other renewals on the connection wait behind it.
 const MAX_WAIT: Duration = Duration::from_millis(200);
 /// The most members in one statement. Each may have a group of its own, which costs much more than a plain lease.
 const MAX_MEMBERS: usize = 256;
@@ -34,7 +39,7 @@ type Leases<'a> = [(usize, &'a Renewal)];
 
 #[derive(Debug)]
 pub(super) struct Renewer {
-    /// Opens one spare connection at a time.
+    /// The mutex allows one spare connection at a time, so that a slow server is not flooded with new ones.
     spare: Mutex<Connector>,
     /// Lets one statement at a time wait for locked rows, because it delays all behind it.
     waiting: Mutex<()>,
@@ -53,6 +58,7 @@ impl Renewer {
     ) {
         let (plain, members): (Vec<_>, Vec<_>) =
             leases.iter().enumerate().partition(|(_, lease)| lease.limit == Limit::ONE);
+        // All plain leases form one part. Unlike a slice, `chunks` yields nothing if there are none.
         let parts = plain.chunks(usize::MAX).chain(members.chunks(MAX_MEMBERS));
         join_all(parts.map(|part| self.renew_part(pool, part, report))).await;
     }
@@ -62,11 +68,12 @@ impl Renewer {
         let report = |index, owned: Result<Owned, Failure>| {
             report(index, owned.map_err(StoreError::from));
         };
-        let patience = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
-        let usual = async { send(&pool.connection_within(patience).await?, leases, false).await };
+        let max_age = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
+        let usual = async { send(&pool.connection_within(max_age).await?, leases, false).await };
         let reply = tokio::select! {
             biased;
             reply = usual => reply,
+            // A failure of the spare connection is ignored, because the usual one may still reply.
             Some(reply @ Ok(_)) = self.send_on_spare(leases) => reply,
         };
         let mut locked = Vec::new();
@@ -78,15 +85,16 @@ impl Renewer {
             }
         }
         if !locked.is_empty() {
-            let turn = self.waiting.try_lock();
+            let permit = self.waiting.try_lock();
             let reply =
-                async { send(&pool.connection().await?, &locked, turn.is_ok()).await }.await;
+                async { send(&pool.connection().await?, &locked, permit.is_ok()).await }.await;
             for (&(index, _), owned) in locked.iter().zip(outcomes(reply, &locked)) {
                 report(index, owned);
             }
         }
     }
 
+    /// Waits until the usual reply is late, and then sends the renewal on a new connection.
     async fn send_on_spare(&self, leases: &Leases<'_>) -> Option<Reply> {
         let ttl: Duration = leases.iter().map(|(_, lease)| lease.ttl).min()?;
         sleep(ttl / SPARE_AFTER).await;
@@ -99,7 +107,7 @@ impl Renewer {
 }
 
 async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> Reply {
-    // The wait delays the other renewals, and must not look like a silent connection.
+    // The wait stays well below both limits after which a connection without a reply counts as dead.
     let waits = leases.iter().map(|(_, lease)| lease.patience / 2);
     let wait = waits.fold(MAX_WAIT.min(connection.timeout / 4), Duration::min);
     let keys = leases.iter().map(|(_, lease)| lease.key.as_str());
@@ -117,6 +125,7 @@ async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> R
     connection.query(Lane::Renewal, statement).await
 }
 
+/// Returns the result for each lease, in order. A locked row becomes [`Failure::Conflict`].
 fn outcomes(reply: Reply, leases: &Leases<'_>) -> Vec<Result<Owned, Failure>> {
     let outcome = |reply: Reply| match read(only_row(&reply?)?, "outcome")? {
         "held" => Ok(Owned::Yes),

@@ -1,5 +1,11 @@
-//! [`Session`]: executes statements on one connection, in order. It changes no setting beyond a transaction, because
-//! a pooler may pass the server's side on to other clients.
+//! [`Session`]: executes statements on one connection, in order, each in a transaction of its own.
+//!
+//! A transaction is always sent whole, without waiting for a reply in between. So a caller that is dropped or suspended
+//! cannot leave one open with its rows locked. No setting is changed beyond a transaction, because a pooler may pass
+//! the backend on to other clients.
+//!
+//! A task drives the connection. It watches for commits that a synchronous standby has not confirmed, and cancels the
+//! running statements when the connection is given up.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -15,20 +21,18 @@ use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row, Socket};
 
 use super::error::{Failure, is_stale};
 use super::statement::Statement;
+use super::tls::Tls;
+use crate::backoff::Backoff;
 use crate::store::StoreError;
 use crate::sync::lock;
 use crate::token::process_label;
-
-#[cfg(feature = "postgres-tls")]
-pub(super) type Tls = tokio_postgres_rustls::MakeRustlsConnect;
-#[cfg(not(feature = "postgres-tls"))]
-pub(super) type Tls = tokio_postgres::NoTls;
 
 /// The half of a connection that has to be polled.
 pub(super) type Driver =
     tokio_postgres::Connection<Socket, <Tls as MakeTlsConnect<Socket>>::Stream>;
 
-/// The timeout frees the rows if the network fails just before the `COMMIT`.
+/// The functions need `read committed`: after locking a row, their next statement has to see what was committed
+/// meanwhile. The timeout frees the rows if the network fails just before the `COMMIT`.
 const BEGIN: &str =
     "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '2s'";
 /// One message, so that a pooler gives both transactions to the same backend.
@@ -37,7 +41,9 @@ const COMMIT_AND_FLUSH: &str = "COMMIT; SELECT lock_runtime.flush()";
 /// How many statements to cancel: the server may have read the next ones before it notices the end of the
 /// connection.
 const CANCELS: u32 = 3;
-const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
+/// The delay between two cancellations, in which the server can begin its next statement.
+const CANCEL_NEXT: Backoff = Backoff::constant(Duration::from_millis(50));
+/// How long one cancellation may take. It needs a new connection, to a server that may be unreachable.
 const CANCEL_LIMIT: Duration = Duration::from_secs(1);
 /// How long the statements of a dropped session may go on.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
@@ -48,7 +54,8 @@ pub(super) struct Session {
     /// Whether the default isolation is the one that the functions are written for.
     pub(super) reads_committed: bool,
     is_stale: AtomicBool,
-    /// Keeps the statements of other threads out of a transaction block.
+    /// Held while a transaction is handed to the driver. A block is three messages, and the statement of another thread
+    /// must not get between them.
     sending: Mutex<()>,
     signals: Arc<Signals>,
     /// Ends each statement, so that `pg_stat_activity` and the server's log name this process.
@@ -67,10 +74,17 @@ struct Signals {
 impl Session {
     /// Drives the connection in a task of its own.
     pub(super) fn new(client: Client, driver: Driver, tls: Tls) -> Self {
-        let (is_stale, sending, signals) = Default::default();
+        let signals = Arc::new(Signals::default());
         let comment = format!(" -- {}", process_label());
         tokio::spawn(drive(driver, Arc::clone(&signals), client.cancel_token(), tls));
-        Self { client, reads_committed: false, is_stale, sending, signals, comment }
+        Self {
+            client,
+            reads_committed: false,
+            is_stale: AtomicBool::new(false),
+            sending: Mutex::new(()),
+            signals,
+            comment,
+        }
     }
 
     pub(super) fn is_healthy(&self) -> bool {
@@ -98,6 +112,8 @@ impl Session {
             transaction.as_mut().poll(cx)
         });
         let rows = reply.await?;
+        // The commit is on this server only, and a failover could undo it. The warning does not name its statement, so
+        // every statement that was in flight counts as unknown.
         if unconfirmed() != before {
             let what = "the wait for the synchronous standby was cancelled";
             return Err(StoreError::unknown(what).into());
@@ -105,8 +121,12 @@ impl Session {
         Ok(rows)
     }
 
-    /// A large statement needs a block as well: PgBouncer takes the server away when the previous statement ends,
-    /// even if it has passed on a part of this one.
+    /// Sends a statement, in an explicit transaction block if it needs one:
+    ///
+    /// - to set the isolation level, if the default is another one;
+    /// - to be followed by a flush on the same backend;
+    /// - if it is large. PgBouncer takes the backend away when the previous statement ends, even if it has already
+    ///   passed on a part of this one.
     async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, Failure> {
         let failed = |error: Error| {
             self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
@@ -122,7 +142,8 @@ impl Session {
         let commit = [commit, &self.comment].concat();
         let (_, rows, committed) =
             join3(client.batch_execute(BEGIN), query, client.batch_execute(&commit)).await;
-        self.is_stale.fetch_or(committed.is_err(), Ordering::Relaxed); // the block may still be open
+        // After a failed `COMMIT`, the block may still be open, and would swallow later statements.
+        self.is_stale.fetch_or(committed.is_err(), Ordering::Relaxed);
         let rows = rows.map_err(failed)?;
         match committed.map_err(failed) {
             Ok(()) => Ok(rows),
@@ -139,8 +160,9 @@ impl Drop for Session {
     }
 }
 
-/// Drives a connection until it ends, or is given up. Then its statements are cancelled: a server that cannot
-/// execute them keeps the connection, even if it is closed here, and would run out of connections.
+/// Drives a connection until it ends or is given up. In the latter case, its statements are cancelled. A backend that
+/// is stuck in a statement does not notice a closed socket, so each reconnect would use up another of the server's
+/// connections.
 async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, tls: Tls) {
     let closing = async {
         signals.dropped.notified().await;
@@ -151,13 +173,15 @@ async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, tl
         () = signals.given_up.notified() => {}
         () = closing => {}
     }
-    for _ in 0..CANCELS {
+    for cancel in 0..CANCELS {
         let _ = timeout(CANCEL_LIMIT, statement.cancel_query(Tls::clone(&tls))).await;
-        sleep(CANCEL_INTERVAL).await;
+        sleep(CANCEL_NEXT.delay(cancel)).await;
     }
 }
 
-/// A cancelled wait for a standby ends in a success, after a warning whose text depends on the server's language.
+/// Polls the connection, and counts the commits whose wait for a standby was cancelled. Such a commit succeeds with a
+/// warning. That warning has no code of its own and a translated text, so it is recognized by the server function that
+/// raises it.
 async fn receive(mut driver: Driver, signals: &Signals) {
     while let Some(Ok(message)) = poll_fn(|cx| driver.poll_message(cx)).await {
         if let AsyncMessage::Notice(notice) = message

@@ -9,15 +9,19 @@ use crate::fence::Fence;
 use crate::store::StoreError;
 
 /// How many bytes of parameters fit into one packet with their statement.
-const PACKET: usize = 1_000;
+const PACKET_BYTES: usize = 1_000;
 /// The bytes that a request needs besides its key, roughly.
-const REQUEST: usize = 90;
+const REQUEST_BYTES: usize = 90;
 
-/// A statement without a name, so that poolers can pass it on. Its parameters have to name their types.
+/// SQL with its parameters.
+///
+/// It is never prepared under a name, because a pooler may send the next use to a backend that lacks the name. The
+/// parameters state their types, which saves the round trip that would ask the server for them. A statement may
+/// therefore also bind parameters that its SQL does not use.
 pub(super) struct Statement {
     pub(super) sql: &'static str,
     parameters: Vec<(Box<dyn ToSql + Send + Sync>, Type)>,
-    /// Whether it may take several packets.
+    /// Whether it may take several packets, and so needs a transaction block (see `Session::transact`).
     pub(super) is_large: bool,
     /// Whether it commits asynchronously, and counts only after a flush of the log.
     pub(super) needs_flush: bool,
@@ -28,10 +32,11 @@ impl Statement {
         Self { sql, parameters: Vec::new(), is_large: false, needs_flush: false }
     }
 
-    /// A statement whose first parameter is the keys of its requests.
+    /// Returns a statement whose first parameter is the keys of its requests.
     pub(super) fn for_keys<'a>(sql: &'static str, keys: impl Iterator<Item = &'a str>) -> Self {
         let keys: Vec<_> = keys.map(str::to_owned).collect();
-        let is_large = keys.iter().map(|key| key.len() + REQUEST).sum::<usize>() > PACKET;
+        let is_large =
+            keys.iter().map(|key| key.len() + REQUEST_BYTES).sum::<usize>() > PACKET_BYTES;
         Self { is_large, ..Self::new(sql).bind(Type::TEXT_ARRAY, keys) }
     }
 
@@ -61,11 +66,12 @@ impl Statement {
     }
 }
 
-/// A duration as the functions take it: rounded up, and never zero.
+/// Converts a duration for the SQL functions. It rounds up, so that no lease ends earlier than its holder expects.
 pub(super) fn millis(duration: Duration) -> i64 {
     duration.as_nanos().div_ceil(1_000_000).max(1).try_into().unwrap_or(i64::MAX)
 }
 
+/// Converts a time from the server, which is negative if a deadline has just passed.
 pub(super) fn duration(ms: i64) -> Duration {
     Duration::from_millis(ms.try_into().unwrap_or_default())
 }
@@ -80,8 +86,8 @@ pub(super) fn read_fence(row: &Row) -> Result<Option<Fence>, StoreError> {
     Ok(number.and_then(|number| number.try_into().ok()).map(Fence::new))
 }
 
-/// Describes the transaction that keeps a lock.
-pub(super) fn read_keeper(row: &Row) -> Result<String, StoreError> {
+/// Describes the transaction that keeps a lock. The column `keeper` has its backend, if the server knows that.
+pub(super) fn read_open_transaction(row: &Row) -> Result<String, StoreError> {
     Ok(match read::<Option<i32>>(row, "keeper")? {
         Some(backend) => format!("an open transaction (backend {backend})"),
         None => "an open transaction".to_owned(),

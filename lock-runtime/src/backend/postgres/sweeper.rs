@@ -1,7 +1,11 @@
-//! [`Sweeper`]: deletes the rows of dead holders, of expired records, and of locks that were kept for `min_hold`.
+//! [`Sweeper`]: deletes expired rows: those of dead holders, of records, and of locks that were kept for `min_hold`.
 //!
-//! An index on the expiry would slow down each renewal, so a sweep goes through the whole table, a page at a time.
-//! Only the use of a manager causes one: an idle database can sleep.
+//! Exclusion does not depend on this, because the next acquire takes over an expired row. But a key that is never used
+//! again would keep its row forever, and PostgreSQL expires nothing by itself.
+//!
+//! An index on the expiry would slow down each renewal, so a sweep goes through the whole table, a page of a thousand
+//! keys at a time. There is no fixed schedule, so that an idle database can sleep. A sweep is due when the manager is
+//! used after a rest, or when the last lock ends that it has left for `min_hold`.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -18,21 +22,22 @@ use crate::clock::now;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// The rest after a sweep, for each of its pages.
+/// The rest after a sweep, for each of its pages. A larger table is swept less often, so the load stays the same.
 const REST: Duration = Duration::from_secs(5);
 const LONGEST_REST: Duration = Duration::from_secs(300);
-/// How much later than here the time of a kept lock may end on the server.
+/// How much later a kept lock may end on the server, whose time begins only when the release arrives. A sweep that came
+/// too early would leave the row.
 const MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Sweeper {
-    plan: Mutex<Plan>,
+    plan: Mutex<SweepPlan>,
     /// Notified when a sweep is due earlier than before.
     wake: Notify,
 }
 
 #[derive(Debug)]
-struct Plan {
+struct SweepPlan {
     rests_until: Instant,
     /// Whether the manager was used after the rest.
     is_wanted: bool,
@@ -40,7 +45,7 @@ struct Plan {
     kept_until: Option<Instant>,
 }
 
-impl Plan {
+impl SweepPlan {
     fn due(&self) -> Option<Instant> {
         let after_kept = self.kept_until.map(|until| until.max(self.rests_until));
         self.is_wanted.then_some(self.rests_until).or(after_kept)
@@ -49,7 +54,7 @@ impl Plan {
 
 impl Sweeper {
     pub(super) fn new() -> Self {
-        let plan = Plan { rests_until: now(), is_wanted: false, kept_until: None };
+        let plan = SweepPlan { rests_until: now(), is_wanted: false, kept_until: None };
         Self { plan: Mutex::new(plan), wake: Notify::new() }
     }
 
@@ -73,6 +78,7 @@ impl Sweeper {
     /// Plans a sweep for a row that expires after `keep`.
     pub(super) fn note_kept(&self, keep: Duration) {
         let mut plan = lock(&self.plan);
+        // Otherwise, the time only gets later, and `run` sees that when it wakes up.
         if plan.kept_until.is_none() {
             self.wake.notify_one();
         }
@@ -106,7 +112,7 @@ impl Sweeper {
     }
 }
 
-/// Returns the first key of the next page, if there is one.
+/// Sweeps one page, and returns the first key of the next page, if there is one.
 async fn sweep_page(
     connection: &Connection,
     first_key: &str,

@@ -1,8 +1,11 @@
-//! TLS for connections to PostgreSQL. Certificates come from the builder, or else from the files that the URL or the
-//! environment names, or else from `~/.postgresql`.
+//! TLS for connections to PostgreSQL. It follows libpq, so that a URL which works with `psql` works here too.
+//!
+//! Certificates come from the builder, or else from the files that the URL or the environment names, or else from
+//! `~/.postgresql`. `sslmode` decides how much of the server's certificate is checked.
 
 mod verifier;
 
+use std::error::Error as _;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::{env, fs, io};
@@ -10,16 +13,19 @@ use std::{env, fs, io};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, SupportedProtocolVersion};
+use rustls::{CertificateError, ClientConfig, SupportedProtocolVersion};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use self::verifier::{Roots, Verifier};
 use super::url::{SslMode, Url, UrlOptions};
-use crate::backend::options::Certificates;
+use crate::backend::options::{Certificates, Options};
 use crate::backend::remote::certificates::provider;
 
+pub(super) type Tls = MakeRustlsConnect;
+
 /// Returns what makes the TLS connections of a URL, or explains why it cannot.
-pub(super) fn connector(url: &Url, given: &Certificates) -> Result<MakeRustlsConnect, String> {
+pub(super) fn connector(url: &Url, options: &Options) -> Result<Tls, String> {
+    let given = &options.certificates;
     given.check()?;
     let provider = Arc::new(provider());
     let verifier = Verifier {
@@ -54,15 +60,39 @@ pub(super) fn connector(url: &Url, given: &Certificates) -> Result<MakeRustlsCon
     let mut config = identified.unwrap_or_else(|| config.with_no_client_auth());
     config.enable_sni = url.options.get("sslsni") != Some("0");
     if url.options.get("sslnegotiation") == Some("direct") {
+        // The server accepts a direct TLS handshake only with this protocol name.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
     }
     Ok(MakeRustlsConnect::new(config))
 }
 
-/// Returns the roots that may vouch for the server; none if it is not verified.
+/// Returns what to append to the message of a rejected certificate, or an empty text for other errors.
+pub(super) fn advice(error: &tokio_postgres::Error) -> &'static str {
+    const WRONG_NAME: &str = "; with `sslrootcert`, the mode `verify-ca` does not check the name";
+    const UNTRUSTED: &str = "; set `sslrootcert` to the file of the authority that signed it";
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
+    let Some(rustls::Error::InvalidCertificate(problem)) =
+        cause.and_then(|cause| cause.downcast_ref())
+    else {
+        return "";
+    };
+    match problem {
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            WRONG_NAME
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => UNTRUSTED,
+        // A self-signed certificate. rustls has no variant for this, and does not export the type that it wraps.
+        CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
+            UNTRUSTED
+        }
+        _ => "",
+    }
+}
+
+/// Returns the CA certificates that may vouch for the server. Without any, the server is not verified.
 fn roots(url: &Url, given: &Certificates) -> Result<Vec<Roots>, String> {
     let private = |pem: &[u8]| Roots::new(parse(pem), url.ssl_mode == SslMode::VerifyFull);
-    // A public authority signs for anyone, so only the name proves something.
+    // A public authority signs certificates for any customer, so its signature proves nothing without the name.
     let system = || Roots::new(rustls_native_certs::load_native_certs().certs, true);
     Ok(if let Some(pem) = &given.roots {
         vec![private(pem)]
@@ -74,7 +104,9 @@ fn roots(url: &Url, given: &Certificates) -> Result<Vec<Roots>, String> {
         Vec::new()
     } else {
         match default_file("root.crt") {
+            // The default file may be meant for another server, so the system's authorities count as well.
             Ok(pem) => vec![private(&pem), system()],
+            // Going on without the file could silently turn verification off.
             Err(error) if !is_missing(&error) => {
                 return Err(format!("`~/.postgresql/root.crt` cannot be read ({error})"));
             }
@@ -84,6 +116,7 @@ fn roots(url: &Url, given: &Certificates) -> Result<Vec<Roots>, String> {
     })
 }
 
+/// Returns the versions of TLS that the options allow. rustls has only 1.2 and 1.3.
 fn versions(options: &UrlOptions) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
     let names = [("TLSv1", 0), ("TLSv1.1", 1), ("TLSv1.2", 2), ("TLSv1.3", 3)];
     let min = options.choice("ssl_min_protocol_version", &names)?.unwrap_or(2);
@@ -106,7 +139,7 @@ fn default_file(name: &str) -> io::Result<Vec<u8>> {
     fs::read(env::home_dir().ok_or(io::ErrorKind::NotFound)?.join(".postgresql").join(name))
 }
 
-/// The home of a service may be `/dev/null`.
+/// Whether a file does not exist. The home of a service may be `/dev/null`, which gives `NotADirectory`.
 fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }

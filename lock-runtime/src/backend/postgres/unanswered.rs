@@ -1,7 +1,14 @@
 //! [`Unanswered`]: the acquires without a reply, which the server may still execute.
 //!
-//! The release of such an acquire follows it on the same connection. If that is gone, its backend or a pooler may go
-//! on all the same, and a release on another connection may come too early. So it is repeated, ever more rarely.
+//! When an acquire fails or is dropped, the manager releases its token. That helps only if the release runs after the
+//! acquire. Otherwise, the release finds nothing, and the acquire then takes a lock that stays held for its whole ttl.
+//! The release may come from another runtime, which has another connection, so the order has to be arranged here:
+//!
+//! - If the connection of the acquire is still healthy, the release follows on that connection.
+//! - If it is not, its backend or a pooler may still execute the acquire at any later time. No order can be enforced,
+//!   so the release is repeated in the background for about two minutes.
+//!
+//! The core cannot do this: it stops at the first release that succeeds, and knows nothing about connections.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -16,28 +23,34 @@ use super::connection::Connection;
 use super::connector::Connector;
 use super::release::release_on;
 use crate::backend::remote::pool::Pool;
+use crate::backoff::Backoff;
 use crate::store::{Claim, Owned, Release};
 use crate::sync::lock;
 use crate::token::Token;
 
-/// The delay before the first repetition; it doubles with each.
-const FIRST_DELAY: Duration = Duration::from_millis(250);
-/// The last one comes after 128 s, when PgBouncer has by default given up a statement that waits for a server.
+/// The delays between the repetitions of a release. An acquire usually runs soon or never, so they grow quickly.
+const REPEAT_RELEASE: Backoff =
+    Backoff::doubling(Duration::from_millis(250), Duration::from_secs(64));
+/// The last repetition comes after 128 s. By default, PgBouncer gives up a statement that waits for a server after
+/// 120 s.
 const REPETITIONS: u32 = 9;
 
+/// The unanswered acquires of one manager, and the releases that it repeats for them.
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {
-    /// The connection that carries the acquires of a token, until its release; `None` if there may be several.
-    carriers: Mutex<BTreeMap<Token, Option<Connection>>>,
+    /// The connection on which the acquire of a token was sent, until the token is released. `None` if its acquires may
+    /// be on several connections.
+    connections: Mutex<BTreeMap<Token, Option<Connection>>>,
     to_repeat: Mutex<Vec<Release>>,
     /// Notified when there is a release to repeat.
     wake: Notify,
 }
 
-/// An acquire on its way. Dropped before the reply, it is recorded.
+/// An acquire on its way. Dropping this without [`replied`](Self::replied) records the acquire as unanswered.
 pub(super) struct InFlight<'a> {
     unanswered: &'a Unanswered,
     claim: &'a Claim,
+    /// `None` once the reply has arrived.
     connection: Option<&'a Connection>,
 }
 
@@ -49,9 +62,10 @@ impl InFlight<'_> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
+        // An acquire that never left the sender's queue cannot run.
         if self.connection.is_some() && !self.claim.send_count.is_empty() {
-            let mut carriers = lock(&self.unanswered.carriers);
-            carriers.entry(self.claim.token).or_insert(self.connection.cloned());
+            let mut connections = lock(&self.unanswered.connections);
+            connections.entry(self.claim.token).or_insert(self.connection.cloned());
         }
     }
 }
@@ -67,21 +81,23 @@ impl Unanswered {
 
     /// Records that a failed request is repeated, perhaps on another connection.
     pub(super) fn note_repetition(&self, token: Token) {
-        lock(&self.carriers).entry(token).and_modify(|carrier| *carrier = None);
+        lock(&self.connections).entry(token).and_modify(|connection| *connection = None);
     }
 
-    /// Cleans up after a claim that ends as busy, whose token the manager does not release.
+    /// Cleans up after a claim that ends as busy. The manager does not release such a token, although an earlier
+    /// request may still run, or the token may still be in the queue.
     pub(super) fn end_without_release(&self, claim: &Claim, is_still_queued: bool) {
-        if lock(&self.carriers).remove(&claim.token).is_some() || is_still_queued {
+        if lock(&self.connections).remove(&claim.token).is_some() || is_still_queued {
             self.repeat(claim.abandon());
         }
     }
 
-    /// Releases a token behind its unanswered acquire. `None`: the caller has to release it.
+    /// Releases a token behind its unanswered acquire. Returns `None` if there is no such acquire, or if its connection
+    /// cannot be used. The caller then sends the release in the usual way.
     pub(super) async fn release(&self, release: &Release) -> Option<Owned> {
-        let carrier = lock(&self.carriers).remove(&release.token)?;
-        if let Some(carrier) = carrier.filter(Connection::is_healthy)
-            && let Ok(owned) = release_on(&carrier, release).await
+        let connection = lock(&self.connections).remove(&release.token)?;
+        if let Some(connection) = connection.filter(Connection::is_healthy)
+            && let Ok(owned) = release_on(&connection, release).await
         {
             return Some(owned);
         }
@@ -111,8 +127,9 @@ impl Unanswered {
 
 async fn release_repeatedly(pool: &Pool<Connector>, release: Release) {
     for repetition in 0..REPETITIONS {
-        sleep(FIRST_DELAY * (1 << repetition)).await;
+        sleep(REPEAT_RELEASE.delay(repetition)).await;
         if let Ok(connection) = pool.connection().await {
+            // Even a success does not end the loop, because the acquire may still come after it.
             let _ = release_on(&connection, &release).await;
         }
     }

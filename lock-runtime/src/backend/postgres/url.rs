@@ -1,4 +1,7 @@
 //! [`Url`]: a URL as libpq reads it, completed by the environment.
+//!
+//! Providers hand out URLs that are made for `psql`. The driver's own parser refuses many of their options, and reads
+//! neither the environment nor the password file. So the URL is taken apart here, into one `Config` for each host.
 
 mod hosts;
 mod options;
@@ -26,7 +29,7 @@ pub(super) struct Url {
     pub(super) options: UrlOptions,
 }
 
-/// Returns the limit for connecting, if this is a URL of PostgreSQL that has one.
+/// Returns the `connect_timeout` of a PostgreSQL URL, if it has one.
 pub(crate) fn connect_timeout(url: &str) -> Option<Duration> {
     let options = UrlOptions::read(&UrlParts::split(url).ok()?).ok()?;
     options.config().ok()?.get_connect_timeout().copied()
@@ -52,13 +55,14 @@ impl Url {
         let mut configs = Vec::new();
         for role in roles(&options)? {
             for host in &hosts {
-                let mut config = at(&common, host, &passwords);
+                let mut config = for_host(&common, host, &passwords);
                 config.target_session_attrs(*role);
                 configs.push(config);
             }
         }
         let addresses: Vec<_> = hosts.iter().map(|host| authority(&host.name, host.port)).collect();
-        // A login that was encoded as a whole has its password in the name of the user.
+        // The name of the store appears in logs and errors, so it must not contain a password. A login that was
+        // percent-encoded as a whole has its password in the name of the user.
         let user = common.get_user().filter(|user| !user.contains(':'));
         let database = common.get_dbname().or(user).unwrap_or_default();
         let name = format!("postgres://{}/{database}", addresses.join(","));
@@ -98,7 +102,7 @@ fn common(parts: &UrlParts<'_>, options: &UrlOptions) -> Result<Config, String> 
 }
 
 /// Returns the settings of one host, with its password if the text of the password file has one.
-fn at(common: &Config, host: &Host, passwords: &str) -> Config {
+fn for_host(common: &Config, host: &Host, passwords: &str) -> Config {
     let mut config = common.clone();
     config.host(&host.name).port(host.port);
     if let Some(address) = host.address {
@@ -136,7 +140,7 @@ mod tests {
 
     fn has_password(host: &str, line: &str) -> bool {
         let host = Host { name: host.to_owned(), address: None, port: 1 };
-        at(&Config::new(), &host, line).get_password().is_some()
+        for_host(&Config::new(), &host, line).get_password().is_some()
     }
 
     #[test]

@@ -1,4 +1,7 @@
 //! [`Verifier`]: checks as much of a server's certificate as `sslmode` requires.
+//!
+//! The verifier of rustls always checks both the chain and the name. libpq also has modes that check only the chain
+//! (`verify-ca`) or nothing (`require`), and the URLs of many providers rely on them.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
@@ -59,7 +62,8 @@ impl ServerCertVerifier for Verifier {
         let verify = |roots: &Roots| {
             let parsed = ParsedCertificate::try_from(certificate)?;
             match verify_chain(&parsed, &roots.store, intermediates, now, self.algorithms.all) {
-                // The server shows a root itself, which rustls refuses after it has checked the dates.
+                // The server presents a trusted CA certificate as its own, as with a self-signed one. libpq accepts
+                // that. rustls refuses it, but only after it has checked the dates.
                 Err(Error::InvalidCertificate(CertificateError::Other(_)))
                     if roots.certificates.contains(certificate) => {}
                 verified => verified?,

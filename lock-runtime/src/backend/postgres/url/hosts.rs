@@ -15,8 +15,10 @@ pub(super) struct Host {
     pub(super) port: u16,
 }
 
-/// Returns at least one host. `host` adds to those before it, whereas libpq replaces them: all releases have to
-/// choose the same server for a URL.
+/// Returns the hosts of a URL, at least one.
+///
+/// The option `host` adds to the hosts before the path, whereas libpq replaces them. Earlier releases did the same, and
+/// old and new processes have to choose the same server, or they would not exclude each other.
 pub(super) fn read(parts: &UrlParts<'_>, options: &UrlOptions) -> Result<Vec<Host>, String> {
     let mut hosts = Vec::new();
     for (name, port) in parts.hosts()? {

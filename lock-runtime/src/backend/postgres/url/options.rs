@@ -1,4 +1,7 @@
-//! [`UrlOptions`]: what follows the `?`, and the variables that stand in for it.
+//! [`UrlOptions`]: what follows the `?` of a URL, and the environment variables that stand in for it.
+//!
+//! An unknown option is an error, because a misspelt `sslmode` would silently weaken the connection. So every option
+//! that real URLs contain is in one of the lists below.
 
 use std::env;
 use std::time::Duration;
@@ -33,8 +36,8 @@ const IGNORED: [&str; 4] = [
 const UNSUPPORTED: &str =
     "service replication requirepeer require_auth sslpassword sslcertmode sslcrl sslcrldir";
 
-/// The defaults of options. Host, port, user and database have none, so that processes with the same URL share
-/// their locks.
+/// The environment variables that supply defaults for options. Those for host, port, user and database are left out on
+/// purpose: processes with the same URL have to lock in the same place, whatever their environment is.
 const VARIABLES: [(&str, &str); 10] = [
     ("passfile", "PGPASSFILE"),
     ("channel_binding", "PGCHANNELBINDING"),
@@ -50,7 +53,7 @@ const VARIABLES: [(&str, &str); 10] = [
 
 /// The values of `sslmode`, from the weakest to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::backend::postgres) enum SslMode {
+pub(crate) enum SslMode {
     Disable,
     Allow,
     Prefer,
@@ -59,8 +62,8 @@ pub(in crate::backend::postgres) enum SslMode {
     VerifyFull,
 }
 
-/// Names and values, those of the environment first.
-pub(in crate::backend::postgres) struct UrlOptions(Vec<(&'static str, String)>);
+/// Names and values. Those of the environment come first, so that the URL overrides them.
+pub(crate) struct UrlOptions(Vec<(&'static str, String)>);
 
 impl UrlOptions {
     pub(super) fn read(parts: &UrlParts<'_>) -> Result<Self, String> {
@@ -68,7 +71,7 @@ impl UrlOptions {
         let known: Vec<_> = lists.flat_map(|list| list.split(' ')).collect();
         let variable = |(name, variable)| Some((name, env::var(variable).ok()?));
         let mut options: Vec<_> = VARIABLES.into_iter().filter_map(variable).collect();
-        // The predecessor of `PGSSLMODE`, which overrides it.
+        // This is the predecessor of `PGSSLMODE`. It goes to the front, so that the newer variable overrides it.
         if env::var("PGREQUIRESSL").is_ok_and(|value| value.starts_with('1')) {
             options.insert(0, ("sslmode", "require".to_owned()));
         }
@@ -82,7 +85,7 @@ impl UrlOptions {
                 ("ssl" | "requiressl", _) => {
                     return Err(format!("write `sslmode` in place of `{name}`"));
                 }
-                // The default may be weaker than what was meant.
+                // An empty value often comes from an unset variable, and the default may be weaker than what was meant.
                 ("sslmode" | "channel_binding" | "gssencmode" | "target_session_attrs", "") => {
                     return Err(format!("`{name}` is empty"));
                 }
@@ -100,7 +103,7 @@ impl UrlOptions {
     }
 
     /// Returns the last value of an option, unless that is empty.
-    pub(in crate::backend::postgres) fn get(&self, name: &'static str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &'static str) -> Option<&str> {
         self.all(name).last().filter(|value| !value.is_empty())
     }
 
@@ -117,7 +120,7 @@ impl UrlOptions {
     }
 
     /// Returns the meaning of an option that has one of these values, ignoring case.
-    pub(in crate::backend::postgres) fn choice<T: Copy>(
+    pub(crate) fn choice<T: Copy>(
         &self,
         name: &'static str,
         choices: &[(&str, T)],
@@ -133,7 +136,7 @@ impl UrlOptions {
     }
 
     /// Names an option in an error, with its variable if that is set.
-    pub(in crate::backend::postgres) fn label(name: &str) -> String {
+    pub(crate) fn label(name: &str) -> String {
         let set = VARIABLES
             .iter()
             .find(|(option, variable)| *option == name && env::var(variable).is_ok());

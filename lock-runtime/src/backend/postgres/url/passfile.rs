@@ -30,6 +30,7 @@ pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
     text.lines().map(fields).filter(matches).find_map(|fields| fields.into_iter().nth(wanted.len()))
 }
 
+/// Splits a line at its colons. A backslash escapes the next character.
 fn fields(line: &str) -> Vec<String> {
     let (mut fields, mut field, mut chars) = (Vec::new(), String::new(), line.chars());
     while let Some(c) = chars.next() {

@@ -1,0 +1,20 @@
+//! Stands in for the module `tls` in a build without the feature `postgres-tls`.
+
+use super::url::{SslMode, Url, UrlOptions};
+use crate::backend::options::Options;
+
+pub(super) type Tls = tokio_postgres::NoTls;
+
+/// Refuses a URL that demands TLS, so that its password is never sent in plain text.
+pub(super) fn connector(url: &Url, _options: &Options) -> Result<Tls, String> {
+    if url.ssl_mode >= SslMode::Require {
+        let option = if url.options.get("sslmode").is_some() { "sslmode" } else { "sslrootcert" };
+        let option = UrlOptions::label(option);
+        return Err(format!("{option} needs the feature `postgres-tls` of lock-runtime"));
+    }
+    Ok(tokio_postgres::NoTls)
+}
+
+pub(super) fn advice(_error: &tokio_postgres::Error) -> &'static str {
+    ""
+}
