@@ -12,6 +12,7 @@ use std::time::Duration;
 use self::store::StoreError;
 use crate::key::Key;
 use crate::text::{SHOWN, printable, quoted};
+use crate::token::Token;
 
 /// Why a lock could not be taken or kept.
 ///
@@ -175,7 +176,10 @@ impl fmt::Display for LockError {
         match self {
             Self::Busy { key, waited, holder, retry_after, kept_by } => {
                 write!(f, "lock {key:?} is busy")?;
-                write_holder(f, *waited, holder.as_deref(), *retry_after, kept_by.as_deref())
+                if !waited.is_zero() {
+                    write!(f, " after a wait of {waited:.1?}")?;
+                }
+                write_holder(f, holder.as_deref(), *retry_after, kept_by.as_deref())
             }
             Self::Lost { key, cause } => write!(f, "lock {key:?} was lost: {cause}"),
             Self::Unavailable { key, step, store, source } => {
@@ -253,6 +257,10 @@ pub enum LossCause {
     /// The holder has released the lock. Only a [`Lease`](crate::Lease) can see this, because it
     /// may outlive the hold.
     Released,
+    /// The call was not polled for a whole ttl while it held the lock without running its work: it was waiting for
+    /// further keys, or for the record of [`once`](crate::LockRequest::once). The executor was blocked, or the future
+    /// was put aside. A body is never stopped for this reason.
+    Stalled,
 }
 
 impl fmt::Display for LossCause {
@@ -263,6 +271,7 @@ impl fmt::Display for LossCause {
             Self::MaxHold => "it was held for as long as `max_hold` allows",
             Self::ShutDown => "its manager was shut down",
             Self::Released => "its holder has released it",
+            Self::Stalled => "its call was not polled for a whole ttl",
         })
     }
 }
@@ -302,13 +311,14 @@ impl fmt::Display for Step {
 /// Writes what is known about the holder of a busy lock.
 fn write_holder(
     f: &mut fmt::Formatter<'_>,
-    waited: Duration,
     holder: Option<&str>,
     retry_after: Option<Duration>,
     kept_by: Option<&str>,
 ) -> fmt::Result {
-    if !waited.is_zero() {
-        write!(f, " after a wait of {waited:.1?}")?;
+    // The token of a group belongs to no process, so it would only mislead the reader.
+    if holder.and_then(Token::parse).is_some_and(|token| token.is_group()) {
+        return f
+            .write_str("; all of its permits are in use, or this call may not join its holders");
     }
     if let Some(keeper) = kept_by {
         return write!(f, "; its lease is over, but it is kept by {}", printable(keeper, SHOWN));

@@ -121,12 +121,20 @@ impl Lease {
         lease.fence
     }
 
-    /// The number of the grant of one of several keys; `None` for any other key, and unless it was requested with
-    /// [`fenced`](crate::LockRequest::fenced).
+    /// The number of the grant of one of several keys; `None` unless it was requested with
+    /// [`fenced`](crate::LockRequest::fenced). For a key that is not held, this logs a warning and returns `None`.
     #[must_use]
     pub fn fence_of(&self, key: impl Into<Key>) -> Option<Fence> {
         let key = key.into().with_prefix(self.key.prefix());
-        self.grants().find(|lease| lease.key == key)?.fence
+        let Some(lease) = self.grants().find(|lease| lease.key == key) else {
+            // The usual mistake is a template in a plain string, which is never filled in.
+            tracing::warn!(
+                key = %key.logged(), held = ?self.keys().collect::<Vec<_>>(),
+                "no fence, because this key is not one of those that are held; build it with `key!(…)`"
+            );
+            return None;
+        };
+        lease.fence
     }
 
     /// How long the lease lasts from now if no further renewal is confirmed; zero when it is lost

@@ -12,6 +12,8 @@ const PROCESS: usize = 6;
 const RANDOM: usize = 16;
 /// The length of a [`Token`] in bytes.
 pub(crate) const LEN: usize = 2 * PROCESS + 1 + 2 * RANDOM;
+/// Where the digit with the version of the UUID stands in a [`Token`].
+const VERSION: usize = 2 * PROCESS + 1 + 12;
 
 /// Identifies one grant of a lock: `<process>-<random>`, 12 and 32 hexadecimal digits.
 ///
@@ -62,9 +64,14 @@ impl Token {
 
     /// The token of the group that this member leads. Its UUID has version 8, so it is the token of no claim.
     pub(crate) fn of_group(mut self) -> Self {
-        const VERSION: usize = 2 * PROCESS + 1 + 12;
         self.0[VERSION] = b'8';
         self
+    }
+
+    /// Whether this token stands for a group of holders. Redis and PostgreSQL create such a token in the server, with
+    /// zeros for the process; the other stores use [`of_group`](Self::of_group).
+    pub(crate) fn is_group(&self) -> bool {
+        self.0[VERSION] == b'8' || self.0[..2 * PROCESS] == [b'0'; 2 * PROCESS]
     }
 
     /// A number that differs from token to token, as a seed for jitter.

@@ -5,7 +5,7 @@
 //! cancellation, the watchdog takes over what is left.
 
 use std::time::Duration;
-use std::{iter, mem};
+use std::{iter, mem, slice};
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -45,9 +45,8 @@ impl LockGuard {
     /// lock or the record. If the write fails, the watchdog repeats both steps in the same order.
     async fn record_and_release(&mut self, keep: Duration) -> Result<(), LockError> {
         let (held, key) = (self.check_held(), self.key());
-        if let Err(source) =
-            reconnect::repeat_once(|| self.manager.store().set_record(key, keep)).await
-        {
+        let write = reconnect::repeat_once(|| self.manager.store().set_record(key, keep));
+        if let Err(source) = Self::keep_while_polled(slice::from_ref(self), write).await {
             self.lease.report_failed_release(&source, &self.manager.store_name());
             return held.and(Err(self.manager.unavailable(
                 Some(key.clone()),

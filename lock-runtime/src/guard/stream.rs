@@ -1,6 +1,8 @@
 //! [`LockGuard::stream`]: a lock that is held for as long as a stream runs.
 
-use futures_util::stream::{Stream, StreamExt as _, unfold};
+use std::pin::Pin;
+
+use futures_util::stream::{Peekable, Stream, StreamExt as _, unfold};
 
 use super::LockGuard;
 use crate::error::LockError;
@@ -13,7 +15,9 @@ impl LockGuard {
     /// the response, so that the client does not take it for complete. `E` can be `io::Error` or a boxed error; for
     /// items that cannot fail, pass `items.map(Ok::<_, LockError>)`.
     ///
-    /// With [`once`](crate::LockRequest::once), a stream that is read to its end without an `Err` is recorded as done.
+    /// With [`once`](crate::LockRequest::once), a stream without an `Err` is recorded as done when its last item is
+    /// taken. To know which item is the last, it reads one ahead: each item is passed on only when the next one, or
+    /// the end, has arrived.
     ///
     /// ```
     /// # use futures_util::{TryStreamExt as _, stream};
@@ -37,7 +41,7 @@ impl LockGuard {
         items: impl Stream<Item = Result<T, E>>,
     ) -> impl Stream<Item = Result<T, E>> + Unpin {
         let records = self.lease.once.is_some();
-        let held = Some(Held { items: Box::pin(items), guard: self, records });
+        let held = Some(Held { items: Box::pin(items.peekable()), guard: self, records });
         let items = unfold(held, |held| async {
             let mut held = held?;
             let ended = match held.next().await {
@@ -56,21 +60,21 @@ impl LockGuard {
 }
 
 /// A stream under a lock. The order of the fields drops the stream before the lock is released.
-struct Held<S> {
-    items: S,
+struct Held<S: Stream> {
+    items: Pin<Box<Peekable<S>>>,
     guard: LockGuard,
     /// Whether the end of the stream is a success that `once` records.
     records: bool,
 }
 
-impl<T, E, S: Stream<Item = Result<T, E>> + Unpin> Held<S> {
+impl<T, E, S: Stream<Item = Result<T, E>>> Held<S> {
     async fn next(&mut self) -> Result<Option<S::Item>, LockError> {
         let next = async {
             let item = self.items.next().await;
-            match item {
-                Some(Err(_)) => self.records = false,
-                None if self.records => self.guard.mark_done(),
-                _ => {}
+            self.records &= !matches!(item, Some(Err(_)));
+            // A server that knows the `Content-Length` stops polling after the last byte, and never asks for the end.
+            if self.records && self.items.as_mut().peek().await.is_none() {
+                self.guard.mark_done();
             }
             item
         };

@@ -214,6 +214,11 @@ impl GrantedLease {
         self.report_grant();
     }
 
+    /// See [`LeaseState::note_poll`].
+    pub(crate) fn note_poll(&self) {
+        self.state().note_poll(self.clock.now());
+    }
+
     /// See [`LeaseState::begin_hold`].
     pub(crate) fn limit_hold(&self, terms: Terms) {
         self.state().begin_hold(terms, self.clock.now());

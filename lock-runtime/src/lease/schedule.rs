@@ -16,6 +16,9 @@ use crate::sync::lock;
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     leases: BTreeMap<(Instant, usize), Arc<GrantedLease>>,
+    /// The leases that have ended, by id, until their guards release them. They are never due again, but a shutdown
+    /// has to find them.
+    ended: BTreeMap<usize, Arc<GrantedLease>>,
 }
 
 /// The leases that need a reaction now.
@@ -28,20 +31,29 @@ pub(super) struct Due {
 impl Schedule {
     /// Adds a lease, and returns when it is due; `None` if it has ended.
     pub(super) fn add(&mut self, lease: &Arc<GrantedLease>) -> Option<Instant> {
-        let tick = lease.next_tick()?;
+        let Some(tick) = lease.next_tick() else {
+            self.ended.insert(lease.id, Arc::clone(lease));
+            return None;
+        };
         *lock(&lease.scheduled) = Some(tick);
         self.leases.insert((tick, lease.id), Arc::clone(lease));
         Some(tick)
     }
 
-    pub(super) fn remove(&mut self, lease: &GrantedLease) -> Option<Arc<GrantedLease>> {
+    pub(super) fn forget(&mut self, lease: &GrantedLease) {
+        if self.unschedule(lease).is_none() {
+            self.ended.remove(&lease.id);
+        }
+    }
+
+    fn unschedule(&mut self, lease: &GrantedLease) -> Option<Arc<GrantedLease>> {
         let tick = lock(&lease.scheduled).take()?;
         self.leases.remove(&(tick, lease.id))
     }
 
-    /// Moves a lease to its next tick, and returns that. Removes the lease if it has ended.
+    /// Moves a lease to its next tick, and returns that. Returns `None` if the lease has ended.
     pub(super) fn advance(&mut self, lease: &GrantedLease) -> Option<Instant> {
-        let lease = self.remove(lease)?;
+        let lease = self.unschedule(lease)?;
         self.add(&lease)
     }
 
@@ -51,7 +63,7 @@ impl Schedule {
     }
 
     pub(super) fn leases(&self) -> Vec<Arc<GrantedLease>> {
-        self.leases.values().map(Arc::clone).collect()
+        self.leases.values().chain(self.ended.values()).map(Arc::clone).collect()
     }
 
     /// Returns the leases that are due now.

@@ -78,6 +78,8 @@ pub struct LeaseState {
     limit: Option<Instant>,
     /// Whether renewals end once the lease lasts until `limit`; see [`begin_hold`](Self::begin_hold).
     is_last_ttl: bool,
+    /// When the lease ends unless its call is polled again; see [`note_poll`](Self::note_poll).
+    stalls_at: Option<Instant>,
     /// When the next renewal is due.
     renew_at: Instant,
     /// How long the reply to the last confirmed request took.
@@ -97,6 +99,7 @@ impl LeaseState {
             expires_at: sent + validity(terms.ttl),
             limit: terms.max_hold.map(|limit| now + limit),
             is_last_ttl: false,
+            stalls_at: None,
             renew_at: renewal_due(&terms, sent, now - sent, &mut jitter),
             round_trip: now - sent,
             in_flight: 0,
@@ -104,9 +107,19 @@ impl LeaseState {
         }
     }
 
+    /// Records that the call is being polled while it holds the lease without running its work. The lease now ends a
+    /// ttl from `now`, unless this or [`begin_hold`](Self::begin_hold) is called again by then.
+    pub(crate) fn note_poll(&mut self, now: Instant) {
+        if now < self.deadline() {
+            self.stalls_at = Some(now + self.terms.ttl);
+        }
+    }
+
     /// Begins the hold of a lease that was kept alive while its holder waited for other keys. The limits of `terms`
     /// count from `now`. Without `renew`, the lease is renewed one last time, to last for a ttl from now.
     pub(crate) fn begin_hold(&mut self, terms: Terms, now: Instant) {
+        // A lease that has stalled stays lost, even if nothing has noticed that yet.
+        self.stalls_at = self.stalls_at.filter(|stalls_at| *stalls_at <= now);
         let unrenewed = (!terms.renew).then(|| validity(terms.ttl));
         let limit = terms.max_hold.into_iter().chain(unrenewed).min();
         // `max_hold` is kept only if it is the limit that ends the hold, so that the loss names the right cause.
@@ -131,7 +144,8 @@ impl LeaseState {
 
     /// The instant from which the holder must no longer act.
     pub fn deadline(&self) -> Instant {
-        self.limit.map_or(self.expires_at, |limit| limit.min(self.expires_at))
+        let deadline = self.limit.map_or(self.expires_at, |limit| limit.min(self.expires_at));
+        self.stalls_at.map_or(deadline, |stalls_at| stalls_at.min(deadline))
     }
 
     /// Why the lease was lost, if it was.
@@ -193,6 +207,9 @@ impl LeaseState {
         // The deadline is checked before the event. A confirmation that arrives after it must not revive the lease,
         // because the holder may have seen the loss and stopped half way.
         if now >= self.deadline() {
+            if self.stalls_at == Some(self.deadline()) {
+                return self.lose(LossCause::Stalled);
+            }
             let limit_reached = self.terms.max_hold.is_some()
                 && self.limit.is_some_and(|limit| limit <= self.expires_at);
             return self.lose(if limit_reached { LossCause::MaxHold } else { LossCause::Expired });

@@ -30,6 +30,7 @@ use super::release::ReleaseJob;
 use super::schedule::{Due, Schedule};
 use super::state::{Action, Event};
 use crate::clock::lease::Clock;
+use crate::error::LossCause;
 use crate::store::{Alarm, BoxFuture, Owned, Renewal, Renewed, Store};
 use crate::sync::lock;
 
@@ -95,12 +96,12 @@ impl Watchdog {
 
     /// Stops watching a lease.
     pub(crate) fn forget(&self, lease: &GrantedLease) {
-        self.0.agenda().schedule.remove(lease);
+        self.0.agenda().schedule.forget(lease);
     }
 
     /// Releases a lock in the background, and retries until the store has replied.
     pub(crate) fn release(&self, job: ReleaseJob) {
-        self.0.backlog.add(self.0.store.shard(&job.release.key), job);
+        self.0.release(job);
     }
 
     /// Runs a task on the thread, which has timers wherever this is called.
@@ -109,17 +110,18 @@ impl Watchdog {
         self.0.wake.notify_one();
     }
 
-    /// Stops all holders for a shutdown, and returns their leases.
-    pub(crate) fn stop_holders(&self) -> Vec<Arc<GrantedLease>> {
-        let mut leases = self.0.agenda().schedule.leases();
-        leases.retain(|lease| {
-            let action = lease.step(Event::ShutDown, self.0.clock.now());
-            if let Action::Stop(cause) = action {
+    /// Stops all holders for a shutdown.
+    pub(crate) fn stop_holders(&self) {
+        for lease in self.leases() {
+            if let Action::Stop(cause) = lease.step(Event::ShutDown, self.0.clock.now()) {
                 lease.stop_holder(cause);
             }
-            action != Action::Nothing
-        });
-        leases
+        }
+    }
+
+    /// Returns the leases whose guards have not released them yet, including those that are lost.
+    pub(crate) fn leases(&self) -> Vec<Arc<GrantedLease>> {
+        self.0.agenda().schedule.leases()
     }
 
     /// The background releases.
@@ -225,11 +227,24 @@ impl Worker {
             }
         };
         if let Action::Stop(cause) = lease.finish_renewal(event, self.clock.now()) {
-            lease.stop_holder(cause);
+            self.stop_holder(lease, cause);
         } else if event == (Event::Renewed { sent }) && !margin.is_zero() {
             lease.report_renewal(margin);
         }
         self.reschedule(lease);
+    }
+
+    /// Stops a holder. A lost lock is normally left to its guard or its expiry, because the body may be in blocking
+    /// code, and still at work. A stalled call runs no body, so its lock can be released for it.
+    fn stop_holder(&self, lease: &GrantedLease, cause: LossCause) {
+        if cause == LossCause::Stalled {
+            self.release(ReleaseJob::of(lease));
+        }
+        lease.stop_holder(cause);
+    }
+
+    fn release(&self, job: ReleaseJob) {
+        self.backlog.add(self.store.shard(&job.release.key), job);
     }
 
     fn reschedule(&self, lease: &GrantedLease) {
@@ -248,7 +263,8 @@ impl Worker {
         for (lease, cause) in lost {
             // In a task of its own, because dropping the last reference to a lease closes its span. That runs a
             // subscriber, whose panic must not skip the remaining leases.
-            tokio::spawn(async move { lease.stop_holder(cause) });
+            let worker = Arc::clone(self);
+            tokio::spawn(async move { worker.stop_holder(&lease, cause) });
         }
         // One task for each server and batch, so that a server that does not reply delays no other renewal.
         let mut shards = BTreeMap::<_, Vec<_>>::new();

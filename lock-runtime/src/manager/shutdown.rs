@@ -79,12 +79,11 @@ impl LockManager {
         // the limit.
         let _ = timeout(FOR_STOPPING, requests.wait()).await;
         if timeout(FOR_HOLDERS, guards.wait()).await.is_err() {
-            let stopped = watchdog.stop_holders();
+            watchdog.stop_holders();
             if timeout(FOR_STOPPING, guards.wait()).await.is_err() {
-                // Some holders are not being polled, so their guards will not be dropped. Release their locks for them.
-                // A lock whose guard is gone by now is released twice, which is harmless because a release compares the
-                // token.
-                for lease in stopped {
+                // These holders are not being polled, so their guards will not be dropped. Release their locks for
+                // them. That includes locks that were lost long ago, as by `max_hold`, which the store keeps for a ttl.
+                for lease in watchdog.leases() {
                     watchdog.release(ReleaseJob::of(&lease));
                 }
             }

@@ -81,6 +81,7 @@ impl Facade {
             LossCause::MaxHold => "max_hold",
             LossCause::ShutDown => "shut_down",
             LossCause::Released => "released",
+            LossCause::Stalled => "stalled",
         };
         counter!("lock_losses_total", "lock" => lock, "store" => store, "cause" => cause)
             .increment(1);

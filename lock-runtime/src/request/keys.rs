@@ -13,6 +13,7 @@ use futures_util::future::{join_all, select_all};
 
 use super::attempts::Attempts;
 use super::once;
+use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::key::Key;
@@ -26,8 +27,8 @@ pub(super) const MAX_KEYS: usize = 256;
 /// Takes `keys`, which are sorted, distinct and at least one.
 pub(super) async fn acquire(attempts: &Attempts<'_>, keys: &[Key]) -> Result<LockGuard, LockError> {
     let terms = attempts.spec.terms;
-    // The wait for later keys must not use up the time of the body. So each key is renewed without a limit for now, and
-    // `join` applies the real terms when the last one is granted.
+    // The wait for later keys must not use up the time of the body. So each key is renewed for as long as the call is
+    // polled, and `join` applies the real terms when the last one is granted.
     let spec = &Spec { terms: Terms { renew: true, max_hold: None, ..terms }, ..*attempts.spec };
     loop {
         let mut held = Vec::with_capacity(keys.len());
@@ -56,14 +57,23 @@ async fn take_in_order(
 ) -> Result<(), LockError> {
     for key in keys {
         let attempts = Attempts { key, ..attempts };
-        let guard = tokio::select! {
-            biased;
-            guard = once::acquire(&attempts) => guard?,
-            error = first_loss(held) => return Err(error),
+        let acquire = async {
+            tokio::select! {
+                biased;
+                acquired = attempts.run(now()) => acquired,
+                error = first_loss(held) => Err(error),
+            }
         };
-        held.push(guard);
+        match LockGuard::keep_while_polled(held, acquire).await {
+            Ok(guard) => held.push(guard),
+            Err(busy) if busy.is_busy() => {
+                return once::check_not_done(&attempts).await.and(Err(busy));
+            }
+            Err(error) => return Err(error),
+        }
     }
-    // The `select!` prefers a grant to a loss, so the last grant may have hidden one.
+    LockGuard::keep_while_polled(held, once::check_not_done(&attempts)).await?;
+    // A key may have been lost while the record was read, or just as the last key was granted.
     held.iter().try_for_each(LockGuard::check_held)
 }
 

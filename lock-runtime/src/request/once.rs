@@ -7,22 +7,16 @@
 //! and the caller should then get `Done`, not `Busy`.
 
 use super::attempts::Attempts;
-use crate::clock::now;
 use crate::error::LockError;
-use crate::guard::LockGuard;
 
-/// Takes one key, and with `once` also reads its record.
-pub(super) async fn acquire(attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
-    let acquired = attempts.run(now()).await;
-    if attempts.spec.once.is_none() || acquired.as_ref().is_err_and(|error| !error.is_busy()) {
-        return acquired;
+/// Fails with [`LockError::Done`] if the request has `once`, and its key has a record. It also fails if the record
+/// cannot be read, because it is then unknown whether the work is done.
+pub(super) async fn check_not_done(attempts: &Attempts<'_>) -> Result<(), LockError> {
+    if attempts.spec.once.is_none() {
+        return Ok(());
     }
-    // If the read fails, the call fails and drops its guard: without the record, it is unknown whether the work is
-    // done.
-    let Some(expires_in) = attempts.manager.record(attempts.key).await? else { return acquired };
-    if let Ok(guard) = acquired {
-        // The result is `Done` even if this fails. The release then goes on in the background.
-        let _ = guard.release().await;
+    match attempts.manager.record(attempts.key).await? {
+        Some(expires_in) => Err(LockError::Done { key: attempts.key.clone(), expires_in }),
+        None => Ok(()),
     }
-    Err(LockError::Done { key: attempts.key.clone(), expires_in })
 }

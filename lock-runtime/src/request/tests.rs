@@ -2,8 +2,8 @@
 
 use std::future::pending;
 
-use futures_util::FutureExt as _;
-use tokio::time::{Instant, sleep};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::error::{LossCause, Step};
@@ -155,6 +155,70 @@ async fn writes_the_record_after_an_outage_beyond_the_ttl() {
     store.reconnect();
     sleep(SECOND * 2).await;
     store.assert_done("a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn releases_earlier_keys_of_a_call_that_hangs() {
+    for renew in [true, false] {
+        let store = TestStore::new();
+        let rival = store.peer().manager().lock("b").await.unwrap();
+        let request = store.manager().lock_all(["a", "b"]).ttl(SECOND).renew(renew);
+        let mut request = request.wait_forever().into_future();
+        assert!(timeout(SECOND * 10, &mut request).await.is_err());
+        store.assert_locked("a");
+        sleep(SECOND * 11 / 10).await;
+        store.assert_free("a");
+
+        rival.release().await.unwrap();
+        let guard = request.await.unwrap();
+        store.assert_locked("a");
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keeps_several_keys_of_a_body_that_is_not_polled() {
+    let store = TestStore::new();
+    let guard = behind_b(&store, store.manager().lock_all(["a", "b"]), || {}).await;
+    sleep(SECOND * 60).await;
+    guard.release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn releases_a_lock_beyond_max_hold_at_shutdown() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    let guard = locks.lock("a").ttl(SECOND * 300).max_hold(SECOND).await.unwrap();
+    let _unread = guard.stream(stream::pending::<Result<(), LockError>>());
+    sleep(SECOND * 2).await;
+    store.assert_locked("a");
+    locks.shutdown().await;
+    store.assert_free("a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn records_a_stream_whose_end_is_never_read() {
+    for taken in [1, 2] {
+        let store = TestStore::new();
+        let guard = store.manager().lock("a").once(SECOND * 60).await.unwrap();
+        let slow = stream::iter([1, 2]).then(|item| sleep(SECOND).map(move |()| item));
+        let items = guard.stream(slow.map(Ok::<_, LockError>));
+        assert_eq!(items.take(taken).count().await, taken);
+        let again = store.manager().lock("a").once(SECOND * 60).wait(SECOND).await;
+        assert_eq!(again.is_err_and(|error| error.is_done()), taken == 2);
+    }
+}
+
+#[tokio::test]
+async fn says_that_all_permits_are_in_use() {
+    let locks = LockManager::in_memory();
+    let export = || locks.lock("export").permits(2);
+    let _running = (export().await.unwrap(), export().await.unwrap());
+    let error = export().await.unwrap_err().to_string();
+    assert!(
+        error.contains("all of its permits are in use") && !error.contains("held by"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
