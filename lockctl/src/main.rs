@@ -76,7 +76,8 @@ async fn with_store(store: &Store, action: StoreAction) -> Result<u8, Error> {
     let locks = match builder.clone().connect(url).await {
         // Connecting checks that the user may take locks. A user with read-only permissions fails
         // that check, but may still list and inspect. A lazy connection skips the check, and the
-        // server still refuses each request that the user may not send.
+        // server still refuses each request that the user may not send. Only the text tells this case
+        // from a forbidden key, because Redis has the one code `NOPERM` for both.
         Err(error)
             if error.to_string().contains("no permissions to run") && action.only_reads() =>
         {
