@@ -257,7 +257,7 @@ pub enum LossCause {
     /// The holder has released the lock. Only a [`Lease`](crate::Lease) can see this, because it
     /// may outlive the hold.
     Released,
-    /// The call was not polled for a whole ttl while it held the lock without running its work: it was waiting for
+    /// The call was not polled for about a ttl while it held the lock without running its work: it was waiting for
     /// further keys, or for the record of [`once`](crate::LockRequest::once). The executor was blocked, or the future
     /// was put aside. A body is never stopped for this reason.
     Stalled,
@@ -271,7 +271,7 @@ impl fmt::Display for LossCause {
             Self::MaxHold => "it was held for as long as `max_hold` allows",
             Self::ShutDown => "its manager was shut down",
             Self::Released => "its holder has released it",
-            Self::Stalled => "its call was not polled for a whole ttl",
+            Self::Stalled => "its call was not polled for about a ttl",
         })
     }
 }

@@ -214,6 +214,11 @@ impl GrantedLease {
         self.report_grant();
     }
 
+    /// See [`LeaseState::is_outside_work`].
+    pub(crate) fn is_outside_work(&self) -> bool {
+        self.state().is_outside_work()
+    }
+
     /// See [`LeaseState::note_poll`].
     pub(crate) fn note_poll(&self) {
         self.state().note_poll(self.clock.now());

@@ -115,6 +115,11 @@ impl LeaseState {
         }
     }
 
+    /// Whether the call's work has not begun yet or is over, as [`note_poll`](Self::note_poll) has reported.
+    pub(crate) fn is_outside_work(&self) -> bool {
+        self.stalls_at.is_some()
+    }
+
     /// Begins the hold of a lease that was kept alive while its holder waited for other keys. The limits of `terms`
     /// count from `now`. Without `renew`, the lease is renewed one last time, to last for a ttl from now.
     pub(crate) fn begin_hold(&mut self, terms: Terms, now: Instant) {

@@ -31,7 +31,7 @@ use super::schedule::{Due, Schedule};
 use super::state::{Action, Event};
 use crate::clock::lease::Clock;
 use crate::error::LossCause;
-use crate::store::{Alarm, BoxFuture, Owned, Renewal, Renewed, Store};
+use crate::store::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store};
 use crate::sync::lock;
 
 /// How often the store is probed while locks are held. Without probes, a holder would learn only at its next renewal
@@ -190,6 +190,13 @@ impl Worker {
         lock(&self.agenda)
     }
 
+    /// Returns how the store wants its renewals batched. A zero from a custom store counts as one, because it would
+    /// otherwise make this thread panic at each renewal.
+    fn batching(&self) -> Batching {
+        let Batching { size, early } = self.store.batching();
+        Batching { size: size.max(1), early: early.max(1) }
+    }
+
     /// Returns the leases to renew now, and those that have run out.
     fn due(&self, now: Instant) -> Due {
         let mut agenda = self.agenda();
@@ -197,7 +204,7 @@ impl Worker {
         if mem::take(&mut agenda.alarm) {
             agenda.schedule.add_early_renewals(now, 1, &mut due.renewals);
         } else if !due.renewals.is_empty() {
-            agenda.schedule.add_early_renewals(now, self.store.batching().early, &mut due.renewals);
+            agenda.schedule.add_early_renewals(now, self.batching().early, &mut due.renewals);
         }
         due
     }
@@ -235,10 +242,13 @@ impl Worker {
     }
 
     /// Stops a holder. A lost lock is normally left to its guard or its expiry, because the body may be in blocking
-    /// code, and still at work. A stalled call runs no body, so its lock can be released for it.
+    /// code, and still at work. Before and after the body there is no such danger, and the call may hang. So its record
+    /// is written and its lock is released for it.
     fn stop_holder(&self, lease: &GrantedLease, cause: LossCause) {
-        if cause == LossCause::Stalled {
+        if lease.is_outside_work() {
             self.release(ReleaseJob::of(lease));
+            // The job has taken over the record. The guard, dropped much later, must not write it again.
+            lease.set_owes_record(false);
         }
         lease.stop_holder(cause);
     }
@@ -271,7 +281,7 @@ impl Worker {
         for lease in renewals {
             shards.entry(self.store.shard(&lease.key)).or_default().push(lease);
         }
-        for batch in shards.values().flat_map(|shard| shard.chunks(self.store.batching().size)) {
+        for batch in shards.values().flat_map(|shard| shard.chunks(self.batching().size)) {
             tokio::spawn(Arc::clone(self).renew(batch.to_vec()));
         }
         let (tasks, next) = {

@@ -102,8 +102,9 @@ impl LockManager {
         Ok(Some(Inspection { holder, members, address, waiters }))
     }
 
-    /// Returns the process id and the host name of a holder or a member, as in `4711@web-2`; `None` if they are unknown.
-    /// Redis from 7.2, Valkey and PostgreSQL know them while the holder is connected, if the user may look at other clients.
+    /// Returns the process id and the host name of a holder or a member, as in `4711@web-2`; `None` if they are
+    /// unknown. Redis from 7.2, Valkey and PostgreSQL know them while the holder is connected, if the user may look at
+    /// other clients.
     ///
     /// # Cancel safety
     ///
@@ -242,7 +243,7 @@ impl LockManager {
         };
         let released = self.revoke(&key, token).await;
         // In PostgreSQL, an open transaction keeps a lock beyond any release. The operator needs to see that, rather
-        // than a success or a general error.
+        // than a success or a general error. If the outcome of the release is unknown, that is reported instead.
         if !released.as_ref().is_err_and(StoreError::may_have_run)
             && let Ok(Some(Holder { token: holder, kept_by: kept_by @ Some(_), .. })) =
                 self.store().holder(&key).await
@@ -262,7 +263,8 @@ impl LockManager {
         if released == Some(true) {
             return Ok(released);
         }
-        // The token may be that of one member of a group. Its release has to name the limit of its claim.
+        // The token may be that of one member of a group. Stores release members in another way than single holders,
+        // and tell them apart by the limit.
         let members = self.members(key).await?;
         match members.iter().find(|member| member.token.as_bytes() == token.as_bytes()) {
             Some(member) => {

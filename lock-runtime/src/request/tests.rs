@@ -177,6 +177,21 @@ async fn releases_earlier_keys_of_a_call_that_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writes_the_record_of_a_call_that_hangs_after_its_work() {
+    for max_hold in [SECOND / 2, SECOND * 600] {
+        let store = TestStore::new();
+        let request = store.manager().lock("a").ttl(SECOND).max_hold(max_hold).once(SECOND * 60);
+        let guard = request.await.unwrap();
+        guard.mark_done();
+        let write = LockGuard::keep_while_polled(std::slice::from_ref(&guard), pending::<()>());
+        assert!(write.now_or_never().is_none());
+        sleep(SECOND * 11 / 10).await;
+        store.assert_done("a");
+        store.assert_free("a");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn keeps_several_keys_of_a_body_that_is_not_polled() {
     let store = TestStore::new();
     let guard = behind_b(&store, store.manager().lock_all(["a", "b"]), || {}).await;
