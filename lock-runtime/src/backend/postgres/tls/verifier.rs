@@ -14,9 +14,11 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 
 #[derive(Debug)]
 pub(super) struct Verifier {
-    /// One of them has to accept the certificate. Without any, the connection is only encrypted.
+    /// The sets of trusted certificates. One set has to accept the server's certificate. Without any set, the
+    /// connection is encrypted, but the server is not verified.
     pub(super) roots: Vec<Roots>,
-    /// Whether the login has to prove that the certificate is that of the server.
+    /// Whether the URL has `channel_binding=require`. The login then relies on the certificate to identify the server,
+    /// so the handshake's signature has to be checked even without `roots`.
     pub(super) binds_channel: bool,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
@@ -26,6 +28,7 @@ pub(super) struct Verifier {
 pub(super) struct Roots {
     certificates: Vec<CertificateDer<'static>>,
     store: RootCertStore,
+    /// Whether the certificate also has to name the host: with `verify-full`, and always with the system's roots.
     checks_name: bool,
 }
 
@@ -38,8 +41,8 @@ impl Roots {
 }
 
 impl Verifier {
-    /// Accepts a certificate that rustls cannot read, if nothing relies on it. `openssl x509 -req` makes those of
-    /// X.509 version 1.
+    /// Skips the check of the handshake's signature if rustls cannot parse the certificate, and neither `roots` nor
+    /// channel binding relies on it. rustls cannot parse X.509 version 1, which `openssl x509 -req` can produce.
     fn accept_unreadable(
         &self,
         certificate: &CertificateDer<'_>,

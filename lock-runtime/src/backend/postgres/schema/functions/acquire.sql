@@ -105,7 +105,8 @@ DECLARE
   rank bigint;
 BEGIN
   -- A request that neither joins nor leaves the queue only has to read. If it locked the row, many such requests would
-  -- keep the holder from renewing.
+  -- keep the holder from renewing. A waiter that gives up also has no interval, but has to go on to `dequeue`, or the
+  -- lock could be handed over to it after it has left.
   IF interval_ms IS NULL THEN
     SELECT 'busy', token, extract(epoch FROM expires_at - clock_timestamp()) * 1000 INTO outcome, holder, free_in_ms
     FROM lock_runtime.lease

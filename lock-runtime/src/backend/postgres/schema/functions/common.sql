@@ -32,9 +32,12 @@ DECLARE
   -- `current_user` would be the owner of the function.
   caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
 BEGIN
+  -- A caller that may delete leases directly, such as a superuser, gains nothing from the functions and needs no check.
   IF pg_has_role(caller, to_regrole('pg_read_all_data'), 'USAGE')
     AND NOT has_table_privilege(caller, 'lock_runtime.lease', 'DELETE')
   THEN
+    -- Look for a real grant of `USAGE`, to a role of the caller or to `PUBLIC` (grantee 0). `has_schema_privilege`
+    -- cannot tell, because it is true for every member of `pg_read_all_data`.
     PERFORM FROM pg_namespace, aclexplode(coalesce(nspacl, acldefault('n', nspowner)))
     WHERE nspname = 'lock_runtime' AND privilege_type = 'USAGE'
       AND (grantee = 0 OR pg_has_role(caller, grantee, 'USAGE'));
@@ -70,7 +73,7 @@ DECLARE
   held lock_runtime.lease;
 BEGIN
   SELECT * INTO held FROM lock_runtime.lease WHERE key = wanted FOR NO KEY UPDATE SKIP LOCKED;
-  -- Only a young statement waits, or a batch with many locked rows would add up their waits.
+  -- Wait only in the first 25 ms of the statement. Otherwise, a batch with many locked rows would add up their waits.
   IF NOT FOUND AND may_wait AND clock_timestamp() < statement_timestamp() + interval '25 ms' THEN
     -- Only the wait stands in a block with a handler, because such a block costs a subtransaction.
     BEGIN

@@ -99,7 +99,8 @@ BEGIN
     claimant := tokens[n];
     IF claimant = ANY (granted) THEN
       outcome := 'granted';
-    -- After one `busy`, a request that has nothing to write skips this branch, and repeats that reply.
+    -- The output variables still hold the reply to the previous request. If that was `busy`, a request that has nothing
+    -- to write gets the same reply, without another call of `contend`.
     ELSIF outcome IS DISTINCT FROM 'busy' OR claimant = ANY (writing) OR claimant = holder THEN
       SELECT * INTO outcome, holder, free_in_ms, seat, poll_in_ms
       FROM lock_runtime.contend(wanted, claimant, ttls_ms[n], intervals_ms[n], inbox, true, false);
@@ -179,6 +180,8 @@ BEGIN
       CONTINUE;
     END IF;
     own_group := lock_runtime.group_of(held);
+    -- A token may belong to a waiter that gives up. Remove it before the lock passes on below. Without its row in
+    -- `member`, it would count as a plain waiter: it would block the waiters behind it, and could be handed the lock.
     DELETE FROM lock_runtime.waiter WHERE token = ANY (batch.tokens);
     FOREACH claimant IN ARRAY batch.tokens LOOP
       DELETE FROM lock_runtime.member WHERE token = claimant AND key = batch.key

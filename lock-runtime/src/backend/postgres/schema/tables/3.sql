@@ -1,4 +1,7 @@
 -- The tables of version 3, the first that was released: leases, their queues, and fences.
+--
+-- An upgrade from version 3 or later skips this step, because the tables exist. The condition is no safeguard: with
+-- `IF NOT EXISTS`, running the step again would change nothing.
 IF installed < 3 THEN
   -- The locks that are held, or kept for `min_hold`. A free lock has no row, or an expired one.
   --
