@@ -26,7 +26,8 @@ use crate::store::StoreError;
 
 /// etcd closes a connection that pings more often than once in five seconds.
 const SHORTEST_PING_INTERVAL: Duration = Duration::from_secs(6);
-/// How much later each further member is tried. Without a head start, all clients would pick the fastest member.
+/// The delay between the attempts to connect to one member and to the next. It gives the randomly chosen first member a
+/// head start. Without it, all clients would pick the fastest member.
 const STAGGER: Duration = Duration::from_millis(20);
 
 /// Connects to one of the members.
@@ -96,6 +97,8 @@ impl Connector {
             StoreError::not_executed(cause)
         })?);
         timer.restart();
+        // etcd takes the password once, and returns a token that all later requests carry. That token expires, so each
+        // new connection logs in again.
         if let Some(login) = login {
             grpc = log_in(grpc, login.clone()).await?;
             timer.restart();
@@ -163,8 +166,8 @@ impl Connect for Connector {
         self.limit
     }
 
-    /// Tries all members side by side, in random order, and takes the first connection that works. One after another, a
-    /// silent member would use up the timeout.
+    /// Tries all members concurrently, beginning with a random one, and takes the first connection that works. If they
+    /// were tried one after another, a silent member would use up the timeout.
     async fn connect(&self, timer: &ReplyTimer) -> Result<Arc<Client>, StoreError> {
         let login = &match &self.credentials {
             Some(provider) => Some(timer.suspend(provider.provide(self.timeout)).await?),
