@@ -128,9 +128,9 @@ impl Identity {
 
     /// Compares the server with the last one that replied at its address, and becomes the last one.
     ///
-    /// A restart happens after the old process's last reply. A new process that has been up for longer than that is
-    /// therefore no restart: the address leads elsewhere, or the server's clock was put forward. In both cases, its
-    /// uptime says nothing about the votes that it has missed.
+    /// After a restart, the uptime is at most the time since the old process's last reply. A longer uptime means that
+    /// the address leads to another server, or that the server's clock was put forward. In both cases, the uptime says
+    /// nothing about the votes that the server has missed.
     pub(super) fn compare(&mut self, last: &mut Option<LastServer>) {
         let now = Instant::now();
         self.replaced = last.as_ref().and_then(|last| {
