@@ -216,7 +216,10 @@ impl Backend for Redlock {
     const EXCEPTIONS: &'static [(&'static str, &'static str)] = &[
         ("serves_waiters_alike", "waiters are served in no particular order"),
         ("serves_waiters_in_order", "waiters are served in no particular order"),
-        ("hands_over_a_kept_lock_by_force", "`force_release` frees a kept lock for any caller"),
+        (
+            "hands_over_a_kept_lock_by_force",
+            "after `force_release` during `min_hold`, any caller may get the lock",
+        ),
     ];
     const REFUSED: &'static [&'static str] = &["once", "permits", "shared"];
 
