@@ -143,6 +143,8 @@ impl Hold {
     /// If the lease has not begun, or allows other holders.
     pub fn all(lease: &Lease) -> Result<Vec<Self>, LockError> {
         let key = lease.key().clone();
+        // All keys of a lease have the same limit, so the first stands for all. With `permits` or `shared`, the row of
+        // the lock has the token of the group, so `HOLD` would report a lock that is still held as lost.
         match lease.grants().next().map(|grant| grant.limit) {
             Some(Limit::ONE) => Ok(lease
                 .grants()

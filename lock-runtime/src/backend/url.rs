@@ -114,7 +114,10 @@ pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, L
     Ok(store)
 }
 
-/// Returns the limit for connecting that a URL sets. Only those of PostgreSQL have this option.
+/// Returns the limit for connecting that a URL sets. Only PostgreSQL URLs have this option.
+///
+/// `Builder::connect_timeout_for` passes the URL as the application gave it. So it is trimmed here too, or a URL in
+/// quotes could report another limit than `Builder::connect` uses.
 #[cfg(feature = "postgres")]
 pub(crate) fn connect_timeout(url: &str) -> Option<Duration> {
     super::postgres::connect_timeout(trim(url))

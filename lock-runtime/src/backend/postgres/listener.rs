@@ -152,7 +152,8 @@ impl Listener {
     }
 
     /// Connects, and delivers notifications until the connection ends. Returns `false` at once if the test shows that
-    /// they do not arrive.
+    /// they do not arrive. Returns `true` when the connection ends, even during the test: a broken connection is no
+    /// sign of a pooler, so the next attempt follows after `RECONNECT`, and not after `TEST_AGAIN`.
     async fn listen(&self, pool: &Pool<Connector>) -> Result<bool, StoreError> {
         let (client, mut connection) = self.connector.open().await?;
         let mut delivering = pin!(async {
@@ -161,7 +162,9 @@ impl Listener {
                     Ok(AsyncMessage::Notification(notification)) => {
                         self.deliver(notification.payload());
                     }
+                    // A notice of the server, which concerns no waiter.
                     Ok(_) => {}
+                    // After an error, the driver must not be polled again. `run` wakes the waiters and reconnects.
                     Err(_) => break,
                 }
             }

@@ -58,6 +58,9 @@ impl<'a> UrlParts<'a> {
     }
 
     /// Returns the hosts and their ports, if each is a name or an IP address.
+    ///
+    /// Hosts appear in errors and in the name of the store. Without the check of their characters, text after a wrong
+    /// delimiter, as in `host&password=secret`, would pass as a host and be logged.
     pub(crate) fn servers(&self, default_port: u16) -> Result<Vec<(String, u16)>, &'static str> {
         let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
         let server = |(host, port): (&str, Option<u16>)| match host.parse::<IpAddr>() {

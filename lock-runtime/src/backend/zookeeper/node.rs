@@ -133,7 +133,8 @@ pub(super) enum Content {
 }
 
 impl Content {
-    /// Returns `None` for a node of another library.
+    /// Parses `<milliseconds>` or `kept <milliseconds>`. Returns `None` for any other content, and for a node of
+    /// another library, whose content must not be mistaken for a `min_hold` that allows deleting it.
     pub(super) fn parse(name: &str, data: &[u8]) -> Option<Self> {
         Token::parse(token(name))?;
         let text = str::from_utf8(data).ok()?;

@@ -153,6 +153,8 @@ pub(super) struct ReplyCount {
 }
 
 impl ReplyCount {
+    /// Counts the reply of one server. `Contended` also means that the token holds the lock there. Its news that
+    /// clients wait is dropped, because Redlock has no queue, and so no hand-over.
     pub(super) fn add(&mut self, owned: Owned) {
         match owned {
             Owned::Yes | Owned::Contended => self.yes += 1,

@@ -100,7 +100,8 @@ BEGIN
     IF claimant = ANY (granted) THEN
       outcome := 'granted';
     -- The output variables still hold the reply to the previous request. If that was `busy`, a request that has nothing
-    -- to write gets the same reply, without another call of `contend`.
+    -- to write gets the same reply, without another call of `contend`. The exception is the request whose token that
+    -- reply names as `holder`: the lease is its own, so `contend` may grant it the lock.
     ELSIF outcome IS DISTINCT FROM 'busy' OR claimant = ANY (writing) OR claimant = holder THEN
       SELECT * INTO outcome, holder, free_in_ms, seat, poll_in_ms
       FROM lock_runtime.contend(wanted, claimant, ttls_ms[n], intervals_ms[n], inbox, true, false);
