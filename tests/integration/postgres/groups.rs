@@ -66,12 +66,13 @@ async fn locks_no_row_while_a_grant_waits_for_the_standby() {
     let (mut server, _) = prepare(&[postgres::SCHEMA, absent]).await;
     server.restart().await;
     let (owner, mut requests) = (client(&server.url()).await, Vec::new());
-    for _ in 0..2 {
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    // One after the other. Otherwise, the second request may meet the row before the first one has committed it.
+    for started in 1..=2 {
         let locks = LockManager::builder().timeout(SOON * 4).connect(server.url()).await.unwrap();
         requests.push(tokio::spawn(locks.lock("k").shared().into_future()));
+        until(&owner, waiting, started).await;
     }
-    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    until(&owner, waiting, 2).await;
     assert_eq!(count(&owner, MEMBERS).await, 2);
 
     count(&owner, &waiting.replace('*', "pg_cancel_backend(pid)")).await;
