@@ -124,7 +124,8 @@ pub async fn gives_each_member_a_lease_of_its_own(store: &dyn Fixture) {
     let renewed = locks.lock(key).permits(2).ttl(ms(2_000)).await.unwrap();
     let expiring = locks.lock(key).permits(2).ttl(ms(2_200)).renew(false).await.unwrap();
     let next = others.lock(key).permits(2).wait(SOON).await.unwrap();
-    assert!(expiring.is_lost() && !renewed.is_lost());
+    assert!(!renewed.is_lost(), "the member that is renewed has lost its lease");
+    assert!(expiring.is_lost(), "a third member was admitted beside two live ones");
     assert_lost(&locks, expiring).await;
     assert_busy(others.lock(key).permits(2)).await;
     assert!(others.force_release(key, &token(&renewed)).await.unwrap());
