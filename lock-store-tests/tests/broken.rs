@@ -59,7 +59,7 @@ fn catches_a_wrong_declaration() {
 }
 
 fn assert_caught(defect: Defect, case: impl AsyncFn(&dyn Fixture)) {
-    assert_fails_only_with(defect, |store| run(async || store.clone(), &case));
+    assert_fails_only_with(defect, move |store| run(async || store.clone(), &case));
 }
 
 fn assert_fails_only_with(defect: Defect, test: impl Fn(TableStore)) {

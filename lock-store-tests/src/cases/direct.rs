@@ -45,6 +45,6 @@ pub async fn frees_the_lock_of_a_dead_client<S: Store>(create: impl AsyncFn() ->
 
     let next = others.lock(&key).wait(SOON).await.expect("the lock does not expire");
     // A manager allows for a clock that is 1 % fast.
-    assert!(sent.elapsed() >= ttl - ttl / 100, "the lease ended early, after {:?}", sent.elapsed());
+    assert!(sent.elapsed() >= ttl * 99 / 100, "the lease ended early, after {:?}", sent.elapsed());
     next.release().await.unwrap();
 }
