@@ -39,9 +39,17 @@ async fn uses_the_password_and_database_for_all_servers() {
     let locks = LockManager::connect(format!("redlock://:sesame@{hosts}/3")).await.unwrap();
     // In this database, the servers have to be older than the ttl.
     let _guard = locks.lock("k").ttl(ms(1_000)).wait(SOON).await.unwrap();
-    let client = redis::Client::open(format!("{}/3", group.servers[0].url())).unwrap();
-    let mut redis = client.get_multiplexed_async_connection().await.unwrap();
-    assert!(redis.exists("k").await.unwrap());
+    // A majority grants the lock, so one server may not have voted.
+    let mut votes = 0;
+    for server in &group.servers {
+        let has_key = async |database: u8| -> bool {
+            let client = redis::Client::open(format!("{}/{database}", server.url())).unwrap();
+            client.get_multiplexed_async_connection().await.unwrap().exists("k").await.unwrap()
+        };
+        votes += u8::from(has_key(3).await);
+        assert!(!has_key(0).await);
+    }
+    assert!(votes >= 2, "{votes}");
 
     let error = LockManager::connect(format!("redlock://:guessed@{hosts}")).await.unwrap_err();
     assert!(error.to_string().contains("check the user and the password"), "{error}");
