@@ -35,6 +35,8 @@ pub(crate) struct Grant {
     pub(crate) contended: bool,
     /// An instant before the granted request was sent, on `clock`.
     pub(crate) sent: Instant,
+    /// When the reply arrived, on `clock`.
+    pub(crate) arrived: Instant,
     pub(crate) clock: Clock,
 }
 
@@ -90,7 +92,7 @@ impl GrantedLease {
         meter: Arc<Meter>,
     ) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let Grant { token, fence, contended, sent, clock } = grant;
+        let Grant { token, fence, contended, sent, arrived, clock } = grant;
         let (Spec { template, terms, limit, once, .. }, granted) = (*spec, now());
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
@@ -110,7 +112,7 @@ impl GrantedLease {
             is_counted: AtomicBool::new(false),
             span: OnceLock::new(),
             contended: contended.into(),
-            state: Mutex::new(LeaseState::granted(terms, sent, clock.now(), token.seed())),
+            state: Mutex::new(LeaseState::granted(terms, sent, arrived, token.seed())),
             scheduled: Mutex::default(),
             ended: Notify::new(),
             renewed: Notify::new(),
@@ -201,9 +203,14 @@ impl GrantedLease {
         self.state().margin(self.clock.now())
     }
 
+    /// Whether the lease had run out at this instant of its clock.
+    pub(crate) fn was_overdue(&self, at: Instant) -> bool {
+        self.state().is_overdue(at)
+    }
+
     /// Whether the lease has run out, even if it was released before.
     pub(crate) fn is_overdue(&self) -> bool {
-        self.state().is_overdue(self.clock.now())
+        self.was_overdue(self.clock.now())
     }
 
     /// Begins the hold: the caller now has the lock.

@@ -92,16 +92,17 @@ pub struct LeaseState {
 impl LeaseState {
     /// A lease granted by a request that was sent after `sent`, and whose reply arrived at `now`.
     pub fn granted(terms: Terms, sent: Instant, now: Instant, seed: u64) -> Self {
-        let mut jitter = Jitter::new(seed);
+        let (mut jitter, validity, round_trip) =
+            (Jitter::new(seed), validity(terms.ttl), now - sent);
         Self {
             terms,
             phase: Phase::Held,
-            expires_at: sent + validity(terms.ttl),
+            expires_at: sent + validity,
             limit: terms.max_hold.map(|limit| now + limit),
             is_last_ttl: false,
             stalls_at: None,
-            renew_at: renewal_due(&terms, sent, now - sent, &mut jitter),
-            round_trip: now - sent,
+            renew_at: renewal_due(validity, sent, round_trip, &mut jitter),
+            round_trip,
             in_flight: 0,
             jitter,
         }
@@ -230,14 +231,14 @@ impl LeaseState {
             }
             Event::Check | Event::Tick | Event::RenewEarly { .. } => Action::Nothing,
             Event::Renewed { sent } => {
-                let expires_at = sent + validity(self.terms.ttl);
+                let validity = validity(self.terms.ttl);
+                let expires_at = sent + validity;
                 // Two renewals may be in flight, and the reply to the older one may come last.
                 if expires_at > self.expires_at {
                     self.expires_at = expires_at;
                     self.terms.renew &= self.end_of_last_ttl().is_none_or(|end| expires_at < end);
                     self.round_trip = now - sent;
-                    self.renew_at =
-                        renewal_due(&self.terms, sent, self.round_trip, &mut self.jitter);
+                    self.renew_at = renewal_due(validity, sent, self.round_trip, &mut self.jitter);
                 }
                 Action::Nothing
             }
@@ -273,8 +274,12 @@ impl LeaseState {
 /// Returns when a lease that counts from `sent` is due for renewal: after 63 to 70 % of its
 /// validity, at random, so that leases taken together are not renewed together for ever. If the last
 /// round trip took long, the renewal is due earlier, so that there is time for another one.
-fn renewal_due(terms: &Terms, sent: Instant, round_trip: Duration, jitter: &mut Jitter) -> Instant {
-    let validity = validity(terms.ttl);
+fn renewal_due(
+    validity: Duration,
+    sent: Instant,
+    round_trip: Duration,
+    jitter: &mut Jitter,
+) -> Instant {
     let due = validity * 63 / 100 + jitter.up_to(validity * 7 / 100);
     sent + due.min(validity.saturating_sub(round_trip * ROUND_TRIPS))
 }

@@ -233,12 +233,13 @@ impl Attempts<'_> {
             Ok(Acquired::Granted { sent, fence, contended }) => {
                 // Some stores always have a fence. Hiding it makes a forgotten `.fenced()` show on every store alike.
                 let fence = fence.filter(|_| spec.fenced);
-                let grant = Grant { token, fence, contended, sent: begun.convert(sent), clock };
+                let (sent, arrived) = (begun.convert(sent), clock.now());
+                let grant = Grant { token, fence, contended, sent, arrived, clock };
                 let meter = Arc::clone(manager.meter());
                 let lease = Arc::new(GrantedLease::new(key.clone(), spec, grant, started, meter));
                 // The lease counts from before the request was sent. After a very slow reply it may be over already,
                 // and another client may hold the lock.
-                if !lease.is_overdue() {
+                if !lease.was_overdue(arrived) {
                     // The guard takes over before the attempt is settled, so that one of them always releases the lock.
                     let guard = LockGuard::new(manager.clone(), lease);
                     attempt.settle();

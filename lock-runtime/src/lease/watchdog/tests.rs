@@ -23,7 +23,14 @@ fn watched(count: usize, ttl: Duration) -> (Watchdog, Vec<Arc<GrantedLease>>, In
         .map(|_| {
             let token = Token::random().unwrap();
             let clock = Clock::Machine;
-            let grant = Grant { token, fence: None, contended: false, sent: start, clock };
+            let grant = Grant {
+                token,
+                fence: None,
+                contended: false,
+                sent: start,
+                arrived: clock.now(),
+                clock,
+            };
             let meter = Arc::new(Meter::new("memory://"));
             let lease = GrantedLease::new("k".into(), &spec, grant, Instant::now(), meter);
             Arc::new(lease)
