@@ -6,6 +6,7 @@ mod faults;
 mod groups;
 mod idle;
 mod load;
+mod queue;
 mod records;
 mod row_locks;
 mod settings;

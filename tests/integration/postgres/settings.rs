@@ -5,8 +5,8 @@ use harness::{PgBouncer, Postgres};
 use lock_runtime::{LockError, LockManager, postgres};
 use tokio_postgres::error::SqlState;
 
-use super::{client, count, prepare, release_all, setup, take_all, url_as};
-use crate::support::ms;
+use super::{client, count, prepare, release_all, run_once, setup, take_all, url_as};
+use crate::support::{SOON, ms};
 
 #[tokio::test]
 async fn read_only_role_sees_locks_and_changes_none() {
@@ -63,6 +63,32 @@ async fn runs_as_read_committed_whatever_the_default_is() {
             "SELECT count(*) WHERE current_setting('transaction_isolation') = 'serializable'";
         assert_eq!(count(&client(&url).await, default).await, 1);
     }
+}
+
+/// The planner adds a huge cost to a plan that it was told to avoid, and the server compiles each costly statement.
+#[tokio::test]
+async fn compiles_no_statement_when_nested_loops_are_off() {
+    let server = Postgres::start_with(&[
+        "enable_nestloop=off",
+        "shared_preload_libraries=pg_stat_statements",
+        "pg_stat_statements.track=all",
+    ])
+    .await;
+    let owner = client(&server.url()).await;
+    owner.batch_execute(postgres::SCHEMA).await.unwrap();
+    let reset = "CREATE EXTENSION pg_stat_statements; SELECT pg_stat_statements_reset()";
+    owner.batch_execute(reset).await.unwrap();
+    let locks = LockManager::builder().timeout(SOON * 4).connect(server.url()).await.unwrap();
+    for request in [locks.lock("k").fenced(), locks.lock("k").permits(2)] {
+        let guard = request.await.unwrap();
+        assert!(locks.lock("k").wait(ms(50)).await.unwrap_err().is_busy());
+        assert_eq!(locks.list("").await.unwrap().len(), 1);
+        guard.release().await.unwrap();
+    }
+    run_once(&locks, "k").await.unwrap();
+    owner.batch_execute("SELECT lock_runtime.renew('{k}', '{a}', '{1}')").await.unwrap();
+    let compiled = "SELECT string_agg(query, '; ') FROM pg_stat_statements WHERE jit_functions > 0";
+    assert_eq!(owner.query_one(compiled, &[]).await.unwrap().get::<_, Option<&str>>(0), None);
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@ use super::{
 use crate::support::{Capture, SOON, in_own_process, ms};
 
 const VERSION: &str = "SELECT lock_runtime.version()::bigint";
+const CURRENT: i64 = 6;
 
 /// Returns the scripts with which an existing database may have been set up, each with a name for that database.
 fn earlier_scripts() -> [(&'static str, String); 4] {
@@ -109,7 +110,7 @@ async fn keeps_holders_waiters_and_fences_of_each_version() {
         old.batch_execute(&take("waiter")).await.unwrap();
 
         let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
-        assert_eq!(count(&old, VERSION).await, 5, "{name}");
+        assert_eq!(count(&old, VERSION).await, CURRENT, "{name}");
         assert!(locks.lock("k").await.unwrap_err().is_busy(), "{name}");
         let holder = locks.holder("k").await.unwrap().unwrap();
         assert_eq!(holder.fence.unwrap().get(), FLOOR.unsigned_abs() + 1, "{name}");
@@ -160,7 +161,7 @@ async fn migrates_while_locks_and_transactions_are_open() {
     transaction.batch_execute("BEGIN; SELECT lock_runtime.hold('k', 'old')").await.unwrap();
 
     let locks = LockManager::connect(server.url()).await.unwrap();
-    assert_eq!(count(&old, VERSION).await, 5);
+    assert_eq!(count(&old, VERSION).await, CURRENT);
     let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON * 4).into_future());
     until(&old, WAITERS, 1).await;
     let renew = "SELECT count(*) FROM lock_runtime.renew('{k}', '{old}', '{0}')";
@@ -198,7 +199,7 @@ async fn recovers_from_the_script_of_version_3() {
     guard.release().await.unwrap();
     locks.lock("k").fenced().await.unwrap().release().await.unwrap();
     LockManager::connect(server.url()).await.unwrap();
-    assert_eq!(count(&owner, VERSION).await, 5);
+    assert_eq!(count(&owner, VERSION).await, CURRENT);
 }
 
 #[tokio::test]
@@ -265,6 +266,49 @@ async fn goes_on_with_version_3_and_warns_once() {
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn goes_on_with_all_features_of_version_5() {
+    if !in_own_process("postgres::upgrades::goes_on_with_all_features_of_version_5").await {
+        return;
+    }
+    let events = Capture::install();
+    let (server, owner) = prepare(&[VERSION_5, APP]).await;
+    let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
+    let reader = locks.lock("k").shared().await.unwrap();
+    run_once(&locks, "job").await.unwrap();
+    assert_eq!(count(&owner, VERSION).await, 5);
+    assert_eq!(events.containing("stays at version 5").len(), 1);
+    assert_eq!(events.containing("without `once`").len(), 0);
+
+    owner.batch_execute(postgres::SCHEMA).await.unwrap();
+    assert!(locks.lock("k").await.unwrap_err().is_busy());
+    assert!(locks.record("job").await.unwrap().is_some());
+    reader.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn warns_when_a_publication_includes_the_new_tables() {
+    if !in_own_process("postgres::upgrades::warns_when_a_publication_includes_the_new_tables").await
+    {
+        return;
+    }
+    let events = Capture::install();
+    let server = Postgres::start().await;
+    for (name, script, tables, warnings) in [
+        ("orders", "", "TABLE orders", 0),
+        ("new", "", "ALL TABLES", 1),
+        ("upgraded", VERSION_3, "ALL TABLES", 1),
+        ("current", postgres::SCHEMA, "ALL TABLES", 0),
+    ] {
+        let (url, owner) = create_database(&server, name).await;
+        let publish =
+            format!("{script}; CREATE TABLE orders (); CREATE PUBLICATION of_{name} FOR {tables}");
+        owner.batch_execute(&publish).await.unwrap();
+        LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+        assert_eq!(events.containing(&format!("of_{name}")).len(), warnings, "{name}");
+    }
 }
 
 #[tokio::test]

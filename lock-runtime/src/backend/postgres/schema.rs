@@ -61,7 +61,7 @@ pub(crate) const SCHEMA: &str = script![
 ];
 
 /// The version that [`SCHEMA`] installs: `target` in `begin.sql`.
-const CURRENT: i32 = 5;
+const CURRENT: i32 = 6;
 
 /// How long a migration may take, in timeouts. It does far more than a request, and may have to wait for the migration
 /// of another process.
@@ -104,17 +104,24 @@ impl Migrator {
             outdated => outdated,
         };
         match (self.migrate(client).await, outdated) {
-            (Ok(()), _) => self.read_database(client).await?.ok_or_else(|| unexpected("no schema")),
+            (Ok(()), _) => {
+                self.warn_of_publications(client).await;
+                self.read_database(client).await?.ok_or_else(|| unexpected("no schema"))
+            }
             // If the migration may still be running, the connection is of no use: requests would wait behind it.
             (Err(error), Some(mut database)) if !error.may_have_run() => {
                 if !error.is_refused() {
                     tracing::warn!(store = self.store, %error, "the upgrade of the schema `lock_runtime` is postponed");
                     database.retry_at = now().checked_add(self.timeout * MIGRATION_TIMEOUTS);
                 } else if !self.has_given_up.swap(true, Ordering::Relaxed) {
+                    let limits = if database.dialect.has_groups {
+                        ""
+                    } else {
+                        ", without `once`, `permits` and `shared`,"
+                    };
                     tracing::warn!(
                         store = self.store, %error,
-                        "the schema `lock_runtime` stays at version {}, without `once`, `permits` and `shared`, \
-                         until its owner runs `postgres::SCHEMA`",
+                        "the schema `lock_runtime` stays at version {}{limits} until its owner runs `postgres::SCHEMA`",
                         database.version
                     );
                 }
@@ -143,6 +150,24 @@ impl Migrator {
             reads_committed: read(row, "reads_committed")?,
             retry_at: None,
         }))
+    }
+
+    /// Warns if logical replication publishes our tables, as `FOR ALL TABLES` does. A subscriber that lacks one of them
+    /// stops at its first row, and the application's own rows wait behind it.
+    async fn warn_of_publications(&self, client: &Client) {
+        const QUERY: &str =
+            "SELECT DISTINCT pubname FROM pg_publication_tables WHERE schemaname = 'lock_runtime'";
+        // The locks work without this check, so its failure is no reason to refuse the connection.
+        let Ok(Ok(rows)) = timeout(self.timeout, client.query_typed(QUERY, &[])).await else {
+            return;
+        };
+        for name in rows.iter().filter_map(|row| read::<&str>(row, "pubname").ok()) {
+            tracing::warn!(
+                store = self.store,
+                "the publication `{name}` includes the schema `lock_runtime`, which has just been created or \
+                 upgraded; run `postgres::SCHEMA` on each subscriber, or its replication stops at a table that it lacks"
+            );
+        }
     }
 
     async fn migrate(&self, client: &Client) -> Result<(), StoreError> {

@@ -9,11 +9,17 @@
 -- replaces all functions, and passes the existing owners and privileges on to what it has added.
 DO $migrations$
 DECLARE
-  target constant integer := 5; -- the version that this script installs
+  target constant integer := 6; -- the version that this script installs
   installed integer := 0;
   old_functions oid[];
   old_tables oid[];
 BEGIN
+-- The functions set `plan_cache_mode`. An older server would only report that it does not know that name.
+IF current_setting('server_version_num')::integer < 120000 THEN
+  RAISE feature_not_supported
+  USING MESSAGE = 'locks need PostgreSQL 12 or later, and this server has ' || current_setting('server_version');
+END IF;
+
 -- Two scripts at once would fail on each other's changes. The script of every version takes this lock before any other,
 -- so they cannot deadlock either.
 PERFORM pg_advisory_xact_lock(7523846123);

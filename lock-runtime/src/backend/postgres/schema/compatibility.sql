@@ -10,8 +10,9 @@ CREATE OR REPLACE FUNCTION lock_runtime.acquire(
   OUT granted boolean, OUT number bigint, OUT holder text, OUT free_in_ms bigint, OUT seat bigint,
   OUT poll_in_ms bigint
 )
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
+AS $$
 DECLARE
   durability text := current_setting('synchronous_commit');
 BEGIN
@@ -35,8 +36,9 @@ $$;
 
 -- Renews leases, and returns the tokens that still held their locks.
 CREATE OR REPLACE FUNCTION lock_runtime.renew(keys text[], tokens text[], ttls_ms bigint[]) RETURNS SETOF text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
+AS $$
 BEGIN
   PERFORM FROM lock_runtime.lease WHERE token = ANY (tokens) ORDER BY key COLLATE "C" FOR NO KEY UPDATE;
   RETURN QUERY SELECT claimant FROM lock_runtime.renew_all(keys, tokens, ttls_ms, false) WHERE outcome = 'held';
@@ -47,8 +49,9 @@ $$;
 CREATE OR REPLACE FUNCTION lock_runtime.release(
   wanted text, claimant text, keep_ms bigint, is_evicted boolean
 ) RETURNS boolean
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
+AS $$
 BEGIN
   PERFORM FROM lock_runtime.lease WHERE key = wanted FOR NO KEY UPDATE;
   RETURN (
@@ -66,7 +69,7 @@ END IF;
 -- Returns the holder of a lock, the time left of its lease, and its fence if it has one.
 CREATE OR REPLACE FUNCTION lock_runtime.holder(wanted text, OUT holder text, OUT left_ms bigint, OUT number bigint)
 RETURNS SETOF record
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
   SELECT token, (extract(epoch FROM expires_at - clock_timestamp()) * 1000)::bigint, fence
   FROM lock_runtime.lease WHERE key = wanted AND expires_at > clock_timestamp()
 $$;

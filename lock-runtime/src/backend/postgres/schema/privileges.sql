@@ -20,7 +20,9 @@ BEGIN
       ('contend', '{dequeue, is_closed}'),
       ('renew_all', '{renew_members, await_leases}'),
       ('release_all', '{release_members, write_records, purge}'),
-      ('inspect', '{members, group_of, first_deadline, read_records}')
+      ('inspect', '{members, group_of, first_deadline, read_records}'),
+      -- Added by version 6.
+      ('contend', '{measure_queue}')
     ) AS list (predecessor, successors)
   LOOP
     FOR added IN

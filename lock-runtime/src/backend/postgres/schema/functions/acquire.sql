@@ -11,8 +11,9 @@ CREATE OR REPLACE FUNCTION lock_runtime.acquire_all(
   claimant text, outcome text, number bigint, holder text, free_in_ms bigint, seat bigint, poll_in_ms bigint,
   keeper integer
 )
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
+AS $$
 DECLARE
   granted text[];
   request record;
@@ -102,7 +103,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
   held lock_runtime.lease;
   is_kept boolean := false;
-  rank bigint;
+  ahead record;
 BEGIN
   -- A request that neither joins nor leaves the queue only has to read. If it locked the row, many such requests would
   -- keep the holder from renewing. A waiter that gives up also has no interval, but has to go on to `dequeue`, or the
@@ -161,14 +162,11 @@ BEGIN
 
   outcome := 'queued';
   SELECT place INTO seat FROM lock_runtime.waiter WHERE token = claimant;
-  -- Counting stops at 100, because the poll interval has reached its maximum by then.
-  SELECT count(*) INTO rank
-  FROM (SELECT place FROM lock_runtime.waiter WHERE key = wanted ORDER BY place LIMIT 100) AS head
-  WHERE seat IS NULL OR place < seat;
-  -- Each poll locks the holder's row, so a waiter polls less often the further back it is. Only the first eight also
+  ahead := lock_runtime.measure_queue(wanted, seat);
+  -- Each poll locks the holder's row, so a waiter polls less often the later its turn is. Only the first eight also
   -- poll when the lease ends, or every 100 ms while a transaction keeps the lock, whose end sends no notification.
-  poll_in_ms := least(interval_ms + 60 * rank, 5000);
-  free_in_ms := CASE WHEN rank < 8 THEN coalesce(free_in_ms, 100) END;
+  poll_in_ms := least(interval_ms + 60 * ahead.rounds, 5000);
+  free_in_ms := CASE WHEN ahead.waiters < 8 THEN coalesce(free_in_ms, 100) END;
   -- A waiter counts as dead after three intervals without a poll, so one late poll does not cost its position.
   INSERT INTO lock_runtime.waiter (key, token, channel, poll_ms, alive_until)
   VALUES (wanted, claimant, inbox, poll_in_ms, clock_timestamp() + 3 * poll_in_ms * interval '1 ms')

@@ -13,7 +13,9 @@
 -- - `SECURITY DEFINER`, so that applications need no privileges on the tables. The fixed `search_path` keeps a caller
 --   from slipping in objects of its own, which would run with the owner's rights.
 -- - Index scans only, planned once. The tables go from empty to large within seconds, so their statistics mislead the
---   planner into reading a whole table for each request.
+--   planner into reading a whole table for each request. Any join but a nested loop would do that too.
+-- - No JIT. If a database has turned off a kind of plan that a statement needs, the planner gives that statement a huge
+--   cost. The server would then compile it at each call, which takes hundreds of milliseconds.
 --
 -- Names. A parameter with the name of a column would be ambiguous, so the functions use other words. They cannot be
 -- renamed: clients read columns by name, and `CREATE OR REPLACE` refuses a new name for a parameter.

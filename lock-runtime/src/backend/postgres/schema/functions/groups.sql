@@ -10,8 +10,13 @@
 -- exceeds the smallest limit among them. `least` ignores nulls, so `shared` never lowers a limit.
 
 -- Returns a token for a group. It has the format of a client's token, with zeros in the part that names a process.
+--
+-- The rest is the time in microseconds and a random number, because PostgreSQL 12 lacks `gen_random_uuid`.
 CREATE OR REPLACE FUNCTION lock_runtime.new_group() RETURNS text
-LANGUAGE sql AS $$ SELECT '000000000000-' || replace(gen_random_uuid()::text, '-', '') $$;
+LANGUAGE sql AS $$
+  SELECT '000000000000-' || lpad(to_hex((extract(epoch FROM clock_timestamp()) * 1000000)::bigint), 16, '0')
+    || lpad(to_hex((random() * 2 ^ 62)::bigint), 16, '0')
+$$;
 
 -- Returns the earliest deadline among the members of a group, or null if it has none.
 CREATE OR REPLACE FUNCTION lock_runtime.first_deadline(own_group text) RETURNS timestamptz

@@ -3,8 +3,9 @@
 -- Fails unless the token holds the lock. Until the caller's transaction has ended, no other client gets the lock, even
 -- if the lease runs out.
 CREATE OR REPLACE FUNCTION lock_runtime.hold(wanted text, claimant text) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
+AS $$
 DECLARE
   holds integer := coalesce(nullif(current_setting('lock_runtime.holds', true), ''), '0');
 BEGIN

@@ -4,8 +4,8 @@
 -- is over and a transaction keeps the lock, `left_ms` is null.
 CREATE OR REPLACE FUNCTION lock_runtime.inspect(wanted text)
 RETURNS TABLE (holder text, left_ms bigint, number bigint, keeper integer)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
 SET lock_timeout = '25ms' AS $$
 BEGIN
   SELECT token, ceil(extract(epoch FROM expires_at - clock_timestamp()) * 1000), fence INTO holder, left_ms, number
@@ -37,7 +37,7 @@ $$;
 -- Returns the members of the group that holds a lock.
 CREATE OR REPLACE FUNCTION lock_runtime.members(wanted text)
 RETURNS TABLE (holder text, left_ms bigint, permits integer)
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
   SELECT token, ceil(extract(epoch FROM expires_at - clock_timestamp()) * 1000)::bigint, permits
   FROM lock_runtime.member
   WHERE group_token = (SELECT lock_runtime.group_of(lease) FROM lock_runtime.lease WHERE key = wanted)
@@ -47,13 +47,13 @@ $$;
 
 -- Returns the tokens of the live waiters for a lock, in order.
 CREATE OR REPLACE FUNCTION lock_runtime.waiters(wanted text) RETURNS SETOF text
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
   SELECT token FROM lock_runtime.waiter WHERE key = wanted AND alive_until >= clock_timestamp() ORDER BY place
 $$;
 
 -- Returns the keys of the locks that are held, or that a transaction may keep.
 CREATE OR REPLACE FUNCTION lock_runtime.keys(prefix text) RETURNS SETOF text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 DECLARE
   free text[];
 BEGIN

@@ -7,7 +7,7 @@
 -- Makes all earlier commits durable. A commit waits for the disk only if its transaction has written to the log, which
 -- `setval` does without locking a row.
 CREATE OR REPLACE FUNCTION lock_runtime.flush() RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
   PERFORM lock_runtime.authorize(), lock_runtime.commit_durably(), setval('lock_runtime.flush_mark', 1);
 END
@@ -21,8 +21,8 @@ CREATE OR REPLACE FUNCTION lock_runtime.acquire_members(
   claimant text, outcome text, holder text, free_in_ms bigint, seat bigint, poll_in_ms bigint, number bigint,
   keeper integer
 )
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
 SET lock_timeout = '200ms' AS $$
 BEGIN
   PERFORM lock_runtime.authorize();
@@ -130,8 +130,8 @@ $$;
 -- Renews the leases of members, with the outcomes of `renew_all`.
 CREATE OR REPLACE FUNCTION lock_runtime.renew_members(keys text[], tokens text[], ttls_ms bigint[], may_wait boolean)
 RETURNS TABLE (claimant text, outcome text)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
 SET lock_timeout = '200ms' AS $$
 DECLARE
   batch record;
@@ -161,8 +161,8 @@ $$;
 -- Leaves groups, or the queues of their locks. The outcomes are `held`, `lost` and `locked`.
 CREATE OR REPLACE FUNCTION lock_runtime.release_members(keys text[], tokens text[], may_wait boolean[])
 RETURNS TABLE (claimant text, outcome text)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
 SET lock_timeout = '200ms' AS $$
 DECLARE
   batch record;

@@ -4,8 +4,8 @@
 CREATE OR REPLACE FUNCTION lock_runtime.release_all(
   keys text[], tokens text[], may_wait boolean[], keeps_ms bigint[], are_evicted boolean[]
 ) RETURNS TABLE (claimant text, outcome text, keeper integer)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
 SET lock_timeout = '200ms' AS $$
 DECLARE
   locked tid[];
@@ -84,7 +84,8 @@ BEGIN
     SET is_released = true, expires_at = clock_timestamp() + keep_ms * interval '1 ms'
     WHERE token = claimant;
     -- The lock may now be free earlier than the first waiter expects.
-    PERFORM pg_notify(channel, token) FROM lock_runtime.waiter WHERE key = wanted ORDER BY place LIMIT 1;
+    PERFORM pg_notify(channel, token) FROM lock_runtime.waiter
+    WHERE key = wanted AND alive_until >= clock_timestamp() ORDER BY place LIMIT 1;
   ELSE
     -- Changing the token or deleting the row would wait for a transaction that has called `hold`.
     PERFORM FROM lock_runtime.lease WHERE token = claimant FOR UPDATE SKIP LOCKED;

@@ -5,8 +5,9 @@
 -- taken the lock. The commit is durable, because the holder relies on the new deadline.
 CREATE OR REPLACE FUNCTION lock_runtime.renew_all(keys text[], tokens text[], ttls_ms bigint[], may_wait boolean)
 RETURNS TABLE (claimant text, outcome text)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
+AS $$
 BEGIN
   PERFORM lock_runtime.authorize(), lock_runtime.commit_durably();
   IF may_wait THEN
@@ -43,8 +44,8 @@ $$;
 -- It returns the keys unchanged. As an argument of `renew_all` or `renew_members`, it thus runs before that function,
 -- in the same statement.
 CREATE OR REPLACE FUNCTION lock_runtime.await_leases(keys text[], wait_ms bigint) RETURNS text[]
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
 SET lock_timeout = '200ms' AS $$
 DECLARE
   wanted text;

@@ -6,8 +6,8 @@
 -- at which to go on, or null at the end. A lease with a live waiter stays: without the row, a new request would pass
 -- the queue.
 CREATE OR REPLACE FUNCTION lock_runtime.sweep(first_key text) RETURNS text
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
+SET enable_seqscan = off SET enable_bitmapscan = off SET enable_nestloop = on SET plan_cache_mode = force_generic_plan
 SET lock_timeout = '25ms' AS $$
 DECLARE
   page tid[] := ARRAY(SELECT ctid FROM lock_runtime.lease WHERE key >= first_key ORDER BY key LIMIT 1000);
@@ -37,7 +37,7 @@ $$;
 -- Deletes up to a thousand expired members and a thousand expired records, and returns whether there may be more. It
 -- allows sequential scans, because no index of `member` begins with `expires_at`.
 CREATE OR REPLACE FUNCTION lock_runtime.purge() RETURNS boolean
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off
 SET plan_cache_mode = force_custom_plan SET lock_timeout = '25ms' AS $$
 DECLARE
   moment timestamptz := clock_timestamp();
