@@ -9,10 +9,12 @@
 //! | `request.rs` | `lock` and `lock_all` |
 //! | [`installed`] | `install`, `scope` and `current`: how a locked function finds its manager |
 //! | [`inspect`] | look-ups and `force_release`, for operators |
-//! | [`shutdown`] | `shutdown`, and the counts of what it waits for |
+//! | [`check`] | `check`, for a readiness probe |
+//! | [`shutdown`] | `shutdown_within`, `shutdown` and `stopping`, and the counts of what a shutdown waits for |
 //!
 //! [`turns`] is the queue inside the process.
 
+mod check;
 pub(crate) mod inspect;
 mod installed;
 mod shutdown;

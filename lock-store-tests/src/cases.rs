@@ -5,6 +5,7 @@
 //! which only the built-in stores run.
 
 mod cancellation;
+mod check;
 mod direct;
 mod exclusion;
 mod groups;
@@ -16,6 +17,7 @@ mod several;
 mod waiting;
 
 pub use self::cancellation::*;
+pub use self::check::*;
 pub use self::direct::*;
 pub use self::exclusion::*;
 pub use self::groups::*;
@@ -49,6 +51,7 @@ macro_rules! list_cases {
             leaves_nothing_of_a_dropped_call
             leaves_no_key_of_a_dropped_call
             releases_all_locks_at_shutdown
+            passes_checks_and_keeps_nothing_of_them
             takes_all_keys_or_none
             transfers_without_a_deadlock
             keeps_and_loses_keys_together

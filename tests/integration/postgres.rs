@@ -1,5 +1,6 @@
 //! Locks in PostgreSQL.
 
+mod check;
 mod durability;
 mod failover;
 mod faults;

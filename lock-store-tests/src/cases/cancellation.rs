@@ -13,7 +13,7 @@ use crate::steps::{DAY, SOON, ms, pair};
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Polls `work` a number of times, drops it, and returns whether it was done before.
-async fn drop_after(mut work: Work, polls: usize) -> bool {
+pub(super) async fn drop_after(mut work: Work, polls: usize) -> bool {
     let mut left = polls;
     poll_fn(|cx| {
         if left == 0 {

@@ -37,6 +37,19 @@ async fn continues_above_the_legacy_counter_of_a_majority() {
 }
 
 #[tokio::test]
+async fn uses_one_counter_for_all_checks() {
+    let mut group = Group::start(3).await;
+    let locks = LockManager::connect(group.url()).await.unwrap();
+    for _ in 0..20 {
+        locks.check().await.unwrap();
+    }
+    for redis in &mut group.redis {
+        let counters = redis.keys("lock-runtime:fence:{[0-9]*}").await.unwrap();
+        assert!(counters.len() <= 1, "{counters:?}");
+    }
+}
+
+#[tokio::test]
 async fn refuses_a_lock_with_the_name_of_a_helper_key() {
     let group = Group::start(3).await;
     let locks = group.connect().await;

@@ -1,6 +1,7 @@
-//! The `LockManager` in its process: its options, its shutdown, the store in memory, and one
+//! The `LockManager` in its process: its options, its check, its shutdown, the store in memory, and one
 //! manager shared by several runtimes, by callers that stall, or with a forked child.
 
+mod check;
 mod fork;
 mod in_memory;
 mod options;

@@ -13,11 +13,13 @@ use crate::{SOON, Store, ms, token};
 pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
     let relay = store.relay().await;
     let mut prepared = Vec::new();
-    for kind in ["acquire", "fenced", "renew", "release", "holder", "inspect", "list", "force"] {
+    for kind in
+        ["acquire", "fenced", "check", "renew", "release", "holder", "inspect", "list", "force"]
+    {
         let (locks, key) = (relay.connect().await, format!("forgotten:{kind}"));
         locks.lock(&key).await.unwrap().release().await.unwrap();
         let guard = match kind {
-            "acquire" | "fenced" => None,
+            "acquire" | "fenced" | "check" => None,
             "renew" => Some(locks.lock(&key).ttl(ms(6_000)).await.unwrap()),
             _ => Some(locks.lock(&key).await.unwrap()),
         };
@@ -29,6 +31,7 @@ pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
         match (kind, guard) {
             ("acquire", _) => locks.lock(key).await?.release().await?,
             ("fenced", _) => locks.lock(key).fenced().await?.release().await?,
+            ("check", _) => locks.check().await?,
             ("renew", Some(guard)) => guard.run(sleep(ms(5_000))).await?,
             ("release", Some(guard)) => {
                 guard.release().await?;

@@ -116,6 +116,7 @@ macro_rules! suite {
             hands_over_without_polling
             leaves_nothing_of_a_dropped_call
             releases_all_locks_at_shutdown
+            passes_checks_and_keeps_nothing_of_them
             reports_a_loss_at_the_release
             hands_over_a_kept_lock_by_force
             ends_min_hold_after_a_shutdown

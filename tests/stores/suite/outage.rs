@@ -13,11 +13,13 @@ pub async fn survives_an_outage(store: &dyn Store) {
     let guard = locks.lock("outage").ttl(ms(1_500)).wait(SOON).await.unwrap();
     let began = Instant::now();
     store.pause();
-    let (stopped, refused) =
-        tokio::join!(guard.run(pending::<()>()), locks.lock("outage:other").into_future());
+    let other = locks.lock("outage:other").into_future();
+    let (stopped, refused, checked) =
+        tokio::join!(guard.run(pending::<()>()), other, locks.check());
     let stopped = stopped.unwrap_err();
     assert!(matches!(stopped, LockError::Lost { cause: LossCause::Expired, .. }), "{stopped}");
     assert!(refused.as_ref().is_err_and(LockError::is_unavailable), "{refused:?}");
+    assert!(checked.as_ref().is_err_and(LockError::is_unavailable), "{checked:?}");
     assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
     store.resume();
     for key in ["outage", "outage:other"] {

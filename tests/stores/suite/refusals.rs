@@ -34,6 +34,7 @@ pub async fn names_a_missing_runtime(store: &dyn Store) {
             locks.inspect(key).await.map(drop),
             locks.list(key).await.map(drop),
             locks.force_release("no-runtime:free", &token(&guard)).await.map(drop),
+            locks.check().await,
             guard.release().await,
             locks.lock("no-runtime:next").await.map(drop),
         ]

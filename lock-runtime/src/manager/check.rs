@@ -1,0 +1,124 @@
+//! [`LockManager::check`]: takes and releases a lock of its own, to show that the store grants locks.
+//!
+//! It calls the [`Store`](crate::store::Store) directly, and so works with every store. Through an ordinary request,
+//! each probe would count as a lock of the application in metrics, spans and log events.
+
+use std::time::Duration;
+
+use tokio::time::timeout_at;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::clock::{now, runtime_with_timers};
+use crate::error::{LockError, Step};
+use crate::manager::LockManager;
+use crate::store::reconnect::repeat_once;
+use crate::store::{Acquired, Claim, Release, Standing, StoreError};
+use crate::token::Token;
+
+/// Begins the key of each check. A token follows, so that checks never find each other's lock busy: a refusal would
+/// prove nothing, because PostgreSQL only reads to find it.
+///
+/// The rest of the name is for Redis. A restricted user may write its own keys and `lock-runtime:fence:*`, and only the
+/// latter are known here. That is also why the manager's key prefix is left out. The braces keep the helper keys within
+/// that pattern. They also put all checks into one slot, or Redlock would create a fence counter in every slot.
+const KEY_PREFIX: &str = "lock-runtime:fence:{check}:";
+
+/// Short, so that the lock of a check whose release has failed soon disappears. Also, ZooKeeper may refuse long ttls.
+const TTL: Duration = Duration::from_secs(5);
+
+/// How long a check may take, in multiples of the manager's timeout. That leaves time to replace a broken connection.
+const MAX_TIMEOUTS: u32 = 3;
+
+/// How many attempts may end with [`Acquired::Again`]. No other client wants the key, so even one is rare.
+const MAX_ATTEMPTS: u32 = 3;
+
+impl LockManager {
+    /// Checks that locks can be taken now, for a readiness probe. A look-up would not show that: it also succeeds on a
+    /// server that is full, read-only or a replica.
+    ///
+    /// This takes and releases one lock with a random key, so any number of checks can run at once. That lock does not
+    /// count in metrics, and logs no events. In a Redis Cluster, it reaches only one of the masters, always the same.
+    ///
+    /// ```
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), LockError> {
+    /// let locks = LockManager::in_memory();
+    /// locks.check().await?;
+    /// locks.shutdown().await;
+    /// assert!(locks.check().await.is_err());
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Unavailable`] when the store refuses the lock or its release, or has not confirmed both within
+    /// three times the manager's [timeout](crate::Builder::timeout). [`LockError::NotConfigured`] as soon as a shutdown
+    /// has begun.
+    ///
+    /// # Cancel safety
+    ///
+    /// When the future is dropped, its lock is released in the background.
+    pub async fn check(&self) -> Result<(), LockError> {
+        self.check_process()?;
+        self.activity().check_serving()?;
+        let failed = |step| move |error| self.unavailable(None, step, error);
+        runtime_with_timers().map_err(StoreError::refused).map_err(failed(Step::Acquire))?;
+        self.start().map_err(failed(Step::Acquire))?;
+
+        // The store's own timeouts are not enough. In a burst, a request may wait 30 seconds for its turn to be sent.
+        let deadline = (now() + self.timeout() * MAX_TIMEOUTS).into();
+        let taken = timeout_at(deadline, repeat_once(|| Box::pin(CheckLock::take(self)))).await;
+        let lock = taken.unwrap_or_else(|_| Err(StoreError::no_reply()));
+        let released = timeout_at(deadline, lock.map_err(failed(Step::Acquire))?.release()).await;
+        released.unwrap_or_else(|_| Err(StoreError::no_reply())).map_err(failed(Step::Release))
+    }
+}
+
+/// The lock of a check, from before it is requested. If this is dropped, the store may have granted the lock all the
+/// same, so it is released in the background.
+struct CheckLock<'a> {
+    manager: &'a LockManager,
+    claim: Claim,
+    /// Makes a shutdown wait for the release; `None` once the store has confirmed it.
+    in_use: Option<TaskTrackerToken>,
+}
+
+impl<'a> CheckLock<'a> {
+    async fn take(manager: &'a LockManager) -> Result<Self, StoreError> {
+        for attempt in 0..MAX_ATTEMPTS {
+            let token = Token::random()?;
+            let key = format!("{KEY_PREFIX}{token}").into();
+            let mut claim = Claim::new(key, token, TTL, Some(now()), Duration::ZERO);
+            claim.attempt = attempt;
+            let lock = Self { manager, claim, in_use: Some(manager.activity().add_request()) };
+            match manager.store().acquire(&lock.claim).await? {
+                Acquired::Granted { .. } => return Ok(lock),
+                Acquired::Again => {}
+                Acquired::Busy { .. } | Acquired::NotALock { .. } => break,
+            }
+        }
+        Err(StoreError::not_executed("the store did not grant a free lock"))
+    }
+
+    async fn release(mut self) -> Result<(), StoreError> {
+        let release = Release::new(self.claim.key.clone(), self.claim.token, Standing::Uncontended);
+        repeat_once(|| self.manager.store().release(&release)).await?;
+        self.in_use = None;
+        Ok(())
+    }
+}
+
+impl Drop for CheckLock<'_> {
+    fn drop(&mut self) {
+        let Some(in_use) = self.in_use.take() else { return };
+        let (manager, release) = (self.manager.clone(), self.claim.abandon());
+        // Not a `ReleaseJob`, which would log a warning for each probe during an outage. If this release fails, the
+        // lock expires. In etcd and ZooKeeper, where it would not, the store repeats the deletion by itself.
+        self.manager.watchdog().spawn(Box::pin(async move {
+            let _ = repeat_once(|| manager.store().release(&release)).await;
+            drop(in_use);
+        }));
+    }
+}

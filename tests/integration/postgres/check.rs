@@ -1,0 +1,27 @@
+//! `LockManager::check`.
+
+use harness::eventually;
+use lock_runtime::LockManager;
+
+use super::{LEASES, client, count, setup};
+use crate::support::SOON;
+
+#[tokio::test]
+async fn leaves_no_row_and_fails_while_the_database_is_read_only() {
+    let (server, locks) = setup().await;
+    let owner = client(&server.url()).await;
+    locks.check().await.unwrap();
+    assert_eq!(count(&owner, LEASES).await, 0);
+    assert_eq!(count(&owner, "SELECT count(*) FROM lock_runtime.fence").await, 0);
+
+    let standby = server.start_standby().await;
+    let on_standby = LockManager::builder().connect_lazy(standby.url()).unwrap();
+    assert!(on_standby.check().await.unwrap_err().is_unavailable());
+
+    owner.batch_execute("ALTER SYSTEM SET default_transaction_read_only = on").await.unwrap();
+    owner.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    eventually("the check fails", SOON, async || {
+        locks.check().await.is_err_and(|error| error.to_string().contains("read-only"))
+    })
+    .await;
+}

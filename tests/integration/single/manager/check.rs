@@ -1,0 +1,86 @@
+//! `LockManager::check` on a server that grants no locks, and the traces that it leaves.
+
+use std::pin::pin;
+
+use harness::{Mode, Proxy, Server, eventually, run};
+use lock_runtime::LockManager;
+use redis::AsyncTypedCommands as _;
+use tokio::time::timeout;
+
+use crate::support::{Capture, SOON, connect_restricted, in_own_process, ms, setup};
+
+#[tokio::test]
+async fn fails_while_the_server_refuses_writes() {
+    let (_server, locks, mut redis) = setup().await;
+    let master = Server::start().await;
+    let follow = format!("REPLICAOF 127.0.0.1 {}", master.port());
+    for (refuse, accept) in [
+        ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0"),
+        ("CONFIG SET min-replicas-to-write 1", "CONFIG SET min-replicas-to-write 0"),
+        ("ACL SETUSER default -set", "ACL SETUSER default +set"),
+        (&follow, "REPLICAOF NO ONE"),
+    ] {
+        assert_eq!(locks.holder("k").await.unwrap(), None);
+        run(&mut redis, refuse).await;
+        let error = locks.check().await.expect_err(refuse);
+        assert!(error.is_unavailable(), "{refuse}: {error}");
+        run(&mut redis, accept).await;
+        eventually(accept, SOON, async || locks.check().await.is_ok()).await;
+    }
+}
+
+#[tokio::test]
+async fn stores_nothing_with_the_permissions_of_the_guide() {
+    let server = Server::start().await;
+    let locks = connect_restricted(&server, "").await;
+    locks.check().await.unwrap();
+    assert_eq!(server.connection().await.keys("*").await.unwrap(), [""; 0]);
+}
+
+#[tokio::test]
+async fn releases_the_lock_of_a_dropped_check() {
+    let server = Server::start().await;
+    let (proxy, mut redis) = (Proxy::start(server.addr()), server.connection().await);
+    connect_restricted(&server, "").await;
+    let url = proxy.url_as("app", "secret");
+    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    proxy.to_client(Mode::Delay(ms(200)));
+    let key = {
+        let taken = async {
+            let mut keys = Vec::new();
+            eventually("the lock is taken", SOON, async || {
+                keys = redis.keys("*").await.unwrap();
+                !keys.is_empty()
+            })
+            .await;
+            keys.remove(0)
+        };
+        tokio::select! {
+            biased;
+            key = taken => key,
+            checked = pin!(locks.check()) => panic!("{checked:?}"),
+        }
+    };
+    // Only a release can remove it now.
+    redis.persist(&key).await.unwrap();
+    eventually("the lock is released", SOON, async || !redis.exists(&key).await.unwrap()).await;
+}
+
+#[tokio::test]
+async fn counts_and_logs_nothing_even_in_an_outage() {
+    if !in_own_process("single::manager::check::counts_and_logs_nothing_even_in_an_outage").await {
+        return;
+    }
+    let server = Server::start().await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    let (before, events) = (locks.stats(), Capture::install());
+
+    locks.check().await.unwrap();
+    server.pause();
+    assert!(timeout(SOON, locks.check()).await.unwrap().unwrap_err().is_unavailable());
+    server.resume();
+    locks.shutdown().await;
+
+    assert_eq!(locks.stats(), before);
+    assert!(events.containing("").is_empty(), "{:?}", events.containing(""));
+}
