@@ -29,8 +29,8 @@ use crate::manager::LockManager;
 ///
 /// # actix-web drops its tasks when it stops
 ///
-/// Call [`LockManager::shutdown`] before the server stops, at the end of its `shutdown_signal`. From then on, new
-/// requests get a 503 before their handlers begin.
+/// Call [`LockManager::shutdown_within`] before the server stops, at the end of its `shutdown_signal`. From then on,
+/// new requests get a 503 before their handlers begin.
 ///
 /// Use actix-http 3.13 or later: before it, a handler that reads the body of a request is not woken if the client
 /// disconnects in the middle of it.

@@ -114,7 +114,7 @@ impl Watchdog {
     pub(crate) fn stop_holders(&self) {
         for lease in self.leases() {
             if let Action::Stop(cause) = lease.step(Event::ShutDown, self.0.clock.now()) {
-                lease.stop_holder(cause);
+                self.0.stop_holder(&lease, cause);
             }
         }
     }

@@ -1,49 +1,127 @@
-//! [`LockManager::shutdown`], and the [`Activity`] that it waits for.
+//! [`LockManager::shutdown`] and its relatives, and the [`Activity`] that they wait for.
 //!
-//! A process that just exits leaves its locks taken until they expire. A shutdown avoids that in four steps, each with
-//! a time limit, because one call that hangs must not keep the process alive:
+//! A process that just exits leaves its locks taken until they expire. A shutdown avoids that. It first completes the
+//! futures of [`LockManager::stopping`], and then goes through four steps:
 //!
 //! 1. Handlers inside `RunToEnd` finish. They may still take locks.
 //! 2. The manager closes: new requests are refused, and waiting ones fail.
 //! 3. Holders finish, or are stopped.
 //! 4. The background releases are sent.
+//!
+//! One call that hangs must not keep the process alive. So `shutdown` gives each step a fixed time, and
+//! `shutdown_within` gives all of them one deadline. Each step can be repeated, so several shutdowns may run side by
+//! side without knowing of each other.
+
+#[cfg(all(test, feature = "test-util"))]
+mod tests;
 
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use crate::clock::now;
 use crate::error::LockError;
 use crate::lease::release::ReleaseJob;
 use crate::manager::LockManager;
 
-/// How long a shutdown waits for the handlers inside `RunToEnd`.
+/// How long `shutdown` waits for the handlers inside `RunToEnd`.
 const FOR_HANDLERS: Duration = Duration::from_secs(10);
-/// How long a shutdown waits for the holders of locks.
+/// How long `shutdown` waits for the holders of locks.
 const FOR_HOLDERS: Duration = Duration::from_secs(10);
-/// How long a request, or a holder that was stopped, may take to end. After that, locks are released all the same.
+/// How long a request, or a holder that was stopped, may take to end.
 const FOR_STOPPING: Duration = Duration::from_secs(1);
+/// The least that `shutdown_within` keeps back for stopping the holders and releasing their locks. A tenth of a short
+/// limit would not be enough for a distant store, or on a busy machine.
+const MIN_RESERVE: Duration = Duration::from_millis(250);
 
 impl LockManager {
-    /// Refuses new requests from now on, and waits until all locks are released. Call this last, because
-    /// a process that exits does not release its locks.
+    /// Shuts the manager down within `limit`: lets the work finish, stops what is left, and releases the locks. Call
+    /// this before the process exits, with a little less than the time after which the process is killed.
     ///
-    /// Requests that wait for a lock fail at once. Holders have ten seconds to finish. Then they are stopped,
-    /// with [`LossCause::ShutDown`], and after another second their locks are released. Releases go on until
-    /// the store has confirmed none for three times the manager's [timeout](crate::Builder::timeout): when it is
-    /// unreachable, the locks expire by themselves.
+    /// The futures of [`stopping`](Self::stopping) complete at once. As soon as no handler inside the middleware
+    /// `RunToEnd` is left, new and waiting requests fail. This returns when all locks are released, which may be at
+    /// once, and at the latest after `limit`.
     ///
-    /// Before all that, handlers inside the middleware `RunToEnd` have ten seconds to finish. The manager stays open
-    /// meanwhile, because they may need further locks.
+    /// Handlers and holders may use all of `limit` but its last tenth, which counts as at least 250 ms and at most
+    /// a second: that is 8.1 of 9 seconds, and 29 of 30. Bodies that still run then are stopped with
+    /// [`LossCause::ShutDown`], and their locks are released. If several shutdowns run at once, the first that runs
+    /// out of time stops the bodies.
+    ///
+    /// # Locks that are left to expire
+    ///
+    /// A lock is never released while its holder can still run. So it stays taken, for up to its ttl, if its body
+    /// blocks a thread or is no longer polled, or if the application keeps its [guard](crate::LockGuard). The same goes
+    /// for releases that the store has not confirmed in time, as with a `limit` of zero. Both cases log a warning, and
+    /// the releases go on for as long as the process lives.
     ///
     /// [`LossCause::ShutDown`]: crate::LossCause::ShutDown
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe; the releases go on.
+    /// Cancel safe; once this was polled, the shutdown goes on.
+    pub async fn shutdown_within(&self, limit: Duration) {
+        let manager = self.clone();
+        self.run_shutdown(async move { manager.finish_within(limit).await }).await;
+    }
+
+    /// Shuts the manager down like [`shutdown_within`](Self::shutdown_within), but with a fixed time for each step.
+    /// Together, they can take about 25 seconds.
+    ///
+    /// Handlers inside the middleware `RunToEnd` have ten seconds to finish. The manager stays open meanwhile, because
+    /// they may need further locks. After that, new and waiting requests fail.
+    ///
+    /// Holders have ten more seconds to finish. Then they are stopped, with [`LossCause::ShutDown`], and after another
+    /// second their locks are released, **even if a body still blocks its thread or a guard is still in use**. Releases
+    /// go on until the store has confirmed none for three times the manager's [timeout](crate::Builder::timeout): when
+    /// it is unreachable, the locks expire by themselves.
+    ///
+    /// [`LossCause::ShutDown`]: crate::LossCause::ShutDown
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe; once this was polled, the shutdown goes on.
     pub async fn shutdown(&self) {
+        let manager = self.clone();
+        self.run_shutdown(async move { manager.finish_in_steps().await }).await;
+    }
+
+    /// Returns a future that completes when a shutdown of this manager has begun. A body, a loop or a server awaits it
+    /// to end by itself, instead of being stopped half way when the time is over.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use lock_runtime::{LockError, LockManager, redis_lock};
+    /// #[redis_lock(key = "leader", ttl = "30s", manager = locks)]
+    /// async fn lead(locks: &LockManager) -> Result<(), LockError> {
+    ///     loop {
+    ///         tokio::select! {
+    ///             () = locks.stopping() => return Ok(()),
+    ///             () = tokio::time::sleep(Duration::from_secs(1)) => { /* the next task */ }
+    ///         }
+    ///     }
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), LockError> {
+    /// # let locks = LockManager::in_memory();
+    /// let (led, ()) = tokio::join!(lead(&locks), locks.shutdown_within(Duration::from_secs(9)));
+    /// # led
+    /// # }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe. A future that is created during or after a shutdown is ready at once.
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.activity().stopping.clone().cancelled_owned()
+    }
+
+    /// Begins a shutdown, and waits for `finish` unless there is nothing to finish.
+    async fn run_shutdown(&self, finish: impl Future<Output = ()> + Send + 'static) {
         let activity = self.activity();
         activity.handlers.close();
         let has_handlers = !activity.handlers.is_empty();
@@ -52,6 +130,7 @@ impl LockManager {
         if !has_handlers {
             activity.close();
         }
+        activity.stopping.cancel();
         let is_unused = activity.requests.is_empty() && activity.guards.is_empty();
         let is_idle = !has_handlers && is_unused && self.watchdog().backlog().pending() == 0;
         if self.is_inherited() || is_idle || self.watchdog().start().is_err() {
@@ -62,22 +141,44 @@ impl LockManager {
         // to go on if this future is dropped.
         let (manager, (done, finished)) = (self.clone(), oneshot::channel::<()>());
         self.watchdog().spawn(Box::pin(async move {
-            manager.release_all().await;
+            finish.await;
+            manager.report_pending_releases();
             drop(done);
         }));
         let _ = finished.await;
     }
 
-    async fn release_all(&self) {
-        let (Activity { handlers, requests, guards, .. }, watchdog) =
-            (self.activity(), self.watchdog());
-        if timeout(FOR_HANDLERS, handlers.wait()).await.is_err() {
-            tracing::warn!(left = handlers.len(), "shutting down while handlers are still running");
+    async fn finish_within(&self, limit: Duration) {
+        let (Activity { guards, .. }, watchdog) = (self.activity(), self.watchdog());
+        // Durations rather than instants, because `Duration::MAX` does not fit into an `Instant`.
+        let began = now();
+        let left_of = |time: Duration| time.saturating_sub(now() - began);
+        let for_work = limit.saturating_sub((limit / 10).clamp(MIN_RESERVE, FOR_STOPPING));
+        self.close_after_handlers(left_of(for_work)).await;
+        let stop_holders = async {
+            if timeout(left_of(for_work), guards.wait()).await.is_err() {
+                watchdog.stop_holders();
+            }
+        };
+        // Side by side, or a request that is never polled would use up the time in which the holders have to stop.
+        tokio::join!(stop_holders, self.await_requests(left_of(limit)));
+        // Only the drop of a guard shows that its body has ended. Releasing the other locks could let the next holder
+        // run beside a body that blocks its thread.
+        if timeout(left_of(limit), guards.wait()).await.is_err() {
+            let left = guards.len();
+            tracing::warn!(
+                left,
+                "shut down with holders that have not ended, their locks will expire"
+            );
         }
-        self.activity().close();
-        // Waiting requests fail at their next poll, and queue their clean-up. One that is never polled cannot, hence
-        // the limit.
-        let _ = timeout(FOR_STOPPING, requests.wait()).await;
+        // A store that is silent may still come back in time, so only the limit ends this wait.
+        let _ = timeout(left_of(limit), watchdog.backlog().drain(Duration::MAX)).await;
+    }
+
+    async fn finish_in_steps(&self) {
+        let (Activity { guards, .. }, watchdog) = (self.activity(), self.watchdog());
+        self.close_after_handlers(FOR_HANDLERS).await;
+        self.await_requests(FOR_STOPPING).await;
         if timeout(FOR_HOLDERS, guards.wait()).await.is_err() {
             watchdog.stop_holders();
             if timeout(FOR_STOPPING, guards.wait()).await.is_err() {
@@ -89,11 +190,28 @@ impl LockManager {
             }
         }
         watchdog.backlog().drain(self.timeout() * 3).await;
-        let (left, store) = (watchdog.backlog().pending(), self.store_name());
-        if left > 0 {
+    }
+
+    async fn close_after_handlers(&self, limit: Duration) {
+        let handlers = &self.activity().handlers;
+        if timeout(limit, handlers.wait()).await.is_err() {
+            tracing::warn!(left = handlers.len(), "shutting down while handlers are still running");
+        }
+        self.activity().close();
+    }
+
+    /// Waits for the requests of a closed manager, which fail at their next poll and queue their clean-up. One that is
+    /// never polled cannot, so this waits only briefly, however long `limit` is.
+    async fn await_requests(&self, limit: Duration) {
+        let _ = timeout(limit.min(FOR_STOPPING), self.activity().requests.wait()).await;
+    }
+
+    fn report_pending_releases(&self) {
+        let (backlog, store) = (self.watchdog().backlog(), self.store_name());
+        if let left @ 1.. = backlog.pending() {
             tracing::warn!(left, %store, "shut down with pending releases, their locks will expire");
         }
-        if let left @ 1.. = watchdog.backlog().pending_records() {
+        if let left @ 1.. = backlog.pending_records() {
             tracing::error!(left, %store, "shut down with work that is done but not recorded, and may run again");
         }
     }
@@ -106,6 +224,8 @@ pub(crate) struct Activity {
     handlers: TaskTracker,
     requests: TaskTracker,
     guards: TaskTracker,
+    /// Cancelled when a shutdown begins. The manager closes later, when its handlers have finished.
+    stopping: CancellationToken,
     /// Notified when the manager is shut down.
     closed: Notify,
 }

@@ -3,8 +3,8 @@
 use std::future::pending;
 use std::panic::resume_unwind;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Instant;
@@ -14,12 +14,15 @@ use harness::{Mode, Proxy};
 use lock_runtime::{LockError, LockManager, LossCause};
 use redis::AsyncTypedCommands as _;
 use tokio::runtime::Runtime;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tracing::Subscriber;
 use tracing::span::Id;
 use tracing_subscriber::layer::{Context as LayerContext, Layer, SubscriberExt as _};
 
-use crate::support::{AT_ONCE, SOON, in_own_process, ms, setup, wait_for_waiters, warm_up};
+use crate::support::{
+    AT_ONCE, SOON, in_own_process, ms, setup, wait_for_waiters, wait_until_absent, warm_up,
+};
 
 #[tokio::test]
 async fn waits_for_holders() {
@@ -73,6 +76,42 @@ async fn starts_no_other_holder_before_one_has_stopped() {
     assert!(!is_working.load(Ordering::SeqCst), "two hold the lock");
     next.release().await.unwrap();
     assert!(body.await.unwrap().unwrap_err().is_lost());
+}
+
+#[tokio::test]
+async fn keeps_the_lock_of_a_blocked_body_beyond_the_limit() {
+    let (_server, locks, mut redis) = setup().await;
+    let guard = locks.lock("k").await.unwrap();
+    let ((begin, begun), (unblock, blocked)) = (oneshot::channel(), mpsc::channel::<()>());
+    let body = thread::spawn(move || {
+        block_on(guard.run(async {
+            begin.send(()).unwrap();
+            blocked.recv().unwrap();
+        }))
+    });
+    begun.await.unwrap();
+
+    timeout(SOON, locks.shutdown_within(ms(500))).await.unwrap();
+    assert!(redis.exists("k").await.unwrap());
+
+    unblock.send(()).unwrap();
+    assert!(body.join().unwrap().unwrap_err().is_lost());
+    wait_until_absent(&mut redis, "k", SOON).await;
+}
+
+#[tokio::test]
+async fn returns_at_the_limit_while_the_store_is_silent() {
+    let (server, _, mut redis) = setup().await;
+    let locks = LockManager::builder().timeout(SOON * 4).connect(server.url()).await.unwrap();
+    let guard = locks.lock("k").await.unwrap();
+    let body = tokio::spawn(async move { guard.run(pending::<()>()).await });
+    server.pause();
+
+    timeout(SOON, locks.shutdown_within(ms(500))).await.unwrap();
+
+    assert!(body.await.unwrap().unwrap_err().is_lost());
+    server.resume();
+    wait_until_absent(&mut redis, "k", SOON).await;
 }
 
 #[tokio::test]
