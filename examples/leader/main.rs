@@ -1,5 +1,5 @@
-//! A worker that is started on every machine and works on one of them, the leader. If the leader ends or is
-//! lost, another machine takes over.
+//! A web service with a worker that is started on every machine and works on one of them, the leader. If the leader
+//! ends or is lost, another machine takes over. `docs/leader.md` quotes and explains this file.
 //!
 //! Start it twice with the same Redis, and end the first one with Ctrl-C:
 //!
@@ -8,12 +8,20 @@
 //! REDIS_URL=redis://127.0.0.1 cargo run -p examples --bin leader -- second
 //! ```
 
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::routing::get;
 use clap::Parser;
-use lock_runtime::{LockError, LockManager, redis_lock};
-use tokio::select;
-use tokio::time::sleep;
+use futures_util::{StreamExt as _, stream};
+use lock_runtime::{LockError, LockManager, RunToEnd, redis_lock};
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tokio::{join, select, spawn};
 
 /// Works on one machine at a time
 #[derive(Debug, Parser)]
@@ -22,20 +30,42 @@ struct Args {
     #[arg(default_value = "worker")]
     name: String,
 
+    /// Port to listen on; 0 chooses a free one
+    #[arg(long, default_value_t = 0)]
+    port: u16,
+
+    /// Exit at most this many seconds after SIGTERM
+    #[arg(long, default_value_t = 9)]
+    shutdown_seconds: u64,
+
     /// Redis server that stores the lock, shared by all machines
     #[arg(long, env, hide_env_values = true, default_value = "memory://")]
     redis_url: String,
 }
 
-/// Waits until this machine is the leader, and works until it no longer is.
+/// Waits until this machine is the leader, and works until a shutdown begins or the lock is lost.
 #[redis_lock(key = "leader", ttl = "10s", wait = "forever", lease = lease)]
-async fn lead(name: &str) -> Result<(), LockError> {
+async fn lead(locks: &LockManager, name: &str) -> Result<(), LockError> {
     println!("leader: {name} leads, with fence {}", lease.fence());
     for task in 1.. {
-        sleep(Duration::from_secs(1)).await; // Simulates the work.
-        println!("leader: {name} has finished task {task}");
+        select! {
+            biased; // A shutdown goes first, even if the next task is ready.
+            () = locks.stopping() => break,
+            () = sleep(Duration::from_secs(1)) => {} // Wait for the next task here.
+        }
+        println!("leader: {name} has finished task {task}"); // Do the task here.
     }
     Ok(())
+}
+
+/// Stands again whenever the lock was lost or the store was away.
+async fn stand_for_election(locks: LockManager, name: String) {
+    while let Err(error) = lead(&locks, &name).await {
+        select! {
+            () = locks.stopping() => return,
+            () = sleep(Duration::from_secs(1)) => println!("leader: {name} does not lead: {error}"),
+        }
+    }
 }
 
 #[tokio::main]
@@ -45,22 +75,33 @@ async fn main() -> anyhow::Result<()> {
     let terminated = examples::terminated()?;
     let locks = LockManager::connect(&args.redis_url).await?;
     locks.install();
+
+    let app = Router::new()
+        .route("/ready", get(async |State(locks): State<LockManager>| locks.check().await))
+        .route("/events", get(events))
+        .with_state(locks.clone())
+        .layer(RunToEnd::new(&locks));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await?;
+    println!("leader: listening on http://{}", listener.local_addr()?);
     println!("leader: {} is ready", args.name);
 
-    select! {
-        () = stand_for_election(&args.name) => {}
-        () = terminated => {}
-    }
-    // Dropping `lead` releases the lock in the background. This waits for it, so that another leader can begin at once.
-    locks.shutdown().await;
+    let server = axum::serve(listener, app).with_graceful_shutdown(locks.stopping());
+    let server = spawn(server.into_future());
+    spawn(stand_for_election(locks.clone(), args.name.clone()));
+
+    terminated.await;
+    // Side by side, so that a slow client neither delays the next leader nor keeps the process alive.
+    let limit = Duration::from_secs(args.shutdown_seconds);
+    let _ = join!(locks.shutdown_within(limit), timeout(limit, server));
     println!("leader: {} has left", args.name);
     Ok(())
 }
 
-/// Stands again whenever the lock was lost or the store was away.
-async fn stand_for_election(name: &str) {
-    while let Err(error) = lead(name).await {
-        println!("leader: {name} does not lead: {error}");
+/// Sends a line every second, until the client leaves or a shutdown begins.
+async fn events(State(locks): State<LockManager>) -> Body {
+    let lines = stream::repeat(()).then(|()| async {
         sleep(Duration::from_secs(1)).await;
-    }
+        Ok::<_, Infallible>("tick\n")
+    });
+    Body::from_stream(lines.take_until(locks.stopping()))
 }

@@ -1,5 +1,6 @@
 //! The code that `docs/recipes.md` quotes.
 
+mod limit;
 mod shop;
 mod tests;
 
@@ -8,6 +9,8 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use lock_runtime::{LockError, LockManager, RunToEnd, key, redis_lock};
 
@@ -41,14 +44,17 @@ async fn receive(shop: Shop, id: u64) -> Result<(), Error> {
     shop.apply_event(id).await
 }
 
-#[redis_lock(key = "report:<day>", ttl = "30s", wait = "1h", once = "2d", done = Ok(()))]
-async fn nightly(shop: Shop, day: &str) -> Result<(), Error> {
-    shop.send_report(day).await
+#[redis_lock(key = "export:<tenant>", ttl = "30s", permits = 3, or_else = over_limit)]
+async fn export(State(shop): State<Shop>, Path(tenant): Path<String>) -> Response {
+    shop.export(&tenant).await.into_response()
 }
 
-#[redis_lock(key = "export:<tenant>", ttl = "30s", permits = 3)]
-async fn export(shop: Shop, tenant: &str) -> Result<(), Error> {
-    shop.export(tenant).await
+fn over_limit(error: LockError) -> Response {
+    if error.is_busy() {
+        (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "1")], "too many exports").into_response()
+    } else {
+        error.into_response()
+    }
 }
 
 #[redis_lock(key = "catalogue", ttl = "30s", wait = "5s", shared)]
@@ -59,18 +65,6 @@ async fn browse(shop: Shop) -> Result<(), Error> {
 #[redis_lock(key = "catalogue", ttl = "30s", wait = "5s")]
 async fn rebuild(shop: Shop) -> Result<(), Error> {
     shop.write_catalogue().await
-}
-
-#[redis_lock(key = "leader", ttl = "30s", wait = "forever")]
-async fn lead(shop: &Shop) -> Result<(), Error> {
-    shop.process_jobs().await
-}
-
-async fn worker(shop: Shop) {
-    while let Err(error) = lead(&shop).await {
-        tracing::warn!(?error, "not leading");
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
 }
 
 async fn download(shop: Shop, locks: LockManager, id: u64) -> Result<Body, LockError> {

@@ -175,15 +175,16 @@ fn examples_are_parts_of_their_files() {
 #[test]
 fn readme_lists_the_attributes_of_the_recipes() {
     let read = |page| fs::read_to_string(root().join(page)).unwrap();
-    let (readme, recipes) = (read("README.md"), read("docs/recipes.md"));
-    let tasks: Vec<_> = readme.lines().filter(|line| line.contains("recipes.md#")).collect();
+    let readme = read("README.md");
+    let is_task = |line: &&str| line.starts_with("| [") && line.contains("| `key");
+    let tasks: Vec<_> = readme.lines().filter(is_task).collect();
     assert_eq!(tasks.len(), 8);
     for task in tasks {
-        let arguments = task.split('`').nth(1).unwrap().replace("\\|", "|");
-        assert!(
-            recipes.replace(", ttl = \"30s\"", "").contains(&format!("({arguments})]")),
-            "{task}"
-        );
+        let page = read(links(task).next().unwrap().split('#').next().unwrap());
+        let page = page.replace(", ttl = \"30s\"", "").replace(", ttl = \"10s\"", "");
+        for arguments in task.split('`').skip(1).step_by(2) {
+            assert!(page.contains(&format!("({})]", arguments.replace("\\|", "|"))), "{task}");
+        }
     }
 }
 

@@ -56,10 +56,6 @@ impl Shop {
         self.step(format!("event {id}")).await
     }
 
-    pub(super) async fn send_report(&self, day: &str) -> Result<(), Error> {
-        self.step(day.into()).await
-    }
-
     pub(super) async fn export(&self, tenant: &str) -> Result<(), Error> {
         self.step(tenant.into()).await
     }
@@ -70,10 +66,6 @@ impl Shop {
 
     pub(super) async fn write_catalogue(&self) -> Result<(), Error> {
         self.step("write".into()).await
-    }
-
-    pub(super) async fn process_jobs(&self) -> Result<(), Error> {
-        self.step("jobs".into()).await
     }
 
     pub(super) fn into_rows(self) -> impl Stream<Item = io::Result<&'static str>> {

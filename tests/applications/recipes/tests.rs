@@ -12,10 +12,7 @@ use tokio::time::timeout;
 use tower::ServiceExt as _;
 
 use super::shop::{Error, Shop};
-use super::{
-    browse, check_out, download, export, import, nightly, rebuild, receive, routes, transfer,
-    worker,
-};
+use super::{browse, check_out, download, import, rebuild, receive, routes, transfer};
 use crate::support::{SOON, setup};
 
 async fn wait_for_waiter(locks: &LockManager, key: &str) {
@@ -85,32 +82,6 @@ async fn acknowledges_all_deliveries_and_applies_one() {
 }
 
 #[tokio::test]
-async fn repeats_a_report_only_after_an_interrupted_run() {
-    let ((_server, locks, _), shop) = (setup().await, Shop::default());
-    let run = |day: &'static str| spawn(locks.scope(nightly(shop.clone(), day)));
-    let first = run("05-01");
-    shop.wait_for_steps(1).await;
-    let second = run("05-01");
-    wait_for_waiter(&locks, "report:05-01").await;
-    first.abort();
-    first.await.unwrap_err();
-    finish(&shop, [second]).await;
-    finish(&shop, ["05-01", "05-02"].map(run)).await;
-    assert_eq!(shop.steps(), ["05-01", "05-01", "05-02"]);
-}
-
-#[tokio::test]
-async fn refuses_the_fourth_export_of_a_tenant() {
-    let ((_server, locks, _), shop) = (setup().await, Shop::default());
-    let start = |tenant: &'static str| spawn(locks.scope(export(shop.clone(), tenant)));
-    let calls = ["a", "a", "a", "b"].map(start);
-    shop.wait_for_steps(4).await;
-    let fourth = timeout(SOON, start("a")).await.unwrap().unwrap();
-    assert!(matches!(fourth, Err(Error::Lock(LockError::Busy { .. }))), "{fourth:?}");
-    finish(&shop, calls).await;
-}
-
-#[tokio::test]
 async fn runs_readers_together_and_then_the_writer() {
     let ((_server, locks, _), shop) = (setup().await, Shop::default());
     let [first, second] = [(); 2].map(|()| spawn(locks.scope(browse(shop.clone()))));
@@ -119,22 +90,6 @@ async fn runs_readers_together_and_then_the_writer() {
     wait_for_waiter(&locks, "catalogue").await;
     finish(&shop, [first, second, writer]).await;
     assert_eq!(shop.steps(), ["read", "read", "write"]);
-}
-
-#[tokio::test]
-async fn replaces_a_lost_leader_which_then_queues_again() {
-    let (store, first, second) = (TestStore::new(), Shop::default(), Shop::default());
-    let locks = store.manager();
-    spawn(locks.scope(worker(first.clone())));
-    first.wait_for_steps(1).await;
-    spawn(locks.scope(worker(second.clone())));
-    wait_for_waiter(&locks, "leader").await;
-
-    store.take_away("leader");
-
-    second.wait_for_steps(1).await;
-    wait_for_waiter(&locks, "leader").await;
-    assert_eq!(first.steps(), ["jobs"]);
 }
 
 #[tokio::test]
