@@ -85,8 +85,7 @@ pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, L
     let is_scheme = name.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '+' | '-'));
     let has_host = rest.starts_with("//") || name == "memory";
     if name.is_empty() || !is_scheme || !has_host {
-        let help = "use the form redis://localhost:6379/0";
-        return Err(LockError::not_configured(format!("the URL has no scheme; {help}")));
+        return Err(LockError::not_configured(explain_missing_scheme(trim(url))));
     }
     let Some(scheme) = SCHEMES.iter().find(|scheme| scheme.name == name) else {
         let help = "use redis://, redis-sentinel://, redis-cluster://, redlock://, etcd:// (with TLS: \
@@ -114,6 +113,26 @@ pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, L
     Ok(store)
 }
 
+/// Returns the error for a text that does not begin with a scheme, with advice for the store that it seems to name. It
+/// quotes nothing, because any part may be a password.
+fn explain_missing_scheme(text: &str) -> &'static str {
+    let text = text.to_ascii_lowercase();
+    // The settings of libpq are separated by spaces, and those of Npgsql by semicolons.
+    let has_settings = text.contains('=')
+        && text
+            .split([' ', ';', '='])
+            .any(|word| matches!(word, "host" | "hostaddr" | "dbname" | "database" | "service"));
+    if text.starts_with("jdbc:postgresql:") {
+        "this is a URL for JDBC; remove `jdbc:`, as in postgresql://user:password@host:5432/database"
+    } else if has_settings || text.starts_with("postgres") && text.contains("://") {
+        "this looks like a connection string for PostgreSQL; write it as \
+         postgres://user:password@host:5432/database"
+    } else {
+        "the URL has no scheme; use a form such as redis://localhost:6379/0 or \
+         postgres://localhost:5432/database"
+    }
+}
+
 /// Returns the limit for connecting that a URL sets. Only PostgreSQL URLs have this option.
 ///
 /// `Builder::connect_timeout_for` passes the URL as the application gave it. So it is trimmed here too, or a URL in
@@ -128,9 +147,10 @@ pub(crate) fn connect_timeout(_url: &str) -> Option<Duration> {
     None
 }
 
-/// Removes white space around a URL, and the quotes that some readers of `.env` files leave.
+/// Removes white space around a URL, the quotes that some readers of `.env` files leave, and the byte order mark with
+/// which some editors begin a file.
 pub(crate) fn trim(url: &str) -> &str {
-    let url = url.trim();
+    let url = url.trim_start_matches('\u{feff}').trim();
     let inside = |quote| url.strip_prefix(quote)?.strip_suffix(quote);
     inside('"').or(inside('\'')).unwrap_or(url)
 }
@@ -153,6 +173,13 @@ mod tests {
             ("localhost:6379", "has no scheme"),
             ("REDIS//:hunter2@a", "has no scheme"),
             ("redis:hunter2", "has no scheme"),
+            ("a:6379,password=hunter2", "redis://localhost:6379/0"),
+            ("host=a dbname=shop password=hunter2", "write it as postgres://"),
+            ("password='hunter2://' host = a", "write it as postgres://"),
+            ("Server=a;Database=shop;Password=hunter2", "write it as postgres://"),
+            ("jdbc:postgresql://a/shop?password=hunter2", "remove `jdbc:`"),
+            ("JDBC:mysql://a/shop?password=hunter2", "has no scheme"),
+            ("postgresql+psycopg2://app:hunter2@a", "write it as postgres://"),
             ("redis-clusters://:hunter2@a", "unknown URL scheme redis-clusters://"),
             ("HTTP://:hunter2@a", "unknown URL scheme http://"),
         ] {
@@ -162,6 +189,7 @@ mod tests {
         }
         for url in ["memory://", "MEMORY://", " memory://\n", "'memory://'", "\"memory://\"\n"] {
             assert!(open(url, &mut options).is_ok(), "{url:?}");
+            assert!(open(&format!("\u{feff}{url}"), &mut options).is_ok(), "{url:?}");
         }
     }
 
