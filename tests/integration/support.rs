@@ -16,12 +16,12 @@ pub(crate) use commands::{
 };
 pub(crate) use group::Group;
 pub(crate) use keys::{
-    FENCE_KEY, FENCES, count_keys, occupy, pttl, queued_words, shorten, wait_for_waiters,
-    wait_until_absent, wait_until_renewed, wait_until_renewed_early,
+    FENCE_KEY, FENCES, count_keys, last_poll_interval, occupy, pttl, queued_words, shorten,
+    wait_for_waiters, wait_until_absent, wait_until_renewed, wait_until_renewed_early,
 };
 pub(crate) use process::{in_own_process, process_status, spawn_holder};
 pub(crate) use setup::{
-    acquire_after_failover, clients, connect_restricted, permissions, plain_permissions, setup,
-    warm_up,
+    acquire_after_failover, clients, connect_restricted, permissions,
+    plain_permissions, setup, warm_up,
 };
 pub(crate) use time::{AT_ONCE, SOON, millis, ms, poll_once};

@@ -199,9 +199,9 @@ impl Server {
         let is_notified = inbox.is_some() && !is_foreign;
         let poll_in = if is_notified { poll_in } else { POLL_WITHOUT_MESSAGES };
         let entry = Entry { alive_until: 0, ttl, fenced, inbox };
-        let (rank, place, poll_in) = self.join(token, entry, poll_in, is_foreign);
+        let (turns, place, poll_in) = self.join(token, entry, poll_in, is_foreign);
         self.mark();
-        Reply::Queued { poll_in, free_in: free_in.filter(|_| rank < PROMPT), place }
+        Reply::Queued { poll_in, free_in: free_in.filter(|_| turns < PROMPT), place }
     }
 
     /// Compare-and-delete: releases the lock if the token holds it, and no client waits. Returns

@@ -1,12 +1,12 @@
 //! Members and plain holders in one queue.
 
 use harness::Entry;
-use lock_runtime::LockError;
+use lock_runtime::{LockError, LockManager, LockRequest};
 use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
 use super::{LONG, MEMBERS, enqueue, members, reader};
-use crate::support::{SOON, count_keys, ms, occupy, setup, wait_for_waiters};
+use crate::support::{SOON, count_keys, last_poll_interval, ms, occupy, setup, wait_for_waiters};
 
 #[tokio::test]
 async fn admits_all_readers_after_a_writer_in_batches() {
@@ -80,4 +80,33 @@ async fn waits_for_a_client_that_does_not_queue() {
     assert_eq!(redis.get_del("k").await.unwrap().unwrap(), "another program");
     let _guard = waiter.await.unwrap();
     assert!(!redis.set_nx("k", "another program").await.unwrap());
+}
+
+/// Without push messages, a permit lies unused until the waiter that has been admitted polls.
+#[tokio::test]
+async fn polls_soon_behind_waiters_that_run_together() {
+    const WAITERS: usize = 200;
+    let (server, _, mut redis) = setup().await;
+    let url = format!("{}?protocol=resp2", server.url());
+    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let run = |request: LockRequest| async {
+        request.wait(SOON * 6).await.unwrap().release().await.unwrap();
+    };
+    let permit = |locks: &LockManager| locks.lock("k").permits(25);
+    // 100 ms, and 60 ms more for each of the groups ahead.
+    for (request, interval) in [(permit as fn(&LockManager) -> _, 520), (reader, 160)] {
+        let first = locks.lock("k").await.unwrap();
+        let mut calls: JoinSet<_> = (0..WAITERS).map(|_| run(request(&locks))).collect();
+        wait_for_waiters(&mut redis, "k", WAITERS).await;
+        let of_member = last_poll_interval(&mut redis, "k").await;
+        assert!(of_member <= interval, "{of_member}");
+
+        calls.spawn(run(locks.lock("k")));
+        wait_for_waiters(&mut redis, "k", WAITERS + 1).await;
+        let of_writer = last_poll_interval(&mut redis, "k").await;
+        assert!(of_writer <= 100 + 2 * interval, "{of_writer}");
+
+        first.release().await.unwrap();
+        calls.join_all().await;
+    }
 }

@@ -84,6 +84,18 @@ pub(crate) async fn wait_for_waiters(redis: &mut MultiplexedConnection, key: &st
     eventually(&what, SOON * 4, async || redis.zcard(&queue).await.unwrap() == count).await;
 }
 
+/// Returns the poll interval of the last waiter for `key` in milliseconds, or a little less. Its entry says until when
+/// it counts as alive, which is three intervals after its last poll.
+pub(crate) async fn last_poll_interval(redis: &mut MultiplexedConnection, key: &str) -> i64 {
+    let script = Script::new(
+        "local entry = redis.call('HGET', KEYS[2], redis.call('ZRANGE', KEYS[1], -1, -1)[1])
+         local time = redis.call('TIME')
+         return (string.match(entry, '%d+') - time[1] * 1000 - time[2] / 1000) / 3",
+    );
+    let keys = [format!("{{{key}}}:queue"), format!("{{{key}}}:waiting")];
+    script.key(&keys).invoke_async(redis).await.unwrap()
+}
+
 /// Returns the words of the waiters for `key`, in the order of the queue.
 pub(crate) async fn queued_words(redis: &mut MultiplexedConnection, key: &str) -> Vec<String> {
     redis.zrange(format!("{{{key}}}:queue"), 0, -1).await.unwrap()

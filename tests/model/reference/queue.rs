@@ -70,7 +70,7 @@ impl Server {
         self.hash_expiry.is_some_and(|expiry| expiry <= self.now() + KEEP_QUEUE)
     }
 
-    /// Takes or keeps a place in the queue. Returns its rank, its number, and the poll interval.
+    /// Takes or keeps a place in the queue. Returns the turns before its own, its number, and the poll interval.
     pub(super) fn join(
         &mut self,
         token: Token,
@@ -88,7 +88,8 @@ impl Server {
             .zip(&self.queue)
             .find_map(|(rank, &(other, place))| (other == token).then_some((rank, place)))
             .expect("the token is in the queue");
-        let poll_in = (poll_in + SLOWER * rank).min(SLOWEST);
+        let turns = self.turns_ahead(rank, entry.inbox);
+        let poll_in = (poll_in + SLOWER * turns).min(SLOWEST);
         let entry = Entry { alive_until: self.now() + 3 * poll_in, ..entry };
         self.entries.insert(token, entry);
         if is_foreign {
@@ -97,7 +98,23 @@ impl Server {
         if is_due {
             self.keep_queue();
         }
-        (rank, place, poll_in)
+        (turns, place, poll_in)
+    }
+
+    /// Returns the rank, or fewer turns if the live waiters just ahead expect theirs sooner.
+    fn turns_ahead(&self, rank: u64, own_inbox: Option<Inbox>) -> u64 {
+        if rank < PROMPT {
+            return rank;
+        }
+        let sample = if own_inbox.is_some() { 1 } else { PROMPT };
+        let neighbours =
+            (0..).zip(&self.queue).filter(|(at, _)| (rank - sample..rank).contains(at));
+        let longest = neighbours
+            .filter_map(|(_, (token, _))| self.entries.get(token))
+            .filter(|entry| entry.inbox == own_inbox || self.is_alive(entry))
+            .map(|entry| entry.alive_until.saturating_sub(self.now()))
+            .max();
+        rank.min(longest.unwrap_or(0) / (SLOWER * 3 / 2))
     }
 
     /// Removes the dead waiters at the head of the queue, and returns the first live one. `caller` is alive,

@@ -1,10 +1,13 @@
 //! The queue keeps its order behind waiters whose process has died.
 
 use harness::eventually;
+use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 
-use crate::support::{SOON, count_keys, pttl, queued_words, setup, wait_for_waiters};
+use crate::support::{
+    SOON, count_keys, last_poll_interval, pttl, queued_words, setup, wait_for_waiters,
+};
 
 const QUEUE: &str = "{k}:queue";
 const WAITING: &str = "{k}:waiting";
@@ -61,4 +64,31 @@ async fn keeps_the_queue_when_its_first_waiter_is_dead() {
 
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
+}
+
+/// If the holder is dead too, nothing but the waiter's own poll takes the lock.
+#[tokio::test]
+async fn polls_as_the_first_waiter_behind_dead_ones() {
+    const DEAD: usize = 80;
+    let (server, holder, mut redis) = setup().await;
+    for (protocol, interval) in [("resp3", 1_000), ("resp2", 100)] {
+        let url = format!("{}?protocol={protocol}", server.url());
+        let locks = LockManager::connect(url).await.unwrap();
+        for have_expired in [false, true] {
+            let guard = holder.lock("k").await.unwrap();
+            add_dead_waiters(&mut redis, DEAD).await;
+            if have_expired {
+                let words = queued_words(&mut redis, "k").await;
+                let entries: Vec<_> = words.iter().map(|word| (word, "1 30000 0 ")).collect();
+                redis.hset_multiple(WAITING, &entries).await.unwrap();
+            }
+            let waiter = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+            wait_for_waiters(&mut redis, "k", DEAD + 1).await;
+
+            let polls_in = last_poll_interval(&mut redis, "k").await;
+            assert!(polls_in <= interval, "{protocol}: {polls_in}");
+            guard.release().await.unwrap();
+            waiter.await.unwrap().unwrap().release().await.unwrap();
+        }
+    }
 }

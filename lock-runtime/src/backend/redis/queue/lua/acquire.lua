@@ -86,4 +86,4 @@ if not waits then
   return {2, holder and string.sub(holder, 3) or content and string.sub(content, 1, 64), free_in}
 end
 
-return join(KEYS, ARGV, fenced, now_us, free_in, content and not holder, holder and not is_marked)
+return join(KEYS, ARGV, fenced, now_us, free_in, content and not holder, holder and not is_marked, 1)

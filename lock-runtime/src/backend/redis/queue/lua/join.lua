@@ -1,19 +1,44 @@
--- Shared function: adds the caller to the queue or refreshes its entry, and returns the reply "queued".
+-- Shared functions: a caller joins the queue.
+
+-- Returns how many turns the waiter at `rank` has to expect before its own, judging by the waiters just ahead of it.
+--
+-- The rank overstates that if those waiters are dead, or will be admitted together, and the lock would then be idle
+-- while this waiter sleeps. Counting them would cost more the longer the queue is. But the entry of a live waiter shows
+-- its poll interval, and so how many turns it expects itself. Dead waiters are not removed here, because after an
+-- outage, all seem dead to the first one that comes back.
+local function turns_by_neighbours(queue, waiting, rank, sample, now, own_inbox, slower)
+  local ahead = redis.call('ZRANGE', queue, math.max(rank - sample, 0), rank - 1)
+  local longest = 0
+  for _, entry in ipairs(redis.pcall('HMGET', waiting, unpack(ahead))) do
+    local alive_until, inbox = string.match(entry or '', '^(%d+) %d+ [01] (.*)$')
+    if alive_until and alive_until - now > longest and is_reachable(inbox, own_inbox) then
+      longest = alive_until - now
+    end
+  end
+  -- An entry lasts for three intervals, and is renewed after at most one and a quarter. So at least 1.75 are left, and
+  -- dividing by less than that gives a waiter behind live, plain ones a longer interval than theirs.
+  return math.floor(longest / (1.5 * slower))
+end
+
+-- Adds the caller to the queue or refreshes its entry, and returns the reply "queued".
 --
 -- keys, args  those of `acquire.lua`
 -- fenced      '1' if the grant needs a fence, else '0'
 -- free_in     how many milliseconds the holder's lease has left (-1: no expiry)
 -- is_foreign  a client that does not queue holds the lock
 -- lacks_mark  the key holds a value of ours without the mark
+-- limit       how many holders the caller allows
 --
 -- Steps: check that the keys of the queue are ours, take a position, write the entry, and mark the lock.
-local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark)
+local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark, limit)
   -- How many waiters poll when the holder's lease ends. One is not enough, because it may be dead too.
   local PROMPT = 8
   -- The poll interval if no message will announce the release.
   local POLL_UNNOTIFIED = 100
-  -- Each waiter ahead adds SLOWER to the poll interval, up to SLOWEST. Otherwise a long queue would flood the server.
+  -- Each turn ahead adds SLOWER to the poll interval, up to SLOWEST. Otherwise a long queue would flood the server.
   local SLOWER, SLOWEST = 60, 5000
+  -- How many waiters with `permits` or `shared` count as one turn at most, so that readers slow down too.
+  local TURN = 100
   -- The expiry of the queue is renewed only once it is this old, which saves most polls two commands.
   local KEEP_AGAIN = 10000
   -- For how long foreign clients count as present after one was seen holding the lock.
@@ -52,7 +77,14 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark)
   if is_foreign or inbox == '' then
     poll_in = POLL_UNNOTIFIED
   end
-  poll_in = math.min(poll_in + SLOWER * rank, SLOWEST)
+  -- A waiter without an inbox learns of its turn only by a poll, so it is worth a closer look. Near the head, the rank
+  -- is close enough, which saves a short queue these commands.
+  local turns = inbox == '' and math.floor(rank / math.min(limit, TURN)) or rank
+  if turns >= PROMPT then
+    local sample = inbox == '' and PROMPT or 1
+    turns = math.min(turns, turns_by_neighbours(queue, waiting, rank, sample, now, inbox, SLOWER))
+  end
+  poll_in = math.min(poll_in + SLOWER * turns, SLOWEST)
   -- A waiter counts as dead after three missed polls, so one slow poll does not cost it its position.
   local alive_until = now + 3 * poll_in
   local entry = string.format('%d%06d ', alive_until / 1e6, alive_until % 1e6) .. ttl .. ' ' .. fenced .. ' ' .. inbox
@@ -79,5 +111,5 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark)
     end
   end
   -- Only the first waiters learn when the lease ends. The others would all poll at that instant, and in vain.
-  return {1, poll_in, rank < PROMPT and free_in or -1, position}
+  return {1, poll_in, turns < PROMPT and free_in or -1, position}
 end

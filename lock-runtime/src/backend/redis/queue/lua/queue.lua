@@ -54,15 +54,21 @@ local function leave(queue, waiting, token)
   return redis.pcall('ZREM', queue, token) == 1
 end
 
--- Removes the dead waiters at the head of the queue, because a lock that is handed to one stays idle for a whole ttl.
--- Returns the first live waiter, if there is one, and the notes `since` and `others`.
---
--- A waiter is alive if it has polled recently, and its inbox has a subscriber on this server. That second test finds a
--- killed process at once. The token `caller` and the inbox `own_inbox` belong to this request, and need no test.
+-- Returns whether an inbox has a subscriber on this server. A waiter without an inbox counts as reachable, and so does
+-- any waiter without permission for `PUBSUB`. `own_inbox` belongs to this request, and needs no test.
 --
 -- The test is `PUBSUB NUMSUB`, and never a trial `PUBLISH`. A message is replicated, so after a failover the old master
 -- delivers it to clients that this server does not count. A waiter that was skipped here could then believe that it
 -- holds the lock.
+local function is_reachable(inbox, own_inbox)
+  return inbox == own_inbox or inbox == '' or redis.pcall('PUBSUB', 'NUMSUB', inbox)[2] ~= 0
+end
+
+-- Removes the dead waiters at the head of the queue, because a lock that is handed to one stays idle for a whole ttl.
+-- Returns the first live waiter, if there is one, and the notes `since` and `others`.
+--
+-- A waiter is alive if it has polled recently, and is reachable. That second test finds a killed process at once. The
+-- token `caller` belongs to this request, and needs no test.
 local function first_waiter(queue, waiting, now, caller, own_inbox)
   -- Bounds the arguments of one command, because `unpack` fails at some thousands.
   local PAGE = 200
@@ -73,8 +79,7 @@ local function first_waiter(queue, waiting, now, caller, own_inbox)
     if not alive_until or alive_until - now <= 0 or inbox == unreachable then
       return false
     end
-    -- Without permission for `PUBSUB`, the result is not 0, and the waiter counts as reachable.
-    if inbox ~= own_inbox and inbox ~= '' and redis.pcall('PUBSUB', 'NUMSUB', inbox)[2] == 0 then
+    if not is_reachable(inbox, own_inbox) then
       unreachable = inbox
     end
     return inbox ~= unreachable

@@ -82,7 +82,7 @@ end
 if not waits then
   return {2, holder and string.sub(holder, 3) or content and string.sub(content, 1, 64), free_in}
 end
-local reply = join(KEYS, ARGV, '0', now_us, free_in, content and not holder, holder and not is_marked)
+local reply = join(KEYS, ARGV, '0', now_us, free_in, content and not holder, holder and not is_marked, limit)
 
 -- An error has no position, and position 0 means that the caller is not in the queue.
 local position = reply[4]
