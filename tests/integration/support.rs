@@ -21,7 +21,7 @@ pub(crate) use keys::{
 };
 pub(crate) use process::{in_own_process, process_status, spawn_holder};
 pub(crate) use setup::{
-    acquire_after_failover, clients, connect_restricted, permissions,
+    acquire_after_failover, clients, connect_restricted, is_refused, permissions,
     plain_permissions, setup, warm_up,
 };
 pub(crate) use time::{AT_ONCE, SOON, millis, ms, poll_once};

@@ -1,5 +1,6 @@
 //! What every topology has: users, passwords, TLS and load.
 
 mod load;
+mod mistakes;
 mod permissions;
 mod tls;

@@ -69,6 +69,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<u64>) -> Config {
         timeout: *timeout,
         connect_limit: options.connect_limit(),
         replication: Replication::to(*replicas, *timeout),
+        is_cluster: false,
         credentials: options.credentials.clone(),
         client_name: token::connection_name(),
         on_push: Arc::new(|_, _| {}),

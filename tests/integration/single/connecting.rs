@@ -4,6 +4,7 @@
 //!
 //! Connections that break later are in `faults`.
 
+mod extra_replies;
 mod invalid_urls;
 mod routing_proxy;
 mod startup_checks;

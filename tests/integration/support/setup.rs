@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use harness::{Server, run};
-use lock_runtime::{LockGuard, LockManager};
+use lock_runtime::store::StoreError;
+use lock_runtime::{LockError, LockGuard, LockManager};
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
@@ -39,6 +40,11 @@ pub(crate) async fn acquire_after_failover(
         }
     };
     timeout(ms(30_000), granted).await.expect("the lock is available again")
+}
+
+/// Returns whether an error is permanent, so that neither a call with `wait` nor `lockctl` tries again.
+pub(crate) fn is_refused(error: &LockError) -> bool {
+    matches!(error, LockError::Unavailable { source: StoreError::Refused(_), .. })
 }
 
 /// Lists the connections of the server, except `redis` itself and those of command logs.

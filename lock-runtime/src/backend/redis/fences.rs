@@ -45,14 +45,16 @@ impl Floor {
     /// forward `SET` and scripts.
     pub(crate) async fn read(&self, connection: &Connection) -> Result<(), StoreError> {
         let call = Call { keys: &[LEGACY_COUNTER], args: &[] };
-        let last =
-            match LEGACY_FENCE.call(connection, Lane::Other, call).await.map(|sent| sent.reply) {
-                Ok(Value::Int(last @ 0..)) => last.unsigned_abs(),
-                Ok(other) => return Err(unexpected(&other)),
-                // The documented permissions do not include this key, and locks have to work with them.
-                Err(error) if error.is(&Cause::ForbiddenKey) => 0,
-                Err(error) => return Err(error),
-            };
+        let number = |reply: &Value| match reply {
+            Value::Int(last @ 0..) => Ok(last.unsigned_abs()),
+            other => Err(unexpected(other)),
+        };
+        let last = match LEGACY_FENCE.call(connection, Lane::Other, call).await {
+            Ok(sent) => connection.read(&sent.reply, number)?,
+            // The documented permissions do not include this key, and locks have to work with them.
+            Err(error) if error.is(&Cause::ForbiddenKey) => 0,
+            Err(error) => return Err(error),
+        };
         self.legacy.get_or_init(|| last);
         Ok(())
     }

@@ -88,7 +88,7 @@ pub(super) async fn send(
     let Written { reply, acknowledgement, .. } =
         script.write_timed(connection, calls, suspect_after).await?;
     let mut results: Vec<_> =
-        reply.into_iter().flat_map(|reply| results_of(reply, per_script)).collect();
+        reply.into_iter().flat_map(|reply| results_of(connection, reply, per_script)).collect();
     // A renewal that the replicas have not acknowledged could be lost in a failover, so it must not extend the holder's
     // deadline. A loss needs no acknowledgement.
     if results.iter().any(is_renewed)
@@ -106,14 +106,15 @@ fn is_renewed(result: &RenewReply) -> bool {
 }
 
 /// Splits the reply of one script into the results of its leases. An error of the script counts for each of them.
-fn results_of(reply: Reply, leases: usize) -> Vec<RenewReply> {
-    match reply {
-        Ok(Value::Array(replies)) if replies.len() == leases => {
-            replies.iter().map(renewed).collect()
+fn results_of(connection: &Connection, reply: Reply, leases: usize) -> Vec<RenewReply> {
+    let split = |reply: &Value| match reply {
+        Value::Array(replies) if replies.len() == leases => {
+            Ok(replies.iter().map(renewed).collect())
         }
-        Ok(other) => vec![Err(unexpected(&other)); leases],
-        Err(error) => vec![Err(error); leases],
-    }
+        other => Err(unexpected(other)),
+    };
+    let results = reply.and_then(|reply| connection.read(&reply, split));
+    results.unwrap_or_else(|error| vec![Err(error); leases])
 }
 
 /// Releases a lock whose acquire may still be on its way, on the connection `unanswered`.

@@ -88,6 +88,8 @@ impl Acquisition {
             (2, [holder, Value::Int(free_in)]) => {
                 Some(Self::Busy { holder: text(holder)?, free_in: duration(*free_in) })
             }
+            // The reply to `TYPE`, which is a simple string in Redis, and a bulk string in Kvrocks.
+            (3, [Value::SimpleString(kind)]) => Some(Self::NotALock { kind: kind.clone() }),
             (3, [Value::BulkString(kind)]) => {
                 Some(Self::NotALock { kind: String::from_utf8_lossy(kind).into() })
             }

@@ -3,7 +3,7 @@
 use harness::{Server, run};
 use lock_runtime::LockManager;
 
-use crate::support::{Capture, in_own_process, setup};
+use crate::support::{Capture, SOON, in_own_process, is_refused, setup};
 
 #[tokio::test]
 async fn f41_warns_about_a_server_that_may_evict_locks() {
@@ -56,5 +56,43 @@ async fn names_a_missing_permission_at_start() {
         run(&mut redis, &format!("ACL SETUSER app reset on >pass ~* &* +@all -{command}")).await;
         let error = LockManager::connect(server.url_as("app", "pass")).await.expect_err(command);
         assert!(error.to_string().contains(&format!("'{command}' command")), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn names_a_command_that_scripts_may_not_run() {
+    if !in_own_process(
+        "single::connecting::startup_checks::names_a_command_that_scripts_may_not_run",
+    )
+    .await
+    {
+        return;
+    }
+    let capture = Capture::install();
+    let warnings = || capture.containing("scripts may not run");
+    let assert_named = async |url: String, command: &str| {
+        let before = warnings().len();
+        let locks = LockManager::connect(url).await.unwrap();
+        let warned = warnings().split_off(before);
+        assert_eq!(warned.len(), 1, "{command}");
+        assert_eq!(warned[0].fields["commands"], command);
+
+        // Plain locks work, and a waiter needs the command.
+        let _held = locks.lock(command).await.unwrap();
+        let error = locks.lock(command).wait(SOON).await.unwrap_err();
+        assert!(is_refused(&error), "{error:?}");
+        assert!(error.to_string().contains(&format!("scripts may not run {command}")), "{error}");
+    };
+
+    let (server, _, mut redis) = setup().await;
+    assert_eq!(warnings().len(), 0);
+    for command in ["TIME", "PTTL", "ZRANGE", "ZADD", "HSET", "APPEND"] {
+        run(&mut redis, &format!("ACL SETUSER app reset on >pass ~* &* +@all -{command}")).await;
+        assert_named(server.url_as("app", "pass"), command).await;
+    }
+    for command in ["TIME", "ZADD"] {
+        let server =
+            Server::builder().config(&format!("rename-command {command} \"\"")).start().await;
+        assert_named(server.url(), command).await;
     }
 }

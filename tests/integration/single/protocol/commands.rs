@@ -186,8 +186,8 @@ async fn strange_server(name: &str, other: &str) -> (Server, LockManager) {
 async fn reports_an_unexpected_reply_to_an_acquire() {
     let (_server, locks) = strange_server("EVALSHA", "MGET").await;
     warm_up(&locks).await; // with EVAL
-    let error = locks.lock("k").fenced().wait(ms(500)).await.unwrap_err();
-    assert!(error.is_unavailable(), "{error}");
+    let error = locks.lock("k").fenced().await.unwrap_err();
+    assert!(error.is_unavailable() && error.to_string().contains("unexpected reply"), "{error}");
 }
 
 #[tokio::test]

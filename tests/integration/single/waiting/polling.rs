@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tracing::Level;
 
 use crate::support::{
-    Capture, SOON, count_keys, grants_in_order, in_own_process, ms, wait_for_waiters,
+    Capture, SOON, count_keys, grants_in_order, in_own_process, ms, setup, wait_for_waiters,
 };
 
 /// Checks that eight waiters are served in order of arrival, and that one warning gives the reason
@@ -64,4 +64,32 @@ async fn serves_waiters_without_subscribe_permission_in_order() {
     let mut redis = server.connection().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -subscribe").await;
     assert_served_in_order(&server, server.url_as("app", "pass"), "subscribe").await;
+}
+
+#[tokio::test]
+async fn serves_waiters_without_publish_permission_in_order() {
+    if !in_own_process(
+        "single::waiting::polling::serves_waiters_without_publish_permission_in_order",
+    )
+    .await
+    {
+        return;
+    }
+    let server = Server::start().await;
+    let mut redis = server.connection().await;
+    run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -publish").await;
+    assert_served_in_order(&server, server.url_as("app", "pass"), "publish").await;
+}
+
+/// Kvrocks, with which the nightly checks run this, still reports the expiry of a hash that has lost its last field.
+#[tokio::test]
+async fn joins_a_queue_that_the_last_waiter_has_left() {
+    let (_server, locks, mut redis) = setup().await;
+    let _held = locks.lock("k").await.unwrap();
+    for _ in 0..2 {
+        let waiter = tokio::spawn(locks.lock("k").wait(SOON * 6).into_future());
+        wait_for_waiters(&mut redis, "k", 1).await;
+        waiter.abort();
+        wait_for_waiters(&mut redis, "k", 0).await;
+    }
 }

@@ -6,11 +6,13 @@
 use redis::Value;
 
 use super::connection::Connection;
-use super::error::{Cause, ErrorReply as _, Reply, unexpected};
-use super::script::{Call, Script};
+use super::error::{Cause, ErrorReply as _, Reply, SEE_PERMISSIONS, unexpected};
+use super::eval::{CHECK, refused_commands};
+use super::script::Call;
 use crate::store::StoreError;
 
-static CHECK: Script = Script::new(include_str!("lua/check.lua"));
+/// The commands without which not even a plain lock can be taken, renewed and released.
+const ESSENTIAL: [&str; 4] = ["SET", "GET", "DEL", "PEXPIRE"];
 
 /// The keys of a script that runs at the start. Like the keys of a lock, they share a slot, and a user with
 /// the permissions of the guide may use them. A proxy needs keys to find a server.
@@ -30,7 +32,7 @@ pub(crate) enum Role {
 }
 
 /// Checks that a server replies, is a Redis server, accepts writes, permits the commands of a lock and has
-/// the required replicas. Warns of settings that let it evict keys.
+/// the required replicas. Warns of settings that let it evict keys, and of commands that only some locks would miss.
 pub(crate) async fn verify(
     connection: &Connection,
     store: &str,
@@ -55,6 +57,7 @@ pub(crate) async fn verify(
         Value::SimpleString(pong) if pong == "PONG" => {}
         other => return Err(unexpected(&other)),
     }
+    let refused = in_full.as_ref().map(refused_commands).unwrap_or_default();
     let check = |script: Reply| match script {
         // The user may be limited to the keys of some locks.
         Err(error) if error.is(&Cause::ForbiddenKey) => Ok(()),
@@ -64,7 +67,7 @@ pub(crate) async fn verify(
         Err(error) if role == Role::ClusterNode && !error.is_refused() => Ok(()),
         script => script.map(drop),
     };
-    let script = check(in_full).and(check(by_hash));
+    let script = check(in_full).and(check(by_hash)).and_then(|()| check_commands(&refused, store));
     // Without permission for `INFO`, the remaining checks are skipped.
     let Ok(info) = info else { return script };
     let field = |name| info_field(&info, name);
@@ -88,6 +91,26 @@ pub(crate) async fn verify(
             store,
             policy,
             "the server may evict locks when its memory is full; set `maxmemory-policy noeviction`"
+        );
+    }
+    Ok(())
+}
+
+/// Fails if scripts may not run a command that every lock needs, and warns of any other.
+fn check_commands(refused: &[String], store: &str) -> Result<(), StoreError> {
+    if let Some(command) = refused.iter().find(|command| ESSENTIAL.contains(&command.as_str())) {
+        // In the words of Redis, by which `lockctl` recognizes a user that may only read.
+        let command = command.to_ascii_lowercase();
+        return Err(StoreError::refused(format!(
+            "NOPERM this user has no permissions to run the '{command}' command; {SEE_PERMISSIONS}"
+        )));
+    }
+    if !refused.is_empty() {
+        tracing::warn!(
+            store,
+            commands = refused.join(", "),
+            "scripts may not run some commands, so calls that need them will fail, such as those with \
+             `wait`, a fence, `permits` or `shared`; {SEE_PERMISSIONS}"
         );
     }
     Ok(())

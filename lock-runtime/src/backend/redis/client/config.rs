@@ -17,6 +17,8 @@ pub(crate) struct Config {
     /// How long an attempt to connect may take in total.
     pub(crate) connect_limit: Duration,
     pub(crate) replication: Replication,
+    /// Whether the URL is that of a cluster, so that requests follow redirections.
+    pub(crate) is_cluster: bool,
     /// The login of each new connection, in place of that of the URL.
     pub(crate) credentials: Option<Credentials>,
     /// The name of the connections in `CLIENT LIST`.

@@ -122,8 +122,18 @@ impl Connection {
     /// Fails for an error reply, and for any reply of a server that is no longer the master. A replaced master accepts
     /// writes for some seconds, and would grant or renew a lock that the new master gives to another client.
     fn check(&self, reply: Value) -> Reply {
-        self.state().check_epoch()?;
+        self.state().check_trust()?;
         reply.extract_error().map_err(|error| self.state().record_error(&error))
+    }
+
+    /// Reads a reply with `read`. If that fails, the reply may belong to another request, so the connection is given
+    /// up, and the replies that are still to come on it become errors.
+    pub(crate) fn read<T>(
+        &self,
+        reply: &Value,
+        read: impl FnOnce(&Value) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        read(reply).inspect_err(|_| self.state().record_misfit())
     }
 
     /// Waits until the connection is unusable, and push messages no longer arrive.

@@ -21,7 +21,7 @@ use super::checks;
 use super::config::{Config, PushHandler};
 use super::connection::Connection;
 use super::error::{self, while_connecting};
-use super::handshake::handshake;
+use super::handshake::{TRIAL, handshake};
 use super::pubsub;
 use super::state::ConnectionState;
 use super::tls_mismatch;
@@ -132,7 +132,7 @@ impl Connector {
         connected.map_err(|error| while_connecting(&error, info))
     }
 
-    /// Connects with RESP3, or with RESP2 if the server does not know it.
+    /// Connects with RESP3, or with RESP2 if the server does not know it, or fails the handshake's trial of it.
     async fn negotiate(
         &self,
         info: &ConnectionInfo,
@@ -207,7 +207,11 @@ fn push_receiver(
         if push.kind == PushKind::Disconnection {
             state.disconnect();
         } else if let Some((channel, payload)) = pubsub::message(&push) {
-            on_push(channel, payload);
+            if payload == TRIAL {
+                state.trial_arrived.notify_one();
+            } else {
+                on_push(channel, payload);
+            }
         }
         Ok(())
     }

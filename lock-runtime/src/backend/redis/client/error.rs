@@ -32,6 +32,31 @@ const REJECTED: [&str; 5] = [
 /// The error reply of Envoy to a command that it has not forwarded.
 const NOT_FORWARDED: &str = "no upstream host";
 
+/// Texts of error replies to a script that has called a command which it may not run. They have no code, and before
+/// Redis 7 they follow the hash of the script. Redis 7.0 and earlier use the first for a missing permission, later
+/// versions and Valkey the second.
+const FORBIDDEN_IN_SCRIPT: [&str; 5] = [
+    "The user executing the script can't",
+    "ACL failure in script",
+    "command called from script",
+    "command called from Lua script",
+    "command is not allowed from script",
+];
+
+/// Texts of error replies that show a mistake in the URL, in lower case. They have no code.
+const WRONG_URL: [&str; 5] = [
+    "db index is out of range",
+    "select is not allowed in cluster mode",
+    "invalid password",
+    "cluster mode is not enabled",
+    NO_CLUSTER,
+];
+const NO_CLUSTER: &str = "cluster support disabled";
+
+/// The advice for a missing permission.
+pub(super) const SEE_PERMISSIONS: &str =
+    "the page on Redis in the guide lists the required permissions";
+
 /// The reply to one command.
 pub(crate) type Reply = Result<Value, StoreError>;
 
@@ -52,6 +77,8 @@ pub(crate) enum Cause {
     WrongType,
     /// The user may run the command, but not with these keys.
     ForbiddenKey,
+    /// A script has called a command that the user, or any script, may not run.
+    ForbiddenInScript,
     /// Any other error reply.
     Other,
 }
@@ -88,9 +115,6 @@ pub(crate) fn while_connecting(error: &RedisError, settings: &ConnectionInfo) ->
             StoreError::refused("the server does not accept the login")
         }
         _ if is_refusal(error) => StoreError::refused(explained(error)),
-        ErrorKind::Parse => {
-            StoreError::not_executed("the server does not speak the Redis protocol")
-        }
         _ if error.is_timeout() => StoreError::no_connection(),
         // Before the TLS handshake, a server has no way to send its error.
         _ if is_closed(error) && matches!(settings.addr(), ConnectionAddr::TcpTls { .. }) => {
@@ -118,9 +142,8 @@ pub(crate) fn after_sending(error: &RedisError) -> StoreError {
     let variant: Variant = match code {
         "MOVED" | "ASK" | "TRYAGAIN" | "NOSCRIPT" => StoreError::NotExecuted,
         _ if cause == Cause::Stale || TEMPORARY.contains(&code) => StoreError::NotExecuted,
-        _ if PERMANENT.contains(&code) || is_forbidden_in_script(error) || is_rejected(error) => {
-            StoreError::Refused
-        }
+        _ if PERMANENT.contains(&code) || cause == Cause::ForbiddenInScript => StoreError::Refused,
+        _ if is_rejected(error) || is_wrong_url(error) => StoreError::Refused,
         _ if text(error) == NOT_FORWARDED => StoreError::NotExecuted,
         // A proxy may have forwarded the command before it failed.
         _ => StoreError::Unknown,
@@ -147,6 +170,7 @@ fn cause_of(code: &str, error: &RedisError) -> Cause {
         _ if text.contains("WRONGTYPE") => Cause::WrongType,
         // A forbidden key and a forbidden command have the same code, `NOPERM`.
         _ if text.contains("permissions to access") && text.contains("key") => Cause::ForbiddenKey,
+        _ if is_forbidden_in_script(error) => Cause::ForbiddenInScript,
         _ => Cause::Other,
     }
 }
@@ -157,6 +181,9 @@ pub(crate) fn text(error: &RedisError) -> String {
     let text = match (error.code(), error.detail()) {
         (Some("ERR"), Some(detail)) => detail.to_owned(),
         (Some(code), detail) => format!("{code} {}", detail.unwrap_or_default()),
+        (None, _) if error.kind() == ErrorKind::Parse => {
+            "the server does not speak the Redis protocol".to_owned()
+        }
         (None, _) => error.to_string().replace(" - InvalidClientConfig", ""),
     };
     // What follows the second text is a list of ways to configure the server.
@@ -186,6 +213,9 @@ pub(crate) fn is_refusal(error: &RedisError) -> bool {
         // A password was sent to a server that has none. This error has no code.
         || error.detail().is_some_and(|detail| detail.contains("AUTH"))
         || remote::rejects_certificate(error)
+        || error.kind() == ErrorKind::Parse
+        || is_rejected(error)
+        || is_wrong_url(error)
 }
 
 /// Whether the connection was closed, after it had been accepted.
@@ -195,16 +225,19 @@ pub(crate) fn is_closed(error: &RedisError) -> bool {
 
 /// Whether the server, or a proxy, did not execute a command because it does not know it, or not in
 /// this form. A script that calls an unknown command has another text.
-fn is_rejected(error: &RedisError) -> bool {
+pub(crate) fn is_rejected(error: &RedisError) -> bool {
     let text = text(error).to_ascii_lowercase();
     REJECTED.iter().any(|rejected| text.starts_with(rejected))
 }
 
-/// Whether a script ran a command without permission. There is no error code for this: the first
-/// text is that of Redis 7.0, the second that of later versions and of Valkey.
 fn is_forbidden_in_script(error: &RedisError) -> bool {
-    let texts = ["The user executing the script can't", "ACL failure in script"];
-    error.detail().is_some_and(|detail| texts.iter().any(|text| detail.starts_with(text)))
+    let text = text(error);
+    FORBIDDEN_IN_SCRIPT.iter().any(|forbidden| text.contains(forbidden))
+}
+
+fn is_wrong_url(error: &RedisError) -> bool {
+    let text = text(error).to_ascii_lowercase();
+    WRONG_URL.iter().any(|wrong| text.contains(wrong))
 }
 
 /// Whether the connection is useless after this error. A read-only server was demoted, and its name
@@ -223,12 +256,21 @@ pub(crate) fn is_resp3_unknown(error: &RedisError) -> bool {
         || is_rejected(error) && text(error).to_ascii_lowercase().contains("hello")
 }
 
+/// Whether the server does not know the first command of a request about a lock, as a sentinel does not.
+fn lacks_data_commands(error: &RedisError) -> bool {
+    let text = text(error);
+    let name = text.strip_prefix("unknown command ").map(|name| name.trim_matches(['\'', '`']));
+    matches!(name, Some("SET" | "EVAL" | "EVALSHA" | "SELECT"))
+}
+
 /// The text of an error, with advice if there is any.
 fn explained(error: &RedisError) -> String {
     let advice = match error.code() {
         Some("WRONGPASS" | "NOAUTH") => "check the user and the password of the URL",
-        code if code == Some("NOPERM") || is_forbidden_in_script(error) => {
-            "the page on Redis in the guide lists the required permissions"
+        code if code == Some("NOPERM") || is_forbidden_in_script(error) => SEE_PERMISSIONS,
+        Some("ERR") if text(error).contains(NO_CLUSTER) => "use redis:// for a single server",
+        Some("ERR") if lacks_data_commands(error) => {
+            "if this server is a sentinel, use redis-sentinel://"
         }
         Some("MOVED") => "this server is a cluster node; use redis-cluster://",
         Some("ASK" | "TRYAGAIN") => "its slot is being moved to another node",

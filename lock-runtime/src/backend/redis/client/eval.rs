@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use redis::{Cmd, Value};
+use redis::{Cmd, Value, from_redis_value_ref};
 
 use super::connection::Connection;
 use super::error::{Cause, ErrorReply as _, Reply};
@@ -15,6 +15,9 @@ use super::wire::{Deletion, Request};
 use crate::backend::remote::sender::{Lane, Sent};
 use crate::store::StoreError;
 
+/// Lists the commands of a lock that scripts may not run.
+pub(super) static CHECK: Script = Script::new(include_str!("lua/check.lua"));
+
 impl Script {
     /// Runs the script.
     pub(crate) async fn call(
@@ -23,13 +26,13 @@ impl Script {
         lane: Lane<'_>,
         call: Call<'_>,
     ) -> Result<Sent<Value>, StoreError> {
-        match connection.request(lane, self.command(connection, call)).await {
-            Err(error) if error.is(&Cause::NoScript) => {
-                // Boxed, so that this rare case does not enlarge the future of every call.
-                Box::pin(connection.request(lane, self.in_full(call))).await
-            }
-            reply => reply,
-        }
+        let error = match connection.request(lane, self.command(connection, call)).await {
+            Ok(sent) => return Ok(sent),
+            Err(error) => error,
+        };
+        let in_full = || connection.request(lane, self.in_full(call));
+        // Boxed, so that this rare case does not enlarge the future of every call.
+        Box::pin(recover(connection, call, error, in_full)).await
     }
 
     /// Runs the script, as [`Connection::write`].
@@ -39,12 +42,12 @@ impl Script {
         lane: Lane<'_>,
         call: Call<'_>,
     ) -> Result<Written<Value>, StoreError> {
-        match connection.write(lane, self.command(connection, call)).await {
-            Err(error) if error.is(&Cause::NoScript) => {
-                connection.write(lane, self.in_full(call)).await
-            }
-            written => written,
-        }
+        let error = match connection.write(lane, self.command(connection, call)).await {
+            Ok(written) => return Ok(written),
+            Err(error) => error,
+        };
+        let in_full = || connection.write(lane, self.in_full(call));
+        Box::pin(recover(connection, call, error, in_full)).await
     }
 
     /// Runs the script once for each call, as [`Connection::write_timed`].
@@ -70,6 +73,33 @@ impl Script {
     fn command(&self, connection: &Connection, call: Call<'_>) -> Cmd {
         command(self.head(connection.state()), call)
     }
+}
+
+/// Goes on after the call of a script has failed: repeats it if the server lacks the script, and finds out the name of
+/// a command that the script may not run. The server's own error has only the hash of the script and a line number.
+async fn recover<T, F: Future<Output = Result<T, StoreError>>>(
+    connection: &Connection,
+    call: Call<'_>,
+    error: StoreError,
+    in_full: impl FnOnce() -> F,
+) -> Result<T, StoreError> {
+    let result = if error.is(&Cause::NoScript) { in_full().await } else { Err(error) };
+    let error = match result {
+        Err(error) if error.is(&Cause::ForbiddenInScript) => error,
+        result => return result,
+    };
+    // With the keys of the call, the check goes to the same server, and the user is known to have access to them.
+    let checked = connection.call(&CHECK.in_full(Call { args: &[], ..call })).await;
+    let commands = checked.map(|reply| refused_commands(&reply).join(", ")).unwrap_or_default();
+    if commands.is_empty() {
+        return Err(error);
+    }
+    Err(error.map_message(|message| format!("scripts may not run {commands}: {message}")))
+}
+
+/// Reads the reply of [`CHECK`].
+pub(super) fn refused_commands(reply: &Value) -> Vec<String> {
+    from_redis_value_ref(reply).unwrap_or_default()
 }
 
 impl Connection {

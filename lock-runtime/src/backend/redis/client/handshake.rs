@@ -3,14 +3,17 @@
 use std::time::Instant;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Pipeline, RedisConnectionInfo, RedisError, Value, from_redis_value_ref};
+use redis::{ErrorKind, Pipeline, RedisConnectionInfo, RedisError, Value, from_redis_value_ref};
 
 use super::compare_delete::CompareDelete;
-use super::error;
+use super::error::{self, ErrorReply as _};
 use super::state::ConnectionState;
-use crate::backend::remote::reply_timer::ReplyTimer;
+use crate::backend::remote::reply_timer::{self, ReplyTimer};
 use crate::sync::lock;
 use crate::token::process_label;
+
+/// The payload of the message that a new connection sends to itself.
+pub(super) const TRIAL: &[u8] = b"trial";
 
 /// Logs in unless `HELLO` has, selects the database, names the connection, and finds out what the server can do.
 pub(super) async fn handshake(
@@ -36,10 +39,16 @@ pub(super) async fn handshake(
         commands.cmd("HELLO").arg(3); // again, because the crate discards the first reply
     }
     commands.add_command(CompareDelete::request());
+    let before_trial = commands.len();
+    if state.is_resp3 {
+        commands.cmd("SUBSCRIBE").arg(&state.inbox).cmd("PUBLISH").arg(&state.inbox).arg(TRIAL);
+    }
     let (sent, count) = (Instant::now(), commands.len());
     let replies = connection.send_packed_commands(&commands, 0, count).await;
     // If the server closed the connection, its earlier error reply says why.
-    let mut replies = replies.map_err(|error| refused.unwrap_or(error))?.into_iter();
+    let mut replies = replies.map_err(|error| refused.unwrap_or(error))?;
+    let trial = replies.split_off(before_trial.min(replies.len()));
+    let mut replies = replies.into_iter();
     // `SELECT` has to succeed, or this client would take its locks in another database than the others.
     if database != 0 {
         replies.next().unwrap_or(Value::Nil).extract_error()?;
@@ -48,6 +57,43 @@ pub(super) async fn handshake(
     state.compare_delete.record(&replies.next_back().unwrap_or(Value::Nil));
     state.set_unsharded(replies.next_back().is_some_and(|hello| is_standalone(&hello)));
     *lock(&state.round_trip) = sent.elapsed();
+    if state.is_resp3 {
+        timer.restart();
+        finish_trial(connection, trial, state).await?;
+    }
+    Ok(())
+}
+
+/// Checks that the message that the connection has sent to itself arrives as a push message. `replies` are those to
+/// `SUBSCRIBE` and `PUBLISH`.
+///
+/// Kvrocks accepts RESP3, but sends a message as an ordinary array. The `redis` crate takes that for a reply, and gives
+/// each later reply to the request behind its own: a call for a busy lock gets the `OK` for a free one. So the trial
+/// has to happen now, while no such request is in flight. If it fails, the connector starts again with RESP2, which
+/// never subscribes.
+async fn finish_trial(
+    mut connection: MultiplexedConnection,
+    replies: Vec<Value>,
+    state: &ConnectionState,
+) -> Result<(), RedisError> {
+    let arrival = reply_timer::timeout(state.config.timeout / 2, state.trial_arrived.notified());
+    match Value::Array(replies).extract_error() {
+        // Without a trial, the connection must not rely on messages. Its waiters poll, so none is sent to it.
+        Err(error) if error::after_sending(&error).is_rejection() => {
+            let _ = state.push.set(Err(error::text(&error)));
+        }
+        Err(error) => return Err(error),
+        Ok(Value::Array(replies))
+            if matches!(replies[..], [_, Value::Int(_)]) && arrival.await.is_ok() => {}
+        Ok(_) => {
+            tracing::info!("the server does not send the messages of a channel as push messages");
+            return Err((ErrorKind::RESP3NotSupported, "no push messages").into());
+        }
+    }
+    // Redis exempts subscribers from its `timeout` and from `CLIENT KILL TYPE normal`, so only connections with waiters
+    // should count as such. The reply does not matter, and awaiting it would cost a round trip.
+    let mut unsubscribe = redis::cmd("UNSUBSCRIBE");
+    connection.send_packed_command(unsubscribe.arg(&state.inbox).set_no_response(true)).await?;
     Ok(())
 }
 

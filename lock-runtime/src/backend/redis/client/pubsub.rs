@@ -1,7 +1,8 @@
 //! Push messages, by which a waiter learns of a release without polling.
 //!
 //! Each connection has a channel of its own, its *inbox*. Messages only save time: with RESP2, behind some proxies, or
-//! without permission to subscribe, none arrive, and waiters poll. So a refused subscription is no error.
+//! without permission to subscribe, none arrive, and waiters poll. So a refused subscription is no error. A connection
+//! subscribes only if its [handshake](mod@super::handshake) has shown that messages cannot be mistaken for replies.
 
 use redis::{PushInfo, PushKind, Value};
 

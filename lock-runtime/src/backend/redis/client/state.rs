@@ -2,7 +2,8 @@
 //!
 //! It stands apart from `Connection`, because the handshake, the receiver of push messages and the transport all need
 //! it before the connection exists. A connection is given up for three reasons that are recorded here: it is *broken*
-//! (closed), *stale* (its server is no longer the master), or *suspect* (renewals get no reply).
+//! (closed, or a reply did not fit its request), *stale* (its server is no longer the master), or *suspect* (renewals
+//! get no reply).
 
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,7 +16,7 @@ use tokio::sync::Notify;
 use super::SingleFlight;
 use super::compare_delete::CompareDelete;
 use super::config::Config;
-use super::error::{self, after_sending};
+use super::error::{self, Cause, after_sending};
 use super::replication::Unacknowledged;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -34,6 +35,8 @@ pub(super) struct ConnectionState {
     pub(super) config: Arc<Config>,
     pub(super) is_resp3: bool,
     broken: AtomicBool,
+    /// Whether a reply did not fit its request.
+    out_of_step: AtomicBool,
     disconnected: Notify,
     last_reply: Mutex<LastReply>,
     /// How long the last batch of renewals took; at first, how long the handshake took.
@@ -48,6 +51,8 @@ pub(super) struct ConnectionState {
     /// Whether push messages arrive, or why they do not; unknown until the first subscription.
     pub(super) push: OnceLock<Result<(), String>>,
     pub(super) subscribing: SingleFlight<()>,
+    /// Notified when the message that the handshake has published arrives.
+    pub(super) trial_arrived: Notify,
 }
 
 /// The right to send a `WAIT` together with one write. The request owns it, not the caller: the `WAIT` of a dropped
@@ -93,6 +98,7 @@ impl ConnectionState {
             config,
             is_resp3,
             broken: AtomicBool::new(false),
+            out_of_step: AtomicBool::new(false),
             disconnected: Notify::new(),
             last_reply: Mutex::new(LastReply { at: Instant::now(), late: 0 }),
             round_trip: Mutex::new(Duration::ZERO),
@@ -102,6 +108,7 @@ impl ConnectionState {
             unsharded: AtomicBool::new(false),
             push: if is_resp3 { OnceLock::new() } else { no_push() },
             subscribing: SingleFlight::default(),
+            trial_arrived: Notify::new(),
         }
     }
 
@@ -157,7 +164,19 @@ impl ConnectionState {
         if error::breaks_connection(error) {
             self.disconnect();
         }
-        after_sending(error)
+        let error = after_sending(error);
+        // Only the URL of a cluster lets requests follow a redirection. With any other, a retry gets the same reply.
+        if !self.config.is_cluster && matches!(error.find_cause(), Some(Cause::Moved(_))) {
+            return error.with_variant(StoreError::Refused);
+        }
+        error
+    }
+
+    /// Records that a reply did not fit its request. Replies are matched to requests only by their order, so after one
+    /// too many or too few, each of the following ones would be taken for the reply to another request.
+    pub(super) fn record_misfit(&self) {
+        self.out_of_step.store(true, Ordering::Release);
+        self.disconnect();
     }
 
     /// Records that the connection is broken.
@@ -195,8 +214,11 @@ impl ConnectionState {
         self.epoch != *self.config.newest_epoch.borrow()
     }
 
-    /// Fails if the server is no longer the master, because its replies no longer count.
-    pub(super) fn check_epoch(&self) -> Result<(), StoreError> {
+    /// Fails if replies no longer count: one did not fit its request, or the server is no longer the master.
+    pub(super) fn check_trust(&self) -> Result<(), StoreError> {
+        if self.out_of_step.load(Ordering::Acquire) {
+            return Err(StoreError::disconnected("a reply of the server did not fit its request"));
+        }
         if self.is_stale() {
             let Self { address, .. } = self;
             return Err(StoreError::disconnected(format!("{address} is no longer the master")));

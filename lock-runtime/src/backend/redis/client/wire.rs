@@ -92,7 +92,8 @@ impl Transport for Wire {
             [Request::Delete(deletion)] => &deletion.command(&self.state),
             _ => return Box::pin(self.send_pipeline(multiplexed, batch)).await,
         };
-        vec![self.record(multiplexed.send_packed_command(command).await)]
+        let reply = self.record(multiplexed.send_packed_command(command).await);
+        vec![reply.inspect(|reply| self.notice_message(reply))]
     }
 }
 
@@ -115,6 +116,7 @@ impl Wire {
             Ok(replies) => replies.into_iter(),
             Err(error) => return vec![Err(error); positions.len()],
         };
+        replies.as_slice().iter().for_each(|reply| self.notice_message(reply));
         let deleted = if is_merged { self.deleted(replies.next()) } else { Ok(Vec::new()) };
         let mut deleted = deleted
             .map(|digits| digits.into_iter().map(|digit| Value::Int((digit == b'1').into())));
@@ -151,7 +153,10 @@ impl Wire {
     fn deleted(&self, reply: Option<Value>) -> Result<Vec<u8>, StoreError> {
         let error = match reply.unwrap_or(Value::Nil).extract_error() {
             Ok(Value::BulkString(digits)) => return Ok(digits),
-            Ok(other) => unexpected(&other),
+            Ok(other) => {
+                self.state.record_misfit();
+                unexpected(&other)
+            }
             Err(error) => self.state.record_error(&error),
         };
         // The next batch must not fail in the same way: it sends the script in full, or does not merge.
@@ -161,6 +166,18 @@ impl Wire {
             self.state.set_unsharded(false);
         }
         Err(error)
+    }
+
+    /// Gives the connection up if the message of a channel has taken the place of a reply, although the trial of the
+    /// handshake went well. This is not left to the caller who reads the reply, because that caller may have gone.
+    fn notice_message(&self, reply: &Value) {
+        if let Value::Array(parts) = reply
+            && let [Value::BulkString(kind), Value::BulkString(channel), _] = &parts[..]
+            && kind == b"message"
+            && channel.starts_with(b"lock-runtime:")
+        {
+            self.state.record_misfit();
+        }
     }
 
     /// Records a reply, or the end of the connection.

@@ -93,16 +93,14 @@ impl QueueStore {
         } else {
             connection.request(lane, command).await
         };
+        let reply = reply.and_then(|Sent { at, reply }| {
+            Ok(Sent { at, reply: connection.read(&reply, is_set)? })
+        });
         // If the outcome is unknown, the guard stays armed, and registers the connection for the release.
         if !reply.as_ref().is_err_and(StoreError::may_have_run) {
             in_flight.replied();
         }
-        let Sent { at, reply } = reply?;
-        match reply {
-            Value::Okay => Ok(Sent { at, reply: true }),
-            Value::Nil => Ok(Sent { at, reply: false }),
-            other => Err(unexpected(&other)),
-        }
+        reply
     }
 
     /// Polls until the lock is granted or the wait is over.
@@ -266,7 +264,8 @@ impl QueueStore {
         // reply.
         self.pending.sent(claim.token, &connection);
         let reply = call_acquire(&connection, claim, script, call, expects_grant).await;
-        let reply = reply.and_then(|Sent { at, reply }| Ok((at, Acquisition::read(&reply)?)));
+        let reply = reply
+            .and_then(|Sent { at, reply }| Ok((at, connection.read(&reply, Acquisition::read)?)));
         match &reply {
             Ok((_, Acquisition::Queued(_))) => self.pending.queued(claim.token),
             // The entry stays, so that the next poll or the release can follow on the same connection.
@@ -278,6 +277,15 @@ impl QueueStore {
             self.record_epoch(&connection, report);
         }
         Ok(Polled { sent, reply, connection })
+    }
+}
+
+/// Reads the reply to `SET NX`.
+fn is_set(reply: &Value) -> Result<bool, StoreError> {
+    match reply {
+        Value::Okay => Ok(true),
+        Value::Nil => Ok(false),
+        other => Err(unexpected(other)),
     }
 }
 

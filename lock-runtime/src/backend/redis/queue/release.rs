@@ -63,7 +63,7 @@ impl QueueStore {
             let keys = Keys::with_limit(&release.key, release.limit);
             let args = self.release_args(&connection, release);
             let call = Call { keys: &keys.all(), args: &args.each_ref().map(Vec::as_slice) };
-            owned(&script.call(&connection, lane, call).await?.reply)
+            connection.read(&script.call(&connection, lane, call).await?.reply, owned)
         };
         let release_on = |connection| self.router.send(key, connection, request);
         let released = release_after(unanswered, || self.router.connection(key), release_on).await;
@@ -96,8 +96,10 @@ impl QueueStore {
 async fn delete(connection: &Connection, release: &Release) -> Result<Owned, StoreError> {
     let (key, value) = (release.key.as_str(), LockValue::of(release.token));
     if release.limit == Limit::ONE {
-        return owned(&connection.delete_if_equal(key, value.as_ref(), &UNLOCK).await?);
+        let reply = connection.delete_if_equal(key, value.as_ref(), &UNLOCK).await?;
+        return connection.read(&reply, owned);
     }
     let call = Call { keys: &[key, &keys::members(&release.key)], args: &[value.as_ref()] };
-    owned(&Box::pin(group::UNLOCK.call(connection, Lane::Release, call)).await?.reply)
+    let reply = Box::pin(group::UNLOCK.call(connection, Lane::Release, call)).await?.reply;
+    connection.read(&reply, owned)
 }

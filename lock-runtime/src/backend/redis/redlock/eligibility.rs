@@ -108,7 +108,8 @@ impl Identity {
             }
             _ => {}
         }
-        Self::read(&info, since.filter(|_| is_durable)).ok_or_else(|| unexpected(&info))
+        let unfit = "Redlock needs `run_id` and `uptime_in_seconds` in the reply to `INFO`, to notice a restart";
+        Self::read(&info, since.filter(|_| is_durable)).ok_or_else(|| StoreError::refused(unfit))
     }
 
     fn read(info: &Value, durable_since: Option<u64>) -> Option<Self> {

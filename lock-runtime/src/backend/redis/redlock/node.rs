@@ -205,7 +205,7 @@ impl Node {
         let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.send_count), call).await;
         let reply = reply
             .inspect(|sent| attempt.note_sent(sent.at))
-            .and_then(|sent| Acquisition::read(&sent.reply));
+            .and_then(|sent| connection.read(&sent.reply, Acquisition::read));
         if !reply.as_ref().is_err_and(StoreError::may_have_run) {
             attempt.replied(index);
         }
@@ -223,7 +223,7 @@ impl Node {
         let args = [attempt.token.as_bytes(), number.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
         // In the lane of releases, which goes before new requests for votes, because this lease is already running.
-        owned(&CONFIRM.call(&connection, Lane::Release, call).await?.reply)
+        connection.read(&CONFIRM.call(&connection, Lane::Release, call).await?.reply, owned)
     }
 
     /// Renews leases, and returns the result of each.
@@ -286,5 +286,5 @@ async fn release(connection: Connection, order: &ReleaseOrder) -> Result<Owned, 
     let keep = order.release.keep().map_or_else(String::new, millis);
     let args = [token.as_bytes(), keep.as_bytes(), order.channel.as_bytes()];
     let call = Call { keys: &[key.as_str()], args: &args };
-    owned(&RELEASE.call(&connection, Lane::Release, call).await?.reply)
+    connection.read(&RELEASE.call(&connection, Lane::Release, call).await?.reply, owned)
 }

@@ -243,7 +243,10 @@ impl Cluster {
         // A node that is cut off from the others knows an older epoch.
         let Some((_, ranges)) = replies.into_iter().max_by_key(|(epoch, _)| *epoch) else {
             let no_reply = || StoreError::not_executed("no node of the cluster replies");
-            return Err(errors.into_iter().next().unwrap_or_else(no_reply));
+            // A refusal comes first. A node that is down fails sooner, and would make a wrong password look like an
+            // outage.
+            let error = errors.into_iter().min_by_key(|error| !error.is_refused());
+            return Err(error.unwrap_or_else(no_reply));
         };
         let in_use = |address: &Arc<str>| ranges.iter().any(|(_, _, owner)| owner == address);
         let mut map = lock(&self.map);

@@ -50,7 +50,7 @@ impl Router {
     }
 
     pub(crate) fn cluster(seeds: Vec<ConnectionInfo>, config: Config) -> Self {
-        Self::Cluster(Cluster::new(seeds, Arc::new(config)))
+        Self::Cluster(Cluster::new(seeds, Arc::new(Config { is_cluster: true, ..config })))
     }
 
     /// Returns a connection to the server that keeps `key`.

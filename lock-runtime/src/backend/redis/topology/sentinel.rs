@@ -42,8 +42,9 @@ const SWITCH: &str = "+switch-master";
 /// The delay before listening to a sentinel again. No request waits for this, and the other sentinels announce the same
 /// failovers meanwhile.
 const RECONNECT_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(1));
-/// How often an idle subscription is checked. If a firewall had dropped it unnoticed, we would miss the next failover.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a sentinel that announces nothing is asked for the master. A firewall may have dropped the connection
+/// unnoticed, or an announcement may not have arrived as a push message. Either way, we would miss a failover.
+const QUERY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a majority has to report an older master before we believe it. Sentinels exchange what they know every two
 /// seconds, so by then they would have learned of a real failover.
@@ -134,6 +135,10 @@ impl Sentinels {
         let errors: Vec<RedisError> = errors.into_iter().flatten().collect();
         if errors.iter().any(error::is_resp3_unknown) {
             let what = "the sentinels do not support RESP3; they need Redis 6 or newer";
+            return Err(StoreError::refused(what));
+        }
+        if errors.iter().any(error::is_rejected) {
+            let what = "the hosts in the URL are not sentinels; use redis:// for a single server";
             return Err(StoreError::refused(what));
         }
         let has_password = |error: &RedisError| {
@@ -269,7 +274,7 @@ async fn listen(
     // The announcement may have preceded the subscription.
     record_master(&connection, service, sentinels).await?;
     loop {
-        match timeout(PING_INTERVAL, announcements.recv()).await {
+        match timeout(QUERY_INTERVAL, announcements.recv()).await {
             Ok(Some(Some(announcement))) => {
                 // The announcement contains no epoch, so the sentinel has to be asked.
                 if announcement.split(' ').next() == Some(service) {
@@ -277,7 +282,7 @@ async fn listen(
                 }
             }
             Ok(_) => return Ok(()),
-            Err(_) => drop(connection.send_packed_command(&redis::cmd("PING")).await?),
+            Err(_) => record_master(&connection, service, sentinels).await?,
         }
     }
 }

@@ -1,12 +1,34 @@
--- Checks, without a write, that scripts may do what every lock needs.
+-- Finds out, without a write, which of the commands of a lock scripts may not run.
+--
+-- KEYS[1]  any key that the user may use
+-- Reply    the names of these commands
 
 -- The key is a variable, as in the other scripts: the proxies of some hosted services refuse that.
 local key = KEYS[1]
-if redis.acl_check_cmd then -- since Redis 7.0
-  for _, command in ipairs({{'set', key, ''}, {'get', key}, {'del', key}, {'pexpire', key, '1'}}) do
-    if not redis.acl_check_cmd(unpack(command)) then
-      return redis.error_reply("NOPERM this user has no permissions to run the '" .. command[1] .. "' command")
-    end
+local refused = {}
+
+-- Commands that only read are tried, because a server may keep one from scripts whatever the permissions say.
+local function check(name, reply)
+  if type(reply) == 'table' and reply.err and not string.find(reply.err, 'WRONGTYPE') then
+    refused[#refused + 1] = name
   end
 end
-redis.call('GET', key)
+check('GET', redis.pcall('GET', key))
+for _, command in ipairs({
+  {'TIME'}, {'EXISTS', key}, {'PTTL', key}, {'TYPE', key}, {'HGET', key, ''}, {'HMGET', key, ''},
+  {'ZCARD', key}, {'ZRANGE', key, '0', '0'}, {'ZRANK', key, ''}, {'ZSCORE', key, ''},
+}) do
+  check(command[1], redis.pcall(unpack(command)))
+end
+
+-- For the others, Redis 7.0 and later can be asked. That raises an error for a command that does not exist.
+for _, command in ipairs(redis.acl_check_cmd and {
+  {'SET', key, ''}, {'DEL', key}, {'PEXPIRE', key, '1'}, {'APPEND', key, ''}, {'HSET', key, '', ''},
+  {'HDEL', key, ''}, {'ZADD', key, '0', ''}, {'ZREM', key, ''}, {'ZPOPMIN', key},
+} or {}) do
+  local exists, is_allowed = pcall(redis.acl_check_cmd, unpack(command))
+  if not (exists and is_allowed) then
+    refused[#refused + 1] = command[1]
+  end
+end
+return refused

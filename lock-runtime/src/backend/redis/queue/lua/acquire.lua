@@ -41,7 +41,7 @@ end
 local content = redis.pcall('GET', lock)
 if content and content.err then
   -- Any other error, such as a missing permission, says nothing about the key, and is passed on.
-  return string.find(content.err, 'WRONGTYPE') and {3, redis.call('TYPE', lock).ok} or content
+  return string.find(content.err, 'WRONGTYPE') and {3, redis.call('TYPE', lock)} or content
 elseif not content and redis.call('EXISTS', queue, waiting) == 0 then
   -- Step 1.
   return grant(false)

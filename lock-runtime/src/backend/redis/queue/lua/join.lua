@@ -59,6 +59,7 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark,
   local is_fresh = last and kept_for >= KEEP_QUEUE - KEEP_AGAIN and kept_for <= KEEP_QUEUE
   local owns_hash = is_fresh or kept_for == -2
     or is_own_hash(waiting, kept_for, token) or last and is_own_hash(waiting, kept_for, last)
+    or redis.call('EXISTS', waiting) == 0 -- Kvrocks reports the expiry of a hash that has lost its last field
   if not (owns_queue and owns_hash) then
     return {1, POLL_UNNOTIFIED, free_in, 0}
   end
@@ -105,8 +106,10 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark,
   -- Every poll checks the mark, not only the first one. A newcomer may have taken the key while it was absent, and
   -- without a mark it would release past the queue. `APPEND` keeps the token and a `~`.
   if lacks_mark then
-    redis.call('APPEND', lock, '!')
-    if free_in >= 0 then
+    -- Kvrocks lets a key expire in the middle of a script. `APPEND` has then created one that would never expire.
+    if redis.call('APPEND', lock, '!') == 1 then
+      redis.call('DEL', lock)
+    elseif free_in >= 0 then
       redis.call('PEXPIRE', lock, free_in + GRACE)
     end
   end

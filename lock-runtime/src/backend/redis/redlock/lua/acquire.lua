@@ -15,7 +15,7 @@ local holder, refusal = holder_of(lock)
 if refusal then
   return refusal
 elseif type(holder) == 'table' then
-  return {3, redis.call('TYPE', lock).ok}
+  return {3, redis.call('TYPE', lock)}
 elseif holder and holder ~= token then
   return {2, string.sub(holder, 1, 64), redis.call('PTTL', lock)}
 end

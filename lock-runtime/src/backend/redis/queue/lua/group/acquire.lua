@@ -16,7 +16,7 @@ local waits = poll_in ~= ''
 
 local content = redis.pcall('GET', lock)
 if content and content.err then
-  return string.find(content.err, 'WRONGTYPE') and {3, redis.call('TYPE', lock).ok} or content
+  return string.find(content.err, 'WRONGTYPE') and {3, redis.call('TYPE', lock)} or content
 end
 
 -- Step 1. `free_in` is empty if the lock is available: the key is absent and no gap is open, or the lease is over.

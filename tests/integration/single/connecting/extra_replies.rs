@@ -1,0 +1,133 @@
+//! Servers that send more replies than they get requests. Each later reply then seems to belong to the request behind
+//! its own, so the `OK` for a free lock could be taken for the grant of a busy one.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::future::join_all;
+use harness::{Mode, Proxy, Server, redlock_url};
+use lock_runtime::LockManager;
+use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::support::{SOON, ms};
+
+/// Starts a relay that changes what the server sends, and returns its address.
+async fn rewriting(
+    server: &Server,
+    rewrite: impl Fn(&str) -> String + Clone + Send + Sync + 'static,
+) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (addr, target) = (listener.local_addr().unwrap(), server.addr());
+    let relay = async move |mut client: TcpStream| -> io::Result<()> {
+        let mut server = TcpStream::connect(target).await?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        let ((mut requests, mut to_client), (mut replies, mut to_server)) =
+            (client.split(), server.split());
+        let pass_replies = async {
+            let mut buffer = vec![0; 1 << 16];
+            while let length @ 1.. = replies.read(&mut buffer).await? {
+                let text = rewrite(&String::from_utf8_lossy(&buffer[..length]));
+                to_client.write_all(text.as_bytes()).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            ended = io::copy(&mut requests, &mut to_server) => ended.map(drop),
+            ended = pass_replies => ended,
+        }
+    };
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let relay = relay.clone();
+            tokio::spawn(async move { relay(client).await });
+        }
+    });
+    addr
+}
+
+/// Sends the messages of channels as arrays, as Kvrocks does with RESP3.
+fn messages_as_arrays(replies: &str) -> String {
+    replies.replace(">3\r\n$7\r\nmessage", "*3\r\n$7\r\nmessage")
+}
+
+/// Hands a lock over a few times, while other calls on the same connection ask for free locks and for a held one.
+async fn assert_replies_fit(url: String) {
+    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let (_held, is_over) = (locks.lock("held").await.unwrap(), AtomicBool::new(false));
+    let take_turns = async |_| {
+        for _ in 0..2 {
+            let guard = locks.lock("hot").wait(SOON * 6).await.unwrap();
+            guard.run(tokio::time::sleep(ms(50))).await.unwrap();
+            guard.release().await.unwrap();
+        }
+    };
+    let try_others = async |task| {
+        for round in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+            let key = format!("free:{task}:{round}");
+            locks.lock(key).await.unwrap().release().await.unwrap();
+            let error = locks.lock("held").await.expect_err("the lock has two holders");
+            assert!(error.is_busy(), "{error}");
+        }
+    };
+    let hand_overs = async {
+        join_all((0..3).map(take_turns)).await;
+        is_over.store(true, Ordering::Relaxed);
+    };
+    tokio::join!(hand_overs, join_all((0..20).map(try_others)));
+}
+
+/// The nightly checks run this with Kvrocks.
+#[tokio::test]
+async fn gives_each_request_its_own_reply() {
+    let server = Server::start().await;
+    assert_replies_fit(server.url()).await;
+}
+
+#[tokio::test]
+async fn works_when_messages_arrive_as_arrays() {
+    let server = Server::start().await;
+    assert_replies_fit(format!("redis://{}", rewriting(&server, messages_as_arrays).await)).await;
+}
+
+#[tokio::test]
+async fn works_with_redlock_when_messages_arrive_as_arrays() {
+    let servers = join_all((0..3).map(|_| Server::builder().durable().start())).await;
+    let relays = join_all(servers.iter().map(|server| rewriting(server, messages_as_arrays))).await;
+    assert_replies_fit(redlock_url(relays)).await;
+}
+
+#[tokio::test]
+async fn believes_no_reply_after_one_that_does_not_fit() {
+    const MESSAGE: &str = "*3\r\n$7\r\nmessage\r\n$14\r\nlock-runtime:1\r\n$0\r\n\r\n";
+    let server = Server::start().await;
+    let other = LockManager::connect(server.url()).await.unwrap();
+    let _held = other.lock("held").await.unwrap();
+    for (extra, free) in [(":7\r\n", "free:1"), (MESSAGE, "free:2")] {
+        let is_armed = Arc::new(AtomicBool::new(false));
+        let armed = Arc::clone(&is_armed);
+        let insert = move |replies: &str| {
+            // The handshake of the connection for renewals begins with `OK` too, and may come at any time.
+            let is_grant = ["+OK\r\n", "+OK\r\n_\r\n"].contains(&replies);
+            let inserts = is_grant && armed.swap(false, Ordering::Relaxed);
+            if inserts { format!("{extra}{replies}") } else { replies.to_owned() }
+        };
+        let proxy = Proxy::start(rewriting(&server, insert).await);
+        let locks = LockManager::builder().timeout(SOON).connect(proxy.url()).await.unwrap();
+
+        // Both requests have to be in flight when the replies arrive.
+        is_armed.store(true, Ordering::Relaxed);
+        proxy.to_client(Mode::Hold);
+        let sent = proxy.until_sent("held");
+        let pass = async {
+            sent.await;
+            proxy.to_client(Mode::Pass);
+        };
+        let (_, held, ()) = tokio::join!(biased; locks.lock(free), locks.lock("held"), pass);
+
+        let error = held.expect_err("the lock has two holders");
+        assert!(error.is_busy(), "a new connection gets the right reply: {error}");
+    }
+}
