@@ -63,6 +63,7 @@ pub(crate) mod reconnect;
 pub(crate) mod retry;
 pub(crate) mod send_count;
 
+use std::collections::HashSet;
 use std::fmt;
 use std::future::{Future, ready};
 use std::pin::Pin;
@@ -267,6 +268,34 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     fn process<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
         let _ = (key, token);
         Box::pin(ready(None))
+    }
+
+    /// Whether the server lists this client's connections under the name of its process. Tokens record this. It is
+    /// hidden because only the built-in stores give their connections that name.
+    #[doc(hidden)]
+    fn has_named_connections(&self) -> bool {
+        false
+    }
+
+    /// Looks up the names of all connections to the store; `None` if the list is unknown, or may be incomplete.
+    #[doc(hidden)]
+    fn connection_names(&self) -> BoxFuture<'_, Option<HashSet<String>>> {
+        Box::pin(ready(None))
+    }
+
+    /// Looks up the [records](Self::record) of the locks whose keys begin with `prefix`, in any order, and returns for
+    /// how much longer each is kept. There may be millions, so the store should read them in steps that do not hold up
+    /// other requests. Only operators need this; `once` works without it.
+    ///
+    /// # Errors
+    ///
+    /// Any [`StoreError`].
+    fn records<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
+        let _ = prefix;
+        refuse("this store cannot list records")
     }
 
     /// Looks up the locks whose keys begin with `prefix`, in any order. It may include free ones, because the

@@ -285,6 +285,13 @@ impl Store for TestStore {
         Box::pin(self.request(self.locks.memory.waiters(key)))
     }
 
+    fn records<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
+        Box::pin(self.request(self.locks.memory.records(prefix)))
+    }
+
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
         Box::pin(self.request(self.locks.memory.keys(prefix)))
     }

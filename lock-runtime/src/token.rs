@@ -1,24 +1,32 @@
-//! [`Token`]: the random value that identifies a holder.
+//! [`Token`]: the unique value that identifies a holder, and what it tells an operator about that holder.
 
 use std::fmt;
 use std::process;
 use std::sync::OnceLock;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use uuid::Uuid;
 
 use crate::error::store::StoreError;
 
 /// Bytes of the process name in a [`Token`].
 const PROCESS: usize = 6;
 /// Bytes of the UUID in a [`Token`].
-const RANDOM: usize = 16;
+const UUID: usize = 16;
 /// The length of a [`Token`] in bytes.
-pub(crate) const LEN: usize = 2 * PROCESS + 1 + 2 * RANDOM;
+pub(crate) const LEN: usize = 2 * PROCESS + 1 + 2 * UUID;
 /// Where the digit with the version of the UUID stands in a [`Token`].
 const VERSION: usize = 2 * PROCESS + 1 + 12;
+/// The bit of a version 7 UUID, right after the version, that is set if the process has
+/// [named connections](named_connection_of).
+const NAMED: u128 = 1 << 75;
 
-/// Identifies one grant of a lock: `<process>-<random>`, 12 and 32 hexadecimal digits.
+/// Identifies one grant of a lock: `<process>-<uuid>`, 12 and 32 hexadecimal digits.
 ///
 /// The first part is the same for all tokens of a process and part of the name of its connections,
-/// so that `CLIENT LIST` shows which process holds a lock. The second part is a version 4 UUID.
+/// so that `CLIENT LIST` shows which process holds a lock. In the token of a holder or a waiter, the second part is a
+/// version 7 UUID: it has [the time of the request](Self::time_of) for operators, and 73 random bits. No lock depends
+/// on that time.
 ///
 /// Each attempt to take a lock has a token of its own, so a client never renews or releases the
 /// lock of another holder. The bits come from the operating system each time, because a generator
@@ -27,25 +35,54 @@ const VERSION: usize = 2 * PROCESS + 1 + 12;
 pub struct Token([u8; LEN]);
 
 impl Token {
-    /// Makes a new token.
+    /// Makes a new token with a version 4 UUID, which is all random and has no time.
     ///
     /// # Errors
     ///
     /// [`StoreError::Refused`] when the operating system cannot provide random bits.
     pub fn random() -> Result<Self, StoreError> {
-        Self::random_in(process::id())
-    }
-
-    /// The same for a caller that knows the process id, which saves a system call.
-    pub(crate) fn random_in(pid: u32) -> Result<Self, StoreError> {
-        let mut bits = [0; RANDOM];
-        getrandom::fill(&mut bits).map_err(|error| StoreError::Refused(error.into()))?;
         // `Uuid::new_v4` would panic where this returns an error.
-        let uuid = uuid::Builder::from_random_bytes(bits).into_uuid();
-        Ok(Self::from_bits(process(pid), uuid.into_bytes()))
+        let uuid = uuid::Builder::from_random_bytes(random_bytes()?).into_uuid();
+        Ok(Self::from_bits(process(process::id()), uuid.into_bytes()))
     }
 
-    fn from_bits(process: [u8; PROCESS], bits: [u8; RANDOM]) -> Self {
+    /// Makes the token of an attempt that begins now. The caller passes the process id, which saves a system call, and
+    /// whether its store has [named connections](named_connection_of).
+    pub(crate) fn for_attempt(pid: u32, is_named: bool) -> Result<Self, StoreError> {
+        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let millis = time.as_millis().try_into().unwrap_or(u64::MAX);
+        let uuid = uuid::Builder::from_unix_timestamp_millis(millis, &random_bytes()?).into_uuid();
+        let bits = if is_named { uuid.as_u128() | NAMED } else { uuid.as_u128() & !NAMED };
+        Ok(Self::from_bits(process(pid), bits.to_be_bytes()))
+    }
+
+    /// Returns when the holder or waiter with this token asked for its lock, by the clock of its own machine. That
+    /// clock may be wrong, so the time may lie in the future.
+    ///
+    /// The time includes the wait for the lock. A call that has tried again, as after an outage or in each round of
+    /// Redlock, has the time of its last attempt. Returns `None` for the token of a group, of version 0.1.0, or of
+    /// another program.
+    ///
+    /// ```
+    /// # use lock_runtime::{LockError, LockManager, Token};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), LockError> {
+    /// # let manager = LockManager::in_memory();
+    /// for (key, holder) in manager.list("").await? {
+    ///     if let Some(age) = Token::time_of(&holder.token).and_then(|time| time.elapsed().ok()) {
+    ///         println!("{key} was requested {age:?} ago");
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn time_of(token: &str) -> Option<SystemTime> {
+        let (seconds, nanos) = uuid_of_attempt(token)?.get_timestamp()?.to_unix();
+        UNIX_EPOCH.checked_add(Duration::new(seconds, nanos))
+    }
+
+    fn from_bits(process: [u8; PROCESS], bits: [u8; UUID]) -> Self {
         let mut text = [b'-'; LEN];
         let (head, tail) = text.split_at_mut(2 * PROCESS);
         write_hex(head, &process);
@@ -74,10 +111,15 @@ impl Token {
         self.0[VERSION] == b'8' || self.0[..2 * PROCESS] == [b'0'; 2 * PROCESS]
     }
 
-    /// A number that differs from token to token, as a seed for jitter.
+    /// Returns 64 random bits, as a seed for jitter. They leave out the time, which clients that collide share.
     pub(crate) fn seed(&self) -> u64 {
-        let (_, words) = self.0.as_rchunks();
-        words.iter().fold(0, |seed, &word| seed.rotate_left(5) ^ u64::from_le_bytes(word))
+        let (high, low) = self.uuid().as_u64_pair();
+        // `low` begins with two constant bits, which the eleven random bits at the end of `high` cover.
+        low ^ (high << 53)
+    }
+
+    fn uuid(&self) -> Uuid {
+        Uuid::try_parse_ascii(&self.0[2 * PROCESS + 1..]).unwrap_or_default()
     }
 
     /// The token as the store keeps it.
@@ -109,6 +151,22 @@ impl fmt::Debug for Token {
 pub(crate) fn connection_name_of(token: &str) -> Option<String> {
     Token::parse(token)?;
     Some(format!("lock-runtime:{}", &token[..2 * PROCESS]))
+}
+
+/// Like [`connection_name_of`], but only if the token says that the server lists the connections under that name.
+///
+/// A process is missing from that list if it has died, but also if it is behind a pooler or may not name its
+/// connections. A dead process leaves nothing but its token, so the token has to tell the two cases apart.
+pub(crate) fn named_connection_of(token: &str) -> Option<String> {
+    connection_name_of(token)
+        .filter(|_| uuid_of_attempt(token).is_some_and(|uuid| uuid.as_u128() & NAMED != 0))
+}
+
+/// Returns the UUID of a token that [`Token::for_attempt`] has made.
+fn uuid_of_attempt(token: &str) -> Option<Uuid> {
+    // Redis makes the token of a group from a hash, which has a 7 in the place of the version now and then.
+    let uuid = Token::parse(token).filter(|token| !token.is_group())?.uuid();
+    (uuid.get_version_num() == 7).then_some(uuid)
 }
 
 /// The name of this process's connections: `lock-runtime:<process>`.
@@ -144,6 +202,12 @@ fn process(pid: u32) -> [u8; PROCESS] {
     name
 }
 
+fn random_bytes<const N: usize>() -> Result<[u8; N], StoreError> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| StoreError::Refused(error.into()))?;
+    Ok(bytes)
+}
+
 fn write_hex(digits: &mut [u8], bytes: &[u8]) {
     let digit = |bits: u8| b"0123456789abcdef"[usize::from(bits & 0xf)];
     for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
@@ -171,6 +235,42 @@ mod tests {
         let token = Token::random().unwrap().to_string();
         assert_eq!(Some(connection_name()), connection_name_of(&token));
         assert_eq!(connection_name_of("another program"), None);
+    }
+
+    /// The example of RFC 9562, appendix A.6.
+    const EXAMPLE: &str = "ff0001020304-017f22e279b07cc398c4dc0c0c07398f";
+
+    #[test]
+    fn reads_the_time_of_version_7_only() {
+        let time = UNIX_EPOCH + Duration::from_secs(1_645_557_742);
+        assert_eq!(Token::time_of(EXAMPLE), Some(time));
+        for other in [
+            &Token::random().unwrap().to_string(),
+            &Token::parse(EXAMPLE).unwrap().of_group().to_string(),
+            &EXAMPLE.replace("ff0001020304", "000000000000"),
+            &EXAMPLE.replace("07cc3", "01cc3"), // version 1 has a time too
+            &EXAMPLE[13..],
+        ] {
+            assert_eq!(Token::time_of(other), None, "{other}");
+            assert_eq!(named_connection_of(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn says_whether_the_connections_have_names() {
+        for is_named in [true, false].repeat(32) {
+            let token = Token::for_attempt(process::id(), is_named).unwrap().to_string();
+            assert_eq!(named_connection_of(&token), is_named.then(connection_name));
+        }
+    }
+
+    #[test]
+    fn seeds_with_all_bits_and_without_the_time() {
+        let seed = |text: &str| Token::parse(text).unwrap().seed();
+        assert_eq!(seed(EXAMPLE), seed(&EXAMPLE.replace("017f22e279b0", "fe80dd1d864f")));
+        let seeds = (0..200).map(|_| Token::for_attempt(1, true).unwrap().seed());
+        let (any, all) = seeds.fold((0, u64::MAX), |(any, all), seed| (any | seed, all & seed));
+        assert_eq!((any, all), (u64::MAX, 0), "a bit is constant");
     }
 
     #[test]

@@ -44,6 +44,8 @@ mod tls;
 mod unanswered;
 mod url;
 
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -82,6 +84,8 @@ struct PostgresStore {
     unanswered: Unanswered,
     /// The connection that the manager's thread had at the last probe, to notice when it has been replaced.
     probed: Mutex<Option<Connection>>,
+    /// See [`Connector::is_named`].
+    is_named: Arc<AtomicBool>,
 }
 
 /// Opens the store of a URL.
@@ -92,6 +96,7 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
         name: connector.name().to_owned(),
         listener: Listener::new(open(notifications.unwrap_or(url))?),
         renewer: Renewer::new(connector.clone()),
+        is_named: Arc::clone(&connector.is_named),
         pool: Pool::new(connector),
         sweeper: Sweeper::new(),
         unanswered: Unanswered::default(),
@@ -216,6 +221,21 @@ impl Store for PostgresStore {
 
     fn process<'a>(&'a self, _key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
         Box::pin(async { inspect::process(&self.pool.connection().await.ok()?, token).await })
+    }
+
+    fn has_named_connections(&self) -> bool {
+        self.is_named.load(Ordering::Relaxed)
+    }
+
+    fn connection_names(&self) -> BoxFuture<'_, Option<HashSet<String>>> {
+        Box::pin(async { inspect::connection_names(&self.pool.connection().await.ok()?).await })
+    }
+
+    fn records<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
+        Box::pin(async { inspect::records(&self.pool.connection().await?, prefix).await })
     }
 
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {

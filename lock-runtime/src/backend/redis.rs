@@ -72,6 +72,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<u64>) -> Config {
         is_cluster: false,
         credentials: options.credentials.clone(),
         client_name: token::connection_name(),
+        is_named: Arc::default(),
         on_push: Arc::new(|_, _| {}),
         newest_epoch,
         warned_no_push: AtomicBool::default(),

@@ -15,7 +15,7 @@ use crate::manager::LockManager;
 use crate::store::reconnect::{self, repeat_once};
 use crate::store::{Holder, Release, Standing, StoreError};
 use crate::text::quoted;
-use crate::token::Token;
+use crate::token::{Token, named_connection_of};
 
 /// How many holders [`LockManager::list`] looks up at the same time. One by one would cost a round trip for each lock,
 /// and all at once would delay the requests of the application on the same connection.
@@ -113,6 +113,44 @@ impl LockManager {
         self.store().process(&self.usable(key).ok()?, token).await
     }
 
+    /// Returns, for each of these tokens of holders or waiters, whether its process is connected to the store. A
+    /// process that is not has usually died, but it may also be cut off from the store and still at work.
+    ///
+    /// `None` means that this is unknown. Only Redis (but not Redlock) and PostgreSQL know it, and only for a process
+    /// of version 0.1.1 or later that connects without a pooler and names its connections. In Redis, the user of this
+    /// manager needs the permission for `CLIENT LIST`.
+    ///
+    /// The server lists all its connections for each call, so pass all tokens at once.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn are_connected(&self, tokens: &[&str]) -> Vec<Option<bool>> {
+        let names: Vec<_> = tokens.iter().map(|token| named_connection_of(token)).collect();
+        let can_tell = names.iter().any(Option::is_some) && self.prepare().is_ok();
+        let connected = if can_tell { self.store().connection_names().await } else { None };
+        names.into_iter().map(|name| Some(connected.as_ref()?.contains(&name?))).collect()
+    }
+
+    /// Returns the [waiters](Inspection::waiters) of a lock; `None` if the store has no queue, and cannot know them.
+    /// Unlike [`inspect`](Self::inspect), this is cheap enough to call for each lock of a list.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Unavailable`] when the store cannot be used.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn waiters(&self, key: impl Into<Key>) -> Result<Option<Vec<Box<str>>>, LockError> {
+        let key = self.usable(key)?;
+        if !self.store().has_queue() {
+            return Ok(None);
+        }
+        let waiters = repeat_once(|| self.store().waiters(&key)).await;
+        waiters.map(Some).map_err(|source| self.unavailable(Some(key), Step::Inspect, source))
+    }
+
     async fn members(&self, key: &Key) -> Result<Vec<Holder>, StoreError> {
         if !self.store().has_groups() {
             return Ok(Vec::new());
@@ -137,6 +175,33 @@ impl LockManager {
         }
         let record = repeat_once(|| self.store().record(&key)).await;
         record.map_err(|source| self.unavailable(Some(key), Step::Record, source))
+    }
+
+    /// Returns the [records](Self::record) of the locks whose keys begin with `prefix`, in the order of the keys, and
+    /// for how much longer each is kept. An empty prefix means all records.
+    ///
+    /// This looks at all keys in Redis, and at all records in PostgreSQL, in small steps that do not stop other
+    /// clients.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Unavailable`] when the store cannot be used, or cannot list records.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn records(&self, prefix: &str) -> Result<Vec<(Key, Duration)>, LockError> {
+        self.prepare()?;
+        let own = self.prefixed("".into());
+        let prefix = format!("{own}{prefix}");
+        let found = repeat_once(|| self.store().records(&prefix)).await;
+        let found = found.map_err(|source| self.unavailable(None, Step::Inspect, source))?;
+        // The map also removes duplicates: a scan in Redis may return a key twice.
+        let sorted: BTreeMap<Key, Duration> = found
+            .into_iter()
+            .filter_map(|(key, left)| Some((key.as_str().strip_prefix(own.as_str())?.into(), left)))
+            .collect();
+        Ok(sorted.into_iter().collect())
     }
 
     /// Deletes the [record](Self::record) of a lock, so that its work runs again. Returns whether there was one.

@@ -219,8 +219,9 @@ impl Attempts<'_> {
     /// Makes one attempt, after `earlier` ones that ended with [`Attempted::Again`].
     async fn attempt(&self, earlier: u32) -> Result<Attempted, LockError> {
         let Self { manager, key, spec, started, wait_until } = *self;
-        let token =
-            Token::random_in(manager.watchdog().process()).map_err(|error| self.failed(error))?;
+        let (pid, is_named) =
+            (manager.watchdog().process(), manager.store().has_named_connections());
+        let token = Token::for_attempt(pid, is_named).map_err(|error| self.failed(error))?;
         let mut claim =
             Claim::new(key.clone(), token, spec.terms.ttl, wait_until, self.max_outage());
         (claim.attempt, claim.fenced, claim.limit) = (earlier, spec.fenced, spec.limit);

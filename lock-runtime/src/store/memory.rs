@@ -248,6 +248,16 @@ impl Store for MemoryStore {
         Box::pin(ready(Ok(self.queue(key))))
     }
 
+    fn records<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
+        let locks = lock(&self.0);
+        let found = locks.by_key.iter().filter(|(key, _)| key.as_str().starts_with(prefix));
+        let found = found.filter_map(|(key, lock)| Some((key.clone(), lock.record()?)));
+        Box::pin(ready(Ok(found.collect())))
+    }
+
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
         let locks = lock(&self.0);
         let found = locks.by_key.keys().filter(|key| key.as_str().starts_with(prefix));

@@ -30,9 +30,13 @@ async fn lists_only_locks_while_a_slot_is_moved() {
     let _guard = locks.lock("k").ttl(ms(60_000)).await.unwrap();
     let from = cluster.owner("k").await;
     cluster.run(from, "SET {k}:session private EX 600").await;
+    let job = locks.lock("{k}:job").once(ms(600_000)).await.unwrap();
+    job.mark_done();
+    job.release().await.unwrap();
     cluster.begin_move("k", from, (from + 1) % 3).await;
     cluster.move_keys("k", from, (from + 1) % 3).await;
     assert_eq!(listed(&locks).await, ["k"]);
+    assert_eq!(locks.records("").await.unwrap().len(), 1);
 }
 
 #[tokio::test]

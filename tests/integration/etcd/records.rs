@@ -29,6 +29,7 @@ async fn shares_leases_and_lists_the_locks_around_records() {
     assert!(leases.starts_with("found 3 leases"), "one for locks, two for records: {leases}");
     let _held = locks.lock_all(["-", ".done", "0"]).await.unwrap();
     assert_eq!(locks.list("").await.unwrap().len(), 3);
+    assert_eq!(locks.records("").await.unwrap().len(), 1_001, "more than one page");
 }
 
 #[tokio::test]

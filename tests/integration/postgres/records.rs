@@ -3,7 +3,8 @@
 use harness::Postgres;
 use lock_runtime::{LockManager, postgres};
 
-use super::{RECORDS, prepare, run_once, until};
+use super::{RECORDS, client, prepare, run_once, until};
+use crate::support::SOON;
 
 #[tokio::test]
 async fn record_outlives_a_crash_with_asynchronous_commits() {
@@ -26,4 +27,22 @@ async fn sweeps_only_expired_records() {
     let locks = LockManager::connect(server.url()).await.unwrap();
     until(&owner, RECORDS, 1).await;
     assert!(locks.record("1").await.unwrap().is_some());
+}
+
+/// Most pages have no wanted record at all, and in this collation, `A1` stands between `a0` and `a2`.
+#[tokio::test]
+async fn lists_records_over_many_pages() {
+    let (server, _) = prepare(&[
+        postgres::SCHEMA,
+        r#"ALTER TABLE lock_runtime.done ALTER key TYPE text COLLATE "en-x-icu""#,
+        "INSERT INTO lock_runtime.done SELECT letter || n, now() + '1h' \
+         FROM generate_series(1, 2500) n, unnest('{a, A, b, z}'::text[]) letter",
+    ])
+    .await;
+    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let expire = "UPDATE lock_runtime.done SET expires_at = now() WHERE key = 'z7'";
+    client(&server.url()).await.batch_execute(expire).await.unwrap();
+    for (prefix, expected) in [("", 9_999), ("a", 2_500), ("z", 2_499), ("c", 0), ("\0", 0)] {
+        assert_eq!(locks.records(prefix).await.unwrap().len(), expected, "{prefix}");
+    }
 }

@@ -40,6 +40,7 @@ async fn read_only_role_sees_locks_and_changes_none() {
     assert_eq!(reader.list("").await.unwrap().len(), 1);
     assert_eq!(reader.inspect("k").await.unwrap().unwrap().members.unwrap(), []);
     assert_eq!(reader.record("k").await.unwrap(), None);
+    assert_eq!(reader.records("").await.unwrap(), []);
 
     let grant = "CREATE ROLE apps ROLE reader; GRANT USAGE ON SCHEMA lock_runtime TO apps";
     owner.batch_execute(grant).await.unwrap();

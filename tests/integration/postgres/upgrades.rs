@@ -281,10 +281,13 @@ async fn goes_on_with_all_features_of_version_5() {
     assert_eq!(count(&owner, VERSION).await, 5);
     assert_eq!(events.containing("stays at version 5").len(), 1);
     assert_eq!(events.containing("without `once`").len(), 0);
+    let error = locks.records("").await.unwrap_err();
+    assert!(error.to_string().contains("needs version 6 of the schema"), "{error}");
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     assert!(locks.lock("k").await.unwrap_err().is_busy());
     assert!(locks.record("job").await.unwrap().is_some());
+    assert_eq!(locks.records("").await.unwrap().len(), 1);
     reader.release().await.unwrap();
 }
 

@@ -16,6 +16,7 @@ pub mod backends;
 mod connections;
 mod hand_over;
 mod kills;
+mod listing;
 mod outage;
 mod refusals;
 mod relay;
@@ -33,6 +34,7 @@ use tokio::runtime::Builder;
 pub use connections::*;
 pub use hand_over::*;
 pub use kills::*;
+pub use listing::*;
 pub use lock_store_tests::cases::*;
 pub use lock_store_tests::list_cases;
 pub use outage::*;
@@ -134,6 +136,7 @@ macro_rules! suite {
         $crate::suite! { $backend, shared().await =>
             records_only_a_success
             shows_and_forgets_a_record
+            lists_records
             records_a_success_after_a_loss
         }
     };
@@ -159,6 +162,7 @@ macro_rules! suite {
     (@all once $backend:ty) => {
         $crate::suite!(@portable $backend: records records_with_queue);
         $crate::suite! { $backend, shared().await =>
+            lists_records
             #[ignore = "nightly: 100 calls"]
             nightly_runs_one_of_a_hundred_deliveries
             runs_again_after_a_killed_delivery(env!("CARGO_BIN_EXE_victim"))

@@ -3,8 +3,10 @@
 //! The prefix may contain other applications' data by mistake, so a value that this crate has not written is never
 //! shown.
 
-use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::keys::is_assigned;
 use super::lease::Etcd;
@@ -53,11 +55,7 @@ impl Inspector for KeyInspector {
 
     async fn keys(&self, prefix: &str) -> Result<Vec<Key>, StoreError> {
         let client = self.0.client().await?;
-        let (root, key) = (self.0.path(""), self.0.path(prefix).into_bytes());
-        // UTF-8 never contains this byte, so the range ends after all keys with the prefix.
-        let range_end = [&key[..], b"\xff"].concat();
-        let mut page =
-            RangeRequest { key, range_end, limit: PAGE, keys_only: true, ..Default::default() };
+        let (root, mut page) = (self.0.path(""), first_page(self.0.path(prefix)));
         let mut locks = BTreeSet::new();
         loop {
             let found = client.range(Lane::Other, page.clone()).await?.kvs;
@@ -71,6 +69,43 @@ impl Inspector for KeyInspector {
             }
         }
     }
+
+    async fn records(&self, prefix: &str) -> Result<Vec<(Key, Duration)>, StoreError> {
+        let client = self.0.client().await?;
+        let (root, mut page) = (self.0.record(""), first_page(self.0.record(prefix)));
+        // Many records share a lease, so the time of each lease is requested only once.
+        let (mut records, mut leases) = (Vec::new(), HashMap::new());
+        loop {
+            let found = client.range(Lane::Other, page.clone()).await?.kvs;
+            for kv in &found {
+                let Some(key) = recorded_lock(&root, kv) else { continue };
+                let left = match leases.entry(kv.lease) {
+                    Entry::Occupied(known) => *known.get(),
+                    Entry::Vacant(new) => {
+                        *new.insert(client.time_left(Lane::Other, kv.lease).await?)
+                    }
+                };
+                // etcd rounds the time down, and reports zero in the last second of a record that still exists.
+                records.push((key, left.max(Duration::from_secs(1))));
+            }
+            let Some(last) = found.last() else { return Ok(records) };
+            page.key = [&last.key[..], b"\0"].concat();
+        }
+    }
+}
+
+/// Returns the request for the first page of the keys that begin with `path`, without their values.
+fn first_page(path: String) -> RangeRequest {
+    let key = path.into_bytes();
+    // UTF-8 never contains this byte, so the range ends after all keys with the prefix.
+    let range_end = [&key[..], b"\xff"].concat();
+    RangeRequest { key, range_end, limit: PAGE, keys_only: true, ..Default::default() }
+}
+
+/// Returns the lock that a key is the record of; `None` for any other data below `root`.
+fn recorded_lock(root: &str, kv: &KeyValue) -> Option<Key> {
+    let segment = str::from_utf8(&kv.key).ok()?.strip_prefix(root)?;
+    decode_key(segment).filter(|_| !segment.contains('/'))
 }
 
 /// Returns the holder of a lock; `None` if the lock is free.

@@ -5,9 +5,11 @@
 
 use std::error::Error as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
 use tokio_postgres::config::SslMode as Encryption;
@@ -16,6 +18,7 @@ use tokio_postgres::{Client, Config};
 
 use super::connection::Connection;
 use super::error::explain;
+use super::inspect;
 use super::schema::Migrator;
 use super::session::{Driver, Session};
 use super::tls::{self, Tls};
@@ -46,6 +49,8 @@ pub(super) struct Connector {
     /// How long an attempt to connect may take in all.
     limit: Duration,
     migrator: Arc<Migrator>,
+    /// Whether the last connection has turned out to be [named](inspect::is_named).
+    pub(super) is_named: Arc<AtomicBool>,
 }
 
 /// Omits the settings, which include the password.
@@ -77,7 +82,17 @@ impl Connector {
         let (credentials, timeout) = (options.credentials.clone(), options.timeout);
         let limit = options.connect_limit();
         let migrator = Arc::new(Migrator::new(name.clone(), timeout));
-        Ok(Self { name, hosts, ssl_mode, tls, credentials, timeout, limit, migrator })
+        Ok(Self {
+            name,
+            hosts,
+            ssl_mode,
+            tls,
+            credentials,
+            timeout,
+            limit,
+            migrator,
+            is_named: Arc::default(),
+        })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -188,8 +203,12 @@ impl Connect for Connector {
     async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
         let (client, driver) = self.log_in(timer).await?;
         let mut session = Session::new(client, driver, Tls::clone(&self.tls));
-        let database =
-            timer.suspend(self.migrator.handshake(&session.client)).await.map_err(not_sent)?;
+        // Both are sent at once, and share a round trip.
+        let is_named = timeout(self.timeout, inspect::is_named(&session.client));
+        let handshake = join(is_named, self.migrator.handshake(&session.client));
+        let (is_named, database) = timer.suspend(handshake).await;
+        let database = database.map_err(not_sent)?;
+        self.is_named.store(is_named.unwrap_or(false), Ordering::Relaxed);
         session.reads_committed = database.reads_committed;
         Ok(Connection::new(session, &database, self.timeout))
     }

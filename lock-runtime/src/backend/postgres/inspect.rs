@@ -1,16 +1,24 @@
-//! Looking at locks: their holders, waiters and keys, and the process behind a token.
+//! Looking at locks: their holders, waiters, keys and records, and the process behind a token.
 //!
 //! A token tells the name of its process's connections, so the last of these comes from `pg_stat_activity`.
 
-use tokio_postgres::Row;
+use std::collections::HashSet;
+use std::time::Duration;
+
+use tokio_postgres::{Client, Row};
 
 use super::connection::Connection;
 use super::error::Failure;
-use super::statement::{Statement, duration, read, read_fence, read_open_transaction, unexpected};
+use super::statement::{
+    Statement, duration, only_row, read, read_fence, read_open_transaction, unexpected,
+};
 use crate::backend::remote::sender::Lane;
 use crate::key::Key;
 use crate::store::{Holder, Limit, StoreError};
-use crate::token::connection_name_of;
+use crate::token::{connection_name, connection_name_of};
+
+/// The first version of the schema with `list_records`.
+const LISTING_SINCE: i32 = 6;
 
 /// Returns the holder of a lock. It has no time left if only an open transaction keeps the lock.
 pub(super) async fn holder(
@@ -68,18 +76,72 @@ pub(super) async fn process(connection: &Connection, token: &str) -> Option<Box<
     read(rows.first()?, "process").ok()?
 }
 
+/// Returns whether `pg_stat_activity` lists a connection under the name of this process for exactly as long as it is
+/// open. That is so if the name reached the server with the login, which makes it the setting's `reset_val`.
+///
+/// A pooler logs in by itself, and sets the name of each client later. That name is replaced when the backend serves
+/// another client, and stays when this one dies. A failure gives `false`, because no lock depends on the result.
+pub(super) async fn is_named(client: &Client) -> bool {
+    const NAME: &str = "SELECT reset_val FROM pg_settings WHERE name = 'application_name'";
+    let rows = client.query_typed(NAME, &[]).await.unwrap_or_default();
+    rows.first().and_then(|row| read(row, "reset_val").ok()) == Some(connection_name())
+}
+
+/// Returns the names of the connections to a primary, which every role may see. A standby does not know them.
+pub(super) async fn connection_names(connection: &Connection) -> Option<HashSet<String>> {
+    const NAMES: &str = "SELECT array_agg(DISTINCT application_name) AS names FROM pg_stat_activity \
+                         WHERE application_name IS NOT NULL AND NOT pg_is_in_recovery()";
+    let rows = connection.query(Lane::Other, Statement::new(NAMES)).await.ok()?;
+    let names: Option<Vec<String>> = read(rows.first()?, "names").ok()?;
+    names.map(HashSet::from_iter)
+}
+
 pub(super) async fn keys(connection: &Connection, prefix: &str) -> Result<Vec<Key>, StoreError> {
     let rows = look_up(connection, "SELECT lock_runtime.keys($1)", prefix).await?;
     rows.iter().map(|row| Ok(read::<String>(row, "keys")?.into())).collect()
 }
 
-/// Runs a query with one parameter. A text that the database cannot store matches no row.
+/// Returns the records whose keys begin with `prefix`. It reads them in pages, because the server executes the
+/// statements of a connection one at a time, and a long one would hold up the locks of this process.
+pub(super) async fn records(
+    connection: &Connection,
+    prefix: &str,
+) -> Result<Vec<(Key, Duration)>, StoreError> {
+    let version =
+        connection.query(Lane::Other, Statement::new("SELECT lock_runtime.version()")).await?;
+    if read::<i32>(only_row(&version)?, "version")? < LISTING_SINCE {
+        return Err(StoreError::refused(format!(
+            "listing records needs version {LISTING_SINCE} of the schema `lock_runtime`; connect once as its owner, or \
+             run the SQL of `postgres::SCHEMA` as that owner"
+        )));
+    }
+    let (mut records, mut previous) = (Vec::new(), String::new());
+    loop {
+        let page = Statement::new("SELECT * FROM lock_runtime.list_records($1, $2)");
+        let rows = rows_of(connection, page.bind_text(prefix).bind_text(&previous)).await?;
+        if rows.is_empty() {
+            return Ok(records);
+        }
+        for row in &rows {
+            previous = read(row, "name")?;
+            let left = read::<Option<_>>(row, "left_ms")?.map(duration);
+            records.extend(left.map(|left| (previous.as_str().into(), left)));
+        }
+    }
+}
+
+/// Runs a query with one parameter.
 async fn look_up(
     connection: &Connection,
     sql: &'static str,
     text: &str,
 ) -> Result<Vec<Row>, StoreError> {
-    match connection.query(Lane::Other, Statement::new(sql).bind_text(text)).await {
+    rows_of(connection, Statement::new(sql).bind_text(text)).await
+}
+
+/// Runs a query. A text that the database cannot store matches no row.
+async fn rows_of(connection: &Connection, query: Statement) -> Result<Vec<Row>, StoreError> {
+    match connection.query(Lane::Other, query).await {
         Err(Failure::InvalidKey(_)) => Ok(Vec::new()),
         rows => Ok(rows?),
     }

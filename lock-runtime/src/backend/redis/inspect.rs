@@ -1,4 +1,4 @@
-//! Look-ups on one server: the holder of a lock, its waiters, and the list of locks. Both protocols use them.
+//! Look-ups on one server: the holder of a lock, its waiters, and the lists of locks, records and connections.
 //!
 //! They run against production servers, where any key may belong to the application. So they write nothing, read only
 //! the beginning of a key, and use `SCAN` in pages.
@@ -10,7 +10,7 @@ use redis::{Cmd, FromRedisValue, Value, from_redis_value};
 use super::client::connection::Connection;
 use super::client::error::{Cause, ErrorReply as _};
 use super::client::script::{Call, Script};
-use super::keys::Keys;
+use super::keys::{Keys, recorded_lock};
 use crate::backend::remote::sender::Lane;
 use crate::key::Key;
 use crate::store::StoreError;
@@ -78,11 +78,23 @@ pub(super) async fn client_field(
     name: &str,
     prefix: &str,
 ) -> Option<Box<str>> {
-    let list = connection.call(redis::cmd("CLIENT").arg("LIST")).await.ok()?;
-    let list: String = from_redis_value(list).ok()?;
+    let list = client_list(connection).await?;
     let name = format!("name={name}");
     let client = list.lines().find(|client| client.split(' ').any(|field| field == name))?;
     client.split(' ').find_map(|field| field.strip_prefix(prefix)).map(Into::into)
+}
+
+/// Returns the names of the connections to a master; `None` after any failure.
+pub(super) async fn client_names(connection: &Connection) -> Option<Vec<String>> {
+    let list = client_list(connection).await?;
+    let values = |name| list.split([' ', '\n']).filter_map(move |field| field.strip_prefix(name));
+    // The flag `M` marks the link to a master, so this server is a replica. Holders do not connect to it.
+    let is_replica = values("flags=").any(|flags| flags.contains('M'));
+    (!is_replica).then(|| values("name=").map(str::to_owned).collect())
+}
+
+async fn client_list(connection: &Connection) -> Option<String> {
+    from_redis_value(connection.call(redis::cmd("CLIENT").arg("LIST")).await.ok()?).ok()
 }
 
 /// How many keys a server looks at in one request.
@@ -106,11 +118,8 @@ pub(super) async fn keys(
     let (mut cursor, mut found, pattern) =
         ("0".to_owned(), Found::default(), starting_with(prefix));
     loop {
-        let mut scan = redis::cmd("SCAN");
-        scan.arg(&cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(PAGE);
-        let names;
-        (cursor, names) = parse(connection.call(&scan).await?)?;
-        for (name, verdict) in locks_among(connection, texts(names), is_lock).await? {
+        let names = scan(connection, &pattern, &mut cursor).await?;
+        for (name, verdict) in locks_among(connection, names, is_lock).await? {
             match verdict {
                 Ok(()) => found.locks.push(name.into()),
                 Err(error)
@@ -125,6 +134,51 @@ pub(super) async fn keys(
             return Ok(found);
         }
     }
+}
+
+/// Returns the locks that begin with `prefix` and have a record on one server, each with the record's time to live.
+///
+/// The time is `None` if `PTTL` has not returned one: the key has moved to another node, is forbidden for this user, or
+/// has no expiry. The caller then reads that record as `once` does, which handles each of these cases.
+pub(super) async fn records(
+    connection: &Connection,
+    prefix: &str,
+) -> Result<Vec<(Key, Option<Duration>)>, StoreError> {
+    let pattern = format!("lock-runtime:done:{{*}}:{}", starting_with(prefix));
+    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    loop {
+        let (mut keys, mut requests) = (Vec::new(), redis::pipe());
+        for name in scan(connection, &pattern, &mut cursor).await? {
+            // The `*` for the hash tag may have matched a part of the lock's key as well.
+            if let Some(key) = recorded_lock(&name).filter(|key| key.as_str().starts_with(prefix)) {
+                keys.push(key);
+                requests.pttl(name);
+            }
+        }
+        let mut replies = connection.send(&requests).await?.into_iter();
+        found.extend(keys.into_iter().map(|key| match replies.next() {
+            Some(Ok(Value::Int(left @ 0..))) => {
+                (key, Some(Duration::from_millis(left.unsigned_abs())))
+            }
+            _ => (key, None),
+        }));
+        if cursor == "0" {
+            return Ok(found);
+        }
+    }
+}
+
+/// Returns the next page of the keys that match a pattern, and advances the cursor. It is "0" after the last page.
+async fn scan(
+    connection: &Connection,
+    pattern: &str,
+    cursor: &mut String,
+) -> Result<Vec<String>, StoreError> {
+    let mut scan = redis::cmd("SCAN");
+    scan.arg(&*cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(PAGE);
+    let names;
+    (*cursor, names) = parse(connection.call(&scan).await?)?;
+    Ok(texts(names))
 }
 
 /// Whether one key holds a lock, as in [`keys`].

@@ -89,6 +89,12 @@ pub(crate) fn record(key: &Key) -> String {
     namespaced(key.as_str(), "done")
 }
 
+/// Returns the lock that a key is the [`record`] of; `None` for any other key.
+pub(crate) fn recorded_lock(name: &str) -> Option<Key> {
+    let (_, key) = name.split_once("}:")?;
+    Some(Key::from(key)).filter(|key| record(key) == name)
+}
+
 /// Returns the fence counter in the slot of a key.
 fn counter(key: &str) -> String {
     format!("{COUNTERS}{{{}}}", Slot::of(key).tag())

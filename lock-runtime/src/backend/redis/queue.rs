@@ -39,6 +39,8 @@ mod release;
 mod renew;
 mod value;
 
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -79,6 +81,8 @@ pub(super) struct QueueStore {
     /// In a cluster: the epoch that each node has last reported, for its fences.
     epochs: PerConnection<Mutex<ReportedEpoch>>,
     floor: Floor,
+    /// See [`Config::is_named`].
+    is_named: Arc<AtomicBool>,
 }
 
 impl QueueStore {
@@ -91,6 +95,7 @@ impl QueueStore {
     ) -> Self {
         let pending = Arc::<PendingAcquires>::default();
         let is_asynchronous = config.replication.is_asynchronous();
+        let is_named = Arc::clone(&config.is_named);
         let router = router(Config { on_push: deliver_to(&pending), ..config });
         // With replicas, a hand-over counts only once they have acknowledged it, and a message cannot show that. In a
         // cluster, nodes forward messages to each other, so a message may come from a master that has been replaced.
@@ -104,6 +109,7 @@ impl QueueStore {
             trusts_messages,
             epochs: PerConnection::default(),
             floor: Floor::new(fence_floor),
+            is_named,
         }
     }
 
@@ -301,6 +307,36 @@ impl Store for QueueStore {
             let name = connection_name_of(token)?;
             let rest = inspect::client_field(&connection, &name, "lib-name=lock-runtime(").await?;
             rest.strip_suffix(')').map(Into::into)
+        })
+    }
+
+    fn has_named_connections(&self) -> bool {
+        self.is_named.load(Ordering::Relaxed)
+    }
+
+    fn connection_names(&self) -> BoxFuture<'_, Option<HashSet<String>>> {
+        Box::pin(async {
+            let mut names = HashSet::new();
+            for connection in self.router.connections().await.ok()? {
+                names.extend(inspect::client_names(&connection).await?);
+            }
+            Some(names)
+        })
+    }
+
+    fn records<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
+        Box::pin(async {
+            let mut records = Vec::new();
+            for connection in self.router.connections().await? {
+                for (key, left) in inspect::records(&connection, prefix).await? {
+                    let left = if left.is_some() { left } else { self.record(&key).await? };
+                    records.extend(left.map(|left| (key, left)));
+                }
+            }
+            Ok(records)
         })
     }
 

@@ -3,6 +3,9 @@
 //! The servers store only the queue. Which of its entries hold the lock and which wait is worked out here, by the rule
 //! in [`group`].
 
+use std::future::ready;
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
 
 use super::group;
@@ -40,6 +43,14 @@ pub(crate) trait Inspector: Send + Sync + 'static {
 
     /// Returns the locks whose keys begin with `prefix`.
     fn keys(&self, prefix: &str) -> impl Future<Output = Result<Vec<Key>, StoreError>> + Send;
+
+    /// Returns the records of the locks whose keys begin with `prefix`.
+    fn records(
+        &self,
+        _prefix: &str,
+    ) -> impl Future<Output = Result<Vec<(Key, Duration)>, StoreError>> + Send {
+        ready(Err(StoreError::refused("this store keeps no records")))
+    }
 }
 
 /// An entry in the queue of a lock, as the server lists it.

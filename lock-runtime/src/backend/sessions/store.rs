@@ -157,6 +157,13 @@ impl<B: LockBackend> Store for SessionStore<B> {
         Box::pin(async { inspect::waiters(&B::inspector(&self.sessions).await?, key).await })
     }
 
+    fn records<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
+        Box::pin(async { B::inspector(&self.sessions).await?.records(prefix).await })
+    }
+
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
         Box::pin(async { B::inspector(&self.sessions).await?.keys(prefix).await })
     }

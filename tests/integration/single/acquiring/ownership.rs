@@ -64,7 +64,8 @@ async fn draws_a_random_uuid_per_acquire() {
     const LIMIT: Duration = Duration::from_secs(300); // against a hang: the work is bound by the processor
     let (server, _, _) = setup().await;
     let log = server.log();
-    let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() + ms(500);
+    let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let start = started + ms(500);
     let options = ["tasks=8".into(), "rounds=1250".into(), format!("at={}", start.as_millis())];
     let holders = ["random-token:a:#", "random-token:b:#"]
         .map(|key| spawn_holder(&server.url(), key, &options));
@@ -81,9 +82,13 @@ async fn draws_a_random_uuid_per_acquire() {
         parts.map(|(process, bits)| (process, u128::from_str_radix(bits, 16).unwrap())).unzip();
     assert_eq!(processes.len(), 2, "{processes:?}");
     assert_eq!(tokens.len(), 20_000, "tokens are repeated");
-    let (fixed, version_4) = (0xf << 76 | 0x3 << 62, 0x4 << 76 | 0x2 << 62);
-    assert!(tokens.iter().all(|token| token & fixed == version_4));
-    for bit in (0..128).filter(|bit| fixed >> bit & 1 == 0) {
+    // The version, the bit for named connections, and the variant. The time stands in front of them.
+    let (fixed, version_7) = (0xf << 76 | 1 << 75 | 0x3 << 62, 0x7 << 76 | 1 << 75 | 0x2 << 62);
+    assert!(tokens.iter().all(|token| token & fixed == version_7));
+    let times =
+        started.as_millis()..=SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
+    assert!(tokens.iter().all(|token| times.contains(&(token >> 80))));
+    for bit in (0..80).filter(|bit| fixed >> bit & 1 == 0) {
         let ones = tokens.iter().filter(|token| *token >> bit & 1 == 1).count();
         // Ten standard deviations around one half.
         assert!((9_300..10_700).contains(&ones), "bit {bit} is set in {ones} of 20,000 tokens");

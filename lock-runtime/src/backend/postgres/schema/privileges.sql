@@ -22,6 +22,7 @@ BEGIN
       ('release_all', '{release_members, write_records, purge}'),
       ('inspect', '{members, group_of, first_deadline, read_records}'),
       -- Added by version 6.
+      ('keys', '{list_records}'),
       ('contend', '{measure_queue}')
     ) AS list (predecessor, successors)
   LOOP

@@ -23,6 +23,8 @@ pub(crate) struct Config {
     pub(crate) credentials: Option<Credentials>,
     /// The name of the connections in `CLIENT LIST`.
     pub(crate) client_name: String,
+    /// Whether the server accepted that name in the last handshake. A proxy or a missing permission prevents it.
+    pub(crate) is_named: Arc<AtomicBool>,
     /// Receives the push messages of all connections.
     pub(crate) on_push: Arc<PushHandler>,
     /// The newest failover epoch that the sentinels have reported; constant without sentinels. A connection from any

@@ -1,5 +1,6 @@
 //! The first commands on a new connection. Apart from the login, they share one round trip.
 
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use redis::aio::MultiplexedConnection;
@@ -54,6 +55,7 @@ pub(super) async fn handshake(
         replies.next().unwrap_or(Value::Nil).extract_error()?;
     }
     // Other refusals do not matter: names are for readers of `CLIENT LIST`, and the rest has a fallback.
+    state.config.is_named.store(replies.next() == Some(Value::Okay), Ordering::Relaxed);
     state.compare_delete.record(&replies.next_back().unwrap_or(Value::Nil));
     state.set_unsharded(replies.next_back().is_some_and(|hello| is_standalone(&hello)));
     *lock(&state.round_trip) = sent.elapsed();

@@ -74,3 +74,18 @@ BEGIN
   END;
 END
 $$;
+
+-- Goes through the thousand records after the key `previous`, and returns those that begin with `prefix`, in order. The
+-- last row is always the end of that page, with a null `left_ms` if it is not wanted, and the caller goes on from it.
+-- The index cannot find a prefix, because in most collations the keys with a prefix do not stand together.
+CREATE OR REPLACE FUNCTION lock_runtime.list_records(prefix text, previous text)
+RETURNS TABLE (name text, left_ms bigint)
+LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+  WITH page AS (
+    SELECT key, expires_at, starts_with(key, prefix) AND expires_at > statement_timestamp() AS is_wanted
+    FROM lock_runtime.done WHERE key > previous ORDER BY key LIMIT 1000
+  )
+  SELECT key, CASE WHEN is_wanted THEN ceil(extract(epoch FROM expires_at - statement_timestamp()) * 1000)::bigint END
+  FROM page WHERE is_wanted OR key = (SELECT max(key) FROM page) ORDER BY key
+$$;
