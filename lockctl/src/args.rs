@@ -74,6 +74,22 @@ pub(crate) enum StoreAction {
         #[arg(default_value = "*")]
         pattern: String,
 
+        /// Add how long ago each holder asked for its lock, the number of waiters, and whether the holder is connected;
+        /// list the oldest first
+        #[arg(short, long)]
+        long: bool,
+
+        /// Print one JSON object per line
+        #[arg(long)]
+        json: bool,
+    },
+
+    /// List the records of `--once`, and for how much longer each is kept
+    Records {
+        /// Only records whose keys match, such as 'webhook:*'
+        #[arg(default_value = "*")]
+        pattern: String,
+
         /// Print one JSON object per line
         #[arg(long)]
         json: bool,
@@ -98,6 +114,10 @@ pub(crate) enum StoreAction {
     Inspect {
         /// The lock
         key: String,
+
+        /// Add how long ago each holder and waiter asked for the lock, and whether it is connected
+        #[arg(short, long)]
+        long: bool,
 
         /// Print a JSON object
         #[arg(long)]
@@ -129,6 +149,9 @@ pub(crate) enum StoreAction {
 impl StoreAction {
     /// Returns whether the command changes nothing in the store.
     pub(crate) fn only_reads(&self) -> bool {
-        matches!(self, Self::List { .. } | Self::Watch { .. } | Self::Inspect { .. })
+        matches!(
+            self,
+            Self::List { .. } | Self::Records { .. } | Self::Watch { .. } | Self::Inspect { .. }
+        )
     }
 }

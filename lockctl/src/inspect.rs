@@ -6,24 +6,36 @@ use std::time::Duration;
 
 use anyhow::Error;
 use humantime::format_duration;
-use lock_runtime::{Holder, Inspection, Key, LockManager};
+use lock_runtime::{Holder, Inspection, Key, LockError, LockManager};
 use serde_json::{Value, json};
 
+use crate::client::Client;
 use crate::log::report;
-use crate::output::{TITLE, cut, ends_in, holder_json, json_line, print, printable};
+use crate::output::{TITLE, count_text, cut, ends_in, holder_json, json_line, print, printable};
+use crate::search::hint_for_key;
 
 /// The most processes that are looked up. Each look-up lists all connections of the server, which
 /// would be a heavy load for a lock with thousands of readers.
 const MAX_PROCESSES: usize = 32;
 
 /// Prints the holders of a lock, its waiters, and its record.
-pub(crate) async fn inspect(locks: &LockManager, key: String, json: bool) -> Result<u8, Error> {
+pub(crate) async fn inspect(
+    locks: &LockManager,
+    key: String,
+    json: bool,
+    long: bool,
+) -> Result<u8, Error> {
     let key = Key::from(key);
     let (mut lines, mut fields) = (Vec::new(), json!({"key": key.as_str(), "holder": null}));
     let held = locks.inspect(&key).await?;
     if let Some(held) = &held {
         let processes = Processes::look_up(locks, &key, held).await;
-        (lines, fields) = (lines_of(held, &processes), fields_of(&key, held, &processes));
+        let details = if long { Some(Details::look_up(locks, &key, held).await?) } else { None };
+        lines = lines_of(held, &processes, details.as_ref());
+        fields = fields_of(&key, held, &processes);
+        if let Some(details) = details {
+            details.add_to(&mut fields, held);
+        }
     } else {
         report(&format!("the lock {key:?} is free"));
     }
@@ -37,32 +49,47 @@ pub(crate) async fn inspect(locks: &LockManager, key: String, json: bool) -> Res
         // still worth showing.
         Err(error) => report(&format!("whether `once` has left a record is unknown: {error}")),
     }
-    if !json {
-        for (title, value) in lines {
-            print(&format!("{TITLE}{title:8}{TITLE:#}{}", printable(&cut(&value))))?;
-        }
-    } else if !lines.is_empty() {
+    if lines.is_empty() {
+        hint_for_key(locks, &key).await;
+    } else if json {
         print(&json_line(&fields))?;
+    } else {
+        // Scripts may rely on the narrower column, but `connected` does not fit into it.
+        let width = if long { 10 } else { 8 };
+        for (title, value) in lines {
+            print(&format!("{TITLE}{title:width$}{TITLE:#}{}", printable(&cut(&value))))?;
+        }
     }
     Ok(u8::from(held.is_none()))
 }
 
 /// Returns the lines for a terminal, each as a title and a value.
-fn lines_of(held: &Inspection, processes: &Processes) -> Vec<(&'static str, String)> {
+fn lines_of(
+    held: &Inspection,
+    processes: &Processes,
+    details: Option<&Details>,
+) -> Vec<(&'static str, String)> {
     let Inspection { holder, address, members, waiters, .. } = held;
     let mut lines = vec![("holder", holder.token.to_string()), ("ends in", ends_in(holder))];
     lines.extend(holder.kept_by.as_deref().map(|keeper| ("kept by", keeper.into())));
+    // The token of a group stands for no process. Its members have lines of their own.
+    if let Some(details) = details.filter(|_| members.as_ref().is_none_or(Vec::is_empty)) {
+        let client = &details.clients[&holder.token];
+        lines.extend([("age", client.age_text()), ("connected", client.connected_text().into())]);
+    }
     lines.extend(address.as_deref().map(|address| ("address", address.into())));
     lines.extend(processes.of(holder).map(|process| ("process", process.into())));
     lines.extend(holder.fence.map(|fence| ("fence", fence.to_string())));
     lines.extend(members.is_none().then(|| ("members", "unknown (no permission)".into())));
+    let about = |token: &str| details.map(|details| details.suffix(token)).unwrap_or_default();
     for member in members.iter().flatten() {
         let limit = member.limit.permits().map_or("shared".into(), |n| format!("permits={n}"));
         let process = processes.of(member).unwrap_or_default();
         let line = format!("{} {} {limit} {process}", member.token, ends_in(member));
-        lines.push(("member", line.trim_end().into()));
+        lines.push(("member", line.trim_end().to_owned() + &about(&member.token)));
     }
-    lines.extend(waiters.iter().map(|token| ("waiter", token.to_string())));
+    lines.extend(details.map(|details| ("waiters", count_text(details.waiter_count))));
+    lines.extend(waiters.iter().map(|token| ("waiter", format!("{token}{}", about(token)))));
     lines
 }
 
@@ -83,6 +110,49 @@ fn fields_of(key: &Key, held: &Inspection, processes: &Processes) -> Value {
         held.members.as_ref().map_or(Value::Null, |all| all.iter().map(member).collect());
     fields["waiters"] = json!(held.waiters);
     fields
+}
+
+/// What `--long` adds.
+struct Details {
+    /// The holder, each member and each waiter, by their tokens.
+    clients: BTreeMap<Box<str>, Client>,
+    waiter_count: Option<usize>,
+}
+
+impl Details {
+    async fn look_up(locks: &LockManager, key: &Key, held: &Inspection) -> Result<Self, LockError> {
+        let holders =
+            held.members.iter().flatten().chain([&held.holder]).map(|holder| &holder.token);
+        let tokens: Vec<&str> = holders.chain(&held.waiters).map(AsRef::as_ref).collect();
+        let clients = Client::look_up(locks, &tokens).await;
+        // An inspection has no waiters if the store does not know them, and that must not be shown as zero.
+        let is_known = !held.waiters.is_empty() || locks.waiters(key).await?.is_some();
+        Ok(Self {
+            clients: tokens.into_iter().map(Box::from).zip(clients).collect(),
+            waiter_count: is_known.then_some(held.waiters.len()),
+        })
+    }
+
+    /// Returns the end of the line of a member or a waiter.
+    fn suffix(&self, token: &str) -> String {
+        let client = &self.clients[token];
+        format!(" age={} connected={}", client.age_text(), client.connected_text())
+    }
+
+    /// Adds fields to the object for `--json`. `waiters` stays a list of tokens, so their details stand in `queue`.
+    fn add_to(&self, fields: &mut Value, held: &Inspection) {
+        self.clients[&held.holder.token].add_to(fields);
+        for (index, member) in held.members.iter().flatten().enumerate() {
+            self.clients[&member.token].add_to(&mut fields["members"][index]);
+        }
+        let waiter = |token: &str| {
+            let mut fields = json!({"waiter": token});
+            self.clients[token].add_to(&mut fields);
+            fields
+        };
+        fields["queue"] = held.waiters.iter().map(|token| waiter(token)).collect();
+        fields["waiter_count"] = json!(self.waiter_count);
+    }
 }
 
 /// The `pid@host` of holders, by their tokens. If several holders share the lock, only these

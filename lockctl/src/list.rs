@@ -1,63 +1,92 @@
-//! `lockctl list` and `lockctl watch`: the locks that are held, once or continuously.
+//! `lockctl list`, `watch` and `records`: the locks that are held, once or continuously, and the records of `once`.
 //!
 //! `watch` lists the locks again and again and prints the differences, so it misses a hold that
 //! begins and ends between two lists.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal as _};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Error;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use humantime::format_rfc3339_millis;
-use indicatif::ProgressBar;
+use lock_runtime::store::StoreError;
 use lock_runtime::{Holder, Key, LockError, LockManager};
 use serde_json::json;
 use tokio::time::sleep;
-use wildmatch::WildMatch;
 
+use crate::client::Client;
 use crate::log::report_error;
-use crate::output::{TITLE, cut, ends_in, holder_json, holder_name, json_line, print, printable};
+use crate::output::{
+    count_text, cut, ends_in, holder_json, holder_name, json_line, print, print_rows, printable,
+    short_duration,
+};
+use crate::search::{matching, matching_or_hint};
 
 /// The shortest interval of [`watch`]. Without it, `--interval 0s` would search the store without a
 /// break.
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
+/// How many queues are looked up at a time. One by one would cost a round trip for each lock.
+const AT_ONCE: usize = 64;
 
-/// Prints the held locks: as a table on a terminal, and otherwise in lines that a script can split.
+/// Prints the held locks, in the order of their keys.
 pub(crate) async fn list(locks: &LockManager, pattern: &str, json: bool) -> Result<u8, Error> {
-    let progress = ProgressBar::new_spinner().with_message("searching all keys");
-    progress.enable_steady_tick(Duration::from_millis(100));
-    let held = matching(locks, pattern).await;
-    progress.finish_and_clear();
-    let held = held?;
-    let width = held.iter().map(|(key, _)| key.as_str().chars().count()).max().unwrap_or_default();
-    let is_table = !json && io::stdout().is_terminal();
-    if is_table && !held.is_empty() {
-        let titles = format!("{:width$}  {:45}  ENDS IN", "KEY", "HOLDER");
-        print(&format!("{TITLE}{titles}{TITLE:#}"))?;
-    }
-    for (key, holder) in &held {
-        print(&if is_table {
-            format!(
-                "{:width$}  {:45}  {}",
-                printable(key.as_str()),
-                holder_name(holder),
-                end(holder)
-            )
-        } else {
-            line(key, holder, json)
-        })?;
+    let held = matching_or_hint(pattern, async |prefix| locks.list(prefix).await).await?;
+    if json {
+        held.iter().try_for_each(|(key, holder)| print(&json_line(&holder_json(key, holder))))?;
+    } else {
+        let rows: Vec<_> = held.iter().map(|(key, holder)| row(key, holder)).collect();
+        print_rows(&["KEY", "HOLDER", "ENDS IN"], &rows)?;
     }
     Ok(0)
 }
 
-/// Returns the held locks whose keys match a pattern.
-async fn matching(locks: &LockManager, pattern: &str) -> Result<Vec<(Key, Holder)>, LockError> {
-    // The store can filter only by a prefix. The rest of the pattern is matched here.
-    let prefix = pattern.split(['*', '?']).next().unwrap_or_default();
-    let pattern = WildMatch::new(pattern);
-    let mut held = locks.list(prefix).await?;
-    held.retain(|(key, _)| pattern.matches(key.as_str()));
-    Ok(held)
+/// Prints the held locks with the columns that show a stuck one, the oldest first.
+pub(crate) async fn list_long(locks: &LockManager, pattern: &str, json: bool) -> Result<u8, Error> {
+    let held = matching_or_hint(pattern, async |prefix| locks.list(prefix).await).await?;
+    let counts = stream::iter(&held).map(|(key, _)| count_waiters(locks, key));
+    let counts: Vec<_> = counts.buffered(AT_ONCE).try_collect().await?;
+    let tokens: Vec<_> = held.iter().map(|(_, holder)| &*holder.token).collect();
+    let clients = Client::look_up(locks, &tokens).await;
+    let mut all: Vec<_> = held.iter().zip(clients).zip(counts).collect();
+    all.sort_by_key(|((_, client), _)| Reverse(client.age));
+
+    let mut rows = Vec::new();
+    for (((key, holder), client), waiters) in all {
+        if json {
+            let mut fields = holder_json(key, holder);
+            client.add_to(&mut fields);
+            fields["waiter_count"] = json!(waiters);
+            print(&json_line(&fields))?;
+        } else {
+            let more = vec![client.age_text(), count_text(waiters), client.connected_text().into()];
+            rows.push([row(key, holder), more].concat());
+        }
+    }
+    print_rows(&["KEY", "HOLDER", "ENDS IN", "AGE", "WAITERS", "CONNECTED"], &rows)?;
+    Ok(0)
+}
+
+/// Returns how many clients wait for a lock; `None` if the store has no queue, or this user may not read it.
+async fn count_waiters(locks: &LockManager, key: &Key) -> Result<Option<usize>, LockError> {
+    match locks.waiters(key).await {
+        Err(LockError::Unavailable { source: StoreError::Refused(_), .. }) => Ok(None),
+        waiters => Ok(waiters?.map(|waiters| waiters.len())),
+    }
+}
+
+/// Prints the records of `once`, in the order of their keys.
+pub(crate) async fn records(locks: &LockManager, pattern: &str, json: bool) -> Result<u8, Error> {
+    let records = matching_or_hint(pattern, async |prefix| locks.records(prefix).await).await?;
+    if json {
+        for (key, left) in records {
+            print(&json_line(&json!({"key": key.as_str(), "done_for_ms": left.as_millis()})))?;
+        }
+    } else {
+        let row = |(key, left): (Key, _)| vec![printable(key.as_str()), short_duration(left)];
+        print_rows(&["KEY", "ENDS IN"], &records.into_iter().map(row).collect::<Vec<_>>())?;
+    }
+    Ok(0)
 }
 
 /// Prints the changes of holders, until the process is interrupted.
@@ -68,8 +97,10 @@ pub(crate) async fn watch(
     json: bool,
 ) -> Result<u8, Error> {
     let mut before = BTreeMap::new();
+    let with_prefix = async |prefix: &str| locks.list(prefix).await;
+    let mut held = matching_or_hint(pattern, &with_prefix).await;
     loop {
-        match matching(locks, pattern).await {
+        match held {
             Ok(held) => {
                 let held: BTreeMap<_, _> = held.into_iter().collect();
                 let token = |locks: &BTreeMap<Key, Holder>, key| {
@@ -90,16 +121,13 @@ pub(crate) async fn watch(
             Err(error) => return Err(error.into()),
         }
         sleep(interval.max(SHORTEST_INTERVAL)).await;
+        held = matching(pattern, &with_prefix).await;
     }
 }
 
-/// Describes a lock for programs: with tabs, or as JSON.
-fn line(key: &Key, holder: &Holder, json: bool) -> String {
-    if json {
-        json_line(&holder_json(key, holder))
-    } else {
-        format!("{}\t{}\t{}", printable(key.as_str()), holder_name(holder), end(holder))
-    }
+/// Returns the columns of a lock that every list has.
+fn row(key: &Key, holder: &Holder) -> Vec<String> {
+    vec![printable(key.as_str()), holder_name(holder), end(holder)]
 }
 
 /// Formats one line of `watch`.
@@ -113,7 +141,7 @@ fn change(event: &str, key: &Key, holder: &Holder, json: bool) -> String {
     }
 }
 
-/// Returns the last column of a list: when the lock ends, or what keeps it.
+/// Returns the third column of a list: when the lock ends, or what keeps it.
 fn end(holder: &Holder) -> String {
     let kept = |keeper: &str| format!("kept by {}", printable(keeper));
     holder.kept_by.as_deref().map_or_else(|| ends_in(holder), kept)

@@ -6,13 +6,15 @@
 //! - `args` and `store` are the command line. Their doc comments are the text of `--help`.
 //! - `run` holds a lock around a command. It is the delicate part, and exists only on Linux,
 //!   because it relies on the kernel to track and kill the command's processes.
-//! - `list`, `inspect` and `release` are the commands for operators.
+//! - `list`, `inspect` and `release` are the commands for operators. `search` finds their keys and
+//!   gives hints, and `client` is what `--long` says about a holder or a waiter.
 //! - `output` formats results, `log` prints messages, and `exit` turns errors into exit codes.
 //!
 //! Scripts depend on the exit codes and on standard output, so both stay stable. Standard output
 //! carries only results, or the output of the command. Every message goes to standard error.
 
 mod args;
+mod client;
 mod exit;
 mod inspect;
 mod list;
@@ -21,6 +23,7 @@ mod output;
 mod release;
 #[cfg(target_os = "linux")]
 mod run;
+mod search;
 mod store;
 
 use std::process::ExitCode;
@@ -86,11 +89,17 @@ async fn with_store(store: &Store, action: StoreAction) -> Result<u8, Error> {
         connected => connected?,
     };
     let code = match action {
-        StoreAction::List { pattern, json } => list::list(&locks, &pattern, json).await,
+        StoreAction::List { pattern, json, long: false } => {
+            list::list(&locks, &pattern, json).await
+        }
+        StoreAction::List { pattern, json, long: true } => {
+            list::list_long(&locks, &pattern, json).await
+        }
+        StoreAction::Records { pattern, json } => list::records(&locks, &pattern, json).await,
         StoreAction::Watch { pattern, interval, json } => {
             list::watch(&locks, &pattern, interval, json).await
         }
-        StoreAction::Inspect { key, json } => inspect::inspect(&locks, key, json).await,
+        StoreAction::Inspect { key, json, long } => inspect::inspect(&locks, key, json, long).await,
         StoreAction::Release { key, token, .. } => release::release(&locks, key, token).await,
         StoreAction::Forget { key } => release::forget(&locks, key).await,
     };

@@ -4,7 +4,7 @@
 //! under it. A control character in there could forge a line of the output, or change the
 //! operator's screen. So all text from the store passes [`printable`] or [`json_line`].
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use anstyle::Style;
@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 /// The style of titles.
 pub(crate) const TITLE: Style = Style::new().bold();
+/// Stands in place of what the store cannot tell.
+pub(crate) const UNKNOWN: &str = "unknown";
 /// How many characters of a value are shown. Our tokens are far shorter, but what another program
 /// stored under the key can have any length.
 const SHOWN: usize = 200;
@@ -40,10 +42,45 @@ pub(crate) fn holder_name(holder: &Holder) -> String {
 pub(crate) fn ends_in(holder: &Holder) -> String {
     let seconds = |left: Duration| format!("{:.1}s", left.as_secs_f64());
     match (&holder.kept_by, holder.expires_in) {
-        (Some(_), _) => "unknown".to_owned(),
+        (Some(_), _) => UNKNOWN.to_owned(),
         (None, Some(left)) => seconds(left),
         (None, None) => "never".to_owned(),
     }
+}
+
+/// Formats a number that may be unknown.
+pub(crate) fn count_text(count: Option<usize>) -> String {
+    count.map_or(UNKNOWN.to_owned(), |count| count.to_string())
+}
+
+/// Formats a time in its two largest units and without spaces, so that it stays one column: `4.2s`, `7m05s`, `2d03h`.
+pub(crate) fn short_duration(time: Duration) -> String {
+    let seconds = time.as_secs();
+    let (minutes, hours) = (seconds / 60, seconds / 3_600);
+    match seconds {
+        ..60 => format!("{seconds}.{}s", time.subsec_millis() / 100),
+        60..3_600 => format!("{minutes}m{:02}s", seconds % 60),
+        3_600..86_400 => format!("{hours}h{:02}m", minutes % 60),
+        86_400.. => format!("{}d{:02}h", hours / 24, hours % 24),
+    }
+}
+
+/// Prints rows: as a table on a terminal, and otherwise with tabs and without titles, so that a script can split them.
+/// The cells have to be [`printable`] already.
+pub(crate) fn print_rows(titles: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
+    if !io::stdout().is_terminal() || rows.is_empty() {
+        return rows.iter().try_for_each(|row| print(&row.join("\t")));
+    }
+    let titles: Vec<_> = titles.iter().map(ToString::to_string).collect();
+    let width =
+        |column: usize| rows.iter().chain([&titles]).map(|row| row[column].chars().count()).max();
+    let widths: Vec<_> = (0..titles.len()).filter_map(width).collect();
+    let line = |row: &[String]| {
+        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    print(&format!("{TITLE}{}{TITLE:#}", line(&titles)))?;
+    rows.iter().try_for_each(|row| print(&line(row)))
 }
 
 /// Prints a line, with styles only on a terminal. Returns an error for a closed pipe, where

@@ -8,6 +8,7 @@ use lock_runtime::{Holder, Key, LockManager};
 
 use crate::log::report;
 use crate::output::holder_name;
+use crate::search::hint_for_key;
 
 /// Takes a lock away from the holder with this token, or from the current holder without one.
 pub(crate) async fn release(
@@ -25,6 +26,7 @@ pub(crate) async fn release(
             Some(_) => return Ok(1),
             None => {
                 report(&format!("the lock {key:?} is free"));
+                hint_for_key(locks, &key).await;
                 return Ok(1);
             }
         },
@@ -32,6 +34,7 @@ pub(crate) async fn release(
     let is_released = locks.force_release(&key, &token).await?;
     if !is_released {
         report(&format!("the lock {key:?} is not held by {token}"));
+        hint_for_key(locks, &key).await;
     }
     Ok(u8::from(!is_released))
 }
@@ -42,6 +45,7 @@ pub(crate) async fn forget(locks: &LockManager, key: String) -> Result<u8, Error
     let was_done = locks.forget(&key).await?;
     if !was_done {
         report(&format!("the lock {key:?} has no record"));
+        hint_for_key(locks, &key).await;
     }
     Ok(u8::from(!was_done))
 }

@@ -29,6 +29,17 @@ async fn runs_the_first_example_on_each_store() {
         exits_with(75, &store.url(), &args).await;
         let lines = exits_with(0, &store.url(), &["inspect", "report"]).await;
         assert!(!lines.concat().contains("lockctl:"), "{lines:?}");
+
+        // The command has ended, and `--min-hold` keeps its lock.
+        let has_queue = B::SCHEME != "redlock";
+        let knows_connections = B::SCHEME.starts_with("redis") || B::SCHEME == "postgres";
+        let lines = exits_with(0, &store.url(), &["--timeout", "10s", "list", "--long"]).await;
+        let [.., age, waiters, connected] = lines[0].split('\t').collect::<Vec<_>>()[..] else {
+            panic!("{lines:?}")
+        };
+        assert!(age.strip_suffix('s').is_some_and(|age| age.parse::<f64>().is_ok()), "{lines:?}");
+        assert_eq!(waiters, if has_queue { "0" } else { "unknown" }, "{}", B::SCHEME);
+        assert_eq!(connected, if knows_connections { "no" } else { "unknown" }, "{}", B::SCHEME);
     }
     check::<backends::Redis>().await;
     check::<backends::Sentinel>().await;

@@ -5,36 +5,78 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use harness::{Child, Server};
+use harness::{Child, Server, eventually};
 
 const PAGE: &str = include_str!("../../docs/operations.md");
+const LIMIT: Duration = Duration::from_secs(30);
 
-/// Replaces tokens, numbers and gaps, which differ each time.
+/// Replaces tokens, numbers and gaps, which differ each time. Keys stay.
 fn pattern(line: &str) -> String {
-    let is_number =
-        |word: &str| word.bytes().any(|byte| byte.is_ascii_digit()) && !word.starts_with("order:");
+    let is_key = |word: &str| {
+        word.trim_start_matches(['\'', '"']).starts_with(char::is_alphabetic) && word.contains(':')
+    };
+    let is_number = |word: &str| word.bytes().any(|byte| byte.is_ascii_digit()) && !is_key(word);
     let words = line.split_whitespace().map(|word| if is_number(word) { "#" } else { word });
     words.collect::<Vec<_>>().join(" ")
+}
+
+fn shell(redis: &Server, line: &str) -> Child {
+    let tools = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().unwrap();
+    let path = format!("{}:{}", tools.display(), env::var("PATH").unwrap());
+    let mut shell = Command::new("bash");
+    shell.args(["-c", &format!("exec {line}")]).env("PATH", path);
+    Child::spawn(shell.env("LOCK_URL", redis.url()).env("LOCKCTL_TIMEOUT", "10s"))
+}
+
+async fn output(redis: &Server, line: &str) -> Vec<String> {
+    let command = shell(redis, line);
+    command.exited(LIMIT).await;
+    command.lines()
+}
+
+/// Sets up the incident that the page describes, and returns its processes.
+async fn incident(redis: &Server) -> Vec<Child> {
+    let run = |key| {
+        shell(
+            redis,
+            &format!(
+                "lockctl run --key {key} --ttl 5m --wait 5m -- sh -c 'echo started; exec sleep 600'"
+            ),
+        )
+    };
+    let mut processes = Vec::new();
+    for key in ["export:acme", "order:42", "order:43"] {
+        let holder = run(key);
+        holder.line_matching("started", LIMIT).await;
+        processes.push(holder);
+    }
+    processes[1].kill();
+    processes.extend(["export:acme", "export:acme"].map(run));
+    for key in ["webhook:evt%3A1", "webhook:evt%3A2"] {
+        output(redis, &format!("lockctl run --key {key} --once 2d -- true")).await;
+    }
+    eventually("two clients wait, and one is gone", LIMIT, async || {
+        let text = output(redis, "lockctl list --long").await.join("\n");
+        text.contains("\t2\tyes") && text.contains("\tno")
+    })
+    .await;
+    processes
 }
 
 #[tokio::test]
 async fn commands_print_what_the_guide_shows() {
     let redis = Server::start().await;
-    let (_, block) = PAGE.split_once("```console\n").unwrap();
-    let (block, _) = block.split_once("```").unwrap();
-    let (commands, output): (Vec<_>, Vec<_>) =
-        block.lines().partition(|line| line.starts_with("$ "));
-    let script = commands.iter().map(|line| &line[2..]).collect::<Vec<_>>().join("\n");
-    let tools = Path::new(env!("CARGO_BIN_EXE_lockctl")).parent().unwrap();
-    let path = format!("{}:{}", tools.display(), env::var("PATH").unwrap());
+    let _processes = incident(&redis).await;
+    let blocks = PAGE.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    let examples: Vec<_> = blocks.flat_map(|block| block.split("$ ").skip(1)).collect();
+    assert!(examples.len() >= 4, "{examples:?}");
 
-    let mut shell = Command::new("bash");
-    shell.args(["-c", &format!("{script}\nkill $!\nwait")]).env("PATH", path);
-    let shell = Child::spawn(shell.env("LOCK_URL", redis.url()));
-    shell.exited(Duration::from_secs(30)).await;
-
-    // Only newer servers know the process.
-    let printed = shell.lines().into_iter().filter(|line| !line.starts_with("process "));
-    let printed: Vec<_> = printed.map(|line| pattern(&line)).collect();
-    assert_eq!(printed, output.iter().map(|line| pattern(line)).collect::<Vec<_>>());
+    for example in examples {
+        let (command, shown) = example.split_once('\n').unwrap();
+        // Only a terminal gets the titles of a table, and only newer servers know the process.
+        let is_always = |line: &&str| !line.starts_with("KEY ") && !line.starts_with("process ");
+        let patterns = |text: &str| text.lines().filter(is_always).map(pattern).collect::<Vec<_>>();
+        let printed = output(&redis, command).await.join("\n");
+        assert_eq!(patterns(&printed), patterns(shown), "{command}");
+    }
 }

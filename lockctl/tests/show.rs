@@ -1,5 +1,6 @@
 //! What operators see of locks.
 
+mod incident;
 mod support;
 
 use std::time::SystemTime;
