@@ -212,7 +212,9 @@ async fn chooses_a_host_as_psql() {
         postgres://postgres@{standby}?target_session_attrs=primary ! does not allow writes
         postgres://postgres@127.0.0.1:{closed},{no_tls}?target_session_attrs=any
         postgres://postgres@?host=127.0.0.1,localhost&port={closed},{port}
-        postgres://postgres@127.0.0.1:{closed}?host={socket}&port={port}
+        postgres://postgres@127.0.0.1:{closed}?host={socket}&port={port} ~ different hosts
+        postgres://postgres@{no_tls}?host={socket}&port={port} ~ different hosts
+        postgres://postgres@{db}?host=127.0.0.1
         postgres://postgres@{no_tls}?ssl=true ! does not support TLS
         PGSSLCERT={files}/client.pem postgres://postgres@{no_tls}
         PGREQUIRESSL=1 postgres://postgres@{no_tls} ! does not support TLS

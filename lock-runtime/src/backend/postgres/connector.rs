@@ -264,7 +264,8 @@ mod tests {
             ("postgres://app@srv:p@s3cret@db/shop", "postgres://db:5432/shop"),
             ("postgres://app@db", "postgres://db:5432/app"),
             ("postgres://app%3As3cret@db", "postgres://db:5432/"),
-            ("postgres://a:1/shop?host=b&port=2&host=c&port=3", "postgres://a:1,b:2,c:3/shop"),
+            ("postgres:///shop?host=b&port=2&host=c&port=3", "postgres://b:2,c:3/shop"),
+            ("postgres://db:1/shop?host=db&port=1", "postgres://db:1/shop"),
         ] {
             assert_eq!(open(url).unwrap().name(), name);
         }
@@ -297,6 +298,8 @@ mod tests {
             ("postgres://db?sslmode", "has no `=`"),
             ("postgres://db?sslrootcert=system&sslmode=prefer", "write `verify-full`"),
             ("postgres://a,b?port=1,2,3", "one for each host"),
+            ("postgres://app:s3cret@db/shop?host=/socket", "different hosts"),
+            ("postgres://db/shop?host=db&port=6432", "different hosts"),
         ] {
             let error = open(url).unwrap_err();
             assert!(error.contains(problem) && !error.contains("s3cret"), "{error}");

@@ -1,12 +1,16 @@
 //! [`Host`]: the servers that a URL names before its path, and in `host`, `hostaddr` and `port`.
 
+use std::mem;
 use std::net::IpAddr;
 
 use super::options::UrlOptions;
 use crate::backend::remote::address::{UrlParts, decode, port};
 
 const PORT: u16 = 5_432;
+const AMBIGUOUS: &str = "it names different hosts before the path and in `host=`: `psql` uses only the option, and \
+    earlier versions of this crate tried it last; keep the host at which your other processes lock";
 
+#[derive(PartialEq)]
 pub(super) struct Host {
     /// A name, an IP address, or the folder of a socket.
     pub(super) name: String,
@@ -17,8 +21,8 @@ pub(super) struct Host {
 
 /// Returns the hosts of a URL, at least one.
 ///
-/// The option `host` adds to the hosts before the path, whereas libpq replaces them. Earlier releases did the same, and
-/// old and new processes have to choose the same server, or they would not exclude each other.
+/// The option `host` may repeat the hosts before the path, but must not name others. libpq uses only the option,
+/// whereas earlier releases tried it last. With either choice, some processes would lock on another server unnoticed.
 pub(super) fn read(parts: &UrlParts<'_>, options: &UrlOptions) -> Result<Vec<Host>, String> {
     let mut hosts = Vec::new();
     for (name, port) in parts.hosts()? {
@@ -29,23 +33,24 @@ pub(super) fn read(parts: &UrlParts<'_>, options: &UrlOptions) -> Result<Vec<Hos
 
     let (names, addresses) = (options.list("host"), options.list("hostaddr"));
     let names = if names.is_empty() && hosts.is_empty() { &addresses } else { &names };
-    // `port` belongs to the hosts in the options, if there are any.
-    let with_own_port = if names.is_empty() { 0 } else { hosts.len() };
-    hosts.extend(names.iter().map(|&name| Host {
-        name: name.into(),
-        address: None,
-        port: first_port,
-    }));
+    let in_options =
+        names.iter().map(|&name| Host { name: name.into(), address: None, port: first_port });
+    let replaced =
+        if names.is_empty() { Vec::new() } else { mem::replace(&mut hosts, in_options.collect()) };
     if hosts.is_empty() {
         return Err("it names no host, and `PGHOST` is not read".to_owned());
     }
 
     let numbers = options.list("port");
-    if numbers.len() > 1 && numbers.len() != hosts.len() - with_own_port {
+    if numbers.len() > 1 && numbers.len() != hosts.len() {
         return Err("`port` needs one value, or one for each host".to_owned());
     }
-    for (host, text) in hosts.iter_mut().skip(with_own_port).zip(numbers.iter().cycle()) {
+    for (host, text) in hosts.iter_mut().zip(numbers.iter().cycle()) {
         host.port = port(text)?.unwrap_or(PORT);
+    }
+
+    if !replaced.is_empty() && replaced != hosts {
+        return Err(AMBIGUOUS.to_owned());
     }
 
     if !addresses.is_empty() && addresses.len() != hosts.len() {
