@@ -100,6 +100,22 @@ impl Certificates {
         (read("client.pem"), read("client.key"))
     }
 
+    /// Returns a certificate for the key of [`client`](Self::client) that has version 1 of X.509, in PEM.
+    ///
+    /// # Panics
+    ///
+    /// If it cannot be generated.
+    #[must_use]
+    pub fn client_of_version_1(&self) -> Vec<u8> {
+        // Later versions of OpenSSL need an option for version 1, which earlier ones lack.
+        let sign =
+            "req -in client.csr -CA ca.pem -CAkey ca.key -x509v1 -config /dev/null -out v1.pem";
+        let made = self.run(sign)
+            || self.run("x509 -req -in client.csr -CA ca.pem -CAkey ca.key -out v1.pem");
+        assert!(made, "cannot generate another certificate");
+        fs::read(self.file("v1.pem")).expect("the certificate exists")
+    }
+
     /// Returns the settings of a server that accepts TLS connections only.
     pub(crate) fn config(&self, port: u16) -> String {
         let file = |name| self.file(name).display().to_string();

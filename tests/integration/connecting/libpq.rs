@@ -273,6 +273,15 @@ async fn accepts_the_certificates_of_the_manual_as_psql() {
 }
 
 #[tokio::test]
+async fn sends_a_client_certificate_of_version_1_as_psql() {
+    let setup = Setup::start(&[]).await;
+    write(&setup.file("old.pem"), setup.certificates.client_of_version_1());
+    let cases = "postgres://client@{db}/postgres?sslcert={files}/old.pem&sslkey={files}/client.key
+        postgres://client@{db}/postgres?sslcert={files}/client.pem&sslkey={files}/server.key ! does not belong";
+    setup.compare(cases).await;
+}
+
+#[tokio::test]
 async fn finds_the_password_as_psql() {
     let setup = Setup::start(&[]).await;
     let lines = "# comment\n*:*:*:other:wrong\n127.0.0.1:*:postgres:app:s3cret\\:#+\n*:*:*:*:wrong";

@@ -283,6 +283,19 @@ async fn hands_over_with_independent_servers() {
 }
 
 #[tokio::test]
+async fn explains_a_client_certificate_of_version_1() {
+    let certificates = Certificates::generate();
+    let server = Server::builder().tls(&certificates).start().await;
+    let (old, (_, key)) = (certificates.client_of_version_1(), certificates.client());
+    // The certificate is refused before the first connection, so one server can stand for both stores.
+    for url in [server.url(), format!("etcds://{}", server.addr())] {
+        let builder = with_certificates(&certificates).client_certificate(old.clone(), key.clone());
+        let error = builder.connect(url).await.unwrap_err();
+        assert!(error.to_string().contains("client certificate needs X.509 version 3"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn rejects_invalid_certificates() {
     let certificates = Certificates::generate();
     let (certificate, key) = certificates.client();

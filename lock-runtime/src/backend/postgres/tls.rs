@@ -10,10 +10,12 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::{env, fs, io};
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertificateError, ClientConfig, SupportedProtocolVersion};
+use rustls::{CertificateError, ClientConfig, InconsistentKeys, SupportedProtocolVersion};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use self::verifier::{Roots, Verifier};
@@ -26,22 +28,21 @@ pub(super) type Tls = MakeRustlsConnect;
 /// Returns what makes the TLS connections of a URL, or explains why it cannot.
 pub(super) fn connector(url: &Url, options: &Options) -> Result<Tls, String> {
     let given = &options.certificates;
-    given.check()?;
+    given.check_pem()?;
     let provider = Arc::new(provider());
     let verifier = Verifier {
         roots: roots(url, given)?,
         binds_channel: url.options.get("channel_binding") == Some("require"),
         algorithms: provider.signature_verification_algorithms,
     };
-    let config = ClientConfig::builder_with_provider(provider)
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(&url.options)?)
         .map_err(|_| "`ssl_max_protocol_version` is below `ssl_min_protocol_version`")?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let identify = |(pem, key): (Vec<u8>, Vec<u8>)| {
-        let key = PrivateKeyDer::from_pem_slice(&key)
-            .map_err(|_| invalid("no unencrypted key in PEM"))?;
-        config.clone().with_client_auth_cert(parse(&pem), key).map_err(invalid)
+        let identity = SingleCertAndKey::from(identity(&pem, &key, &provider)?);
+        Ok::<_, String>(config.clone().with_client_cert_resolver(Arc::new(identity)))
     };
     let identified = if let Some(client) = given.client.clone() {
         Some(identify(client)?)
@@ -64,6 +65,24 @@ pub(super) fn connector(url: &Url, options: &Options) -> Result<Tls, String> {
         config.alpn_protocols = vec![b"postgresql".to_vec()];
     }
     Ok(MakeRustlsConnect::new(config))
+}
+
+/// Reads the client's certificate and key.
+///
+/// rustls cannot parse a certificate of X.509 version 1, which `openssl x509 -req` makes and the server accepts. The
+/// client only has to send it, so such a certificate is not compared with its key.
+fn identity(pem: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let key =
+        PrivateKeyDer::from_pem_slice(key).map_err(|_| invalid("no unencrypted key in PEM"))?;
+    let key = provider.key_provider.load_private_key(key).map_err(invalid)?;
+    let identity = CertifiedKey::new(parse(pem), key);
+    match identity.keys_match() {
+        Err(rustls::Error::NoCertificatesPresented) => Err(invalid("no client certificate in PEM")),
+        Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
+            Err(invalid("the key does not belong to the client certificate"))
+        }
+        _ => Ok(identity),
+    }
 }
 
 /// Returns what to append to the message of a rejected certificate, or an empty text for other errors.

@@ -8,13 +8,29 @@ use rustls::AlertDescription;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::server::ParsedCertificate;
 
 use crate::backend::options::Certificates;
 
 impl Certificates {
+    /// Fails unless rustls can use the certificates. Its own error for a client certificate that it cannot parse is
+    /// "invalid peer certificate", which seems to blame the server.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        self.check_pem()?;
+        let client =
+            self.client.as_ref().and_then(|(pem, _)| CertificateDer::from_pem_slice(pem).ok());
+        if client.is_some_and(|client| ParsedCertificate::try_from(&client).is_err()) {
+            let advice = "the client certificate needs X.509 version 3, and this one is older or damaged; sign it \
+                          again with an extension, as by `openssl x509 -req -extfile FILE` with the line \
+                          `extendedKeyUsage=clientAuth` in FILE";
+            return Err(advice.into());
+        }
+        Ok(())
+    }
+
     /// Fails if a PEM text contains no certificate, as when a path was passed instead of the file's content. Otherwise,
     /// the mistake would show only later, as a failed handshake.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check_pem(&self) -> Result<(), String> {
         let client = self.client.as_ref().map(|(certificate, _)| certificate);
         for pem in self.roots.iter().chain(client) {
             if CertificateDer::pem_slice_iter(pem).next().is_none() {
