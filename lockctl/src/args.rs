@@ -69,6 +69,9 @@ pub(crate) enum Action {
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreAction {
     /// List held locks
+    ///
+    /// With PostgreSQL, this creates or upgrades the schema `lock_runtime` if the user may do so, and then says so on
+    /// standard error. Every other command that connects does the same.
     List {
         /// Only locks whose keys match, such as 'order:*'
         #[arg(default_value = "*")]

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_appender::non_blocking::WorkerGuard;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -35,7 +36,10 @@ pub(crate) fn start() -> WorkerGuard {
     // pipe, the lock would be lost, so another thread does the writing.
     let (writer, guard) = tracing_appender::non_blocking(io::stderr());
     let format = tracing_subscriber::fmt().without_time().with_target(false);
-    format.with_max_level(Level::WARN).with_writer(writer).finish().with(LastMessage::new()).init();
+    // Even `list` creates or upgrades the schema of PostgreSQL, and the operator has to learn of that.
+    let levels =
+        Targets::new().with_default(Level::WARN).with_target("lock_runtime::schema", Level::INFO);
+    format.with_writer(writer).finish().with(levels).with(LastMessage::new()).init();
     guard
 }
 

@@ -3,6 +3,7 @@
 mod support;
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use harness::{Mode, Postgres, Proxy, Server, run};
@@ -135,6 +136,24 @@ async fn does_not_wait_for_what_postgres_demands() {
     ] {
         let lines = exits_with(69, &url, RUN_PATIENTLY).await;
         assert!(lines.concat().contains(cause), "{lines:?}");
+    }
+}
+
+#[tokio::test]
+async fn says_on_stderr_that_it_has_created_the_schema() {
+    let postgres = Postgres::start().await;
+    for messages in [1, 0] {
+        let mut list = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+        let output =
+            list.args(["--url", &postgres.url(), "--timeout", "5s", "list"]).output().unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success() && output.stdout.is_empty(), "{stderr}");
+        assert_eq!(
+            stderr.matches("created the schema `lock_runtime`").count(),
+            messages,
+            "{stderr}"
+        );
+        assert_eq!(stderr.lines().count(), messages, "{stderr}");
     }
 }
 

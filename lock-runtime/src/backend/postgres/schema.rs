@@ -19,8 +19,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
+use tokio_postgres::{Client, SimpleQueryMessage};
 
 use super::dialect::Dialect;
 use super::error::{explain, is_missing, text};
@@ -104,8 +104,16 @@ impl Migrator {
             outdated => outdated,
         };
         match (self.migrate(client).await, outdated) {
-            (Ok(()), _) => {
-                self.warn_of_publications(client).await;
+            (Ok(has_changed), outdated) => {
+                if has_changed {
+                    let verb = if outdated.is_some() { "upgraded" } else { "created" };
+                    // `lockctl` prints the events of this target.
+                    tracing::info!(
+                        target: "lock_runtime::schema", store = self.store, version = CURRENT,
+                        "{verb} the schema `lock_runtime`"
+                    );
+                    self.warn_of_publications(client).await;
+                }
                 self.read_database(client).await?.ok_or_else(|| unexpected("no schema"))
             }
             // If the migration may still be running, the connection is of no use: requests would wait behind it.
@@ -170,7 +178,10 @@ impl Migrator {
         }
     }
 
-    async fn migrate(&self, client: &Client) -> Result<(), StoreError> {
+    /// Runs the script. Returns `false` if it had nothing to do, because another connection was faster.
+    async fn migrate(&self, client: &Client) -> Result<bool, StoreError> {
+        // A transaction gets its id with its first write.
+        const HAS_WRITTEN: &str = "SELECT WHERE txid_current_if_assigned() IS NOT NULL";
         let limit = self.timeout * MIGRATION_TIMEOUTS;
         // The server gives up waiting for another migration before the client does, so that the outcome is known.
         let lock_timeout_ms = i32::try_from(limit.as_millis() / 2).unwrap_or(i32::MAX);
@@ -178,10 +189,12 @@ impl Migrator {
         // role's own `statement_timeout` may be too short for the script.
         let script = format!(
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; \
-             SET LOCAL lock_timeout = {lock_timeout_ms};\n{SCHEMA}"
+             SET LOCAL lock_timeout = {lock_timeout_ms};\n{SCHEMA}{HAS_WRITTEN}"
         );
-        match timeout(limit, client.batch_execute(&script)).await {
-            Ok(Ok(())) => Ok(()),
+        match timeout(limit, client.simple_query(&script)).await {
+            Ok(Ok(replies)) => {
+                Ok(replies.iter().any(|reply| matches!(reply, SimpleQueryMessage::Row(_))))
+            }
             Ok(Err(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 let advice = "; connect once as the owner of the database or of the schema \
                               `lock_runtime`, or run the SQL of `postgres::SCHEMA` as that owner";
