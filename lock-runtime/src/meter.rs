@@ -10,6 +10,7 @@ mod facade;
 #[path = "meter/no_facade.rs"]
 mod facade;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -50,6 +51,12 @@ struct Counts {
 /// The counts of one manager.
 #[derive(Debug)]
 pub(crate) struct Meter {
+    /// The name of the manager's store.
+    #[cfg_attr(
+        not(feature = "postgres"),
+        allow(dead_code, reason = "only `postgres::hold` asks for it")
+    )]
+    pub(crate) store: Arc<str>,
     counts: Counts,
     facade: Facade,
 }
@@ -60,7 +67,7 @@ type Template = Option<&'static str>;
 impl Meter {
     /// The counts of a manager of the store with this name.
     pub(crate) fn new(store: &str) -> Self {
-        Self { counts: Counts::default(), facade: Facade::new(store) }
+        Self { store: store.into(), counts: Counts::default(), facade: Facade::new(store) }
     }
 
     pub(crate) fn stats(&self) -> Stats {

@@ -52,10 +52,13 @@
 //! `GRANT USAGE ON SCHEMA lock_runtime TO app`.
 
 use std::error::Error;
+use std::sync::Arc;
 
 use tokio_postgres::Transaction;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
+use crate::backend::postgres::GRANT_ADVICE;
 use crate::error::{LockError, LossCause, Step};
 use crate::key::Key;
 use crate::lease::Lease;
@@ -79,9 +82,13 @@ const LOST: &str = "LK001";
 ///
 /// # Errors
 ///
-/// [`LockError::Lost`] when the lock is no longer held, [`LockError::Unavailable`] when the database did
-/// not reply, [`LockError::InvalidOption`] for a lease with `permits` or `shared`, which does not exclude other
-/// holders. Roll the transaction back in each case; dropping it does that.
+/// - [`LockError::Lost`] when the lock is no longer held.
+/// - [`LockError::Unavailable`] when the database did not reply. Its source is [`StoreError::Refused`] if the
+///   transaction is read-only, or its role lacks a privilege.
+/// - [`LockError::InvalidOption`] for a lease with `permits` or `shared`, which does not exclude other holders. The
+///   same for a lock in another store, and for a transaction in a database without the schema `lock_runtime`.
+///
+/// Roll the transaction back in each case; dropping it does that.
 ///
 /// # Cancel safety
 ///
@@ -133,6 +140,7 @@ macro_rules! __hold_sqlx {
 pub struct Hold {
     pub key: Key,
     pub token: String,
+    store: Arc<str>,
 }
 
 impl Hold {
@@ -140,22 +148,32 @@ impl Hold {
     ///
     /// # Errors
     ///
-    /// If the lease has not begun, or allows other holders.
+    /// If the lease has not begun, allows other holders, or is not kept in PostgreSQL.
     pub fn all(lease: &Lease) -> Result<Vec<Self>, LockError> {
         let key = lease.key().clone();
-        // All keys of a lease have the same limit, so the first stands for all. With `permits` or `shared`, the row of
-        // the lock has the token of the group, so `HOLD` would report a lock that is still held as lost.
-        match lease.grants().next().map(|grant| grant.limit) {
-            Some(Limit::ONE) => Ok(lease
-                .grants()
-                .map(|grant| Self { key: grant.key.clone(), token: grant.token.to_string() })
-                .collect()),
-            Some(_) => {
-                let reason = "`postgres::hold` needs a single holder; remove `permits` or `shared`";
-                Err(LockError::invalid_option(key, reason))
-            }
-            None => Err(LockError::Lost { key, cause: LossCause::Released }),
+        // All keys of a lease have the same store and the same limit, so the first stands for all.
+        let Some(first) = lease.grants().next() else {
+            return Err(LockError::Lost { key, cause: LossCause::Released });
+        };
+        // In the next two cases, no row has the lease's token, so `HOLD` would report a lock that is held as lost.
+        let store = first.store();
+        if !store.starts_with("postgres://") {
+            let reason = format!(
+                "`postgres::hold` needs a lock in the database of the transaction, but this one is kept in {store}; \
+                 keep the locks in PostgreSQL, or use a fence"
+            );
+            return Err(LockError::invalid_option(key, reason));
         }
+        if first.limit != Limit::ONE {
+            let reason = "`postgres::hold` needs a single holder; remove `permits` or `shared`";
+            return Err(LockError::invalid_option(key, reason));
+        }
+        let holds = lease.grants().map(|grant| Self {
+            key: grant.key.clone(),
+            token: grant.token.to_string(),
+            store: Arc::clone(store),
+        });
+        Ok(holds.collect())
     }
 
     /// Converts the error of a driver, given its SQLSTATE as `code`.
@@ -164,11 +182,26 @@ impl Hold {
         code: Option<String>,
         error: impl Error + Send + Sync + 'static,
     ) -> LockError {
-        let key = self.key.clone();
-        if code.is_some_and(|code| code == LOST) {
-            return LockError::Lost { key, cause: LossCause::Taken };
-        }
-        let (store, source) = ("postgres://".into(), StoreError::Unknown(error.into()));
+        let (key, store) = (self.key.clone(), Arc::clone(&self.store));
+        let source = match code.map(|code| SqlState::from_code(&code)) {
+            Some(code) if code.code() == LOST => {
+                return LockError::Lost { key, cause: LossCause::Taken };
+            }
+            Some(SqlState::INVALID_SCHEMA_NAME | SqlState::UNDEFINED_FUNCTION) => {
+                let reason = format!(
+                    "`postgres::hold` needs a transaction in the database of the lock, {store}, but this one is in a \
+                     database without the schema `lock_runtime`"
+                );
+                return LockError::invalid_option(key, reason);
+            }
+            Some(SqlState::INSUFFICIENT_PRIVILEGE) => StoreError::refused(format!(
+                "the user of the transaction lacks a privilege{GRANT_ADVICE}"
+            )),
+            Some(SqlState::READ_ONLY_SQL_TRANSACTION) => {
+                StoreError::refused("the transaction is read-only, so it cannot keep a lock")
+            }
+            _ => StoreError::Unknown(error.into()),
+        };
         LockError::Unavailable { key: Some(key), step: Step::Hold, store, source }
     }
 }

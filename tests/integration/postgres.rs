@@ -7,6 +7,7 @@ mod faults;
 mod groups;
 mod idle;
 mod load;
+mod mistakes;
 mod queue;
 mod records;
 mod row_locks;

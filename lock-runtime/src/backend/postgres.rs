@@ -9,7 +9,7 @@
 //! | retries | [`connection`] | repeats a request while another transaction is in its way |
 //! | batches | [`batch`], [`call`], [`dialect`] | make one statement of the requests that arrive together |
 //! | transactions | [`session`], [`statement`], [`error`] | execute a statement, and classify its failure |
-//! | connecting | [`connector`], [`url`], `tls`, [`schema`] | open a connection, and upgrade the schema |
+//! | connecting | [`connector`], [`login`], [`url`], `tls`, [`schema`] | open a connection, and upgrade the schema |
 //!
 //! Three tasks run on the manager's thread: [`listener`] wakes waiters, [`sweeper`] deletes expired rows, and
 //! [`unanswered`] cleans up after acquires whose reply was lost.
@@ -30,6 +30,7 @@ mod dialect;
 mod error;
 mod inspect;
 mod listener;
+mod login;
 #[cfg(not(feature = "postgres-tls"))]
 mod no_tls;
 mod record;
@@ -53,6 +54,7 @@ use tokio::join;
 
 use self::connection::Connection;
 use self::connector::Connector;
+pub(crate) use self::error::GRANT_ADVICE;
 use self::listener::Listener;
 #[cfg(not(feature = "postgres-tls"))]
 use self::no_tls as tls;

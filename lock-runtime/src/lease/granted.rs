@@ -119,6 +119,12 @@ impl GrantedLease {
         }
     }
 
+    /// Returns the name of the store that has granted the lease.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn store(&self) -> &Arc<str> {
+        &self.meter.store
+    }
+
     fn state(&self) -> MutexGuard<'_, LeaseState> {
         lock(&self.state)
     }

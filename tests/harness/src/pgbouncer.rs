@@ -33,25 +33,56 @@ impl PgBouncer {
     ///
     /// If PgBouncer is not installed or does not start.
     pub async fn start_for(server: SocketAddr) -> Self {
+        Self::spawn(server, &["*"], "trust", &[("postgres", "")]).await
+    }
+
+    /// Starts a pooler that knows only these databases, and these users with their passwords.
+    ///
+    /// # Panics
+    ///
+    /// If PgBouncer is not installed or does not start.
+    pub async fn start_with_logins(
+        server: &Postgres,
+        databases: &[&str],
+        logins: &[(&str, &str)],
+    ) -> Self {
+        Self::spawn(server.addr(), databases, "md5", logins).await
+    }
+
+    async fn spawn(
+        server: SocketAddr,
+        databases: &[&str],
+        auth_type: &str,
+        logins: &[(&str, &str)],
+    ) -> Self {
+        let database = |name| format!("{name} = host=127.0.0.1 port={}\n", server.port());
+        let login = |(user, password): &(&str, &str)| format!("\"{user}\" \"{password}\"\n");
         let dir = TempDir::with_prefix("pgbouncer-").expect("a folder can be created");
         let (addr, users) = (port::free(), dir.path().join("users"));
         // By default, clients get errors for 15 seconds after a connection to the server was cut during the login.
         let settings = format!(
-            "[databases]\n* = host=127.0.0.1 port={}\n\
+            "[databases]\n{}\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\n\
-             pool_mode = transaction\nserver_login_retry = 0.1\nauth_type = trust\nauth_file = {}\n",
-            server.port(),
+             pool_mode = transaction\nserver_login_retry = 0.1\nauth_type = {auth_type}\nauth_file = {}\n",
+            databases.iter().map(database).collect::<String>(),
             addr.port(),
             users.display()
         );
         let file = dir.path().join("pgbouncer.ini");
-        fs::write(&users, "\"postgres\" \"\"\n").expect("the folder is writable");
+        fs::write(&users, logins.iter().map(login).collect::<String>())
+            .expect("the folder is writable");
         fs::write(&file, settings).expect("the folder is writable");
         give_to_postgres(dir.path());
         let mut pgbouncer = command("pgbouncer", dir.path());
         let child = Child::spawn(pgbouncer.arg(&file));
         child.line_matching("process up", Duration::from_secs(20)).await;
         Self { _child: child, addr, _dir: dir }
+    }
+
+    /// Returns the address that it listens on.
+    #[must_use]
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
     }
 
     /// Returns the URL of the database, through the pooler.

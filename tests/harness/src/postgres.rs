@@ -169,6 +169,8 @@ async fn run(dir: &Path, addr: SocketAddr, settings: &[String], clock: Option<&C
     }
     // Shared memory in the folder, so that it is deleted with it.
     postgres.args(["-c", "dynamic_shared_memory_type=mmap"]);
+    // A test can compile a locale into the folder, and need not install it.
+    postgres.env("LOCPATH", dir);
     let child = Child::spawn(&postgres);
     child.line_matching(READY, LIMIT).await;
     child

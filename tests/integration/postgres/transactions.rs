@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use lock_runtime::{LockError, postgres};
+use lock_runtime::store::StoreError;
+use lock_runtime::{LockError, LockManager, postgres};
 use tokio::time::sleep;
 
 use super::{client, count, setup};
@@ -149,4 +150,38 @@ async fn refuses_a_lease_that_allows_other_holders() {
         let error = postgres::hold(&transaction, &guard.lease()).await.unwrap_err();
         assert!(matches!(error, LockError::InvalidOption { .. }), "{error}");
     }
+}
+
+#[tokio::test]
+async fn refuses_a_lock_that_is_kept_elsewhere() {
+    let (server, locks) = setup().await;
+    client(&server.url()).await.batch_execute("CREATE DATABASE other").await.unwrap();
+    let in_memory = LockManager::connect("memory://elsewhere").await.unwrap();
+    for (locks, database, place) in [
+        (&in_memory, "postgres", "memory://"),
+        (&in_memory, "other", "memory://"),
+        (&locks, "other", "/postgres"),
+    ] {
+        let mut database =
+            client(&format!("postgres://postgres@{}/{database}", server.addr())).await;
+        let (guard, transaction) =
+            (locks.lock("k").await.unwrap(), database.transaction().await.unwrap());
+        let error = postgres::hold(&transaction, &guard.lease()).await.unwrap_err();
+        assert!(matches!(error, LockError::InvalidOption { .. }), "{error}");
+        assert!(error.to_string().contains(place), "{error}");
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn refuses_a_read_only_transaction() {
+    let (server, locks) = setup().await;
+    let (guard, mut database) = (locks.lock("k").await.unwrap(), client(&server.url()).await);
+    let transaction = database.build_transaction().read_only(true).start().await.unwrap();
+    let error = postgres::hold(&transaction, &guard.lease()).await.unwrap_err();
+    assert!(
+        matches!(error, LockError::Unavailable { source: StoreError::Refused(_), .. }),
+        "{error}"
+    );
+    assert!(error.to_string().contains("read-only"), "{error}");
 }

@@ -3,11 +3,10 @@
 //! Connecting has three steps: get the login, find the first host that accepts it, and check the schema. The hosts are
 //! tried here and not by the driver, which would wait out each silent host before it tries the next.
 
-use std::error::Error as _;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{fmt, io};
 
 use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -17,17 +16,17 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config};
 
 use super::connection::Connection;
-use super::error::explain;
-use super::inspect;
+use super::error::refuse_if_read_only;
 use super::schema::Migrator;
 use super::session::{Driver, Session};
 use super::tls::{self, Tls};
 use super::url::{SslMode, Url, is_tcp};
+use super::{inspect, login};
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
+use crate::backend::remote::KEEP_ALIVE;
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
-use crate::backend::remote::{KEEP_ALIVE, rejects_certificate};
 use crate::store::StoreError;
 use crate::token::connection_name;
 
@@ -51,6 +50,9 @@ pub(super) struct Connector {
     migrator: Arc<Migrator>,
     /// Whether the last connection has turned out to be [named](inspect::is_named).
     pub(super) is_named: Arc<AtomicBool>,
+    /// Whether the URL has ever led to a server that accepts writes. From then on, a read-only server is taken for a
+    /// failover, which is worth a retry. Before that, it is taken for a wrong URL.
+    has_found_primary: Arc<AtomicBool>,
 }
 
 /// Omits the settings, which include the password.
@@ -92,6 +94,7 @@ impl Connector {
             limit,
             migrator,
             is_named: Arc::default(),
+            has_found_primary: Arc::default(),
         })
     }
 
@@ -131,7 +134,8 @@ impl Connector {
                 host.user(&user).password(&password);
             }
         }
-        self.open_first(&hosts).await.map_err(|error| not_connected(&error))
+        // A URL has at least one host, and all of its hosts have the same user and database.
+        self.open_first(&hosts).await.map_err(|error| login::explain(&error, &hosts[0]))
     }
 
     /// Returns the first connection that succeeds. The hosts are started in order, each when the one before it has
@@ -207,9 +211,15 @@ impl Connect for Connector {
         let is_named = timeout(self.timeout, inspect::is_named(&session.client));
         let handshake = join(is_named, self.migrator.handshake(&session.client));
         let (is_named, database) = timer.suspend(handshake).await;
-        let database = database.map_err(not_sent)?;
+        let is_primary = database.as_ref().is_ok_and(|database| !database.is_read_only);
+        let has_found_primary =
+            self.has_found_primary.fetch_or(is_primary, Ordering::Relaxed) || is_primary;
+        let database = database.map_err(|error| {
+            if has_found_primary { not_sent(error) } else { refuse_if_read_only(not_sent(error)) }
+        })?;
         self.is_named.store(is_named.unwrap_or(false), Ordering::Relaxed);
         session.reads_committed = database.reads_committed;
+        session.is_wrong_server = !has_found_primary;
         Ok(Connection::new(session, &database, self.timeout))
     }
 
@@ -221,31 +231,6 @@ impl Connect for Connector {
 /// Marks an error of connecting as "not executed": the caller's request has not been sent yet.
 fn not_sent(error: StoreError) -> StoreError {
     if error.may_have_run() { error.with_variant(StoreError::NotExecuted) } else { error }
-}
-
-/// Explains why there is no connection. Mistakes in the configuration become `Refused`, so that callers stop retrying.
-fn not_connected(error: &tokio_postgres::Error) -> StoreError {
-    // The URL and the server disagree about the login. The driver has neither a code nor a type for these errors.
-    const MISMATCHES: [&str; 3] =
-        ["password missing", "does not support TLS", "did not use channel binding"];
-    if is_connect_timeout(error) {
-        return StoreError::no_connection();
-    }
-    let explained = not_sent(explain(error)).map_message(|text| text + tls::advice(error));
-    let text = explained.to_string();
-    if rejects_certificate(error) || MISMATCHES.iter().any(|cause| text.contains(cause)) {
-        explained.with_variant(StoreError::Refused)
-    } else {
-        explained
-    }
-}
-
-/// Whether the driver's `connect_timeout` has run out. A timeout of the operating system keeps its own message.
-fn is_connect_timeout(error: &tokio_postgres::Error) -> bool {
-    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
-    cause.is_some_and(|cause| {
-        cause.kind() == io::ErrorKind::TimedOut && cause.raw_os_error().is_none()
-    })
 }
 
 #[cfg(test)]

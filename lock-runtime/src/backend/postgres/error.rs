@@ -11,6 +11,10 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 use crate::error::store::Variant;
 use crate::store::StoreError;
 
+/// What to append to the message of a missing privilege.
+pub(crate) const GRANT_ADVICE: &str = "; run `GRANT USAGE ON SCHEMA lock_runtime TO` this user, and, if `PUBLIC` may \
+    not execute functions, `GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA lock_runtime TO` this user";
+
 /// Why a statement failed.
 #[derive(Debug, Clone)]
 pub(super) enum Failure {
@@ -93,7 +97,7 @@ fn is_fatal(error: &Error) -> bool {
     matches!(severity, Some(Severity::Fatal | Severity::Panic))
 }
 
-/// Classifies an error, and adds advice.
+/// Classifies the error of a statement, and adds advice. [`login`](super::login) does that for a failed login.
 pub(super) fn explain(error: &Error) -> StoreError {
     let text = text(error);
     // An error without a code comes from the driver, so the statement may have run. One with a code comes from the
@@ -107,42 +111,37 @@ pub(super) fn explain(error: &Error) -> StoreError {
     let (variant, advice): (Variant, _) = match class {
         _ if *code == SqlState::READ_ONLY_SQL_TRANSACTION => (
             StoreError::NotExecuted,
-            "; this server is a standby; add `?target_session_attrs=read-write` and all hosts to the URL",
+            "; this server is a standby, or read-only; add `?target_session_attrs=read-write` and all hosts to \
+             the URL",
         ),
-        _ if *code == SqlState::INSUFFICIENT_PRIVILEGE => (
-            StoreError::Refused,
-            "; run `GRANT USAGE ON SCHEMA lock_runtime TO` this user, and, if `PUBLIC` may not execute \
-             functions, `GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA lock_runtime TO` this user",
-        ),
+        _ if *code == SqlState::INSUFFICIENT_PRIVILEGE => (StoreError::Refused, GRANT_ADVICE),
         // Connection exception: a pooler has lost the server, which may have executed the statement.
         "08" => (StoreError::Disconnected, ""),
-        // Invalid authorization.
-        "28" => (StoreError::Refused, "; check the user and the password of the URL"),
-        // Invalid catalog name.
-        "3D" => (StoreError::Refused, "; check the name of the database in the URL"),
+        // A feature that the server lacks, or a pooler whose own login has failed: for its user, or for its database.
+        "0A" | "28" | "3D" => (StoreError::Refused, ""),
         // Syntax error or access rule violation. Our SQL is fixed, so the tables are not the ones that it expects.
         "42" => (StoreError::Refused, "; the schema `lock_runtime` is used for something else"),
         // The server is closing the connection. It may have sent this long before the statement, or during its commit.
         _ if is_fatal(error) => (StoreError::Disconnected, ""),
         _ => (StoreError::NotExecuted, ""),
     };
-    StoreError::new(variant, text + advice)
+    StoreError::new(variant, text + advice).with_cause(code.clone())
 }
 
-/// Returns the message of an error, without the name of the user: in a malformed URL, the password may end up in that
-/// name. The server has no field for the name, so it is cut out of the English text.
+/// Makes the error of a read-only server final.
+pub(super) fn refuse_if_read_only(error: StoreError) -> StoreError {
+    if error.find_cause::<SqlState>() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+        error.with_variant(StoreError::Refused)
+    } else {
+        error
+    }
+}
+
+/// Returns the message of an error. The driver's own names only the kind, such as "db error".
 pub(super) fn text(error: &Error) -> String {
-    let text = match (error.as_db_error(), error.source()) {
+    match (error.as_db_error(), error.source()) {
         (Some(error), _) => error.message().to_owned(),
         (None, Some(cause)) => cause.to_string(),
         (None, None) => error.to_string(),
-    };
-    for name in ["user \"", "role \""] {
-        if let Some((before, rest)) = text.split_once(name)
-            && let Some((_, after)) = rest.split_once('"')
-        {
-            return format!("{before}this user{after}");
-        }
     }
-    text
 }

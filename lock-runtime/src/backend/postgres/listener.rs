@@ -33,7 +33,8 @@ use crate::token::{Token, connection_name};
 const PROBE: &str = "probe";
 /// The delay after the connection has failed. Waiters poll meanwhile, so there is no hurry.
 const RECONNECT: Backoff = Backoff::constant(Duration::from_millis(500));
-/// The delay after a test has shown that notifications do not arrive. The cause is usually a pooler, which stays.
+/// The delay after a refusal, or a test that has shown that notifications do not arrive. The cause is usually a wrong
+/// URL or a pooler, which stays.
 const TEST_AGAIN: Backoff = Backoff::constant(Duration::from_secs(60));
 /// How often backends are compared. A busy pooler may look like a direct connection by chance.
 const COMPARISONS: u32 = 4;
@@ -56,7 +57,7 @@ enum ListenerState {
     /// There is no connection yet, or no longer.
     Idle,
     Listening,
-    /// Connecting works, but notifications do not arrive.
+    /// The server refuses the connection, or notifications do not arrive on it.
     Unavailable,
 }
 
@@ -132,15 +133,21 @@ impl Listener {
                 self.wanted.notified().await;
             }
             let ended = self.listen(pool).await;
-            let is_unavailable = ended.as_ref().is_ok_and(|arrived| !arrived);
+            let is_unavailable =
+                ended.as_ref().map_or_else(StoreError::is_refused, |arrived| !arrived);
             self.state.send_replace(if is_unavailable {
                 ListenerState::Unavailable
             } else {
                 ListenerState::Idle
             });
-            if let Err(error) = ended {
-                let store = self.connector.name();
-                tracing::debug!(store, %error, "notifications are interrupted");
+            let store = self.connector.name();
+            match ended {
+                // No call fails because of a mistake in the URL for notifications, so only this warning shows it.
+                Err(error) if error.is_refused() => {
+                    tracing::warn!(store, %error, "waiters poll, because the connection for notifications is refused");
+                }
+                Err(error) => tracing::debug!(store, %error, "notifications are interrupted"),
+                Ok(_) => {}
             }
             // Notifications may have been lost, so all waiters poll, and change to the shorter interval.
             for waiter in lock(&self.waiters).values() {
@@ -152,8 +159,8 @@ impl Listener {
     }
 
     /// Connects, and delivers notifications until the connection ends. Returns `false` at once if the test shows that
-    /// they do not arrive. Returns `true` when the connection ends, even during the test: a broken connection is no
-    /// sign of a pooler, so the next attempt follows after `RECONNECT`, and not after `TEST_AGAIN`.
+    /// they do not arrive. Returns `true` or an error when the connection ends, even during the test: a broken
+    /// connection is no sign of a pooler, so the next attempt follows after `RECONNECT`, and not after `TEST_AGAIN`.
     async fn listen(&self, pool: &Pool<Connector>) -> Result<bool, StoreError> {
         let (client, mut connection) = self.connector.open().await?;
         let mut delivering = pin!(async {
@@ -165,26 +172,26 @@ impl Listener {
                     // A notice of the server, which concerns no waiter.
                     Ok(_) => {}
                     // After an error, the driver must not be polled again. `run` wakes the waiters and reconnects.
-                    Err(_) => break,
+                    Err(error) => return Err(explain(&error)),
                 }
             }
+            Ok(true)
         });
         // The test gets its replies only while `delivering` drives the connection.
         let arrives = tokio::select! {
-            () = &mut delivering => return Ok(true),
+            ended = &mut delivering => return ended,
             arrives = self.probe(&client, pool) => arrives?,
         };
         if arrives {
             self.state.send_replace(ListenerState::Listening);
-            delivering.await;
-        } else {
-            tracing::warn!(
-                store = self.connector.name(),
-                "waiters poll, because notifications do not arrive; pass the URL of a direct connection \
-                 to `Builder::notifications`"
-            );
+            return delivering.await;
         }
-        Ok(arrives)
+        tracing::warn!(
+            store = self.connector.name(),
+            "waiters poll, because notifications do not arrive; pass the URL of a direct connection \
+             to `Builder::notifications`"
+        );
+        Ok(false)
     }
 
     /// Subscribes to the channel, and returns whether a notification from another connection arrives.

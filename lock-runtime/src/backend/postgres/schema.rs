@@ -73,6 +73,8 @@ pub(super) struct Database {
     pub(super) dialect: &'static Dialect,
     /// Whether the default isolation level is `read committed`.
     pub(super) reads_committed: bool,
+    /// Whether the server is a standby, or makes transactions read-only by default.
+    pub(super) is_read_only: bool,
     /// When to repeat a migration that has failed for a temporary reason.
     pub(super) retry_at: Option<Instant>,
 }
@@ -142,7 +144,8 @@ impl Migrator {
     /// Returns `None` if the database has no usable schema.
     async fn read_database(&self, client: &Client) -> Result<Option<Database>, StoreError> {
         const QUERY: &str = "SELECT lock_runtime.version(), \
-                            current_setting('transaction_isolation') = 'read committed' AS reads_committed";
+                            current_setting('transaction_isolation') = 'read committed' AS reads_committed, \
+                            current_setting('transaction_read_only')::boolean AS is_read_only";
         let rows = match timeout(self.timeout, client.query_typed(QUERY, &[])).await {
             Ok(Ok(rows)) => rows,
             Ok(Err(error)) if is_missing(&error) => return Ok(None),
@@ -156,6 +159,7 @@ impl Migrator {
             version,
             dialect,
             reads_committed: read(row, "reads_committed")?,
+            is_read_only: read(row, "is_read_only")?,
             retry_at: None,
         }))
     }

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row, Socket};
 
-use super::error::{Failure, is_stale};
+use super::error::{Failure, is_stale, refuse_if_read_only};
 use super::statement::Statement;
 use super::tls::Tls;
 use crate::backoff::Backoff;
@@ -53,6 +53,8 @@ pub(super) struct Session {
     pub(super) client: Client,
     /// Whether the default isolation is the one that the functions are written for.
     pub(super) reads_committed: bool,
+    /// Whether the server is read-only, and the URL has never led to one that is not.
+    pub(super) is_wrong_server: bool,
     is_stale: AtomicBool,
     /// Held while a transaction is handed to the driver. A block is three messages, and the statement of another thread
     /// must not get between them.
@@ -80,6 +82,7 @@ impl Session {
         Self {
             client,
             reads_committed: false,
+            is_wrong_server: false,
             is_stale: AtomicBool::new(false),
             sending: Mutex::new(()),
             signals,
@@ -130,7 +133,10 @@ impl Session {
     async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, Failure> {
         let failed = |error: Error| {
             self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
-            Failure::new(&error)
+            match Failure::new(&error) {
+                Failure::Other(error) if self.is_wrong_server => refuse_if_read_only(error).into(),
+                failure => failure,
+            }
         };
         let (client, parameters) = (&self.client, statement.parameters());
         let sql = [statement.sql, &self.comment].concat();
