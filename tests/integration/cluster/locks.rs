@@ -90,5 +90,5 @@ async fn suggests_the_right_kind_of_url() {
     assert!(error.contains("cluster support disabled"), "{error}");
     let url = format!("redis-sentinel://{}/orders", single.addr());
     let error = LockManager::connect(url).await.unwrap_err().to_string();
-    assert!(error.contains("no sentinel replies"), "{error}");
+    assert!(error.contains("are not sentinels"), "{error}");
 }

@@ -25,10 +25,10 @@ async fn assert_refused(mistakes: &[(String, &str)]) {
                 is_refused(error) && text.contains(cause) && !text.contains("sw0rdf1sh")
             })
         });
-        wrong.map(|(step, error)| format!("{url}, {step}: {error:?}\n")).collect::<String>()
+        wrong.map(|(step, error)| format!("{url}, {step}: {error:?}")).collect::<Vec<_>>()
     };
     let wrong = join_all(mistakes.iter().map(check)).await.concat();
-    assert!(wrong.is_empty(), "{wrong}");
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 fn with_login(url: &str, login: &str) -> String {
