@@ -9,6 +9,7 @@
 //! Locals are named `__redis_lock_…` nevertheless: a pattern such as `let request` resolves to a
 //! constant, a static or a unit struct `request` of the user's module, whatever its span.
 
+mod conversion;
 mod request;
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream};
@@ -46,14 +47,18 @@ pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     let site = Span::mixed_site();
     let request = request(lock);
     let lease = lease(lock);
-    let done = done(lock);
-    let body = body(lock, func);
+    let done = done(lock, func);
+    let body = conversion::apply(lock, func, "body", body(lock, func));
+    let (open_conversion, choose_conversion) =
+        (conversion::open(lock, func), conversion::choose(lock, func));
     let run = run(lock, func);
     let locked = quote_spanned! {site=>
         let __redis_lock_request = #request;
         #lease
+        #open_conversion
         #done
         let __redis_lock_body = ::core::pin::pin!(::core::option::Option::Some(#body));
+        #choose_conversion
         return #run;
     };
     let locked = match &lock.output {
@@ -117,8 +122,9 @@ fn lease(lock: &Lock) -> Option<TokenStream> {
 }
 
 /// With `once`, takes the lock before the parameters move into the body, so that `done` can use them.
-fn done(lock: &Lock) -> Option<TokenStream> {
-    let (done, runtime) = (lock.done.as_ref()?, &lock.runtime);
+fn done(lock: &Lock, func: &Func) -> Option<TokenStream> {
+    let (done, runtime) =
+        (conversion::apply(lock, func, "done", lock.done.as_ref()?), &lock.runtime);
     Some(quote_spanned! {Span::mixed_site()=>
         let ::core::option::Option::Some(__redis_lock_acquired) =
             #runtime::__private::acquire_unless_done(__redis_lock_request).await
@@ -213,7 +219,9 @@ impl VisitMut for Infer {
 fn run(lock: &Lock, func: &Func) -> TokenStream {
     let site = Span::mixed_site();
     let runtime = &lock.runtime;
-    let on_failure = match &lock.or_else {
+    let or_else =
+        lock.or_else.as_ref().map(|or_else| conversion::apply(lock, func, "or_else", or_else));
+    let on_failure = match or_else {
         Some(or_else) => quote_spanned! {site=>
             #runtime::__private::or_else(&__redis_lock_body, #or_else, {
                 use #runtime::__private::{AnyOutput as _, KnownOutput as _};
@@ -227,8 +235,11 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
         let success = Ident::new("success", return_type(func).0);
         return quote_spanned! {site=>
             #runtime::__private::run_once(__redis_lock_acquired, #on_failure, {
-                use #runtime::__private::{ByOutcome as _, ByResult as _, ByStatus as _};
-                #runtime::__private::Probe::of(&__redis_lock_body).#success()
+                use #runtime::__private::{
+                    ByActixType as _, ByAxumType as _, ByInnerError as _, ByOutcome as _, ByResult as _,
+                    ByStatus as _,
+                };
+                #runtime::__private::SuccessProbe(#runtime::__private::Probe::of(&__redis_lock_body)).#success()
             }, __redis_lock_body).await
         };
     }

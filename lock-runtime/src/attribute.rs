@@ -9,11 +9,13 @@
 //! | [`run`] | the future behind them: acquire, poll the body while the lease lasts, release. Start reading here. |
 //! | [`outcome`] | how a return type expresses a lock failure; `http` has that for web frameworks |
 //! | [`probe`], [`success`] | whether the body's output is a failure, and whether `once` records it |
+//! | [`conversion`] | turns an `impl IntoResponse` into a response, whose status `once` can read |
 //! | [`lease`] | the value that `lease = name` binds |
 //!
 //! A macro sees how a type is spelled, but not what it is. So whatever depends on a type is decided by traits, and
 //! several traits here exist only to give a wrong type a helpful compile error.
 
+mod conversion;
 #[cfg(any(feature = "axum", feature = "actix-web"))]
 mod http;
 mod lease;

@@ -11,4 +11,5 @@ mod sqlx;
 mod streams;
 mod support;
 mod traces;
+mod warnings;
 mod web;

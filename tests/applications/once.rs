@@ -36,17 +36,18 @@ async fn records_no_error_status_of_axum() {
 
 #[tokio::test]
 async fn finds_the_status_in_each_tuple_of_axum() {
+    // With `impl IntoResponse`, the tuples would be converted, and their status read from the response.
     const HEADERS: [(&str, &str); 1] = [("retry-after", "5")];
-    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok((HEADERS, status)) });
-    check!(|status: StatusCode| -> Reply<impl IntoResponse> {
+    check!(|status: StatusCode| -> Reply<impl Sized> { Ok((HEADERS, status)) });
+    check!(|status: StatusCode| -> Reply<impl Sized> {
         Ok((HEADERS, HEADERS, status.into_response()))
     });
-    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok((HEADERS, (status, "text"))) });
-    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok((status, StatusCode::OK)) });
-    check!(|status: StatusCode| -> Reply<impl IntoResponse> {
+    check!(|status: StatusCode| -> Reply<impl Sized> { Ok((HEADERS, (status, "text"))) });
+    check!(|status: StatusCode| -> Reply<impl Sized> { Ok((status, StatusCode::OK)) });
+    check!(|status: StatusCode| -> Reply<impl Sized> {
         Ok((status.into_response().into_parts().0, "text"))
     });
-    check!(|status: StatusCode| -> Reply<impl IntoResponse> {
+    check!(|status: StatusCode| -> Reply<impl Sized> {
         Ok((status.into_response().map(drop), "text"))
     });
 }
@@ -56,4 +57,90 @@ async fn records_no_error_status_of_actix() {
     check!(|status: ActixStatus| -> HttpResponse { HttpResponse::new(status) });
     check!(|status: ActixStatus| -> Reply<HttpResponse> { Ok(HttpResponse::new(status)) });
     check!(|status: ActixStatus| -> Reply<impl actix_web::Responder> { Ok(("text", status)) });
+}
+
+/// Hides the status from the compiler.
+fn reply(status: StatusCode) -> impl IntoResponse {
+    (status, "text")
+}
+
+#[tokio::test]
+async fn records_no_error_status_behind_impl_into_response() {
+    check!(|status: StatusCode| -> Result<impl IntoResponse, LockError> { Ok(reply(status)) });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok(reply(status)) });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse + Send + use<>> { Ok(reply(status)) });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok(([("a", "b")], reply(status))) });
+    check!(|status: StatusCode| -> impl IntoResponse { Reply::Ok(reply(status)) });
+    check!(|status: StatusCode| -> impl axum::response::IntoResponse { status.into_response() });
+    check!(|status: StatusCode| -> Result<impl IntoResponse, impl IntoResponse> {
+        Reply::Ok(reply(status))
+    });
+}
+
+#[tokio::test]
+async fn records_no_error_in_a_nested_result() {
+    fn text<S: Copy + Into<u16>>(status: S) -> Result<String, S> {
+        if status.into() < 400 { Ok(String::new()) } else { Err(status) }
+    }
+
+    check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok(text(status)) });
+    check!(|status: StatusCode| -> Reply<Result<String, StatusCode>> { Ok(text(status)) });
+    check!(|status: StatusCode| -> Reply<Result<StatusCode, String>> { Ok(Ok(status)) });
+    check!(|status: StatusCode| -> Reply<Result<StatusCode, StatusCode>> {
+        Ok(text(status).map(|_| status))
+    });
+    check!(|status: ActixStatus| -> Reply<actix_web::Result<HttpResponse>> {
+        Ok(Ok(HttpResponse::new(status)))
+    });
+    check!(|status: ActixStatus| -> Reply<Option<HttpResponse>> {
+        Ok((status != 404).then(|| HttpResponse::new(status)))
+    });
+}
+
+#[tokio::test]
+async fn records_a_nested_error_that_is_no_response() {
+    #[redis_lock(key = "charge", ttl = "30s", once = "1h", done = Ok(Ok(())))]
+    async fn charge() -> Reply<Result<(), String>> {
+        Ok(Err("the card was declined".to_owned()))
+    }
+
+    let locks = LockManager::in_memory();
+    assert!(locks.scope(charge()).await.unwrap().is_err());
+    assert!(locks.record("charge").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn converts_done_and_or_else_like_the_body() {
+    #[redis_lock(key = "a", ttl = "30s", once = "1h", done = Err(StatusCode::GONE))]
+    async fn refuses(name: &str) -> Result<impl IntoResponse, StatusCode> {
+        Ok(name.to_owned())
+    }
+
+    #[redis_lock(key = "b", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::ACCEPTED)))]
+    #[redis_lock(
+        key = "c", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::GONE)),
+        or_else = |_| Ok(reply(StatusCode::LOCKED)),
+    )]
+    async fn accepts() -> Reply<impl IntoResponse> {
+        Ok(reply(StatusCode::CREATED))
+    }
+
+    let locks = LockManager::in_memory();
+    for expected in [200, 410] {
+        assert_eq!(locks.scope(refuses("text")).await.into_response().status(), expected);
+    }
+    let status = async || locks.scope(accepts()).await.into_response().status();
+    let held = locks.lock("c").await.unwrap();
+    assert_eq!(status().await, 423);
+    held.release().await.unwrap();
+    assert_eq!([status().await, status().await], [201, 410]);
+}
+
+#[tokio::test]
+async fn converts_nothing_that_the_signature_fixes() {
+    type Status<E> = Result<StatusCode, E>;
+
+    check!(|status: StatusCode| -> Status<impl IntoResponse> { Reply::Ok(status) });
+    check!(|status: StatusCode| -> Reply<impl IntoResponse + Copy> { Ok(status) });
+    check!(|status: StatusCode| -> Reply<(StatusCode, impl IntoResponse)> { Ok((status, "text")) });
 }

@@ -41,8 +41,9 @@ mod axum {
     use http::{HeaderValue, StatusCode, header};
 
     use super::ErrorResponse;
+    use crate::attribute::conversion::{Conversion, Convert, Opaque, ToResponse};
     use crate::attribute::outcome::Outcome;
-    use crate::attribute::success::HasStatus;
+    use crate::attribute::success::{ByAxumType, HasStatus, SuccessProbe, is_ok_without_status};
     use crate::error::LockError;
 
     /// The response has the error as an extension, `Arc<LockError>`, for layers that log or replace it.
@@ -142,16 +143,43 @@ mod axum {
         };
     }
     tuples!(A B C D E F G H I J K L M N O P Q R);
+
+    impl<T: IntoResponse, E> ByAxumType<Result<T, E>> for SuccessProbe<Result<T, E>> {
+        fn success(&mut self) -> fn(&Result<T, E>) -> bool {
+            is_ok_without_status
+        }
+    }
+
+    /// Converts the value in `Ok` into a response.
+    #[derive(Debug)]
+    pub enum InOk {}
+
+    impl<T: IntoResponse, E> Convert<Result<T, E>, Result<Response, E>> for InOk {
+        fn convert(output: Result<T, E>) -> Result<Response, E> {
+            output.map(T::into_response)
+        }
+    }
+
+    /// The return types that leave the type in `Ok` open.
+    pub trait AnyOk {}
+    impl AnyOk for Opaque {}
+    impl<E> AnyOk for Result<Opaque, E> {}
+
+    impl<Declared: AnyOk, T: IntoResponse, E> ToResponse
+        for Conversion<Declared, Result<T, E>, Result<Response, E>, InOk>
+    {
+    }
 }
 
 #[cfg(feature = "actix-web")]
 mod actix_web {
     use actix_web::http::{StatusCode, header};
-    use actix_web::{HttpResponse, ResponseError};
+    use actix_web::{HttpResponse, Responder, ResponseError};
 
     use super::ErrorResponse;
     use crate::attribute::outcome::Outcome;
-    use crate::attribute::success::HasStatus;
+    use crate::attribute::probe::Probe;
+    use crate::attribute::success::{ByActixType, HasStatus, is_ok_without_status};
     use crate::error::LockError;
 
     impl ResponseError for LockError {
@@ -201,6 +229,20 @@ mod actix_web {
     impl<R> HasStatus<StatusCode> for (R, StatusCode) {
         fn is_error(&self) -> bool {
             self.1.is_error()
+        }
+    }
+
+    /// `None` is a 404.
+    impl<R: HasStatus<StatusCode>> HasStatus<StatusCode> for Option<R> {
+        fn is_error(&self) -> bool {
+            self.as_ref().is_none_or(R::is_error)
+        }
+    }
+
+    // A `Responder` cannot be converted as axum's types are, because that takes the request.
+    impl<T: Responder, E> ByActixType<Result<T, E>> for Probe<Result<T, E>> {
+        fn success(self) -> fn(&Result<T, E>) -> bool {
+            is_ok_without_status
         }
     }
 }

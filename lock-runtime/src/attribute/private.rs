@@ -15,11 +15,14 @@ use crate::manager::LockManager;
 #[cfg(feature = "macros")]
 pub use lock_macros::key_template;
 
+pub use crate::attribute::conversion::{Conversion, Opaque, ToResponse, ToSame};
 pub use crate::attribute::lease::{lease, lease_of_keys, lease_of_member};
 pub use crate::attribute::outcome::Outcome;
 pub use crate::attribute::probe::{AnyOutput, KnownOutput, Probe};
 pub use crate::attribute::run::OnFailure;
-pub use crate::attribute::success::{ByOutcome, ByResult, ByStatus};
+pub use crate::attribute::success::{
+    ByActixType, ByAxumType, ByInnerError, ByOutcome, ByResult, ByStatus, SuccessProbe,
+};
 pub use crate::key::Key;
 pub use crate::key::escaping::KeyParts;
 pub use crate::request::LockRequest;

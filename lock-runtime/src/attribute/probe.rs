@@ -17,6 +17,14 @@ use crate::attribute::outcome::Outcome;
 #[derive(Debug)]
 pub struct Probe<R>(PhantomData<fn() -> R>);
 
+// Derived, these would require the same of `R`.
+impl<R> Copy for Probe<R> {}
+impl<R> Clone for Probe<R> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
 impl<R> Probe<R> {
     /// A probe for the output of `body`.
     #[must_use]

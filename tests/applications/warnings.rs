@@ -1,0 +1,121 @@
+//! Warnings about mistakes that compile.
+
+use std::fmt::{Debug, Write as _};
+use std::sync::Mutex;
+use std::{env, mem};
+
+use actix_web::http::StatusCode as ActixStatus;
+use actix_web::{HttpResponse, Responder, web};
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse, Response};
+use harness::Child;
+use lock_runtime::{LockError, LockManager, redis_lock};
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::layer::{Context, SubscriberExt as _};
+
+use crate::support::SOON;
+
+/// The fields of each warning, as text.
+static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+struct Recorder;
+
+impl<S: Subscriber> Layer<S> for Recorder {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() == Level::WARN {
+            let mut text = String::new();
+            event.record(&mut |name: &Field, value: &dyn Debug| {
+                write!(text, "{name}={value:?} ").unwrap();
+            });
+            WARNINGS.lock().unwrap().push(text);
+        }
+    }
+}
+
+/// Returns whether this is the process that records warnings. Otherwise, it runs the test in such a process.
+async fn records_warnings(test: &str) -> bool {
+    if env::var_os("TEST_WARNINGS").is_none() {
+        let child = Child::test(test, &[("TEST_WARNINGS", "1")]);
+        child.line_matching("test result: ok. 1 passed", SOON * 4).await;
+        return false;
+    }
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Recorder)).unwrap();
+    true
+}
+
+fn take_warnings() -> Vec<String> {
+    mem::take(&mut WARNINGS.lock().unwrap())
+}
+
+#[tokio::test]
+async fn names_the_held_keys_for_a_fence_of_another_key() {
+    if !records_warnings("warnings::names_the_held_keys_for_a_fence_of_another_key").await {
+        return;
+    }
+    let locks = LockManager::in_memory();
+    let guard = locks.lock_all(["account:1", "account:2"]).fenced().await.unwrap();
+    assert!(guard.fence_of("account:2").is_some());
+    assert_eq!(take_warnings(), [""; 0]);
+
+    assert_eq!(guard.lease().fence_of("account:<from>"), None);
+    let [warning] = take_warnings().try_into().unwrap();
+    for part in ["account:<from>", "account:1", "account:2", "key!("] {
+        assert!(warning.contains(part), "{warning}");
+    }
+}
+
+/// Calls a handler with this return type and body twice, and returns the warnings.
+macro_rules! warnings_of {
+    ($output:ty { $body:expr }) => {{
+        #[redis_lock(key = "hook", ttl = "30s", once = "1h", done = $body)]
+        async fn handler() -> Result<$output, LockError> {
+            $body
+        }
+
+        for _ in 0..2 {
+            let locks = LockManager::in_memory();
+            assert!(locks.scope(handler()).await.is_ok());
+            assert!(locks.record("hook").await.unwrap().is_some());
+        }
+        take_warnings()
+    }};
+}
+
+#[tokio::test]
+async fn warns_once_about_a_status_that_it_cannot_read() {
+    struct Receipt;
+    impl IntoResponse for Receipt {
+        fn into_response(self) -> Response {
+            StatusCode::BAD_GATEWAY.into_response()
+        }
+    }
+    fn reply() -> impl Responder {
+        ("text", ActixStatus::BAD_GATEWAY)
+    }
+
+    if !records_warnings("warnings::warns_once_about_a_status_that_it_cannot_read").await {
+        return;
+    }
+    for (warnings, name) in [
+        (warnings_of!(Receipt { Ok(Receipt) }), "Receipt"),
+        (warnings_of!(impl Responder { Ok(reply()) }), "StatusCode"),
+        (warnings_of!(impl Responder { Ok(HttpResponse::BadGateway()) }), "HttpResponseBuilder"),
+        (warnings_of!(Result < (Receipt,), StatusCode > { Ok(Ok((Receipt,))) }), "Receipt,)"),
+    ] {
+        let [warning] = warnings.try_into().expect(name);
+        assert!(warning.contains("cannot read the status") && warning.contains(name), "{warning}");
+    }
+    for warnings in [
+        warnings_of!(() { Ok(()) }),
+        warnings_of!(u64 { Ok(7) }),
+        warnings_of!(String { Ok(String::new()) }),
+        warnings_of!(Option<String> { Ok(None) }),
+        warnings_of!(Html<&'static str> { Ok(Html("text")) }),
+        warnings_of!(impl Responder { Ok(web::Json(7)) }),
+        warnings_of!(impl IntoResponse { Ok(([("a", "b")], "text")) }),
+    ] {
+        assert_eq!(warnings, [""; 0]);
+    }
+}
