@@ -7,10 +7,12 @@ use std::sync::Arc;
 use actix_web::{HttpResponse, web};
 use axum::Router;
 use axum::body::{Body, Bytes};
+use axum::http::header::CONTENT_LENGTH;
 use axum::routing::post;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use lock_runtime::{Lease, LockError, LockManager};
 use redis::AsyncTypedCommands as _;
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
@@ -124,4 +126,24 @@ async fn records_only_a_stream_that_ends_without_an_error() {
         export().await.unwrap().stream(stream::iter([first, Ok(())])).take(read).count().await;
     }
     assert!(export().await.unwrap_err().is_done());
+}
+
+#[tokio::test]
+async fn records_a_download_with_a_content_length() {
+    let locks = LockManager::in_memory();
+    let download = move || {
+        let request = locks.lock("download").once(ms(600_000)).wait(SOON);
+        async move {
+            let rows = stream::iter(["first row", "last row"]).map(io::Result::Ok);
+            let body = Body::from_stream(request.await?.stream(rows));
+            Ok::<_, LockError>(([(CONTENT_LENGTH, "17")], body))
+        }
+    };
+    let address = serve_axum(Router::new().route("/", post(download))).await;
+
+    let mut first = request(address).await;
+    assert!(receives(&mut first, "\r\n\r\nfirst rowlast row").await);
+    let mut status = [0; 12];
+    request(address).await.read_exact(&mut status).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 409");
 }
