@@ -7,9 +7,11 @@ pub(crate) mod lease;
 
 use std::cell::Cell;
 use std::panic;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use tokio::runtime;
+use tokio::time::timeout;
 
 /// The current time on the clock of Tokio's timers: the monotonic clock, unless a test has paused it.
 pub(crate) fn now() -> Instant {
@@ -28,6 +30,28 @@ pub(crate) fn is_paused() -> bool {
 pub(crate) fn timed_out(what: &str) -> String {
     let cause = if is_paused() { ", because Tokio's clock is paused" } else { "" };
     format!("{what} in time{cause}")
+}
+
+/// Awaits `future`, and calls `note_poll` at the start and after each `interval`, for as long as it is polled.
+///
+/// That is how other threads can tell a call that waits quietly from one that hangs: the timer wakes both, but only the
+/// first is then polled.
+pub(crate) async fn noting_polls<F: Future>(
+    interval: Duration,
+    mut note_poll: impl FnMut(),
+    future: F,
+) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        note_poll();
+        // Without timers, only the store in memory works, and its steps never have to wait.
+        if runtime_with_timers().is_err() {
+            return future.await;
+        }
+        if let Ok(output) = timeout(interval, future.as_mut()).await {
+            return output;
+        }
+    }
 }
 
 /// Returns the current runtime, or the reason why Tokio's timers would panic here.

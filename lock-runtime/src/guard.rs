@@ -18,10 +18,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, iter};
 
-use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::clock::runtime_with_timers;
+use crate::clock::noting_polls;
 use crate::error::{LockError, LossCause};
 use crate::fence::Fence;
 use crate::key::Key;
@@ -88,21 +87,10 @@ impl LockGuard {
     /// that hangs in such a step would keep its locks for ever. This proves regularly that it is still polled. If the
     /// proof stops for a ttl, the watchdog releases the locks.
     pub(crate) async fn keep_while_polled<F: Future>(guards: &[Self], step: F) -> F::Output {
-        let mut step = pin!(step);
         let Some(first) = guards.first() else { return step.await };
-        loop {
-            // The watchdog need not be woken, because it looks at each lease within a ttl anyway.
-            for guard in guards {
-                guard.lease.note_poll();
-            }
-            // Without timers, only the store in memory works, and its steps never have to wait.
-            if runtime_with_timers().is_err() {
-                return step.await;
-            }
-            if let Ok(output) = timeout(first.lease.terms.ttl / 4, step.as_mut()).await {
-                return output;
-            }
-        }
+        // The watchdog need not be woken, because it looks at each lease within a ttl anyway.
+        let note_poll = || guards.iter().for_each(|guard| guard.lease.note_poll());
+        noting_polls(first.lease.terms.ttl / 4, note_poll, step).await
     }
 
     /// Begins the hold, and fills in the view of the lease that the body already has. Until now, the request could

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout_at;
 
-use crate::clock::now;
+use crate::clock::{noting_polls, now};
 use crate::key::Key;
 use crate::sync::lock;
 
@@ -118,15 +118,8 @@ impl Turns {
 impl Turn<'_> {
     /// Runs a request, and records meanwhile that it is polled.
     pub(crate) async fn run<F: Future>(&self, request: F) -> F::Output {
-        let mut request = pin!(request);
-        loop {
-            self.registration.change(|queue| queue.polled = now());
-            // The timeout wakes the task. Without it, a request that waits quietly for the store would look like one
-            // that is never polled.
-            if let Ok(output) = timeout(MAX_UNPOLLED / 4, request.as_mut()).await {
-                return output;
-            }
-        }
+        let note_poll = || _ = self.registration.change(|queue| queue.polled = now());
+        noting_polls(MAX_UNPOLLED / 4, note_poll, request).await
     }
 
     /// Ends the wait of all requests that are waiting for their turn now. Later requests get a new semaphore.
@@ -158,6 +151,8 @@ impl Drop for Registration<'_> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::timeout;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
