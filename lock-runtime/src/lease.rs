@@ -23,6 +23,8 @@ mod schedule;
 pub(crate) mod spec;
 pub(crate) mod state;
 pub(crate) mod terms;
+#[cfg(test)]
+mod tests;
 pub(crate) mod watchdog;
 
 use std::fmt;

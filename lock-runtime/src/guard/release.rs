@@ -67,6 +67,9 @@ impl LockGuard {
     /// Releases all keys at once. A loss is reported in preference to other errors, because only a loss puts the work
     /// in doubt.
     async fn release_together(&mut self) -> Result<(), LockError> {
+        // All renewals end before the first await. `join_all` may pause before it has begun every release, and a call
+        // that hangs there would keep the other keys for ever. `release_own` gets the same results again.
+        self.leases().for_each(|lease| _ = lease.end());
         let mut others = mem::take(&mut self.others);
         let results = join_all(iter::once(self).chain(&mut others).map(Self::release_own)).await;
         let errors = results.into_iter().filter_map(Result::err);

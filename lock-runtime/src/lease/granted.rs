@@ -227,9 +227,9 @@ impl GrantedLease {
         self.report_grant();
     }
 
-    /// See [`LeaseState::is_outside_work`].
-    pub(crate) fn is_outside_work(&self) -> bool {
-        self.state().is_outside_work()
+    /// See [`LeaseState::is_lost_outside_work`].
+    pub(crate) fn is_lost_outside_work(&self) -> bool {
+        self.state().is_lost_outside_work()
     }
 
     /// See [`LeaseState::note_poll`].

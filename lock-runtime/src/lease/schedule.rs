@@ -4,6 +4,7 @@
 //! it is filed, so that a release can remove it without a search.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -19,6 +20,9 @@ pub(super) struct Schedule {
     /// The leases that have ended, by id, until their guards release them. They are never due again, but a shutdown
     /// has to find them.
     ended: BTreeMap<usize, Arc<GrantedLease>>,
+    /// The leases that were lost before or after their work, until the watchdog takes them to release them. They are
+    /// collected here because each lost lease passes [`add`](Self::add), whichever thread has noticed its loss.
+    orphans: Vec<Arc<GrantedLease>>,
 }
 
 /// The leases that need a reaction now.
@@ -32,6 +36,9 @@ impl Schedule {
     /// Adds a lease, and returns when it is due; `None` if it has ended.
     pub(super) fn add(&mut self, lease: &Arc<GrantedLease>) -> Option<Instant> {
         let Some(tick) = lease.next_tick() else {
+            if lease.is_lost_outside_work() {
+                self.orphans.push(Arc::clone(lease));
+            }
             self.ended.insert(lease.id, Arc::clone(lease));
             return None;
         };
@@ -55,6 +62,10 @@ impl Schedule {
     pub(super) fn advance(&mut self, lease: &GrantedLease) -> Option<Instant> {
         let lease = self.unschedule(lease)?;
         self.add(&lease)
+    }
+
+    pub(super) fn take_orphans(&mut self) -> Vec<Arc<GrantedLease>> {
+        mem::take(&mut self.orphans)
     }
 
     /// Returns when the next lease is due.

@@ -116,9 +116,10 @@ impl LeaseState {
         }
     }
 
-    /// Whether the call's work has not begun yet or is over, as [`note_poll`](Self::note_poll) has reported.
-    pub(crate) fn is_outside_work(&self) -> bool {
-        self.stalls_at.is_some()
+    /// Whether the lease was lost before the call's work began or after it was over, as [`note_poll`](Self::note_poll)
+    /// has reported.
+    pub(crate) fn is_lost_outside_work(&self) -> bool {
+        self.loss().is_some() && self.stalls_at.is_some()
     }
 
     /// Begins the hold of a lease that was kept alive while its holder waited for other keys. The limits of `terms`

@@ -30,7 +30,6 @@ use super::release::ReleaseJob;
 use super::schedule::{Due, Schedule};
 use super::state::{Action, Event};
 use crate::clock::lease::Clock;
-use crate::error::LossCause;
 use crate::store::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store};
 use crate::sync::lock;
 
@@ -114,9 +113,11 @@ impl Watchdog {
     pub(crate) fn stop_holders(&self) {
         for lease in self.leases() {
             if let Action::Stop(cause) = lease.step(Event::ShutDown, self.0.clock.now()) {
-                self.0.stop_holder(&lease, cause);
+                lease.stop_holder(cause);
+                self.0.reschedule(&lease);
             }
         }
+        self.0.release_orphans();
     }
 
     /// Returns the leases whose guards have not released them yet, including those that are lost.
@@ -234,23 +235,24 @@ impl Worker {
             }
         };
         if let Action::Stop(cause) = lease.finish_renewal(event, self.clock.now()) {
-            self.stop_holder(lease, cause);
+            lease.stop_holder(cause);
         } else if event == (Event::Renewed { sent }) && !margin.is_zero() {
             lease.report_renewal(margin);
         }
         self.reschedule(lease);
+        self.release_orphans();
     }
 
-    /// Stops a holder. A lost lock is normally left to its guard or its expiry, because the body may be in blocking
-    /// code, and still at work. Before and after the body there is no such danger, and the call may hang. So its record
-    /// is written and its lock is released for it.
-    fn stop_holder(&self, lease: &GrantedLease, cause: LossCause) {
-        if lease.is_outside_work() {
-            self.release(ReleaseJob::of(lease));
+    /// Releases the leases that were lost outside their work. A lost lock is normally left to its guard or its expiry,
+    /// because the body may be in blocking code, and still at work. Before and after the body there is no such danger,
+    /// and the call may hang. So its record is written and its lock is released for it.
+    fn release_orphans(&self) {
+        let orphans = self.agenda().schedule.take_orphans();
+        for lease in orphans {
+            self.release(ReleaseJob::of(&lease));
             // The job has taken over the record. The guard, dropped much later, must not write it again.
             lease.set_owes_record(false);
         }
-        lease.stop_holder(cause);
     }
 
     fn release(&self, job: ReleaseJob) {
@@ -273,9 +275,9 @@ impl Worker {
         for (lease, cause) in lost {
             // In a task of its own, because dropping the last reference to a lease closes its span. That runs a
             // subscriber, whose panic must not skip the remaining leases.
-            let worker = Arc::clone(self);
-            tokio::spawn(async move { worker.stop_holder(&lease, cause) });
+            tokio::spawn(async move { lease.stop_holder(cause) });
         }
+        self.release_orphans();
         // One task for each server and batch, so that a server that does not reply delays no other renewal.
         let mut shards = BTreeMap::<_, Vec<_>>::new();
         for lease in renewals {

@@ -1,0 +1,103 @@
+//! Leases on a made-up clock, with a store that behaves in unusual but valid ways.
+
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use std::{mem, slice};
+
+use futures_util::FutureExt as _;
+use tokio::time::{advance, sleep};
+
+use crate::guard::LockGuard;
+use crate::key::Key;
+use crate::manager::LockManager;
+use crate::store::memory::MemoryStore;
+use crate::store::{
+    Acquired, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store,
+    StoreError,
+};
+use crate::testing::TestStore;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The store in memory, with a batching of its own. A release first wakes its own task, as after a quick reply.
+#[derive(Debug, Default)]
+struct OddStore {
+    locks: Arc<MemoryStore>,
+    batching: Batching,
+}
+
+impl Store for OddStore {
+    fn name(&self) -> &'static str {
+        "odd://"
+    }
+
+    fn batching(&self) -> Batching {
+        self.batching
+    }
+
+    fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
+        self.locks.acquire(claim)
+    }
+
+    fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
+        self.locks.renew(leases, report)
+    }
+
+    fn release<'a>(&'a self, release: &'a Release) -> BoxFuture<'a, Result<Owned, StoreError>> {
+        let mut has_yielded = false;
+        let reply = poll_fn(move |cx| {
+            if mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        });
+        Box::pin(reply.then(|()| self.locks.release(release)))
+    }
+
+    fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
+        self.locks.holder(key)
+    }
+
+    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
+        self.locks.keys(prefix)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renews_with_a_batching_of_zero() {
+    for batching in [Batching { size: 0, early: 10 }, Batching { size: 10, early: 0 }] {
+        let locks = LockManager::builder().store(OddStore { batching, ..OddStore::default() });
+        let guard = locks.lock("a").ttl(SECOND).await.unwrap();
+        sleep(SECOND * 5).await;
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn frees_many_keys_of_a_release_that_hangs() {
+    let locks = LockManager::builder().store(OddStore::default());
+    let guard = locks.lock_all((0..100).map(|key| key.to_string())).ttl(SECOND).await.unwrap();
+    let mut release = Box::pin(guard.release());
+    assert!(release.as_mut().now_or_never().is_none());
+    sleep(SECOND * 11 / 10).await;
+    assert_eq!(locks.list("").await.unwrap().len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_the_record_if_a_view_notices_the_stall_first() {
+    let store = TestStore::new();
+    let guard = store.manager().lock("a").ttl(SECOND).once(SECOND * 60).await.unwrap();
+    guard.mark_done();
+    let write = LockGuard::keep_while_polled(slice::from_ref(&guard), pending::<()>());
+    assert!(write.now_or_never().is_none());
+    sleep(SECOND * 9 / 10).await;
+    // The first poll moves the clock. Awaiting the rest would let the watchdog run.
+    let _ = advance(SECOND / 10).now_or_never();
+    assert!(guard.lease().is_lost());
+    sleep(SECOND / 10).await;
+    store.assert_done("a");
+    store.assert_free("a");
+}
