@@ -91,7 +91,8 @@ mod tests {
 
     use super::*;
     use crate::clock::lease::Clock;
-    use crate::store::StoreError;
+    use crate::clock::now;
+    use crate::store::{Claim, StoreError};
     use crate::sync::lock;
     use crate::token::Token;
 
@@ -145,6 +146,10 @@ mod tests {
         }
     }
 
+    fn claim(token: Token) -> Claim {
+        Claim::new("k".into(), token, TTL, None, SECOND)
+    }
+
     fn start() -> (Arc<Sessions<Unwatched>>, Arc<Notify>) {
         let sessions = Arc::new(Sessions::new(Arc::<Unwatched>::default()));
         let alarmed = Arc::new(Notify::new());
@@ -193,7 +198,20 @@ mod tests {
         for entry in [&late.entry, &waiting.entry] {
             lock(&sessions.backend.entries).insert(entry.name.to_owned(), entry.token);
         }
-        sleep(TTL).await;
+        sessions.keep_while_polled(&claim(waiting.entry.token), sleep(TTL * 3)).await;
         assert_eq!(lock(&sessions.backend.entries).keys().collect::<Vec<_>>(), ["waiting"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refuses_the_grant_of_a_waiter_that_has_hung() {
+        let (sessions, _) = start();
+        let claim = claim(Token::random().unwrap());
+        let waiter =
+            sessions.register(claim.token, "hung", sessions.reserve(TTL, 1).await.unwrap());
+        waiter.entry.creation.begin().unwrap().settle(Ok(Some(1)));
+        lock(&sessions.backend.entries).insert("hung".to_owned(), claim.token);
+        sleep(TTL + SECOND).await;
+        assert!(lock(&sessions.backend.entries).is_empty());
+        assert!(waiter.grant(&claim, now(), 1).is_err());
     }
 }

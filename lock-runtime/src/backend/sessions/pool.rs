@@ -19,7 +19,7 @@ use crate::sync::lock;
 /// all of them, and a server cannot start if its log has one of more than 1 MB (ZOOKEEPER-4306).
 pub(crate) const CAPACITY: usize = 400_000;
 /// How long it may take to begin a session, in multiples of the timeout. It takes a connection and several requests.
-const BEGIN_TIMEOUTS: u32 = 5;
+pub(crate) const BEGIN_TIMEOUTS: u32 = 5;
 
 type SessionOf<B> = Arc<Session<<B as SessionBackend>::Handle>>;
 
@@ -44,6 +44,8 @@ struct SessionSlot<B: SessionBackend> {
 #[derive(Debug)]
 pub(crate) struct Reservation<B: SessionBackend> {
     pub(crate) session: SessionOf<B>,
+    /// The ttl of the claim, rounded up to seconds.
+    pub(super) ttl: Duration,
     _bytes: OwnedSemaphorePermit,
 }
 
@@ -75,7 +77,7 @@ impl<B: SessionBackend> SessionPool<B> {
             None => slot.session.run(backend.timeout() * BEGIN_TIMEOUTS, begin).await?,
         };
         session.add_user();
-        Ok(Reservation { session, _bytes: bytes })
+        Ok(Reservation { session, ttl, _bytes: bytes })
     }
 
     /// Reserves capacity in the first slot that has enough, or in a new one.

@@ -6,7 +6,7 @@
 //!
 //! 1. Its release calls [`Sessions::delete`]. This is the usual way.
 //! 2. [`Sessions::delete_overdue`] finds that its time is up: the lease was not renewed, the `min_hold` is over, the
-//!    claim was dropped, or an earlier deletion has failed.
+//!    claim was dropped or is no longer polled, or an earlier deletion has failed.
 //! 3. [`Sessions::delete_strays`] finds it in the server, but not in the registry. The request that created it was
 //!    delayed on a broken connection, and has arrived after the deletion.
 
@@ -22,7 +22,7 @@ use super::group::fence;
 use super::pool::{Reservation, SessionPool};
 use super::session::{Session, SessionBackend, session_ended};
 use crate::backoff::Backoff;
-use crate::clock::now;
+use crate::clock::{noting_polls, now};
 use crate::store::{Acquired, Claim, Renewal, Report, StoreError};
 use crate::sync::lock;
 use crate::token::Token;
@@ -53,8 +53,9 @@ pub(crate) struct Entry<B: SessionBackend> {
 
 #[derive(Debug)]
 enum EntryState {
-    /// The claim is in progress. Its [`PendingEntry`] is responsible for the entry.
-    Waiting,
+    /// The claim is in progress. The entry is deleted at this instant unless the claim is polled again. A call that
+    /// hangs would otherwise move up in the queue, and then block the lock for ever.
+    WaitingUntil(Instant),
     /// The entry holds the lock, and is deleted at this instant unless it is renewed. This enforces the ttl of a single
     /// lock, which the server does not know.
     HeldUntil(Instant),
@@ -94,10 +95,25 @@ impl<B: SessionBackend> Sessions<B> {
         name: B::Name,
         reservation: Reservation<B>,
     ) -> PendingEntry<'_, B> {
-        let (creation, state) = (Creation::default(), Mutex::new(EntryState::Waiting));
+        let state = Mutex::new(EntryState::WaitingUntil(now() + reservation.ttl));
+        let creation = Creation::default();
         let entry = Arc::new(Entry { token, name, creation, reservation, state });
         lock(&self.entries).insert(token, Arc::clone(&entry));
         PendingEntry { sessions: self, entry }
+    }
+
+    /// Awaits the acquire of a claim, and keeps its entry in the queue for as long as that is polled.
+    pub(super) async fn keep_while_polled<F: Future>(
+        &self,
+        claim: &Claim,
+        acquire: F,
+    ) -> F::Output {
+        let note_poll = || {
+            if let Some(entry) = self.entry(&claim.token) {
+                entry.note_poll();
+            }
+        };
+        noting_polls(claim.ttl / 4, note_poll, acquire).await
     }
 
     pub(super) fn entry(&self, token: &Token) -> Option<Arc<Entry<B>>> {
@@ -151,8 +167,11 @@ impl<B: SessionBackend> Sessions<B> {
     /// Deletes the entries whose time is up.
     pub(super) async fn delete_overdue(&self) {
         let now = now();
-        let overdue: Vec<_> =
-            lock(&self.entries).values().filter(|entry| entry.is_overdue(now)).cloned().collect();
+        let overdue: Vec<_> = lock(&self.entries)
+            .values()
+            .filter(|entry| entry.give_up_if_overdue(now))
+            .cloned()
+            .collect();
         let deletions =
             stream::iter(overdue).for_each_concurrent(MAX_DELETIONS, |entry| async move {
                 let _ = self.delete(&entry).await; // a failure schedules the next attempt
@@ -206,15 +225,26 @@ impl<B: SessionBackend> Entry<B> {
         *lock(&self.state) = EntryState::DeleteAt(at);
     }
 
-    fn is_waiting(&self) -> bool {
-        matches!(*lock(&self.state), EntryState::Waiting)
+    fn note_poll(&self) {
+        if let EntryState::WaitingUntil(until) = &mut *lock(&self.state) {
+            *until = now() + self.reservation.ttl;
+        }
     }
 
-    fn is_overdue(&self, now: Instant) -> bool {
-        match *lock(&self.state) {
-            EntryState::Waiting => false,
-            EntryState::HeldUntil(at) | EntryState::DeleteAt(at) => at <= now,
+    fn is_waiting(&self) -> bool {
+        matches!(*lock(&self.state), EntryState::WaitingUntil(_))
+    }
+
+    /// Returns whether the entry's time is up, and makes its deletion final if so. Both happen under one mutex, or the
+    /// claim could be granted between the check and the deletion, and its body would run beside the next holder.
+    fn give_up_if_overdue(&self, now: Instant) -> bool {
+        let mut state = lock(&self.state);
+        let (EntryState::WaitingUntil(at) | EntryState::HeldUntil(at) | EntryState::DeleteAt(at)) =
+            *state;
+        if at <= now {
+            *state = EntryState::DeleteAt(at);
         }
+        at <= now
     }
 }
 
@@ -231,7 +261,11 @@ impl<B: SessionBackend> PendingEntry<'_, B> {
         if session.has_ended() {
             return Err(session_ended());
         }
-        self.entry.hold_for(claim.ttl);
+        // The call has hung since that request, and its entry was given up. The lock may have another holder by now. As
+        // after a disconnect, the manager repeats even a call without `wait` once.
+        if !self.entry.hold_for(claim.ttl) {
+            return Err(StoreError::disconnected("the call was not polled for a whole ttl"));
+        }
         // The manager counts the ttl from `sent`, but the server counts from the last refresh of the session. If the
         // session could end first, the grant is dated back. Otherwise, the body could run on after the lock is gone.
         let latest = now().checked_sub(session.shortfall(claim.ttl)).ok_or_else(session_ended)?;

@@ -134,7 +134,9 @@ impl<B: LockBackend> Store for SessionStore<B> {
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
-        Box::pin(B::acquire(&self.sessions, claim, &self.name))
+        // Boxed, or the future around it would store it several times.
+        let acquire = Box::pin(B::acquire(&self.sessions, claim, &self.name));
+        Box::pin(self.sessions.keep_while_polled(claim, acquire))
     }
 
     fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
