@@ -36,6 +36,9 @@ struct Waiter {
     token: Token,
     limit: Limit,
     ttl: Duration,
+    /// When the waiter loses its position: a ttl after its next poll was due. Otherwise, each waiter that is no longer
+    /// polled would be handed the lock in its turn, and keep it for a ttl.
+    expires_at: Instant,
     /// Notified when the waiter has been handed the lock, or has to poll earlier than it has planned.
     wake: Arc<Notify>,
 }
@@ -54,11 +57,14 @@ impl LockEntry {
             return None;
         }
         let first_end = self.first_end();
-        match wake {
-            None => self.leave(token),
-            Some(_) if self.waiters.iter().any(|waiter| waiter.token == token) => {}
-            Some(wake) => {
-                self.waiters.push_back(Waiter { token, limit, ttl, wake: Arc::clone(wake) });
+        let poll_at = first_end.into_iter().chain(claim.wait_until).min().unwrap_or_else(now);
+        let expires_at = poll_at + ttl;
+        match (wake, self.waiters.iter_mut().find(|waiter| waiter.token == token)) {
+            (None, _) => self.leave(token),
+            (Some(_), Some(waiter)) => waiter.expires_at = expires_at,
+            (Some(wake), None) => {
+                let wake = Arc::clone(wake);
+                self.waiters.push_back(Waiter { token, limit, ttl, expires_at, wake });
             }
         }
         first_end
@@ -119,21 +125,24 @@ impl LockEntry {
         self.admit_waiters(self.first_end());
     }
 
-    /// Drops the leases that are over, and admits the waiters that fit.
+    /// Drops the leases that are over, and admits the waiters that fit. It skips those that have lost their positions.
     ///
     /// The remaining waiters plan to poll at `expected`. If a lease now ends before that, they would oversleep its
     /// end, so they are notified: all of them, because the task of the first one may be blocked.
     fn admit_waiters(&mut self, expected: Option<Instant>) {
         let now = now();
         self.holders.retain(|held| held.until > now);
-        while let Some(&Waiter { token, limit, ttl, .. }) = self.waiters.front()
-            && self.admit(token, limit, ttl)
-            && let Some(admitted) = self.waiters.pop_front()
+        while let Some(&Waiter { token, limit, ttl, expires_at, .. }) = self.waiters.front()
+            && (expires_at <= now || self.admit(token, limit, ttl))
+            && let Some(waiter) = self.waiters.pop_front()
         {
-            admitted.wake.notify_one();
+            waiter.wake.notify_one();
         }
         if self.first_end() < expected {
-            self.waiters.iter().for_each(|waiter| waiter.wake.notify_one());
+            for waiter in &mut self.waiters {
+                waiter.expires_at = waiter.expires_at.min(now + waiter.ttl);
+                waiter.wake.notify_one();
+            }
         }
     }
 
