@@ -2,7 +2,11 @@
 //!
 //! SQLite blocks while it waits for the disk or for another process, so it must not run on an executor.
 //! `spawn_blocking` would solve that, but not keep the order. When a call is dropped, the manager releases its token.
-//! If that release overtook the acquire, the lock would stay taken for its whole ttl. One queue rules that out.
+//! If the acquire ran after that release, the lock would stay taken for its whole ttl. The thread rules that out: it
+//! runs one request at a time, and skips those whose callers have gone.
+//!
+//! A caller never waits for room in a queue. Tokio hands a free slot of a channel, or a permit of a semaphore, to the
+//! first waiter even if that is no longer polled. A few calls that hang would then hold up all others.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -10,18 +14,22 @@ use std::{io, thread};
 
 use lock_runtime::store::StoreError;
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
+use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 /// How long a transaction waits for that of another process.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a caller waits for room in the queue, and then for the reply. It is longer than `BUSY_TIMEOUT`, so that
-/// a locked file is usually reported as such, and not as an unknown outcome.
+/// How long a caller waits for the reply. It is longer than `BUSY_TIMEOUT`, so that a locked file is usually reported
+/// as such, and not as an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many requests may be queued. Without a limit, they would fill the memory while the disk hangs.
-const QUEUE_SIZE: usize = 64;
+/// The same for an acquire, which may be queued behind a whole burst.
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How many requests each queue holds. Without a limit, they would fill the memory while the disk hangs.
+const QUEUE_SIZE: usize = 10_000;
 
 /// `synchronous = FULL` puts each commit on the disk before it is acknowledged. Otherwise, a power failure could
 /// undo a record, or let a fence be issued twice.
@@ -38,20 +46,34 @@ const SETUP: &str = "
 
 /// The handle of the thread, which ends when this is dropped.
 #[derive(Debug)]
-pub(super) struct Database(mpsc::Sender<Request>);
+pub(super) struct Database {
+    /// Served only while `others` is empty. Otherwise, a burst of new calls would make the holders lose their leases.
+    acquires: mpsc::Sender<Request>,
+    others: mpsc::Sender<Request>,
+}
 
 type Request = Box<dyn FnOnce(&mut Worker) + Send>;
 
 impl Database {
     pub(super) fn start(path: PathBuf) -> io::Result<Self> {
-        let (sender, mut requests) = mpsc::channel::<Request>(QUEUE_SIZE);
+        let (acquires, mut queued_acquires) = mpsc::channel::<Request>(QUEUE_SIZE);
+        let (others, mut queued_others) = mpsc::channel::<Request>(QUEUE_SIZE);
+        let mut next = async move || {
+            tokio::select! {
+                biased;
+                request = queued_others.recv() => request,
+                request = queued_acquires.recv() => request,
+            }
+        };
         thread::Builder::new().name("sqlite-store".to_owned()).spawn(move || {
+            // The runtime only lets the thread wait for two queues at once. Without it, all requests fail.
+            let Ok(runtime) = runtime::Builder::new_current_thread().build() else { return };
             let mut worker = Worker { path, connection: None };
-            while let Some(request) = requests.blocking_recv() {
+            while let Some(request) = runtime.block_on(next()) {
                 request(&mut worker);
             }
         })?;
-        Ok(Self(sender))
+        Ok(Self { acquires, others })
     }
 
     /// Runs `work` as one atomic step among all processes, after the expired rows have been deleted.
@@ -59,22 +81,38 @@ impl Database {
         &self,
         work: impl FnOnce(&Connection, Time) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (reply, replied) = oneshot::channel();
-        let request: Request = Box::new(move |worker| {
-            // A request whose caller has given up would only delay the live ones. The manager repeats what matters.
-            if !reply.is_closed() {
-                let _ = reply.send(worker.transact(work));
-            }
-        });
-        // Until the request is in the queue, it certainly has not run. From then on, it may have.
-        let Ok(Ok(())) = timeout(TIMEOUT, self.0.send(request)).await else {
-            return Err(StoreError::NotExecuted("the database accepts no requests".into()));
-        };
-        let Ok(Ok(result)) = timeout(TIMEOUT, replied).await else {
-            return Err(StoreError::Unknown("no reply in time".into()));
-        };
-        result
+        submit(&self.others, TIMEOUT, work).await
     }
+
+    /// Like [`transact`](Self::transact), but lets all other kinds of requests go first.
+    pub(super) async fn transact_acquire<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Connection, Time) -> rusqlite::Result<T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        submit(&self.acquires, ACQUIRE_TIMEOUT, work).await
+    }
+}
+
+async fn submit<T: Send + 'static>(
+    queue: &mpsc::Sender<Request>,
+    limit: Duration,
+    work: impl FnOnce(&Connection, Time) -> rusqlite::Result<T> + Send + 'static,
+) -> Result<T, StoreError> {
+    let (reply, replied) = oneshot::channel();
+    let request: Request = Box::new(move |worker| {
+        // The release of an acquire whose caller has gone may have run already. The manager repeats what matters.
+        if !reply.is_closed() {
+            let _ = reply.send(worker.transact(work));
+        }
+    });
+    // Until the request is in the queue, it certainly has not run. From then on, it may have.
+    if queue.try_send(request).is_err() {
+        return Err(StoreError::NotExecuted("the database accepts no requests".into()));
+    }
+    let Ok(Ok(result)) = timeout(limit, replied).await else {
+        return Err(StoreError::Unknown("no reply in time".into()));
+    };
+    result
 }
 
 /// What the thread owns.

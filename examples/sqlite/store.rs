@@ -16,27 +16,18 @@ use lock_runtime::store::{
 };
 use lock_runtime::{Fence, Key, Token};
 use rusqlite::{Connection, OptionalExtension as _};
-use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use self::database::{Database, Time};
 
 /// How often a waiter asks again. SQLite cannot notify another process of a release.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// How many acquires may be queued for the database. The others wait outside its queue, where renewals pass them.
-/// Otherwise, a burst of new calls would make the holders lose their leases.
-const MAX_QUEUED_ACQUIRES: usize = 8;
-
-/// How long an acquire waits to become one of those.
-const MAX_OVERLOAD: Duration = Duration::from_secs(30);
-
 /// Keeps locks in an SQLite file on a local disk.
 #[derive(Debug)]
 pub struct SqliteStore {
     name: String,
     database: Database,
-    acquires: Semaphore,
 }
 
 impl SqliteStore {
@@ -50,15 +41,11 @@ impl SqliteStore {
         Ok(Self {
             name: format!("sqlite://{}", path.display()),
             database: Database::start(path.to_owned())?,
-            acquires: Semaphore::new(MAX_QUEUED_ACQUIRES),
         })
     }
 
     /// Takes the lock if it is free.
     async fn try_acquire(&self, claim: &Claim) -> Result<Acquired, StoreError> {
-        let Ok(_permit) = timeout(MAX_OVERLOAD, self.acquires.acquire()).await else {
-            return Err(StoreError::NotExecuted("the store is overloaded".into()));
-        };
         let (key, token, ttl) = (claim.key.clone(), claim.token.to_string(), claim.ttl);
         // The holder counts its ttl from `sent`, and the database from the later `now`. So the holder stops first.
         let sent = Instant::now();
@@ -78,7 +65,7 @@ impl SqliteStore {
             let fence = Some(Fence::new(fence.unsigned_abs()));
             Ok(Acquired::Granted { sent, fence, contended: false })
         };
-        self.database.transact(acquire).await
+        self.database.transact_acquire(acquire).await
     }
 }
 
