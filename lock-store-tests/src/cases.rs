@@ -9,6 +9,7 @@ mod check;
 mod direct;
 mod exclusion;
 mod groups;
+mod hanging;
 mod holding;
 mod keys;
 mod load;
@@ -21,6 +22,7 @@ pub use self::check::*;
 pub use self::direct::*;
 pub use self::exclusion::*;
 pub use self::groups::*;
+pub use self::hanging::*;
 pub use self::holding::*;
 pub use self::keys::*;
 pub use self::load::*;
@@ -50,6 +52,8 @@ macro_rules! list_cases {
             waits_as_long_as_requested
             leaves_nothing_of_a_dropped_call
             leaves_no_key_of_a_dropped_call
+            frees_the_locks_of_a_call_that_hangs
+            serves_calls_beside_a_look_up_that_hangs
             releases_all_locks_at_shutdown
             passes_checks_and_keeps_nothing_of_them
             takes_all_keys_or_none
@@ -65,6 +69,7 @@ macro_rules! list_cases {
         $define! { $($arguments)*
             serves_waiters_alike
             serves_waiters_in_order
+            skips_a_queue_of_waiters_that_hang
             hands_over_a_kept_lock_by_force
         }
     };
@@ -74,6 +79,7 @@ macro_rules! list_cases {
             shows_and_forgets_a_record
             records_a_success_after_a_loss
             records_a_dropped_call_only_after_a_success
+            frees_the_lock_of_a_delivery_that_hangs
             expires_a_record
         }
     };
@@ -88,6 +94,7 @@ macro_rules! list_cases {
             gives_each_member_a_lease_of_its_own
             admits_readers_after_min_hold
             leaves_nothing_of_a_dropped_member
+            frees_the_permit_of_a_member_that_hangs
         }
     };
     (groups_with_queue => $define:path { $($arguments:tt)* }) => {

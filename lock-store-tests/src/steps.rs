@@ -1,7 +1,10 @@
 //! The constants and steps that the tests share.
 
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use lock_runtime::{LockError, LockGuard, LockManager, LockRequest};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -86,4 +89,23 @@ pub async fn assert_lost(locks: &LockManager, guard: LockGuard) {
     locks.holder(guard.key()).await.unwrap();
     let error = guard.release().await.unwrap_err();
     assert!(error.is_lost(), "{error}");
+}
+
+/// What became of a future in [`park_after`].
+#[derive(Debug)]
+pub enum Polled<F: Future> {
+    Parked(F),
+    Ended(F::Output),
+}
+
+/// Polls a future whenever it is woken, but at most `polls` times, which is one or more.
+pub async fn park_after<F: Future + Unpin>(mut future: F, mut polls: usize) -> Polled<F> {
+    let poll = poll_fn(|cx| {
+        polls -= 1;
+        match future.poll_unpin(cx) {
+            Poll::Pending if polls == 0 => Poll::Ready(None),
+            polled => polled.map(Some),
+        }
+    });
+    poll.await.map_or(Polled::Parked(future), Polled::Ended)
 }

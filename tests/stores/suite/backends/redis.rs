@@ -216,6 +216,7 @@ impl Backend for Redlock {
     const EXCEPTIONS: &'static [(&'static str, &'static str)] = &[
         ("serves_waiters_alike", "waiters are served in no particular order"),
         ("serves_waiters_in_order", "waiters are served in no particular order"),
+        ("skips_a_queue_of_waiters_that_hang", "there is no queue"),
         (
             "hands_over_a_kept_lock_by_force",
             "after `force_release` during `min_hold`, any caller may get the lock",
