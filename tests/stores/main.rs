@@ -42,6 +42,8 @@ mod redlock {
     }
 }
 mod zookeeper {
+    mod look_ups;
+
     stores::suite!(stores::backends::ZooKeeper; groups);
     mod restricted {
         stores::suite!(restricted: stores::backends::ZooKeeper; groups);

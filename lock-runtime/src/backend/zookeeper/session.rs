@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 
 use super::connection::Connection;
 use super::connector::Connector;
@@ -16,6 +16,8 @@ use super::node;
 use super::reconnect::ReconnectingClient;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
+use crate::backend::remote::single_flight::SingleFlight;
+use crate::backend::sessions::pool::BEGIN_TIMEOUTS;
 use crate::backend::sessions::session::{Session, SessionBackend, session_ended};
 use crate::store::StoreError;
 use crate::token::Token;
@@ -30,13 +32,17 @@ pub(super) struct ZooKeeper {
     /// The runtime of the manager's own thread, once that has started. All sessions run there. On a caller's runtime, a
     /// body that blocks the thread would stop the pings, and the session would expire with all its locks.
     runtime: watch::Sender<Option<Handle>>,
-    longest_session: OnceCell<Duration>,
+    longest_session: SingleFlight<Duration>,
 }
 
 impl ZooKeeper {
     pub(super) fn new(servers: &ServerList, root: String, options: &Options) -> Self {
         let connector = Arc::new(Connector::new(servers, root, options));
-        Self { connector, runtime: watch::Sender::new(None), longest_session: OnceCell::new() }
+        Self {
+            connector,
+            runtime: watch::Sender::new(None),
+            longest_session: SingleFlight::default(),
+        }
     }
 
     /// Makes the current runtime the one on which sessions run.
@@ -47,8 +53,12 @@ impl ZooKeeper {
     /// Returns the longest session that the servers allow. The node of another library lasts at most this long after
     /// its client has died. The limit is learned by requesting a very long session once.
     pub(super) async fn longest_session(&self) -> Result<Duration, StoreError> {
-        let ask = || async { Ok(self.connector.begin(LONGEST).await?.client.session_timeout()) };
-        self.longest_session.get_or_try_init(ask).await.copied()
+        if let Some(longest) = self.longest_session.value() {
+            return Ok(longest);
+        }
+        let connector = Arc::clone(&self.connector);
+        let ask = || async move { Ok(connector.begin(LONGEST).await?.client.session_timeout()) };
+        self.longest_session.run(self.connector.timeout * BEGIN_TIMEOUTS, ask).await
     }
 }
 
