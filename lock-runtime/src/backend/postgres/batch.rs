@@ -21,7 +21,7 @@ use super::dialect::Dialect;
 use super::error::Failure;
 use super::session::Session;
 use super::statement::{Statement, read};
-use crate::backend::remote::sender::Transport;
+use crate::backend::remote::sender::{Lane, Transport};
 use crate::key::Key;
 
 /// The most requests in a batch if each needs a statement of its own. Each may wait for the disk, and the whole batch
@@ -101,6 +101,12 @@ impl Transport for Batcher {
             }
             _ => false,
         }
+    }
+
+    /// The client stops reading its socket while the rows of a long reply are not taken. A look-up whose caller hangs
+    /// would then block all requests of the connection.
+    fn may_go_directly(&self, lane: Lane<'_>, request: &Request) -> bool {
+        !matches!((lane, request), (Lane::Other, Request::Other(_)))
     }
 
     async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {

@@ -60,6 +60,11 @@ pub(crate) trait Transport: Send + Sync + 'static {
         true
     }
 
+    /// Whether a request may be sent from its caller's task. That caller may stop polling it at any time.
+    fn may_go_directly(&self, _lane: Lane<'_>, _request: &Self::Request) -> bool {
+        true
+    }
+
     /// Sends a batch, and returns one reply for each request, in the same order. The futures are first polled in the
     /// order of the batches. They need no timeout, because the sender applies one.
     fn send(&self, batch: Vec<Self::Request>) -> impl Future<Output = Vec<Self::Reply>> + Send;
@@ -208,6 +213,7 @@ impl<T: Transport> SenderInner<T> {
         if !state.has_direct
             && (is_idle || matches!(lane, Lane::HandOver))
             && state.queue.len() == 0
+            && self.transport.may_go_directly(lane, &request)
         {
             state.has_direct = true;
             drop(state);
