@@ -5,8 +5,8 @@
 //! difference if its own signature says `impl IntoResponse` too, and only then does the macro use this file.
 //!
 //! The body, `done` and `or_else` have to yield the same type, so all three are converted. Any one of them may leave
-//! that type open, as `done = Err(…)` does. So the conversion is not a value but a type, which generated code uses first
-//! and [chooses](ToResponse::choose) later, once the compiler has seen the body.
+//! that type open, as `done = Err(…)` does. So the conversion is not a value but a type, which generated code uses
+//! first and [chooses](ToResponse::choose) later, once the compiler has seen the body.
 
 use std::marker::PhantomData;
 
