@@ -53,6 +53,9 @@ impl Transport for Batches {
     /// Both limits are small, because etcd commits all batches in flight together, and a renewal waits behind them.
     const BATCH: usize = 16;
     const IN_FLIGHT: usize = 8;
+    /// Each request has a stream of its own. While the leader changes, etcd drops writes that a follower has forwarded,
+    /// and the follower reports that only after seven seconds.
+    const REPLIES_IN_ORDER: bool = false;
 
     /// A batch has at most one claim for each lock. etcd evaluates all conditions before the first change, so two
     /// claims would both find the lock free.

@@ -14,6 +14,7 @@
 //!   stay held until its ttl is over. A request that was sent runs to its end, even if its caller has gone.
 //! - **A request fails when the whole connection has been silent for one timeout.** While other replies arrive, the
 //!   server is only busy, and the request may wait [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) times as long.
+//!   Where replies come in any order, that holds only until the request is sent; see [`Transport::REPLIES_IN_ORDER`].
 
 mod error;
 mod progress;
@@ -54,6 +55,10 @@ pub(crate) trait Transport: Send + Sync + 'static {
     const BATCH: usize;
     /// The most batches in flight, apart from one direct request. Renewals have as many again.
     const IN_FLIGHT: usize;
+    /// Whether the server replies in the order of the requests. Any reply then brings a waiting request closer to its
+    /// own. Otherwise, the server may have dropped one request while it serves the others, so the replies to later
+    /// batches do not extend the timeout of one that was sent.
+    const REPLIES_IN_ORDER: bool = true;
 
     /// Whether `next` may be added to `batch`. Otherwise, it begins the next batch.
     fn joins(&self, _batch: &[Self::Request], _next: &Self::Request) -> bool {
@@ -247,7 +252,13 @@ impl<T: Transport> SenderInner<T> {
             // and let a later one pass it, such as the one with the release of an acquire in this batch.
             let replies = std::pin::pin!(unconstrained(inner.transport.send(batch)));
             inner.progress.record_send(at);
-            let replies = inner.await_reply(at, SilenceStart::LastReply, replies).await?;
+            let replies = inner.await_reply(at, SilenceStart::LastReply, replies);
+            let replies = if T::REPLIES_IN_ORDER {
+                replies.await?
+            } else {
+                // Boxed, so that the second timer does not enlarge the batches of other transports.
+                Box::pin(inner.progress.limit(at, replies, || inner.transport.stalled())).await?
+            };
             inner.progress.record_reply();
             Ok(replies)
         })

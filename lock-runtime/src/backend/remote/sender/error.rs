@@ -18,6 +18,10 @@ pub(crate) enum SendError {
     /// as a disconnect, after which the manager repeats the request once on a new connection.
     #[error("{}", timed_out("no reply"))]
     Stale,
+    /// Other requests have had replies since this one was sent, so the server has probably dropped it. This counts as a
+    /// disconnect too, so that the manager repeats the request once.
+    #[error("{}", timed_out("no reply"))]
+    Dropped,
     /// The sender's task has ended.
     #[error("the runtime of the connection has ended")]
     Closed,
@@ -44,12 +48,15 @@ impl SendError {
 
 impl From<SendError> for StoreError {
     fn from(error: SendError) -> Self {
-        use SendError::{Closed, NoReply, NotSent, Overdue, QueueFull, QueuedTooLong, Stale};
+        use SendError::{
+            Closed, Dropped, NoReply, NotSent, Overdue, QueueFull, QueuedTooLong, Stale,
+        };
         let variant = match error {
             NoReply | Overdue(_) => Self::Unknown,
-            Stale | Closed => Self::Disconnected,
+            Stale | Dropped | Closed => Self::Disconnected,
             NotSent | QueuedTooLong(_) | QueueFull(_) => Self::NotExecuted,
         };
-        Self::new(variant, error.to_string()).timeout_if(matches!(error, NoReply | NotSent | Stale))
+        Self::new(variant, error.to_string())
+            .timeout_if(matches!(error, NoReply | NotSent | Stale | Dropped))
     }
 }

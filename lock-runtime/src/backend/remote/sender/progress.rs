@@ -7,18 +7,20 @@
 //! 2. If our own runtime was behind, the replies may only be unread, and the deadline is extended.
 //! 3. Otherwise, the request fails, and the connection is *stalled*, which makes the pool replace it.
 //!
+//! The first rule is right only if replies come in order. If they do not, [`Progress::limit`] also times each batch.
+//!
 //! This is one of two detectors of a silent server. It serves all requests of an open connection, and does nothing
 //! until a timer fires. The other one, [`ReplyTimer`](crate::backend::remote::reply_timer::ReplyTimer), times a single
 //! operation such as connecting, where there are no other replies to go by.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout_at;
 
 use super::error::SendError;
-use crate::backend::remote::reply_timer::has_backlog;
+use crate::backend::remote::reply_timer::{ReplyTimer, has_backlog};
 use crate::clock::now;
 use crate::sync::lock;
 
@@ -44,6 +46,8 @@ pub(super) struct Progress {
     timeout: Duration,
     silence: Mutex<Silence>,
     is_stalled: AtomicBool,
+    /// The timers of [`Self::limit`], in the order in which their batches were sent.
+    timers: Mutex<Vec<Weak<ReplyTimer>>>,
 }
 
 /// The time since the last reply.
@@ -107,7 +111,12 @@ impl Silence {
 
 impl Progress {
     pub(super) fn new(timeout: Duration) -> Self {
-        Self { timeout, silence: Mutex::new(Silence::begin()), is_stalled: AtomicBool::new(false) }
+        Self {
+            timeout,
+            silence: Mutex::new(Silence::begin()),
+            is_stalled: AtomicBool::new(false),
+            timers: Mutex::default(),
+        }
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -152,14 +161,7 @@ impl Progress {
             let (mut silence, now) = (lock(&self.silence), now());
             deadline = silence.deadline(start, self.timeout, now, now - deadline);
             if deadline <= now {
-                let error = if silence.began_idle { SendError::Stale } else { SendError::NoReply };
-                let was_stalled = self.is_stalled.swap(true, Ordering::Relaxed);
-                drop(silence);
-                // Outside the mutex, because this runs code of the backend.
-                if !was_stalled {
-                    stalled();
-                }
-                return Err(error);
+                return Err(self.stall(silence, stalled));
             }
             let limit = self.timeout * MAX_TIMEOUTS;
             if now >= since + limit {
@@ -167,5 +169,49 @@ impl Progress {
             }
             deadline = deadline.min(since + limit);
         }
+    }
+
+    /// Gives a batch that was sent at `sent` one timeout, however many later batches get their replies. The reply to an
+    /// earlier batch starts that time again, because a busy server may only now have come to this one.
+    pub(super) async fn limit<R>(
+        &self,
+        sent: Instant,
+        replies: impl Future<Output = Result<R, SendError>>,
+        stalled: impl FnOnce(),
+    ) -> Result<R, SendError> {
+        let timer = Arc::new(ReplyTimer::new(self.timeout));
+        let own = Arc::downgrade(&timer);
+        lock(&self.timers).retain(|timer| timer.strong_count() > 0);
+        lock(&self.timers).push(Weak::clone(&own));
+        tokio::select! {
+            biased;
+            replies = replies => replies.inspect(|_| {
+                let timers = lock(&self.timers);
+                let later = timers.iter().skip_while(|timer| !timer.ptr_eq(&own));
+                for timer in later.filter_map(Weak::upgrade) {
+                    timer.restart();
+                }
+            }),
+            () = timer.expired() => {
+                // The other replies may have stopped a moment after this batch was sent, so a retry should not rely on
+                // this connection. The next reply shows that it is healthy.
+                let silence = lock(&self.silence);
+                let has_others = silence.since > sent;
+                let error = self.stall(silence, stalled);
+                Err(if has_others { SendError::Dropped } else { error })
+            }
+        }
+    }
+
+    /// Marks the connection as stalled, and returns the error for its silence.
+    fn stall(&self, silence: MutexGuard<'_, Silence>, stalled: impl FnOnce()) -> SendError {
+        let error = if silence.began_idle { SendError::Stale } else { SendError::NoReply };
+        let was_stalled = self.is_stalled.swap(true, Ordering::Relaxed);
+        drop(silence);
+        // Outside the mutex, because this runs code of the backend.
+        if !was_stalled {
+            stalled();
+        }
+        error
     }
 }

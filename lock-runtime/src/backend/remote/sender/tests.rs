@@ -165,3 +165,31 @@ async fn sends_a_hand_over_beside_a_batch() {
     assert!(sender.send(Lane::Other, 1).now_or_never().is_none());
     assert_eq!(sender.send(Lane::HandOver, 2).await.unwrap().at, began);
 }
+
+/// A server that replies to each request after the time that the request names.
+struct Unordered;
+
+impl Transport for Unordered {
+    type Request = Duration;
+    type Reply = ();
+
+    const BATCH: usize = 1;
+    const IN_FLIGHT: usize = 2;
+    const REPLIES_IN_ORDER: bool = false;
+
+    async fn send(&self, batch: Vec<Duration>) -> Vec<()> {
+        sleep(batch[0]).await;
+        vec![()]
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fails_a_dropped_request_while_others_get_replies() {
+    let (sender, began) = (Sender::new(Unordered, TIMEOUT), now());
+    let dropped = async { (sender.send(Lane::Other, SILENT).await.unwrap_err(), now() - began) };
+    let others = join_all((0..40).map(|_| sender.send(Lane::Other, SLOW)));
+    let (dropped, others) = tokio::join!(dropped, others);
+    assert_eq!(dropped, (SendError::Dropped, TIMEOUT));
+    assert!(others.iter().all(Result::is_ok), "the time in the queue does not count");
+    assert!(!sender.is_stalled());
+}
