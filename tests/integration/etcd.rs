@@ -1,13 +1,16 @@
 //! Locks in etcd: what operators and broken members do.
 
 mod batches;
+mod logins;
 mod records;
 mod setups;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use harness::{Certificates, Child, Etcd, Proxy, Signal, eventually};
 use lock_runtime::{LockError, LockManager, LossCause};
 use tokio::time::{sleep, timeout};
@@ -131,6 +134,44 @@ async fn serves_a_waiter_after_a_compaction() {
     guard.release().await.unwrap();
     waiting.await.unwrap().unwrap().release().await.unwrap();
     assert!(released.elapsed() < ms(2_000), "{:?}", released.elapsed());
+}
+
+/// A leader that hands over drops the writes that followers forward to it. The follower waits seven seconds for them.
+#[tokio::test]
+#[ignore = "nightly: depends on timing"]
+async fn nightly_repeats_requests_that_a_moving_leader_drops() {
+    let etcd = Etcd::start().await;
+    let leader = etcd.leader().await;
+    let locks = LockManager::connect(etcd.url_of([(leader + 1) % 3])).await.unwrap();
+    let members = etcd.ctl(&["member", "list"]);
+    let id = |member: usize| {
+        let line = members.lines().find(|line| line.contains(&format!(", m{member},"))).unwrap();
+        line.split(',').next().unwrap().to_owned()
+    };
+    let targets = [id((leader + 2) % 3), id(leader)];
+    let moves = tokio::task::spawn_blocking(move || {
+        for target in targets.iter().cycle().take(10) {
+            std::thread::sleep(ms(1_200));
+            etcd.ctl(&["move-leader", target]);
+        }
+        etcd
+    });
+    let take_locks = async |task| {
+        let mut longest = ms(0);
+        while !moves.is_finished() {
+            let began = Instant::now();
+            let key = format!("{task}-{}", fastrand::u64(..));
+            if let Ok(guard) = locks.lock(key).wait(ms(2_000)).await {
+                let _ = guard.release().await;
+            }
+            longest = longest.max(began.elapsed());
+        }
+        longest
+    };
+    let longest = join_all((0..24).map(take_locks)).await.into_iter().max().unwrap();
+    moves.await.unwrap();
+    println!("the longest call took {longest:?}");
+    assert!(longest < ms(6_000));
 }
 
 #[tokio::test]
@@ -259,6 +300,8 @@ async fn excludes_the_lock_of_the_reference_library() {
     let other = Child::spawn(&command);
     other.line_matching("lock-runtime/k/", SOON).await;
     assert!(locks.lock("k").await.unwrap_err().is_busy());
+    let listed = locks.list("").await.unwrap();
+    assert_eq!(listed.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>(), ["k"]);
     let waiting = tokio::spawn(locks.lock("k").wait(SOON * 12).into_future());
     sleep(ms(300)).await;
     assert!(!waiting.is_finished());

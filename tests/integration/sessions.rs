@@ -4,6 +4,7 @@
 mod groups;
 mod keys;
 mod load;
+mod mistakes;
 mod server;
 mod stale;
 

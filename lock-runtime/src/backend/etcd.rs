@@ -11,6 +11,7 @@
 //! | [`keys`] | chooses the name of a claim's key |
 //! | [`records`], [`inspect`] | the records of `once`, and the locks of other processes |
 //! | [`connector`], [`client`], [`batches`] | find a working member, send requests to it, and combine writes |
+//! | [`version`], [`diagnosis`] | check a member's version, and find out why it breaks new connections |
 //! | [`grpc`], [`messages`], [`txn`], [`error`] | the wire format, and what etcd's errors mean |
 //!
 //! The client is our own, on top of tonic, because the `etcd-client` crate needs `protoc` to build.
@@ -19,6 +20,7 @@ mod acquire;
 mod batches;
 mod client;
 mod connector;
+mod diagnosis;
 mod error;
 mod grpc;
 mod inspect;
@@ -27,6 +29,7 @@ mod lease;
 mod messages;
 mod records;
 mod txn;
+mod version;
 
 use std::sync::Arc;
 use std::time::Duration;

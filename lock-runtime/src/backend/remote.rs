@@ -9,6 +9,7 @@
 //! | [`sender`] | queues the requests of one connection, batches them, and fails them if the server is silent |
 //! | [`single_flight`] | runs work that many callers need, such as connecting, once and in a task of its own |
 //! | [`reply_timer`] | limits the steps of connecting, where there is no sender yet |
+//! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
 //! | [`address`], `certificates` | split URLs; check certificates |
 //!
 //! Three rules explain most of the code:
@@ -23,6 +24,8 @@
 pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;
+#[cfg(any(feature = "etcd", feature = "zookeeper"))]
+pub(crate) mod members;
 pub(crate) mod pool;
 pub(crate) mod reply_timer;
 pub(crate) mod sender;

@@ -14,6 +14,7 @@
 //! | [`session`] | begins and refreshes sessions |
 //! | [`reconnect`] | notices that the connection of a session is lost, and replaces it |
 //! | [`connector`], [`driver`] | open one connection, and keep the client library from reconnecting by itself |
+//! | [`diagnosis`] | finds out why a server does not begin a session |
 //! | [`connection`], [`pipeline`] | send requests, and combine them into transactions |
 //! | [`node`], [`tree`] | the names and contents of entries; the directories and their permissions |
 //! | [`inspect`], [`error`] | the locks of other processes; what ZooKeeper's errors mean |
@@ -21,6 +22,7 @@
 mod acquire;
 mod connection;
 mod connector;
+mod diagnosis;
 mod driver;
 mod error;
 mod inspect;

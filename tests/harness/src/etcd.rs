@@ -99,7 +99,8 @@ impl Etcd {
         let mut command = Command::new("etcd");
         command.current_dir(self.dir.path());
         command.args(["--name", &format!("m{number}"), "--data-dir", &format!("m{number}")]);
-        command.args(["--bcrypt-cost", "4"]); // by default, each login takes a tenth of a second of a core
+        // By default, each login takes a tenth of a second of a core. Versions before 3.4 would reject this as a flag.
+        command.env("ETCD_BCRYPT_COST", "4");
         let mut protocol = "http";
         if let Some(certificates) = &self.certificates {
             protocol = "https";

@@ -1,10 +1,10 @@
 //! What many requests share: leases and transactions.
 
 use futures_util::future::join_all;
-use harness::{Etcd, eventually};
+use harness::{Etcd, Proxy, eventually};
 use lock_runtime::{LockError, LockGuard, LockManager};
 
-use crate::support::SOON;
+use crate::support::{SOON, ms};
 
 async fn connect(etcd: &Etcd) -> LockManager {
     LockManager::builder().timeout(SOON).connect(etcd.url()).await.unwrap()
@@ -16,7 +16,7 @@ async fn take(locks: &LockManager, key: &str, count: usize) -> Vec<Result<LockGu
 }
 
 /// Returns a text for each lease that lists its keys.
-fn leases(etcd: &Etcd) -> Vec<String> {
+pub(super) fn leases(etcd: &Etcd) -> Vec<String> {
     let keys = |lease| etcd.ctl(&["lease", "timetolive", lease, "--keys"]);
     let leases = etcd.ctl(&["lease", "list"]);
     leases.lines().skip(1).map(keys).collect()
@@ -70,4 +70,17 @@ async fn leaves_no_lock_when_the_space_runs_out() {
     etcd.ctl(&["alarm", "disarm"]);
     eventually("one lock is left", SOON, async || locks.list("").await.unwrap().len() == 1).await;
     held.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn reads_only_the_end_of_a_long_queue_for_a_permit() {
+    let etcd = Etcd::start_alone(&[]).await;
+    let (locks, proxy) = (connect(&etcd).await, Proxy::start(etcd.addr(0)));
+    let readers = join_all((0..300).map(|_| locks.lock("k").shared().into_future())).await;
+    assert!(readers.iter().all(Result::is_ok));
+    let url = format!("etcd://{}", proxy.addr());
+    let late = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    assert!(late.lock("k").permits(3).wait(ms(300)).await.unwrap_err().is_busy());
+    // The names of the readers alone have 14,000 bytes.
+    assert!(proxy.sent_by_server() < 7_000, "{} bytes", proxy.sent_by_server());
 }

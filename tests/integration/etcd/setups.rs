@@ -10,7 +10,7 @@ use crate::support::{SOON, ms};
 
 #[tokio::test]
 async fn logs_in_again_when_the_login_has_expired() {
-    let etcd = Etcd::start_alone(&["--auth-token-ttl=1", "--bcrypt-cost=4"]).await;
+    let etcd = Etcd::start_alone(&["--auth-token-ttl=1"]).await;
     let locks = LockManager::connect(etcd.enable_logins()).await.unwrap();
     let expiry = ms(2_200); // etcd looks for expired logins once a second
     sleep(expiry).await;

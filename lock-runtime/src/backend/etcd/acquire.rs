@@ -7,9 +7,9 @@
 use std::time::Instant;
 
 use super::batches::Write;
-use super::error::is_lease_gone;
+use super::error::{is_full, is_lease_gone, refuse_if_full};
 use super::inspect;
-use super::lease::{Etcd, MAX_KEYS};
+use super::lease::Etcd;
 use super::messages::{KeyValue, PutRequest, RangeRequest, end};
 use super::txn::{Request, TxnRequest, TxnResponse};
 use crate::backend::remote::sender::Lane;
@@ -39,10 +39,17 @@ pub(super) async fn acquire(
         }
     }
     // Each key counts as at least this size, so that the one capacity also limits the number of keys in a lease.
-    let reservation =
-        sessions.reserve(claim.ttl, key.as_ref().len().max(CAPACITY / MAX_KEYS)).await?;
+    let size = key.as_ref().len().max(CAPACITY / etcd.max_keys);
+    let reservation = sessions.reserve(claim.ttl, size).await.map_err(refuse_if_full)?;
     let pending = sessions.register(claim.token, key, reservation);
-    let (sent, reply) = create_key(etcd, &pending.entry, claim).await?;
+    let (sent, reply) = match create_key(etcd, &pending.entry, claim).await {
+        // etcd may have created the key all the same, and the manager releases nothing after a refusal.
+        Err(error) if is_full(&error) => {
+            sessions.delete(&pending.entry).await?;
+            return Err(refuse_if_full(error));
+        }
+        created => created?,
+    };
     if !reply.has_put() {
         return Ok(Acquired::busy(
             inspect::holder_from_oldest(etcd, reply.into_keys().pop()).await?,
@@ -113,8 +120,9 @@ impl QueuedKey<'_> {
     }
 }
 
+/// Selects among the keys that [`RangeRequest::ahead`] has returned.
 fn blockers(ahead: &[KeyValue], own: Limit) -> Option<Blockers<Vec<u8>>> {
-    Blockers::among(ahead.iter().map(|kv| (&*kv.key, kv.limit())), own)
+    Blockers::among(ahead.iter().rev().map(|kv| (&*kv.key, kv.limit())), own)
 }
 
 impl QueuedEntry for QueuedKey<'_> {

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::batches::{Batches, Job, Write};
-use super::error::{classify, needs_new_connection};
+use super::error::{classify, is_denied, needs_new_connection};
 use super::grpc::{Grpc, RANGE, TXN};
 use super::messages::{
     DeleteRequest, DeleteResponse, GrantRequest, KeyValue, LeaseRequest, LeaseResponse, PutRequest,
@@ -39,6 +39,8 @@ pub(super) struct Client {
     failures: Arc<AtomicU64>,
     /// The count when this client was created.
     failures_before: u64,
+    /// Whether there is a login that was not used, because the server had authentication turned off.
+    has_unused_login: bool,
 }
 
 impl Client {
@@ -47,10 +49,11 @@ impl Client {
         watches: Grpc,
         failures: Arc<AtomicU64>,
         timeout: Duration,
+        has_unused_login: bool,
     ) -> Self {
         let sender = Sender::new(Batches(grpc.clone()), timeout);
         let failures_before = failures.load(Ordering::Relaxed);
-        Self { grpc, watches, sender, failures, failures_before }
+        Self { grpc, watches, sender, failures, failures_before, has_unused_login }
     }
 
     pub(super) fn is_healthy(&self) -> bool {
@@ -224,7 +227,14 @@ impl Client {
         let (caller, mut reply) = oneshot::channel();
         let sent = self.sender.send(lane, job(caller)).await;
         // The job has delivered its reply by the time the sender returns, unless the sender has given up on it.
-        let reply = reply.try_recv();
+        let reply = match reply.try_recv() {
+            // Authentication has been turned on since. The manager repeats the request on a new connection, which logs
+            // in.
+            Ok(Err(error)) if self.has_unused_login && is_denied(&error) => {
+                Ok(Err(error.with_variant(StoreError::Disconnected)))
+            }
+            reply => reply,
+        };
         if self.sender.is_stalled()
             || matches!(&reply, Ok(Err(error)) if needs_new_connection(error))
         {

@@ -8,17 +8,23 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 
 use super::client::Client;
-use super::error::{classify, root_cause};
+use super::diagnosis::Diagnosis;
+use super::error::{BrokenConnection, are_logins_off, classify, is_denied, root_cause};
 use super::grpc::{Grpc, RANGE};
-use super::messages::{AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse};
+use super::messages::{
+    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, StatusResponse,
+};
+use super::version::VersionCheck;
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
+use crate::backend::remote::members::first_to_connect;
 use crate::backend::remote::pool::Connect;
-use crate::backend::remote::reply_timer::ReplyTimer;
+use crate::backend::remote::reply_timer::{ReplyTimer, timeout};
 use crate::backend::remote::{KEEP_ALIVE, authority, rejects_certificate};
 use crate::clock::now;
 use crate::jitter::Jitter;
@@ -32,13 +38,24 @@ const STAGGER: Duration = Duration::from_millis(20);
 
 /// Connects to one of the members.
 pub(super) struct Connector {
-    members: Vec<Endpoint>,
+    members: Vec<Member>,
+    /// Whether etcd may know the client as a user: by a password, or by the name in its certificate.
+    pub(super) has_login: bool,
     login: Option<(String, String)>,
     credentials: Option<Credentials>,
     timeout: Duration,
     limit: Duration,
     /// Counts failures of connections, for all clients of this connector; see [`Client`].
     failures: Arc<AtomicU64>,
+    diagnosis: Diagnosis,
+    versions: VersionCheck,
+}
+
+#[derive(Debug)]
+struct Member {
+    host: String,
+    port: u16,
+    endpoint: Endpoint,
 }
 
 /// Omits the login.
@@ -65,16 +82,34 @@ impl Connector {
                 // Watches have no timeout, so only pings reveal that their member no longer replies.
                 .http2_keep_alive_interval((options.timeout * 2).max(SHORTEST_PING_INTERVAL))
                 .keep_alive_timeout(options.timeout);
-            secure(scheme, endpoint, options)
+            Ok(Member {
+                host: host.clone(),
+                port: *port,
+                endpoint: secure(scheme, endpoint, options)?,
+            })
         };
         Ok(Self {
             members: servers.hosts.iter().map(member).collect::<Result<_, String>>()?,
+            has_login: servers.login.is_some()
+                || options.credentials.is_some()
+                || options.certificates.client.is_some(),
             login: servers.login.clone(),
             credentials: options.credentials.clone(),
             timeout: options.timeout,
             limit: options.connect_limit(),
             failures: Arc::default(),
+            diagnosis: Diagnosis::new(scheme, options)?,
+            versions: VersionCheck::new(servers.name(scheme)),
         })
+    }
+
+    /// Turns the failure to connect to a member into a refusal, if a permanent mistake is behind it.
+    async fn explain(&self, member: &Member, error: StoreError) -> StoreError {
+        if error.find_cause::<BrokenConnection>().is_none() {
+            return error;
+        }
+        let mistake = self.diagnosis.find_mistake((&member.host, member.port));
+        timeout(self.timeout / 2, mistake).await.ok().flatten().map_or(error, StoreError::refused)
     }
 
     async fn connect_to(
@@ -94,29 +129,51 @@ impl Connector {
             if now() - began >= self.timeout {
                 return StoreError::no_connection().map_message(|text| format!("{text}: {cause}"));
             }
-            StoreError::not_executed(cause)
+            StoreError::not_executed(cause).with_cause(BrokenConnection)
         })?);
         timer.restart();
         // etcd takes the password once, and returns a token that all later requests carry. That token expires, so each
         // new connection logs in again.
+        let mut has_unused_login = false;
         if let Some(login) = login {
-            grpc = log_in(grpc, login.clone()).await?;
+            match log_in(&grpc, login.clone()).await {
+                // The login has to be in the URL before an operator can turn authentication on.
+                Err(error) if are_logins_off(&error) => has_unused_login = true,
+                token => grpc = grpc.with_token(token?),
+            }
             timer.restart();
         }
         // Only a member with a leader can answer this read. The key does not matter.
         let read = grpc.unary::<_, RangeResponse>(RANGE, RangeRequest::one("lock-runtime"));
-        match read.await.map_err(|status| classify(&status)) {
-            Err(error) if !error.is_refused() => return Err(error),
-            // A refusal is no reason to reject the member: the user may have access to another prefix only.
+        let (read, status) = tokio::join!(read, grpc.unary("/etcdserverpb.Maintenance/Status", ()));
+        match read.map_err(|status| classify(&status)) {
+            Err(error) if !is_denied(&error) => return Err(error),
+            // This is no reason to reject the member: the user may have access to another prefix only.
             _ => {}
+        }
+        match status.map_err(|status| classify(&status)) {
+            Ok(StatusResponse { version }) => self.versions.check(&version)?,
+            // Some versions show their status only to root.
+            Err(error) if !error.is_disconnected() => {}
+            Err(error) => return Err(error),
         }
         // Lazy, so that the second connection is opened only when something is watched.
         let watches = grpc.on(member.connect_lazy());
-        Ok(Arc::new(Client::new(grpc, watches, Arc::clone(&self.failures), self.timeout)))
+        Ok(Arc::new(Client::new(
+            grpc,
+            watches,
+            Arc::clone(&self.failures),
+            self.timeout,
+            has_unused_login,
+        )))
     }
 }
 
-async fn log_in(grpc: Grpc, (name, password): (String, String)) -> Result<Grpc, StoreError> {
+/// Returns the token of a login.
+async fn log_in(
+    grpc: &Grpc,
+    (name, password): (String, String),
+) -> Result<AsciiMetadataValue, StoreError> {
     let request = AuthenticateRequest { name, password };
     let response = grpc.unary("/etcdserverpb.Auth/Authenticate", request).await;
     let AuthenticateResponse { token } = match response.map_err(|status| classify(&status)) {
@@ -126,8 +183,7 @@ async fn log_in(grpc: Grpc, (name, password): (String, String)) -> Result<Grpc, 
         }
         response => response?,
     };
-    let token = token.parse().map_err(|_| StoreError::unknown("invalid token"))?;
-    Ok(grpc.with_token(token))
+    token.parse().map_err(|_| StoreError::unknown("invalid token"))
 }
 
 #[cfg(feature = "etcd-tls")]
@@ -177,12 +233,15 @@ impl Connect for Connector {
         let (first, count) = (usize::try_from(random).unwrap_or(0), self.members.len());
         let attempts = (0..count).map(|offset| {
             let member = &self.members[(first + offset) % count];
-            Box::pin(async move {
+            async move {
                 tokio::time::sleep(STAGGER * u32::try_from(offset).unwrap_or(0)).await;
-                self.connect_to(member, login.as_ref(), timer).await
-            })
+                match self.connect_to(&member.endpoint, login.as_ref(), timer).await {
+                    Err(error) => Err(self.explain(member, error).await),
+                    connected => connected,
+                }
+            }
         });
-        futures_util::future::select_ok(attempts).await.map(|(client, _)| client)
+        first_to_connect(attempts, self.timeout / 4).await
     }
 
     fn is_healthy(client: &Arc<Client>) -> bool {

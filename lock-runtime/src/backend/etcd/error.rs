@@ -11,6 +11,9 @@ use tonic::{Code, Status};
 
 use crate::store::StoreError;
 
+/// The typed cause of an error that comes from the connection, and is no reply of the server.
+pub(super) struct BrokenConnection;
+
 /// An error that its gRPC code does not identify. It is attached to the [`StoreError`] as the typed cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum KnownError {
@@ -24,6 +27,11 @@ enum KnownError {
     StaleLogin,
     /// The server requires a login, and the request had none.
     NoLogin,
+    PermissionDenied,
+    /// The request was a login, and the server has authentication turned off.
+    LoginsAreOff,
+    /// The login has a password, and its user has none.
+    UserHasNoPassword,
 }
 
 impl KnownError {
@@ -40,6 +48,11 @@ impl KnownError {
                 Self::StaleLogin
             }
             "etcdserver: user name is empty" => Self::NoLogin,
+            "etcdserver: permission denied" => Self::PermissionDenied,
+            "etcdserver: authentication is not enabled" => Self::LoginsAreOff,
+            "auth: authentication failed, password was given for no password user" => {
+                Self::UserHasNoPassword
+            }
             _ => return None,
         })
     }
@@ -47,11 +60,13 @@ impl KnownError {
 
 /// Decides whether a failed request may have run and whether a retry can help, and adds advice for the operator.
 pub(super) fn classify(status: &Status) -> StoreError {
-    use KnownError::{LeaseNotFound, NoLeader, NoLogin, NoSpace, StaleLogin, TooManyRequests};
+    use KnownError::{
+        LeaseNotFound, NoLeader, NoLogin, NoSpace, StaleLogin, TooManyRequests, UserHasNoPassword,
+    };
 
     // tonic reports a broken connection with the same codes as a reply. Only the source tells them apart.
     if let Some(source) = status.source() {
-        return StoreError::disconnected(root_cause(source));
+        return StoreError::disconnected(root_cause(source)).with_cause(BrokenConnection);
     }
     let known = KnownError::of(status);
     let variant = match (known, status.code()) {
@@ -60,7 +75,8 @@ pub(super) fn classify(status: &Status) -> StoreError {
         (Some(StaleLogin), _) | (_, Code::Unauthenticated | Code::Unavailable) => {
             StoreError::Disconnected
         }
-        (_, Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented) => {
+        (Some(UserHasNoPassword), _)
+        | (_, Code::PermissionDenied | Code::InvalidArgument | Code::Unimplemented) => {
             StoreError::Refused
         }
         // This includes `NoSpace`: etcd executes the request that exceeds the quota, and then reports the error.
@@ -70,6 +86,7 @@ pub(super) fn classify(status: &Status) -> StoreError {
         (_, Code::PermissionDenied) => "; give the user a role with this prefix",
         (Some(NoSpace), _) => "; see `etcdctl alarm list`, and turn on automatic compaction",
         (Some(NoLogin), _) => "; the URL needs a user and a password",
+        (_, Code::Unimplemented) => "; check that the server is etcd",
         _ => "",
     };
     let text = status.message().trim_start_matches("etcdserver: ");
@@ -83,6 +100,27 @@ pub(super) fn classify(status: &Status) -> StoreError {
 /// Whether the request named a lease that has ended.
 pub(super) fn is_lease_gone(error: &StoreError) -> bool {
     error.find_cause() == Some(&KnownError::LeaseNotFound)
+}
+
+/// Whether the request lacked a login or a permission.
+pub(super) fn is_denied(error: &StoreError) -> bool {
+    matches!(error.find_cause(), Some(KnownError::NoLogin | KnownError::PermissionDenied))
+}
+
+/// Whether a login has failed only because the server requires none.
+pub(super) fn are_logins_off(error: &StoreError) -> bool {
+    error.find_cause() == Some(&KnownError::LoginsAreOff)
+}
+
+/// Whether the database has reached its quota.
+pub(super) fn is_full(error: &StoreError) -> bool {
+    error.find_cause() == Some(&KnownError::NoSpace)
+}
+
+/// Turns the error of a full database into a refusal, because only an operator can end that state. The request may have
+/// been executed, so the caller has to make sure that it leaves no lock behind.
+pub(super) fn refuse_if_full(error: StoreError) -> StoreError {
+    if is_full(&error) { error.with_variant(StoreError::Refused) } else { error }
 }
 
 /// Whether another member, or a new login, may do better.

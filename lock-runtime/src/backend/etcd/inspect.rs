@@ -56,11 +56,17 @@ impl Inspector for KeyInspector {
     async fn keys(&self, prefix: &str) -> Result<Vec<Key>, StoreError> {
         let client = self.0.client().await?;
         let (root, mut page) = (self.0.path(""), first_page(self.0.path(prefix)));
-        let mut locks = BTreeSet::new();
+        let (mut locks, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
         loop {
             let found = client.range(Lane::Other, page.clone()).await?.kvs;
-            locks.extend(found.iter().filter_map(|kv| lock_of(&root, kv)));
-            let Some(last) = found.last() else { return Ok(locks.into_iter().collect()) };
+            for (lock, name) in found.iter().filter_map(|kv| split(&root, kv)) {
+                if is_assigned(name) {
+                    locks.insert(lock);
+                } else if lease_in(name).is_some() {
+                    doubtful.insert(lock);
+                }
+            }
+            let Some(last) = found.last() else { break };
             page.key = [&last.key[..], b"\0"].concat();
             // Names with a dot are not locks, and there may be millions of records among them. `/` is the character
             // after `.`, so this skips them all.
@@ -68,11 +74,22 @@ impl Inspector for KeyInspector {
                 page.key = format!("{root}/").into();
             }
         }
+        // Only its lease tells the entry of another library from data such as `users/42`. Since etcd 3.7, a reply
+        // without values has no leases either, so the oldest key is read in full.
+        for lock in &doubtful - &locks {
+            let oldest = RangeRequest::oldest(&self.0.directory(lock.as_str()));
+            if client.first(Lane::Other, oldest).await?.is_some_and(|kv| is_entry(&kv)) {
+                locks.insert(lock);
+            }
+        }
+        Ok(locks.into_iter().collect())
     }
 
     async fn records(&self, prefix: &str) -> Result<Vec<(Key, Duration)>, StoreError> {
         let client = self.0.client().await?;
         let (root, mut page) = (self.0.record(""), first_page(self.0.record(prefix)));
+        // Since etcd 3.7, a reply without values has no leases either.
+        page.keys_only = false;
         // Many records share a lease, so the time of each lease is requested only once.
         let (mut records, mut leases) = (Vec::new(), HashMap::new());
         loop {
@@ -123,12 +140,20 @@ pub(super) async fn holder_from_oldest(
     Ok(Some(group::holder_from_oldest(describe(etcd, &oldest).await?)))
 }
 
-/// Returns the lock that a key is an entry of; `None` for any other data. `etcdctl lock` and etcd's Go client name
-/// their entries after the lease.
-fn lock_of(root: &str, kv: &KeyValue) -> Option<Key> {
+/// Splits a key into the lock in whose directory it is, and its name there.
+fn split<'a>(root: &str, kv: &'a KeyValue) -> Option<(Key, &'a str)> {
     let (segment, name) = str::from_utf8(&kv.key).ok()?.strip_prefix(root)?.split_once('/')?;
-    let names_its_lease = kv.lease != 0 && i64::from_str_radix(name, 16) == Ok(kv.lease);
-    decode_key(segment).filter(|_| is_assigned(name) || names_its_lease)
+    Some((decode_key(segment)?, name))
+}
+
+/// Whether a key is the entry of a lock, and no other data.
+fn is_entry(kv: &KeyValue) -> bool {
+    is_assigned(&kv.name()) || lease_in(&kv.name()) == Some(kv.lease)
+}
+
+/// Reads a name as the id of a lease. `etcdctl lock` and etcd's Go client name their entries that way.
+fn lease_in(name: &str) -> Option<i64> {
+    i64::from_str_radix(name, 16).ok().filter(|lease| *lease != 0)
 }
 
 /// Returns the holder that a key belongs to, and when the lease of the key ends.

@@ -30,7 +30,10 @@ use crate::token::Token;
 
 /// How many keys share a lease at most. etcd deletes them in one step when the lease ends, and other writes wait
 /// meanwhile.
-pub(super) const MAX_KEYS: usize = 1_000;
+const MAX_KEYS: usize = 1_000;
+/// The same for a client with a login. For each key that is written, etcd checks the user's permission for all keys
+/// that its lease already has, so each lock would cost more than the one before.
+const MAX_KEYS_WITH_LOGIN: usize = 100;
 /// The delay before the marker of a lease is watched again after an error. There is no hurry, because refreshes notice
 /// the end of the lease too.
 const WATCH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(500));
@@ -43,6 +46,8 @@ pub(super) struct Etcd {
     prefix: String,
     timeout: Duration,
     pub(super) keys: Arc<KeyNames>,
+    /// How many keys share a lease at most.
+    pub(super) max_keys: usize,
 }
 
 impl Etcd {
@@ -52,7 +57,14 @@ impl Etcd {
         timeout: Duration,
         manager_id: u64,
     ) -> Self {
-        Self { pool: Pool::new(connector), prefix, timeout, keys: KeyNames::new(manager_id) }
+        let max_keys = if connector.has_login { MAX_KEYS_WITH_LOGIN } else { MAX_KEYS };
+        Self {
+            pool: Pool::new(connector),
+            prefix,
+            timeout,
+            keys: KeyNames::new(manager_id),
+            max_keys,
+        }
     }
 
     pub(super) async fn client(&self) -> Result<Arc<Client>, StoreError> {

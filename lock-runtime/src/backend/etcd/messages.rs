@@ -86,11 +86,12 @@ impl RangeRequest {
         Self { limit: 1, ..Self::all(directory) }
     }
 
-    /// Reads the keys that decide whether a claim with this limit holds the lock, without their values. Any key blocks
-    /// a plain claim, so the newest is enough, and that is also the one to watch.
+    /// Reads the keys that decide whether a claim with this limit holds the lock, the newest first, and without their
+    /// values. Any n keys block a claim with n permits, so the 2n - 1 that it would watch are enough, however long the
+    /// queue is. A `shared` claim has to see all keys, because a single writer among them blocks it.
     pub(super) fn ahead(directory: &str, limit: Limit) -> Self {
-        let all = Self { keys_only: true, ..Self::all(directory) };
-        if limit == Limit::ONE { Self { sort_order: 2, limit: 1, ..all } } else { all }
+        let limit = limit.permits().map_or(0, |permits| 2 * i64::from(permits) - 1);
+        Self { sort_order: 2, limit, keys_only: true, ..Self::all(directory) }
     }
 }
 
@@ -213,4 +214,10 @@ pub(super) struct AuthenticateRequest {
 pub(super) struct AuthenticateResponse {
     #[prost(string, tag = "2")]
     pub(super) token: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct StatusResponse {
+    #[prost(string, tag = "2")]
+    pub(super) version: String,
 }

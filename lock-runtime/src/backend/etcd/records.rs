@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::error::is_lease_gone;
-use super::lease::{Etcd, MAX_KEYS};
+use super::lease::Etcd;
 use super::messages::{PutRequest, RangeRequest};
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::single_flight::SingleFlight;
@@ -99,8 +99,9 @@ impl Records {
         let mut buckets = lock(&self.buckets);
         let earliest = Clock::Machine.now() + keep;
         let end = earliest + SECOND.max(keep / SLACK);
-        let fits =
-            |bucket: &Bucket| bucket.records < MAX_KEYS && (earliest..=end).contains(&bucket.end);
+        let fits = |bucket: &Bucket| {
+            bucket.records < self.etcd.max_keys && (earliest..=end).contains(&bucket.end)
+        };
         let found = buckets.iter().position(fits).and_then(|index| buckets.remove(index));
         let mut bucket = found.unwrap_or_else(|| Bucket { lease: Arc::default(), end, records: 0 });
         bucket.records += 1;

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 use zookeeper_client::{Acls, Client, CreateMode, Error, Stat};
 
@@ -70,7 +71,17 @@ impl Connection {
     /// Creates the heartbeat node of a new session, and the root if it is missing. Returns when that write was sent, on
     /// the clock of leases; the session counts from then.
     pub(super) async fn set_up(&self) -> Result<Instant, StoreError> {
-        if self.read_acl().await?.is_none() {
+        // A server before 3.6 would grant locks, but could renew none, because it lacks this request. It closes the
+        // connection after its reply, which the sender would report as an outage. So the request bypasses the sender.
+        // Replies come in order, so this one has arrived when the next request has ended.
+        let ephemerals = self.client.list_ephemerals(&self.tree.root);
+        let root = self.read_acl().await;
+        if let Some(Err(Error::Unimplemented)) = ephemerals.now_or_never() {
+            return Err(StoreError::refused(
+                "the server is too old; locks need ZooKeeper 3.6 or newer",
+            ));
+        }
+        if root?.is_none() {
             let (root, acl) = (self.tree.root.clone(), self.tree.acl());
             let create = async move |client: Client| {
                 client.mkdir(&root, &CreateMode::Persistent.with_acls(Acls::new(&acl))).await

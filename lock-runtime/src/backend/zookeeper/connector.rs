@@ -4,16 +4,17 @@
 //! one at a time, because it belongs to its latest connection: a slow second attempt would take it from the first.
 
 use std::fmt;
+use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::select_ok;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use zookeeper_client::{Client, Error};
 
 use super::connection::Connection;
+use super::diagnosis::diagnose;
 use super::driver;
 use super::error::classify;
 use super::tree::Tree;
@@ -21,6 +22,7 @@ use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
 use crate::backend::remote::authority;
+use crate::backend::remote::members::first_to_connect;
 use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::jitter::Jitter;
@@ -98,27 +100,60 @@ impl Connector {
     ) -> Result<Connection, StoreError> {
         let logins = &Vec::from_iter(self.login().await?);
         let first = self.preferred.load(Ordering::Relaxed);
-        let attempts = (first..first + self.hosts.len()).zip(0..).map(|(host, offset)| {
-            Box::pin(async move {
+        // Why the last server has failed, for the message of a timeout.
+        let cause = &Mutex::new(String::new());
+        let attempts =
+            (first..first + self.hosts.len()).zip(0..).map(|(host, offset)| async move {
                 sleep(self.timeout / 10 * offset).await;
-                loop {
-                    match self.connect(settings(length), host, logins).await {
-                        // An ensemble rejects connections while it elects a leader. A URL with one host is taken for a
-                        // standalone server, which has no elections, so its error is reported at once.
-                        Err(Error::NoHosts | Error::Timeout) if self.hosts.len() > 1 => {
-                            sleep(RECONNECT_BACKOFF.jittered(0)).await;
-                        }
-                        connected => return connected,
-                    }
+                tokio::select! {
+                    biased;
+                    connected = self.begin_at(host, length, logins) => connected,
+                    refusal = self.find_mistake(host, cause) => Err(refusal),
                 }
-            })
-        });
+            });
         let limit = min_wait.max(self.timeout * ROUND_TRIPS);
         tokio::select! {
             biased;
-            connected = select_ok(attempts) => Ok(connected.map_err(|error| classify(&error))?.0),
-            _ = timeout(limit, self.wait_while_busy(min_wait)) => Err(StoreError::no_connection()),
+            connected = first_to_connect(attempts, self.timeout / 4) => connected,
+            _ = timeout(limit, self.wait_while_busy(min_wait)) => {
+                Err(StoreError::no_connection().map_message(|message| message + &lock(cause)))
+            }
         }
+    }
+
+    /// Begins a session at one server.
+    async fn begin_at(
+        &self,
+        host: usize,
+        length: Duration,
+        logins: &[String],
+    ) -> Result<Connection, StoreError> {
+        loop {
+            match self.connect(settings(length), host, logins).await {
+                // An ensemble rejects connections while it elects a leader. A URL with one host is taken for a
+                // standalone server, which has no elections, so its error is reported at once.
+                Err(Error::NoHosts | Error::Timeout) if self.hosts.len() > 1 => {
+                    sleep(RECONNECT_BACKOFF.jittered(0)).await;
+                }
+                Err(error @ Error::NoHosts) => {
+                    let found = timeout(self.timeout / 2, diagnose(&self.hosts[0])).await;
+                    return Err(found.ok().flatten().unwrap_or_else(|| classify(&error)));
+                }
+                connected => return connected.map_err(|error| classify(&error)),
+            }
+        }
+    }
+
+    /// Examines a server that is slow to begin a session. Completes only if it finds a permanent mistake, and notes any
+    /// other finding in `cause`.
+    async fn find_mistake(&self, host: usize, cause: &Mutex<String>) -> StoreError {
+        sleep(self.timeout / 4).await;
+        match diagnose(&self.hosts[host % self.hosts.len()]).await {
+            Some(error) if error.is_refused() => return error,
+            Some(error) => *lock(cause) = format!(": {error}"),
+            None => {}
+        }
+        pending().await
     }
 
     /// Waits for `min_wait`, and then for as long as the connection of another session shows that the servers are

@@ -24,6 +24,7 @@ pub(super) fn classify(error: &Error) -> StoreError {
         | Error::InvalidAcl
         | Error::BadArguments(_)
         | Error::NoChildrenForEphemerals
+        | Error::Unimplemented
         | Error::QuotaExceeded => StoreError::Refused,
         Error::NoHosts
         | Error::Timeout

@@ -3,15 +3,8 @@
 use super::as_app;
 use crate::{Backend, Restrict};
 
-/// Saves processor time.
-const CHEAP_LOGINS: &str = "--bcrypt-cost=4";
-
-const UNFRIENDLY: &[&str] = &[
-    "--auth-token-ttl=2",
-    "--auto-compaction-retention=2s",
-    "--max-concurrent-streams=100",
-    CHEAP_LOGINS,
-];
+const UNFRIENDLY: &[&str] =
+    &["--auth-token-ttl=2", "--auto-compaction-retention=2s", "--max-concurrent-streams=100"];
 
 const NEIGHBOURS: [&str; 5] = [
     "lock-runtime",
@@ -36,7 +29,7 @@ impl Backend for Etcd {
     const SCHEME: &'static str = "etcd";
 
     async fn start() -> Self {
-        Self(harness::Etcd::start_with(&[CHEAP_LOGINS]).await)
+        Self(harness::Etcd::start().await)
     }
 
     fn url(&self) -> String {

@@ -1,0 +1,156 @@
+//! [`Diagnosis`]: finds out why a member breaks a new connection.
+//!
+//! A wrong scheme, a wrong port and a rejected client certificate all reach us as a broken pipe, like an outage. In
+//! TLS 1.3, for example, the server rejects a certificate after the client's handshake is over, and the client's first
+//! write usually fails before it has read the reason. So after such a failure, we open further connections and look at
+//! what the server sends. They carry no login, and only a reply counts as evidence: a load balancer whose members are
+//! down also closes connections without a word.
+
+#[cfg(feature = "etcd-tls")]
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+
+use crate::backend::options::Options;
+use crate::backend::remote::members::{TLS_ALERT, exchange};
+
+/// What a client of HTTP/2 sends first: the preface, and a `SETTINGS` frame without settings.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// A TLS record with an empty `ClientHello`, which a TLS server rejects with an alert.
+const TLS_HELLO: &[u8] = &[22, 3, 1, 0, 4, 1, 0, 0, 0];
+
+/// A host and its port.
+type Address<'a> = (&'a str, u16);
+
+/// Looks for a permanent mistake.
+pub(super) enum Diagnosis {
+    Plain,
+    #[cfg(feature = "etcd-tls")]
+    Tls(Arc<rustls::ClientConfig>),
+}
+
+impl Diagnosis {
+    #[cfg(not(feature = "etcd-tls"))]
+    #[expect(clippy::unnecessary_wraps, reason = "there are no certificates")]
+    pub(super) fn new(_scheme: &str, _options: &Options) -> Result<Self, String> {
+        Ok(Self::Plain)
+    }
+
+    #[cfg(feature = "etcd-tls")]
+    pub(super) fn new(scheme: &str, options: &Options) -> Result<Self, String> {
+        if scheme != "etcds" {
+            return Ok(Self::Plain);
+        }
+        let config = tls::config(&options.certificates);
+        config.map(Self::Tls).map_err(|error| format!("the certificates cannot be used ({error})"))
+    }
+
+    /// Returns the mistake, if there is evidence of one. The timeout is the caller's job.
+    pub(super) async fn find_mistake(&self, address: Address<'_>) -> Option<String> {
+        match self {
+            Self::Plain => mistake_without_tls(address).await.map(str::to_owned),
+            #[cfg(feature = "etcd-tls")]
+            Self::Tls(config) => tls::mistake(Arc::clone(config), address).await,
+        }
+    }
+}
+
+async fn mistake_without_tls(address: Address<'_>) -> Option<&'static str> {
+    let mut reply = reply_to(HTTP2_PREFACE, address).await;
+    if reply.is_empty() {
+        reply = reply_to(TLS_HELLO, address).await;
+    } else if !is_http2(&reply) && !reply.starts_with(TLS_ALERT) {
+        return Some("the server is not etcd, or requires TLS; check the port and the scheme");
+    }
+    reply.starts_with(TLS_ALERT).then_some("the server requires TLS; begin the URL with etcds://")
+}
+
+/// Whether a reply begins with a `SETTINGS` frame, as that of any HTTP/2 server does.
+fn is_http2(reply: &[u8]) -> bool {
+    matches!(reply, [0, _, _, 4, ..])
+}
+
+/// Returns the first reply on a new connection, which is empty after any failure.
+async fn reply_to(request: &[u8], address: Address<'_>) -> Vec<u8> {
+    let Ok(mut socket) = TcpStream::connect(address).await else { return Vec::new() };
+    exchange(&mut socket, request).await.unwrap_or_default()
+}
+
+#[cfg(feature = "etcd-tls")]
+mod tls {
+    use std::error::Error;
+    use std::sync::Arc;
+
+    use rustls::pki_types::pem::PemObject as _;
+    use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+    use rustls::{ClientConfig, ClientConnection, RootCertStore};
+    use tokio::net::TcpStream;
+
+    use super::{Address, HTTP2_PREFACE, is_http2, reply_to};
+    use crate::backend::options::Certificates;
+    use crate::backend::remote::certificates::provider;
+    use crate::backend::remote::members::exchange;
+    use crate::backend::remote::rejects_certificate;
+
+    /// Returns the same settings as those of the real connections, which tonic keeps to itself.
+    pub(super) fn config(given: &Certificates) -> Result<Arc<ClientConfig>, Box<dyn Error>> {
+        let parse = |pem| CertificateDer::pem_slice_iter(pem).flatten().collect::<Vec<_>>();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match &given.roots {
+            Some(pem) => parse(pem),
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        let config = ClientConfig::builder_with_provider(Arc::new(provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots);
+        let mut config = match &given.client {
+            Some((pem, key)) => {
+                config.with_client_auth_cert(parse(pem), PrivateKeyDer::from_pem_slice(key)?)?
+            }
+            None => config.with_no_client_auth(),
+        };
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(Arc::new(config))
+    }
+
+    pub(super) async fn mistake(config: Arc<ClientConfig>, address: Address<'_>) -> Option<String> {
+        const NO_TLS: &str =
+            "the server does not use TLS; check the port, or begin the URL with etcd://";
+        match handshake(config, address).await.err()?.downcast_ref::<rustls::Error>() {
+            Some(error @ rustls::Error::AlertReceived(_)) if rejects_certificate(error) => {
+                Some(format!("the server requires a client certificate that it trusts ({error})"))
+            }
+            Some(rustls::Error::InvalidMessage(_)) => Some(NO_TLS.to_owned()),
+            Some(_) => None,
+            // Without TLS, etcd closes the connection silently.
+            None => is_http2(&reply_to(HTTP2_PREFACE, address).await).then(|| NO_TLS.to_owned()),
+        }
+    }
+
+    /// Shakes hands, and then reads what the server sends next, without writing any request.
+    async fn handshake(
+        config: Arc<ClientConfig>,
+        address: Address<'_>,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let mut tls = ClientConnection::new(config, address.0.to_owned().try_into()?)?;
+        let mut socket = TcpStream::connect(address).await?;
+        while tls.is_handshaking() || tls.wants_write() {
+            let mut request = Vec::new();
+            while tls.wants_write() {
+                tls.write_tls(&mut request)?;
+            }
+            let reply = exchange(&mut socket, &request).await?;
+            let mut unread = &reply[..];
+            loop {
+                if tls.read_tls(&mut unread)? == 0 {
+                    return Err("the connection was closed".into());
+                }
+                tls.process_new_packets()?;
+                if unread.is_empty() {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,42 @@
+//! Finds out why a server does not begin a session.
+//!
+//! The client library reports each such failure as "no available hosts", and another kind of server may simply wait for
+//! more input. So we ask the server for its state, with the four-letter command `srvr`.
+
+use tokio::net::TcpStream;
+
+use crate::backend::remote::members::{TLS_ALERT, exchange};
+use crate::store::StoreError;
+
+/// ZooKeeper reads only the first four letters. The rest makes Redis and HTTP servers, such as etcd, reply too.
+const REQUEST: &[u8] = b"srvr / HTTP/1.0\r\n\r\n";
+
+/// Returns what is wrong with a server, if anything can be found. The timeout is the caller's job.
+pub(super) async fn diagnose(host: &str) -> Option<StoreError> {
+    match TcpStream::connect(host).await {
+        Ok(mut socket) => interpret(&exchange(&mut socket, REQUEST).await.unwrap_or_default()),
+        Err(error) => Some(StoreError::not_executed(error.to_string())),
+    }
+}
+
+/// Refuses only what is certainly another protocol, because servers that imitate ZooKeeper word their state freely.
+fn interpret(reply: &[u8]) -> Option<StoreError> {
+    let text = String::from_utf8_lossy(reply);
+    Some(if reply.starts_with(TLS_ALERT) {
+        StoreError::refused("the server requires TLS, which is not supported for ZooKeeper")
+    } else if text.starts_with('-') || text.starts_with("HTTP/") {
+        StoreError::refused("the server is not ZooKeeper; check the port and the scheme")
+    } else if text.contains("Mode: read-only") {
+        // This is no mistake: a server is read-only just for as long as it is cut off, as during an election.
+        StoreError::not_executed("the server is read-only, because it has no majority")
+    } else if text.contains("not currently serving") {
+        StoreError::not_executed("the server is starting, or has no majority")
+    } else if text.is_empty() {
+        StoreError::not_executed(
+            "the server closes connections; check that it is ZooKeeper without TLS, and its \
+             `maxClientCnxns`",
+        )
+    } else {
+        return None;
+    })
+}

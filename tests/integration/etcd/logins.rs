@@ -1,0 +1,51 @@
+//! Clusters that require a login, or begin to.
+
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt as _};
+use harness::{Etcd, eventually};
+use lock_runtime::LockManager;
+
+use super::batches::leases;
+use crate::support::SOON;
+
+#[tokio::test]
+async fn locks_while_logins_are_turned_on_and_off() {
+    let etcd = Etcd::start_alone(&[]).await;
+    let url = etcd.url().replace("://", "://app:pw@");
+    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let enable = || drop(etcd.enable_logins());
+    let disable = || drop(etcd.ctl(&["--user=root:secret", "auth", "disable"]));
+    for switch in [&enable as &dyn Fn(), &disable] {
+        let guard = locks.lock("k").await.unwrap();
+        let waiter = tokio::spawn(locks.lock("k").wait_forever().into_future());
+        let waits = async || locks.inspect("k").await.unwrap().unwrap().waiters.len() == 1;
+        eventually("it waits", SOON * 4, waits).await;
+        switch();
+        locks.lock("free").await.unwrap().release().await.unwrap();
+        guard.release().await.unwrap();
+        waiter.await.unwrap().unwrap().release().await.unwrap();
+    }
+}
+
+/// For each write, etcd checks the user's permission for all other keys of the lease.
+#[tokio::test]
+async fn keeps_leases_small_with_a_login() {
+    let etcd = Etcd::start_alone(&[]).await;
+    let locks = LockManager::builder().timeout(SOON).connect(etcd.enable_logins()).await.unwrap();
+    let take = async |number| {
+        let done = locks.lock(format!("done{number}")).once(Duration::from_secs(86_400));
+        let done = done.await.unwrap();
+        done.mark_done();
+        done.release().await.unwrap();
+        locks.lock(format!("held{number}")).await.unwrap()
+    };
+    let _guards: Vec<_> = stream::iter(0..250).map(take).buffer_unordered(32).collect().await;
+    etcd.ctl(&["--user=root:secret", "auth", "disable"]);
+    let leases = leases(&etcd);
+    for kind in ["/held", "/.done/"] {
+        let counts: Vec<_> = leases.iter().map(|keys| keys.matches(kind).count()).collect();
+        assert_eq!(counts.iter().sum::<usize>(), 250);
+        assert!(counts.iter().all(|count| *count <= 100), "{kind}: {counts:?}");
+    }
+}
