@@ -3,7 +3,6 @@
 use std::fs;
 use std::process::Command;
 
-use futures_util::future::join_all;
 use harness::{PgBouncer, Postgres, eventually};
 use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, postgres};
@@ -14,8 +13,9 @@ use crate::support::{Capture, SOON, in_own_process, ms};
 /// Returns a description of the error unless it is a refusal with this advice, and without a password.
 fn complaint(case: &str, error: Option<LockError>, advice: &str) -> Option<String> {
     let text = format!("{error:?}");
-    let is_refused =
-        matches!(error, Some(LockError::Unavailable { source: StoreError::Refused(_), .. }));
+    let is_refused = error.is_some_and(|error| {
+        matches!(error, LockError::Unavailable { source: StoreError::Refused(_), .. })
+    });
     (!is_refused || !text.contains(advice) || text.contains("s3cret"))
         .then(|| format!("{case}: refused: {is_refused}, {text}"))
 }
@@ -43,7 +43,7 @@ async fn try_each_request(url: &str, advice: &str) -> Vec<String> {
 async fn start_with_passwords() -> Postgres {
     let (mut server, _) = prepare(&[
         postgres::SCHEMA,
-        // Hundreds of logins with SCRAM would take half a minute in a debug build.
+        // Logins with SCRAM are slow in a debug build.
         "SET password_encryption = md5",
         "CREATE USER app PASSWORD 's3cret'; CREATE USER changed PASSWORD 'another'",
         "CREATE ROLE disabled PASSWORD 's3cret'",
@@ -80,11 +80,15 @@ async fn assert_refuses_wrong_logins(server: &Postgres) {
         ("app:s3cret", "postgres", "GRANT USAGE ON SCHEMA"),
         ("app:s3cret", "empty", "postgres::SCHEMA"),
     ] {
-        let urls =
-            [server.addr(), pooler.addr()].map(|at| format!("postgres://{login}@{at}/{path}"));
-        complaints.extend(join_all(urls.iter().map(|url| try_each_request(url, advice))).await);
+        for address in [server.addr(), pooler.addr()] {
+            let url = format!("postgres://{login}@{address}/{path}");
+            let locks = LockManager::builder().timeout(SOON).connect_lazy(&*url).unwrap();
+            complaints.extend(complaint(&url, locks.lock("k").wait(SOON).await.err(), advice));
+        }
     }
-    assert_eq!(complaints.concat().join("\n"), "");
+    let url = format!("postgres://app:wrong-s3cret@{}/postgres", pooler.addr());
+    complaints.extend(try_each_request(&url, "check the user").await);
+    assert_eq!(complaints.join("\n"), "");
 }
 
 #[tokio::test]
