@@ -58,8 +58,8 @@ pub async fn serves_calls_beside_a_look_up_that_hangs(store: &dyn Fixture) {
     let listed = others.lock_all(keys).await.unwrap();
     // The later polls look up one holder after another, in the same way.
     for polls in 1..=6 {
-        let lister = locks.clone();
-        let list = async move { lister.list("hanging:listed:").await.map(drop) };
+        let manager = locks.clone();
+        let list = async move { manager.list("hanging:listed:").await.map(drop) };
         let _parked = park_after(list.boxed(), polls).await;
         locks.lock("hanging:beside").await.unwrap().release().await.unwrap();
     }
@@ -209,7 +209,7 @@ async fn park_at_each_poll(
             Polled::Ended(Ok(())) => return parked,
             // A busy machine may be too slow for the short ttl.
             Polled::Ended(Err(error)) => {
-                assert!(error.is_lost() || error.is_unavailable(), "{error}")
+                assert!(error.is_lost() || error.is_unavailable(), "{error}");
             }
         }
     }
