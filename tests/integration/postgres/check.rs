@@ -14,6 +14,7 @@ async fn leaves_no_row_and_fails_while_the_database_is_read_only() {
     assert_eq!(count(&owner, LEASES).await, 0);
     assert_eq!(count(&owner, "SELECT count(*) FROM lock_runtime.fence").await, 0);
 
+    owner.batch_execute("CHECKPOINT").await.unwrap(); // or the backup would spread one over many seconds
     let standby = server.start_standby().await;
     let on_standby = LockManager::builder().connect_lazy(standby.url()).unwrap();
     assert!(on_standby.check().await.unwrap_err().is_unavailable());

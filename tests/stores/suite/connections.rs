@@ -13,13 +13,11 @@ use crate::{SOON, Store, ms, token};
 pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
     let relay = store.relay().await;
     let mut prepared = Vec::new();
-    for kind in
-        ["acquire", "fenced", "check", "renew", "release", "holder", "inspect", "list", "force"]
-    {
+    for kind in ["acquire", "fenced", "renew", "release", "holder", "inspect", "list", "force"] {
         let (locks, key) = (relay.connect().await, format!("forgotten:{kind}"));
         locks.lock(&key).await.unwrap().release().await.unwrap();
         let guard = match kind {
-            "acquire" | "fenced" | "check" => None,
+            "acquire" | "fenced" => None,
             "renew" => Some(locks.lock(&key).ttl(ms(6_000)).await.unwrap()),
             _ => Some(locks.lock(&key).await.unwrap()),
         };
@@ -31,7 +29,6 @@ pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
         match (kind, guard) {
             ("acquire", _) => locks.lock(key).await?.release().await?,
             ("fenced", _) => locks.lock(key).fenced().await?.release().await?,
-            ("check", _) => locks.check().await?,
             ("renew", Some(guard)) => guard.run(sleep(ms(5_000))).await?,
             ("release", Some(guard)) => {
                 guard.release().await?;

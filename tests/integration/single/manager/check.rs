@@ -38,6 +38,21 @@ async fn stores_nothing_with_the_permissions_of_the_guide() {
 }
 
 #[tokio::test]
+async fn tries_again_after_a_broken_connection() {
+    let server = Server::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::builder().timeout(SOON).connect(proxy.url()).await.unwrap();
+    proxy.to_server(Mode::Delay(ms(200)));
+    let sent = proxy.until_sent("{check}");
+    let cut = async {
+        sent.await;
+        proxy.cut();
+    };
+    let (checked, ()) = tokio::join!(locks.check(), cut);
+    checked.unwrap();
+}
+
+#[tokio::test]
 async fn releases_the_lock_of_a_dropped_check() {
     let server = Server::start().await;
     let (proxy, mut redis) = (Proxy::start(server.addr()), server.connection().await);

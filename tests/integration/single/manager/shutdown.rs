@@ -82,10 +82,10 @@ async fn starts_no_other_holder_before_one_has_stopped() {
 async fn keeps_the_lock_of_a_blocked_body_beyond_the_limit() {
     let (_server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").await.unwrap();
-    let ((begin, begun), (unblock, blocked)) = (oneshot::channel(), mpsc::channel::<()>());
+    let ((report, begun), (unblock, blocked)) = (oneshot::channel(), mpsc::channel::<()>());
     let body = thread::spawn(move || {
         block_on(guard.run(async {
-            begin.send(()).unwrap();
+            report.send(()).unwrap();
             blocked.recv().unwrap();
         }))
     });
