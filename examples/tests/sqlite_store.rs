@@ -76,6 +76,13 @@ async fn fails_to_connect_with_a_wrong_path() {
 }
 
 #[tokio::test]
+async fn refuses_replay_before_the_work() {
+    let locks = LockManager::builder().connect_store(new_store()).await.unwrap();
+    let error = locks.lock("order:7").once(LIMIT).replay().await.unwrap_err();
+    assert!(error.to_string().contains("does not support `replay`"), "{error}");
+}
+
+#[tokio::test]
 async fn gives_up_while_another_client_locks_the_file() {
     let store = new_store();
     store.verify().await.unwrap();

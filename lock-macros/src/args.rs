@@ -31,7 +31,13 @@ const OTHER_NAMES: [(&str, &str); 14] = [
     ("locks", "manager"),
 ];
 
+/// The arguments that take no value.
+const FLAGS: [&str; 2] = ["replay", "shared"];
+
 /// The value of each argument that is given.
+///
+/// A flag that is written correctly, without a value, is stored as its own name in an
+/// [`Expr::Verbatim`], so that an error can point at it.
 #[derive(Default)]
 pub(crate) struct Args {
     pub(crate) key: Option<Expr>,
@@ -43,9 +49,8 @@ pub(crate) struct Args {
     pub(crate) min_hold: Option<Expr>,
     pub(crate) once: Option<Expr>,
     pub(crate) done: Option<Expr>,
+    pub(crate) replay: Option<Expr>,
     pub(crate) permits: Option<Expr>,
-    /// `shared` is a flag. Written correctly, without a value, it is stored as its own name in an
-    /// [`Expr::Verbatim`], so that an error can point at it.
     pub(crate) shared: Option<Expr>,
     pub(crate) or_else: Option<Expr>,
     pub(crate) lease: Option<Expr>,
@@ -70,6 +75,7 @@ impl Parse for Args {
             ("min_hold", &mut args.min_hold),
             ("once", &mut args.once),
             ("done", &mut args.done),
+            ("replay", &mut args.replay),
             ("permits", &mut args.permits),
             ("shared", &mut args.shared),
             ("or_else", &mut args.or_else),
@@ -109,7 +115,7 @@ impl Parse for Args {
     }
 }
 
-/// One `name = value`, or the flag `shared`.
+/// One `name = value`, or a flag.
 struct Arg {
     name: Ident,
     value: Expr,
@@ -126,9 +132,9 @@ impl Parse for Arg {
         // `parse_any` also accepts keywords, and `crate` is one.
         let name = input.call(Ident::parse_any)?;
         let equals: Option<Token![=]> = input.parse()?;
-        // A misspelt `shared` counts as the flag too. The error then suggests the right name, and
+        // A misspelt flag counts as a flag too. The error then suggests the right name, and
         // does not demand a value.
-        let is_flag = suggest::nearest(&name.to_string(), &["shared"]).is_some();
+        let is_flag = suggest::nearest(&name.to_string(), &FLAGS).is_some();
         let value = if is_flag && equals.is_none() {
             Expr::Verbatim(name.to_token_stream())
         } else if equals.is_none() || input.is_empty() || input.peek(Token![,]) {

@@ -24,6 +24,7 @@ use crate::func::{Func, Output};
 use crate::holders::Holders;
 use crate::keys::Keys;
 use crate::model::Lock;
+use crate::once::Duplicate;
 
 // async fn pay(id: u64) -> Result<Receipt, AppError> { BODY }
 //
@@ -123,13 +124,32 @@ fn lease(lock: &Lock) -> Option<TokenStream> {
 
 /// With `once`, takes the lock before the parameters move into the body, so that `done` can use them.
 fn done(lock: &Lock, func: &Func) -> Option<TokenStream> {
-    let (done, runtime) =
-        (conversion::apply(lock, func, "done", lock.done.as_ref()?), &lock.runtime);
-    Some(quote_spanned! {Span::mixed_site()=>
-        let ::core::option::Option::Some(__redis_lock_acquired) =
-            #runtime::__private::acquire_unless_done(__redis_lock_request).await
-        else {
-            return #done;
+    let (site, runtime) = (Span::mixed_site(), &lock.runtime);
+    let done = match lock.duplicate.as_ref()? {
+        Duplicate::Replay { done } => done,
+        Duplicate::Done(done) => {
+            let done = conversion::apply(lock, func, "done", done);
+            return Some(quote_spanned! {site=>
+                let ::core::option::Option::Some(__redis_lock_acquired) =
+                    #runtime::__private::acquire_unless_done(__redis_lock_request).await
+                else {
+                    return #done;
+                };
+            });
+        }
+    };
+    let replay = at_return_type("replay", func, runtime);
+    let requested = quote_spanned!(site=> #runtime::__private::Requested);
+    let without_value = done.as_ref().map_or_else(
+        || quote_spanned!(site=> #requested::Done(__redis_lock_error) => __redis_lock_error),
+        |done| quote_spanned!(site=> #requested::Done(_) => return #done),
+    );
+    Some(quote_spanned! {site=>
+        let __redis_lock_replay = #replay;
+        let __redis_lock_acquired = match __redis_lock_replay.request(__redis_lock_request).await {
+            #requested::First(__redis_lock_acquired) => __redis_lock_acquired,
+            #requested::Replayed(__redis_lock_output) => return __redis_lock_output,
+            #without_value,
         };
     })
 }
@@ -228,9 +248,14 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
                 (&#runtime::__private::Probe::of(&__redis_lock_body)).is_failure()
             })
         },
-        None => outcome(func, runtime),
+        None => at_return_type("outcome", func, runtime),
     };
-    if lock.done.is_some() {
+    if let Some(Duplicate::Replay { .. }) = lock.duplicate {
+        return quote_spanned! {site=>
+            __redis_lock_replay.run(__redis_lock_acquired, #on_failure, __redis_lock_body).await
+        };
+    }
+    if lock.duplicate.is_some() {
         // With this span, the error for a type that has no notion of success points at that type.
         let success = Ident::new("success", return_type(func).0);
         return quote_spanned! {site=>
@@ -248,16 +273,18 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
     }
 }
 
-/// Generates the only call that requires `Outcome`, so that its absence is a single error.
+/// Generates the only call that requires a trait of the return type, such as `Outcome`, so that its
+/// absence is a single error.
 ///
 /// The call has the span of the return type, which the error underlines.
-fn outcome(func: &Func, runtime: &Path) -> TokenStream {
+fn at_return_type(function: &str, func: &Func, runtime: &Path) -> TokenStream {
     let (first, last) = return_type(func);
+    let function = Ident::new(function, last);
     let runtime = runtime.to_token_stream().into_iter().map(|mut token| {
         token.set_span(token.span().located_at(first));
         token
     });
-    quote_spanned!(last=> #(#runtime)*::__private::outcome())
+    quote_spanned!(last=> #(#runtime)*::__private::#function())
 }
 
 /// Returns the spans of the first and the last token of the return type, or of the name of a

@@ -33,6 +33,7 @@ mod holders;
 mod keys;
 mod lookalikes;
 mod model;
+mod once;
 mod placeholder;
 #[cfg(test)]
 mod properties;
@@ -85,7 +86,8 @@ use crate::model::Lock;
 /// | `max_hold` | how long the body may run before it is stopped | no limit |
 /// | `min_hold` | how long the lock stays taken at least, even after a quick body | none |
 /// | `once` | for how long after a success the body does not run again for this key, such as `"3d"` | none |
-/// | `done` | what a call returns if `once` skips its body, such as `Ok(())` | required with `once` |
+/// | `done` | what a call returns if `once` skips its body, such as `Ok(())` | `once` needs this or `replay` |
+/// | `replay` | takes no value; a call that `once` skips returns the first call's result | none |
 /// | `permits` | how many calls may hold the lock together: a number, or an expression of type `u32` | `1` |
 /// | `shared` | takes no value; such calls run together, but never beside a plain call | not shared |
 /// | `or_else` | a path or closure that turns a `LockError` into the return value | `From<LockError>` |
@@ -183,6 +185,28 @@ use crate::model::Lock;
 /// The function has to return a `Result` or another `Outcome`. The key names the operation: two
 /// functions with the same key count as duplicates of each other. After a crash between the work
 /// and its record in the store, the body runs again. `once.md` in the guide has all rules.
+///
+/// With `replay` in place of `done`, a duplicate returns what the first call has returned. This
+/// needs the feature `serde` of `lock-runtime`, and a `Result` whose `Ok` can be kept as JSON.
+///
+/// ```
+/// # use lock_runtime::{LockError, LockManager, redis_lock};
+/// #[redis_lock(key = "charge:<id>", ttl = "30s", wait = "10s", once = "1d", replay)]
+/// async fn charge(id: u64, cents: u64) -> Result<String, LockError> {
+///     Ok(format!("charged {cents} cents"))
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), LockError> {
+/// # LockManager::in_memory().install();
+/// assert_eq!(charge(7, 250).await?, "charged 250 cents");
+/// assert_eq!(charge(7, 999).await?, "charged 250 cents"); // the key decides, not the arguments
+/// # Ok(())
+/// # }
+/// ```
+///
+/// If the record has no usable value, a duplicate returns `done` if that is given too, and
+/// otherwise fails with `LockError::Done`. See `replay.md` in the guide.
 ///
 /// # Several holders
 ///

@@ -1,18 +1,19 @@
 //! [`Lock`]: one use of the attribute, after all checks.
 //!
 //! Whatever the attribute can reject has been rejected once a `Lock` exists, so `expand` needs no
-//! error handling. The larger groups of arguments are checked in `keys`, `times` and `holders`, and
-//! the small ones here.
+//! error handling. The larger groups of arguments are checked in `keys`, `times`, `holders` and
+//! `once`, and the small ones here.
 
 use proc_macro2::Span;
 use quote::ToTokens as _;
 use syn::{Error, Expr, Ident, Path, Result, parse_quote_spanned, parse2};
 
 use crate::args::{Args, ungroup, without_quotes};
-use crate::errors::{both, message, refuse};
+use crate::errors::{both, message};
 use crate::func::{Func, Output};
 use crate::holders::Holders;
 use crate::keys::Keys;
+use crate::once::Duplicate;
 use crate::times::Times;
 
 /// What to lock, for how long, and what the function returns.
@@ -20,8 +21,8 @@ pub(crate) struct Lock {
     pub(crate) keys: Keys,
     pub(crate) times: Times,
     pub(crate) holders: Holders,
-    /// The return value for a duplicate; present exactly with `once`.
-    pub(crate) done: Option<Expr>,
+    /// Present exactly with `once`.
+    pub(crate) duplicate: Option<Duplicate>,
     pub(crate) or_else: Option<Expr>,
     /// The name under which the body sees its lease.
     pub(crate) lease: Option<Ident>,
@@ -63,15 +64,15 @@ impl Lock {
         let lease = lease(args);
         let runtime = runtime(args);
         let others = both(both(lease, runtime), both(quotes, func.output()));
-        let holders_and_done = both(Holders::check(args), done(args));
-        let (((), (keys, times)), ((holders, done), others)) =
-            both(both(names, required), both(holders_and_done, others))?;
+        let holders_and_once = both(Holders::check(args), Duplicate::check(args));
+        let (((), (keys, times)), ((holders, duplicate), others)) =
+            both(both(names, required), both(holders_and_once, others))?;
         let ((lease, runtime), (_, output)) = others;
         Ok(Self {
             keys,
             times,
             holders,
-            done,
+            duplicate,
             or_else: args.or_else.clone(),
             lease,
             manager: args.manager.clone(),
@@ -84,33 +85,6 @@ impl Lock {
 /// Reports a missing argument. It has no tokens to underline, so the error points at the attribute.
 fn missing(wrong: &str, help: &str) -> Error {
     Error::new(Span::call_site(), message(wrong, help))
-}
-
-/// Returns the value of `done`: what a function with `once` returns for a duplicate call. The
-/// result of the first call is not stored, so the user has to name that value.
-fn done(args: &Args) -> Result<Option<Expr>> {
-    match (&args.once, &args.done) {
-        (None, None) => Ok(None),
-        (Some(once), _) if args.keys.is_some() => {
-            let help = "name the operation by one `key`, and lock the `keys` in a function that this one calls";
-            refuse(once, "`once` cannot be combined with `keys`", help)
-        }
-        (Some(once), None) => {
-            let help = "say what a duplicate call returns, as in `done = Ok(())`";
-            refuse(once, "`once` requires `done`", help)
-        }
-        (None, Some(done)) => {
-            let help = "say for how long a success is remembered, as in `once = \"3d\"`";
-            refuse(done, "`done` requires `once`", help)
-        }
-        (Some(_), Some(done)) if matches!(ungroup(done), Expr::Closure(_)) => {
-            let help = "write the return value, as in `done = Ok(())`; it is evaluated only for a duplicate";
-            refuse(done, "`done` cannot be a closure", help)
-        }
-        (Some(_), Some(done)) => {
-            without_quotes("done", Some(done), "Ok(())").map(|()| Some(done.clone()))
-        }
-    }
 }
 
 /// Returns the name of the lease in the body.

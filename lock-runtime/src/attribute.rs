@@ -10,6 +10,7 @@
 //! | [`outcome`] | how a return type expresses a lock failure; `http` has that for web frameworks |
 //! | [`probe`], [`success`] | whether the body's output is a failure, and whether `once` records it |
 //! | [`conversion`] | turns an `impl IntoResponse` into a response, whose status `once` can read |
+//! | [`replay`] | records the output, and returns it to duplicates |
 //! | [`lease`] | the value that `lease = name` binds |
 //!
 //! A macro sees how a type is spelled, but not what it is. So whatever depends on a type is decided by traits, and
@@ -23,5 +24,6 @@ pub(crate) mod outcome;
 #[doc(hidden)]
 pub mod private;
 mod probe;
+mod replay;
 mod run;
 mod success;

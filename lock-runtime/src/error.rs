@@ -13,6 +13,7 @@ use self::store::StoreError;
 use crate::key::Key;
 use crate::text::{SHOWN, printable, quoted};
 use crate::token::Token;
+use crate::value::RecordValue;
 
 /// Why a lock could not be taken or kept.
 ///
@@ -114,6 +115,9 @@ pub enum LockError {
         key: Key,
         /// For how much longer the record is kept.
         expires_in: Duration,
+        /// The result of the work, if the request has `replay` and the record has a value. The method `replayed`
+        /// converts it to its type.
+        value: Option<RecordValue>,
     },
 }
 
@@ -164,6 +168,21 @@ impl LockError {
         matches!(self, Self::Done { .. })
     }
 
+    /// Returns the result of the first call, if this is the [`Done`](Self::Done) of a request with
+    /// [`replay`](crate::LockRequest::replay).
+    ///
+    /// Returns `None` for any other error, for a record without a value, and for a value that is not a `T`. The last
+    /// case is logged as a warning. `None` never means that the work has to run again.
+    #[cfg(feature = "serde")]
+    #[must_use]
+    pub fn replayed<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
+        let Self::Done { key, value: Some(value), .. } = self else { return None };
+        let warn = |reason: &String| {
+            tracing::warn!(key = %key.logged(), reason, "the recorded result cannot be replayed");
+        };
+        value.decode().inspect_err(warn).ok()
+    }
+
     /// Whether the store could not be used.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
@@ -188,7 +207,7 @@ impl fmt::Display for LockError {
                 }
                 write!(f, "{step} failed at {store}: {source}")
             }
-            Self::Done { key, expires_in } => write!(
+            Self::Done { key, expires_in, .. } => write!(
                 f,
                 "the work of lock {key:?} is already done; its record expires in {expires_in:.0?}"
             ),

@@ -29,7 +29,7 @@ use crate::lease::granted::GrantedLease;
 use crate::lease::reentry;
 use crate::lease::terms::Terms;
 use crate::manager::LockManager;
-use crate::store::BoxFuture;
+use crate::store::{BoxFuture, Record};
 
 /// A held lock, or [several](LockManager::lock_all).
 ///
@@ -142,10 +142,38 @@ impl LockGuard {
     /// Declares the work of a request with [`once`](crate::LockRequest::once) done. Releasing or dropping the guard
     /// then writes the record first, even if the lease is lost. Without `once`, this only logs an error.
     pub fn mark_done(&self) {
-        self.lease.set_owes_record(true);
+        self.lease.set_owed_record(self.lease.once.map(|keep| Record::new(keep, None)));
         if self.lease.once.is_none() {
             tracing::error!(key = %self.key().logged(), "nothing is recorded; request the lock with `.once(…)`");
         }
+    }
+
+    /// Declares the work done as [`mark_done`](Self::mark_done) does, and records its result for the duplicates of a
+    /// request with [`replay`](crate::LockRequest::replay).
+    ///
+    /// If the result cannot be kept as JSON of at most 256 KiB, this logs an error, and the work is recorded without
+    /// it. The same happens if the request has no `replay`.
+    #[cfg(feature = "serde")]
+    pub fn mark_done_with<T: serde::Serialize + ?Sized>(&self, result: &T) {
+        // First, so that the work is recorded even if the application's `Serialize` panics.
+        self.mark_done();
+        let Some(keep) = self.lease.once else { return };
+        let value = if self.lease.replays {
+            crate::value::RecordValue::encode(result)
+        } else {
+            Err("the lock was requested without `.replay()`".to_owned())
+        };
+        match value {
+            Ok(value) => self.lease.set_owed_record(Some(Record::new(keep, Some(value)))),
+            Err(error) => {
+                tracing::error!(key = %self.key().logged(), error, "the work is recorded without its result");
+            }
+        }
+    }
+
+    /// Whether the store has confirmed with the grant that the key has no record.
+    pub(crate) fn is_unrecorded(&self) -> bool {
+        self.lease.is_unrecorded
     }
 
     /// How long the lease lasts from now if no further renewal is confirmed; zero when it is lost.

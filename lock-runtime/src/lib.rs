@@ -28,6 +28,7 @@
         feature = "zookeeper",
         feature = "axum",
         feature = "actix-web",
+        feature = "serde",
         feature = "test-util"
     )),
     allow(dead_code, reason = "another feature uses it")
@@ -57,6 +58,7 @@ mod sync;
 pub mod testing;
 mod text;
 mod token;
+mod value;
 
 #[doc(hidden)]
 pub use attribute::private as __private;

@@ -12,9 +12,10 @@
 //! | [`check`] | `check`, for a readiness probe |
 //! | [`shutdown`] | `shutdown_within`, `shutdown` and `stopping`, and the counts of what a shutdown waits for |
 //!
-//! [`turns`] is the queue inside the process.
+//! [`turns`] is the queue inside the process, and [`duplicates`] lets the calls with `once` share a record.
 
 mod check;
+pub(crate) mod duplicates;
 pub(crate) mod inspect;
 mod installed;
 mod shutdown;
@@ -24,6 +25,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::duplicates::Duplicates;
 use self::shutdown::Activity;
 use self::turns::Turns;
 use crate::clock::lease::Clock;
@@ -60,6 +62,7 @@ struct ManagerParts {
     timeout: Duration,
     key_prefix: Box<str>,
     turns: Turns,
+    duplicates: Duplicates,
     activity: Activity,
 }
 
@@ -74,6 +77,7 @@ impl LockManager {
             store,
             timeout,
             key_prefix,
+            duplicates: Duplicates::default(),
             activity: Activity::default(),
         }))
     }
@@ -140,6 +144,10 @@ impl LockManager {
 
     pub(crate) fn turns(&self) -> &Turns {
         &self.0.turns
+    }
+
+    pub(crate) fn duplicates(&self) -> &Duplicates {
+        &self.0.duplicates
     }
 
     pub(crate) fn meter(&self) -> &Arc<Meter> {

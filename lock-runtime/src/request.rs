@@ -5,8 +5,8 @@
 //! | part | job |
 //! | --- | --- |
 //! | [`acquire`] | checks the options, and counts and logs the request |
-//! | [`keys`] | takes several keys one after another. A plain lock skips this part and the next. |
-//! | [`once`] | reads the record of `once` |
+//! | [`once`] | reads the record of `once`. A plain lock skips this part and the next. |
+//! | [`keys`] | takes several keys one after another |
 //! | [`attempts`] | asks the store for one key, and repeats that after a failure |
 //!
 //! Two rules hold throughout. A request can be dropped at any await, so whatever it may own in the store is in a value
@@ -214,6 +214,34 @@ impl LockRequest {
             return self.refuse("`once` needs a single key, which names the operation".into());
         }
         self.0.spec.once = Some(keep);
+        self
+    }
+
+    /// With [`once`](Self::once), keeps the result of the work in its record. The holder passes the result to
+    /// [`mark_done_with`](LockGuard::mark_done_with), and a duplicate gets it from [`LockError::replayed`].
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), LockError> {
+    /// # let locks = LockManager::in_memory();
+    /// let charge = || locks.lock("charge:81").once(Duration::from_secs(3_600)).replay();
+    /// let guard = charge().await?;
+    /// guard.mark_done_with(&4711);
+    /// guard.release().await?;
+    /// assert_eq!(charge().await.unwrap_err().replayed(), Some(4711));
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "serde")]
+    pub fn replay(self) -> Self {
+        self.with_values()
+    }
+
+    /// `replay` for the attribute, whose code has to compile without the feature `serde` too.
+    pub(crate) fn with_values(mut self) -> Self {
+        self.0.spec.replays = true;
         self
     }
 

@@ -50,10 +50,12 @@
 //! }
 //! ```
 
-// The public types: `claim` for taking a lock, `lease` for renewing and releasing it, `holder` for who has it.
+// The public types: `claim` for taking a lock, `lease` for renewing and releasing it, `holder` for who has it, and
+// `record` for `once`.
 mod claim;
 mod holder;
 mod lease;
+mod record;
 
 // `memory` is the smallest complete store, and the one to read first. The stores with servers are in `backend/`.
 pub(crate) mod memory;
@@ -73,8 +75,10 @@ use std::time::Duration;
 pub use self::claim::{Acquired, Claim};
 pub use self::holder::{Holder, Limit};
 pub use self::lease::{Batching, Owned, Release, Renewal, Renewed, Report, Standing};
+pub use self::record::Record;
 pub use crate::error::store::StoreError;
 use crate::key::Key;
+pub use crate::value::RecordValue;
 
 /// A boxed future, as the methods of [`Store`] return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -129,6 +133,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 
     /// Whether the store keeps [records](Self::record). Otherwise, the manager refuses `once`.
     fn has_records(&self) -> bool {
+        false
+    }
+
+    /// Whether a record can have a [value](Self::record_with_value). Otherwise, the manager refuses `replay`.
+    fn has_values(&self) -> bool {
         false
     }
 
@@ -245,6 +254,40 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         refuse(NO_RECORDS)
     }
 
+    /// Looks up the [record](Self::record) together with its value, in one atomic step.
+    ///
+    /// The value has to be the one that was written with this very record. A record that
+    /// [`set_record`](Self::set_record) has written has none, even if an earlier record had one.
+    ///
+    /// # Errors
+    ///
+    /// Any [`StoreError`]. If this client may not use values, the call has to fail whether or not there is a record.
+    /// The manager then refuses `replay` before the work runs.
+    fn record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
+        let _ = key;
+        refuse(NO_VALUES)
+    }
+
+    /// Writes the record as [`set_record`](Self::set_record) does, and its value in the same atomic step. `keep` is
+    /// never zero.
+    ///
+    /// # Errors
+    ///
+    /// Any [`StoreError`]. After [`Refused`](StoreError::Refused), the manager writes the record without the value.
+    /// The error is logged, so it must not quote the value.
+    fn set_record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+        value: &'a RecordValue,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        let _ = (key, keep, value);
+        refuse(NO_VALUES)
+    }
+
     /// Looks up the tokens of the clients that wait for a lock, in the order in which they will get it. A
     /// store without a queue knows none.
     ///
@@ -308,6 +351,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 }
 
 const NO_RECORDS: &str = "this store keeps no records";
+const NO_VALUES: &str = "this store keeps no values for `replay`";
 
 fn refuse<T: Send + 'static>(why: &'static str) -> BoxFuture<'static, Result<T, StoreError>> {
     Box::pin(ready(Err(StoreError::refused(why))))

@@ -42,7 +42,8 @@ use crate::key::Key;
 use crate::manager::LockManager;
 use crate::store::memory::MemoryStore;
 use crate::store::{
-    Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store, StoreError,
+    Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Record, RecordValue, Release, Renewal,
+    Report, Store, StoreError,
 };
 
 const OUTAGE: &str = "the test has disconnected the store";
@@ -176,7 +177,25 @@ impl TestStore {
     #[track_caller]
     pub fn assert_done(&self, key: impl Into<Key>) {
         let key = key.into();
-        assert!(self.locks.memory.done_for(&key).is_some(), "{key:?} is not recorded as done");
+        assert!(self.locks.memory.recorded(&key).is_some(), "{key:?} is not recorded as done");
+    }
+
+    /// Checks that a call with `replay` would return `expected`.
+    ///
+    /// # Panics
+    ///
+    /// If there is no record, or it has another value or none.
+    #[cfg(feature = "serde")]
+    #[track_caller]
+    pub fn assert_replays<T>(&self, key: impl Into<Key>, expected: &T)
+    where
+        T: serde::de::DeserializeOwned + PartialEq + std::fmt::Debug,
+    {
+        let key = key.into();
+        let Some(value) = self.locks.memory.recorded(&key).and_then(|record| record.value) else {
+            panic!("{key:?} has no recorded result");
+        };
+        assert_eq!(value.decode::<T>().as_ref(), Ok(expected), "the recorded result of {key:?}");
     }
 
     /// Checks that no success is recorded, so that a call with `once` would run.
@@ -187,7 +206,7 @@ impl TestStore {
     #[track_caller]
     pub fn assert_not_done(&self, key: impl Into<Key>) {
         let key = key.into();
-        assert!(self.locks.memory.done_for(&key).is_none(), "{key:?} is recorded as done");
+        assert!(self.locks.memory.recorded(&key).is_none(), "{key:?} is recorded as done");
     }
 
     /// Executes a request, unless the connection is down or goes down before the reply.
@@ -230,6 +249,10 @@ impl Store for TestStore {
     }
 
     fn has_records(&self) -> bool {
+        true
+    }
+
+    fn has_values(&self) -> bool {
         true
     }
 
@@ -279,6 +302,23 @@ impl Store for TestStore {
         keep: Duration,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(self.request(async move { self.locks.memory.set_record(key, keep).await }))
+    }
+
+    fn record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
+        Box::pin(self.request(self.locks.memory.record_with_value(key)))
+    }
+
+    fn set_record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+        value: &'a RecordValue,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        let write = async move { self.locks.memory.set_record_with_value(key, keep, value).await };
+        Box::pin(self.request(write))
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {

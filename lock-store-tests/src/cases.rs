@@ -14,6 +14,7 @@ mod holding;
 mod keys;
 mod load;
 mod once;
+mod replay;
 mod several;
 mod waiting;
 
@@ -27,6 +28,7 @@ pub use self::holding::*;
 pub use self::keys::*;
 pub use self::load::*;
 pub use self::once::*;
+pub use self::replay::*;
 pub use self::several::*;
 pub use self::waiting::*;
 
@@ -81,11 +83,20 @@ macro_rules! list_cases {
             records_a_dropped_call_only_after_a_success
             frees_the_lock_of_a_delivery_that_hangs
             expires_a_record
+            answers_a_duplicate_without_the_lock
         }
     };
     (records_with_queue => $define:path { $($arguments:tt)* }) => {
         $define! { $($arguments)*
             records_only_a_success
+        }
+    };
+    (values => $define:path { $($arguments:tt)* }) => {
+        $define! { $($arguments)*
+            replays_one_result_to_many_waiters
+            replays_any_value_up_to_the_limit
+            never_replays_the_value_of_an_earlier_record
+            records_the_value_of_a_dropped_guard
         }
     };
     (groups => $define:path { $($arguments:tt)* }) => {

@@ -27,12 +27,13 @@ pub mod steps;
 ///   another process would be.
 /// - `queue`, `records` and `groups` are `true` or `false`, as the store's `has_queue`, `has_records` and `has_groups`
 ///   return. They select the tests.
+/// - A store with `has_values` adds `values: true` at the end.
 ///
 /// To leave out a test that does not apply, such as `takes_or_refuses_odd_keys` for a store that cannot keep keys of
 /// 2,600 bytes, run `cargo test -- --skip takes_or_refuses_odd_keys`.
 #[macro_export]
 macro_rules! suite {
-    (store: $store:expr, queue: $queue:tt, records: $records:tt, groups: $groups:tt $(,)?) => {
+    (store: $store:expr, queue: $queue:tt, records: $records:tt, groups: $groups:tt $(, values: $values:tt)? $(,)?) => {
         async fn create_store_for_suite() -> impl $crate::fixture::Store {
             $store
         }
@@ -40,7 +41,7 @@ macro_rules! suite {
         #[test]
         fn offers_what_is_declared() {
             let test = $crate::cases::offers_what_is_declared;
-            $crate::fixture::block_on(test(create_store_for_suite, $queue, $records, $groups));
+            $crate::fixture::block_on(test(create_store_for_suite, $queue, $records, $groups, false $(|| $values)?));
         }
 
         #[test]
@@ -53,6 +54,7 @@ macro_rules! suite {
         $crate::suite!(@if true && $queue => queue);
         $crate::suite!(@if $records && true => records);
         $crate::suite!(@if $records && $queue => records_with_queue);
+        $($crate::suite!(@if $values && true => values);)?
         $crate::suite!(@if $groups && true => groups);
         $crate::suite!(@if $groups && $queue => groups_with_queue);
     };

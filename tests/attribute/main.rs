@@ -17,6 +17,7 @@ mod once;
 mod options;
 mod other_attributes;
 mod receivers;
+mod replay;
 mod return_types;
 mod spans;
 mod support;

@@ -23,8 +23,8 @@ macro_rules! stores {
             let store = backends::$backend::start().await;
             let url = store.restrict().await;
             check_all::<backends::$backend>(&url).await;
-            // In Redis, groups and records have keys that the ACL of the release does not cover.
-            let new_url = if url.starts_with("redis") { store.url() } else { url.clone() };
+            // Groups, records and values may have keys that the permissions of the release do not cover.
+            let new_url = url.replacen("://app", &format!("://{}", backends::$backend::EXTENDED_USER), 1);
             check_shapes::<backends::$backend>(&url, &new_url).await;
         }
     )*};

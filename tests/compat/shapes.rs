@@ -1,5 +1,8 @@
 //! A process of a release against current ones that share a key, hold several, or use `once`.
 
+use std::time::Duration;
+
+use lock_runtime::LockManager;
 use stores::Backend;
 
 use crate::process::Version::{Released, ReleasedShapes, Shapes};
@@ -28,7 +31,29 @@ pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
     if release_has_shapes() {
         let [mut new, ..] = new;
         share_shapes::<B>(&mut ReleasedShapes.connect(new_url).await, &mut new).await;
+        if has_records::<B>() {
+            share_records_with_values(&mut ReleasedShapes.connect(new_url).await, new_url).await;
+        }
     }
+}
+
+/// The release has no `replay`. It sees a record with a value as any other, and its own records have no value.
+async fn share_records_with_values(old: &mut Peer, url: &str) {
+    let new = LockManager::builder().key_prefix("order:").timeout(Duration::from_secs(4));
+    let new = new.connect(url).await.unwrap();
+    let request = || new.lock("charge").once(Duration::from_secs(3_600)).replay();
+    let guard = request().await.unwrap();
+    old.check("try charge once", "busy").await;
+    guard.mark_done_with("receipt");
+    guard.release().await.unwrap();
+    old.check("try charge once", "done").await;
+    assert_eq!(request().await.unwrap_err().replayed(), Some("receipt".to_owned()));
+
+    old.check("forget charge", "true").await;
+    old.check("try charge once", "granted").await;
+    old.check("succeed", "released").await;
+    let error = request().await.unwrap_err();
+    assert!(error.is_done() && error.replayed::<String>().is_none(), "{error}");
 }
 
 /// Both versions read each other's records, and join each other's groups.

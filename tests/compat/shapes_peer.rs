@@ -50,6 +50,7 @@ async fn run(locks: &LockManager, held: &mut Option<LockGuard>, line: &str) -> R
             }
             guard.release().await.map(|()| "released".to_owned())?
         }
+        ["forget", key] => locks.forget(key).await?.to_string(),
         ["waiters", key] => locks.inspect(key).await?.ok_or("free")?.waiters.len().to_string(),
         ["members", key] => {
             locks.inspect(key).await?.ok_or("free")?.members.ok_or("unknown")?.len().to_string()

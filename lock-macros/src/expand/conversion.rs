@@ -11,6 +11,7 @@ use syn::{Ident, Path, Type, TypeImplTrait, TypeParamBound, parse_quote};
 use super::Infer;
 use crate::func::{Func, Output};
 use crate::model::Lock;
+use crate::once::Duplicate;
 
 // let __redis_lock_conversion = Conversion::<Result<Opaque, AppError>, Result<_, AppError>, _, _>::open();
 pub(super) fn open(lock: &Lock, func: &Func) -> Option<TokenStream> {
@@ -42,7 +43,9 @@ pub(super) fn choose(lock: &Lock, func: &Func) -> Option<TokenStream> {
 /// Returns the return type with `Opaque` for each `impl IntoResponse`, and as it is written. `None`
 /// if the function is not converted.
 fn types(lock: &Lock, func: &Func) -> Option<(Type, Type)> {
-    let (Output::Async(output), Some(_)) = (&lock.output, &lock.done) else { return None };
+    let (Output::Async(output), Some(Duplicate::Done(_))) = (&lock.output, &lock.duplicate) else {
+        return None;
+    };
     if has_outer_outputs(func) {
         return None;
     }

@@ -10,6 +10,7 @@ use std::pin::Pin;
 
 use crate::attribute::run::{Acquiring, Run};
 use crate::error::LockError;
+use crate::guard::LockGuard;
 use crate::manager::LockManager;
 
 #[cfg(feature = "macros")]
@@ -19,6 +20,7 @@ pub use crate::attribute::conversion::{Conversion, Opaque, ToResponse, ToSame};
 pub use crate::attribute::lease::{lease, lease_of_keys, lease_of_member};
 pub use crate::attribute::outcome::Outcome;
 pub use crate::attribute::probe::{AnyOutput, KnownOutput, Probe};
+pub use crate::attribute::replay::{Requested, replay};
 pub use crate::attribute::run::OnFailure;
 pub use crate::attribute::success::{
     ByActixType, ByAxumType, ByInnerError, ByOutcome, ByResult, ByStatus, SuccessProbe,
@@ -175,7 +177,7 @@ pub fn run<F: Future, E>(
     on_failure: OnFailure<E, F::Output>,
     body: Pin<&mut Option<F>>,
 ) -> impl Future<Output = F::Output> {
-    Run::new(request.into_future(), on_failure, |_: &F::Output| false, body)
+    Run::new(request.into_future(), on_failure, |_: &F::Output, _: &LockGuard| {}, body)
 }
 
 /// Takes the lock of a function with `once`; `None` for a duplicate.
@@ -196,5 +198,10 @@ pub fn run_once<F: Future, E>(
     is_success: fn(&F::Output) -> bool,
     body: Pin<&mut Option<F>>,
 ) -> impl Future<Output = F::Output> {
-    Run::new(acquired, on_failure, is_success, body)
+    let record = move |output: &F::Output, guard: &LockGuard| {
+        if is_success(output) {
+            guard.mark_done();
+        }
+    };
+    Run::new(acquired, on_failure, record, body)
 }

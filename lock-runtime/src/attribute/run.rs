@@ -44,8 +44,8 @@ impl<E, R> OnFailure<E, R> {
 /// three times the space, since the compiler keeps its variables longer than necessary.
 pub(crate) struct Run<'a, F: Future, E, S> {
     body: Pin<&'a mut Option<F>>,
-    /// Whether an output is recorded as done. Takes no space without `once`.
-    is_done: S,
+    /// Marks the work as done if the output is a success. Takes no space without `once`.
+    record: S,
     /// `None` once the function has returned.
     running: Option<Running<E, F::Output>>,
 }
@@ -64,15 +64,15 @@ impl<'a, F: Future, E, S> Run<'a, F, E, S> {
     pub(crate) fn new(
         acquiring: Acquiring,
         on_failure: OnFailure<E, F::Output>,
-        is_done: S,
+        record: S,
         body: Pin<&'a mut Option<F>>,
     ) -> Self {
         let phase = Phase::Acquiring(acquiring);
-        Self { body, is_done, running: Some((phase, on_failure)) }
+        Self { body, record, running: Some((phase, on_failure)) }
     }
 }
 
-impl<F: Future, E, S: Fn(&F::Output) -> bool> Future for Run<'_, F, E, S> {
+impl<F: Future, E, S: Fn(&F::Output, &LockGuard)> Future for Run<'_, F, E, S> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -95,8 +95,8 @@ impl<F: Future, E, S: Fn(&F::Output) -> bool> Future for Run<'_, F, E, S> {
                     };
                     // Marked in the same poll in which the body has ended. With an await in between, a cancellation
                     // could drop a success without its record, and the work would run again.
-                    if output.as_ref().is_ok_and(&self.is_done) {
-                        guard.mark_done();
+                    if let Ok(output) = &output {
+                        (self.record)(output, &guard);
                     }
                     // Runs the body's destructors while the lock is still held.
                     self.body.set(None);

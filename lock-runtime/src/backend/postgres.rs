@@ -70,8 +70,8 @@ use super::remote::sender::Lane;
 use crate::error::LockError;
 use crate::key::Key;
 use crate::store::{
-    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store,
-    StoreError,
+    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Record, RecordValue, Release,
+    Renewal, Report, Store, StoreError,
 };
 use crate::sync::lock;
 
@@ -127,6 +127,10 @@ impl Store for PostgresStore {
     }
 
     fn has_records(&self) -> bool {
+        true
+    }
+
+    fn has_values(&self) -> bool {
         true
     }
 
@@ -211,6 +215,24 @@ impl Store for PostgresStore {
         keep: Duration,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move { record::set(&self.pool.connection().await?, key, keep).await })
+    }
+
+    fn record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
+        Box::pin(async { record::get_with_value(&self.pool.connection().await?, key).await })
+    }
+
+    fn set_record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+        value: &'a RecordValue,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            record::set_with_value(&self.pool.connection().await?, key, keep, value).await
+        })
     }
 
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {

@@ -4,7 +4,6 @@
 //! the safety net below it. `release_on_drop` is cleared only when the store has replied, so after a failure or a
 //! cancellation, the watchdog takes over what is left.
 
-use std::time::Duration;
 use std::{iter, mem, slice};
 
 use futures_util::future::join_all;
@@ -14,7 +13,7 @@ use super::LockGuard;
 use crate::clock::runtime_with_timers;
 use crate::error::{LockError, LossCause, Step};
 use crate::lease::release::ReleaseJob;
-use crate::store::reconnect;
+use crate::store::{Record, reconnect};
 
 impl LockGuard {
     /// Releases the lock, and reports whether it was held until now.
@@ -35,7 +34,7 @@ impl LockGuard {
         }
         // The two rare paths are boxed, or they would enlarge the future of every release.
         match self.lease.owed_record() {
-            Some(keep) => Box::pin(self.record_and_release(keep)).await,
+            Some(record) => Box::pin(self.record_and_release(record)).await,
             None if self.others.is_empty() => self.release_own().await,
             None => Box::pin(self.release_together()).await,
         }
@@ -43,9 +42,9 @@ impl LockGuard {
 
     /// Writes the record, and releases the lock only when the store has confirmed it. So a duplicate finds either the
     /// lock or the record. If the write fails, the watchdog repeats both steps in the same order.
-    async fn record_and_release(&mut self, keep: Duration) -> Result<(), LockError> {
+    async fn record_and_release(&mut self, record: Record) -> Result<(), LockError> {
         let (held, key) = (self.check_held(), self.key());
-        let write = reconnect::repeat_once(|| self.manager.store().set_record(key, keep));
+        let write = record.write(self.manager.store(), key);
         if let Err(source) = Self::keep_while_polled(slice::from_ref(self), write).await {
             self.lease.report_failed_release(&source, &self.manager.store_name());
             return held.and(Err(self.manager.unavailable(
@@ -54,7 +53,7 @@ impl LockGuard {
                 source,
             )));
         }
-        self.lease.set_owes_record(false);
+        self.lease.set_owed_record(None);
         match self.release_own().await {
             // The lease may have run out while the record was written. The work had ended by then, so what counts is
             // whether the lock was held at that moment. `Taken` is reported, because it may have happened during the

@@ -23,7 +23,7 @@ use crate::error::{LockError, LossCause};
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::meter::Meter;
-use crate::store::{Limit, Release, Renewal, Standing};
+use crate::store::{Limit, Record, Release, Renewal, Standing};
 use crate::sync::lock;
 use crate::token::Token;
 
@@ -33,6 +33,8 @@ pub(crate) struct Grant {
     pub(crate) token: Token,
     pub(crate) fence: Option<Fence>,
     pub(crate) contended: bool,
+    /// Whether the store has confirmed with the grant that the key has no record.
+    pub(crate) is_unrecorded: bool,
     /// An instant before the granted request was sent, on `clock`.
     pub(crate) sent: Instant,
     /// When the reply arrived, on `clock`.
@@ -55,8 +57,12 @@ pub(crate) struct GrantedLease {
     pub(crate) limit: Limit,
     /// For how long a success is recorded.
     pub(crate) once: Option<Duration>,
-    /// Whether the work is done, and its record is still to be written.
-    owes_record: AtomicBool,
+    /// Whether the record may have a value.
+    pub(crate) replays: bool,
+    /// See [`Grant::is_unrecorded`].
+    pub(crate) is_unrecorded: bool,
+    /// The record of finished work that is still to be written.
+    owed_record: Mutex<Option<Record>>,
     /// Until when the key stays taken, for `min_hold`; unset until the holder has the lock.
     keep_until: OnceLock<Instant>,
     /// How long the holder waited for the lock.
@@ -92,8 +98,8 @@ impl GrantedLease {
         meter: Arc<Meter>,
     ) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let Grant { token, fence, contended, sent, arrived, clock } = grant;
-        let (Spec { template, terms, limit, once, .. }, granted) = (*spec, now());
+        let Grant { token, fence, contended, is_unrecorded, sent, arrived, clock } = grant;
+        let (Spec { template, terms, limit, once, replays, .. }, granted) = (*spec, now());
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
             key,
@@ -103,7 +109,9 @@ impl GrantedLease {
             terms,
             limit,
             once,
-            owes_record: AtomicBool::new(false),
+            replays,
+            is_unrecorded,
+            owed_record: Mutex::default(),
             keep_until: OnceLock::new(),
             waited: granted - started,
             granted,
@@ -242,13 +250,14 @@ impl GrantedLease {
         self.state().begin_hold(terms, self.clock.now());
     }
 
-    pub(crate) fn set_owes_record(&self, owes: bool) {
-        self.owes_record.store(owes, Ordering::Relaxed);
+    pub(crate) fn set_owed_record(&self, record: Option<Record>) {
+        *lock(&self.owed_record) = record;
     }
 
-    /// For how long to keep the record that has to be written before the release, if there is one.
-    pub(crate) fn owed_record(&self) -> Option<Duration> {
-        self.once.filter(|_| self.owes_record.load(Ordering::Relaxed))
+    /// The record that has to be written before the release, if there is one.
+    pub(crate) fn owed_record(&self) -> Option<Record> {
+        // A plain lock saves the mutex.
+        self.once.and_then(|_| lock(&self.owed_record).clone())
     }
 
     pub(crate) fn note_contention(&self) {

@@ -12,7 +12,7 @@ use super::granted::GrantedLease;
 use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::store::reconnect::repeat_once;
-use crate::store::{Owned, Release, Store, StoreError};
+use crate::store::{Owned, Record, Release, Store, StoreError};
 
 /// The delays between the tries of a release. The first is short, because waiters are held up meanwhile.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
@@ -25,8 +25,8 @@ const RECORD_RETRY_TIME: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub(crate) struct ReleaseJob {
     pub(crate) release: Release,
-    /// For how long to keep the record that has to be written first.
-    pub(crate) record: Option<Duration>,
+    /// The record that has to be written first.
+    pub(crate) record: Option<Record>,
     /// The template of the key.
     pub(crate) template: Option<&'static str>,
     /// How long the holder waited for the lock.
@@ -80,8 +80,8 @@ impl ReleaseJob {
     }
 
     async fn write_record(&mut self, store: &dyn Store) -> Result<(), StoreError> {
-        if let Some(keep) = self.record {
-            repeat_once(|| store.set_record(&self.release.key, keep)).await?;
+        if let Some(record) = &self.record {
+            record.write(store, &self.release.key).await?;
             self.record = None;
         }
         Ok(())

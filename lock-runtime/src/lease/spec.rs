@@ -19,13 +19,25 @@ pub(crate) struct Spec {
     pub(crate) fenced: bool,
     /// For how long a success is recorded.
     pub(crate) once: Option<Duration>,
+    /// Whether the record has the result of the work as its value.
+    pub(crate) replays: bool,
+    /// See [`Claim::checks_record`](crate::store::Claim::checks_record).
+    pub(crate) checks_record: bool,
 }
 
 impl Default for Spec {
     fn default() -> Self {
         let terms =
             Terms { ttl: DEFAULT_TTL, renew: true, max_hold: None, min_hold: Duration::ZERO };
-        Self { template: None, terms, limit: Limit::ONE, fenced: false, once: None }
+        Self {
+            template: None,
+            terms,
+            limit: Limit::ONE,
+            fenced: false,
+            once: None,
+            replays: false,
+            checks_record: false,
+        }
     }
 }
 
@@ -56,6 +68,8 @@ impl Spec {
             Some(Duration::ZERO) => Some("a `once` of zero records nothing".into()),
             Some(keep) if keep > MAX_ONCE => Some("`once` is longer than 400 days".into()),
             Some(_) if !store.has_records() => unsupported("once"),
+            Some(_) if self.replays && !store.has_values() => unsupported("replay"),
+            None if self.replays => Some("`replay` requires `once`".into()),
             _ => self.terms.error(),
         }
     }

@@ -251,7 +251,7 @@ impl Worker {
         for lease in orphans {
             self.release(ReleaseJob::of(&lease));
             // The job has taken over the record. The guard, dropped much later, must not write it again.
-            lease.set_owes_record(false);
+            lease.set_owed_record(None);
         }
     }
 

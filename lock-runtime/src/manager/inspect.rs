@@ -1,7 +1,6 @@
 //! What operators do with locks: look at them, list them, and release them by force. `lockctl` is built on this.
 //!
-//! No lock depends on these results, which may be outdated when they arrive. The one exception is
-//! [`LockManager::record`], which `once` reads while it holds the lock.
+//! No lock depends on these results, which may be outdated when they arrive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use crate::error::{LockError, Step};
 use crate::key::Key;
 use crate::manager::LockManager;
 use crate::store::reconnect::{self, repeat_once};
-use crate::store::{Holder, Release, Standing, StoreError};
+use crate::store::{Holder, RecordValue, Release, Standing, StoreError};
 use crate::text::quoted;
 use crate::token::{Token, named_connection_of};
 
@@ -202,6 +201,28 @@ impl LockManager {
             .filter_map(|(key, left)| Some((key.as_str().strip_prefix(own.as_str())?.into(), left)))
             .collect();
         Ok(sorted.into_iter().collect())
+    }
+
+    /// Returns the result that `replay` has recorded for a lock; `None` if there is no record, or it has no value.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Unavailable`] when the store cannot be used, or the user may not read values.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn record_value(
+        &self,
+        key: impl Into<Key>,
+    ) -> Result<Option<RecordValue>, LockError> {
+        let key = self.usable(key)?;
+        if !self.store().has_values() {
+            return Ok(None);
+        }
+        let record = repeat_once(|| self.store().record_with_value(&key)).await;
+        let record = record.map_err(|source| self.unavailable(Some(key), Step::Record, source))?;
+        Ok(record.and_then(|record| record.value))
     }
 
     /// Deletes the [record](Self::record) of a lock, so that its work runs again. Returns whether there was one.

@@ -1,5 +1,6 @@
 //! What happens when a request is awaited: its checks, its counts and logs, and the beginning of the hold.
 
+use std::future::ready;
 use std::slice;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use tracing::Instrument as _;
 use tracing::field::display;
 
 use super::attempts::Attempts;
-use super::keys;
+use super::{keys, once};
 use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
@@ -51,7 +52,7 @@ impl RequestOptions {
         let started = now();
         // A wait that is too long for an `Instant`, such as `Duration::MAX`, means "for ever".
         let wait_until = self.wait.and_then(|limit| started.checked_add(limit));
-        let attempts = Attempts { manager, key, spec, started, wait_until };
+        let attempts = Attempts { manager, key, spec, started, wait_until, is_duplicate: None };
         let waiting = manager.meter().request(spec.template, started);
         let span = tracing::info_span!("lock.acquire", template = spec.template);
         // A shutdown ends the wait at once. That drops the attempt, which releases its position in the queue.
@@ -68,11 +69,13 @@ impl RequestOptions {
         Ok(guard)
     }
 
-    /// Takes the keys. The path for several keys and `once` is boxed, or it would enlarge the future of every plain
-    /// lock.
+    /// Takes the keys. The paths for several keys and for `once` are boxed, or they would enlarge the future of every
+    /// plain lock.
     async fn take(&self, attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
-        if self.keys.len() > 1 || self.spec.once.is_some() {
-            Box::pin(keys::acquire(attempts, self.keys())).await
+        if self.spec.once.is_some() {
+            Box::pin(once::acquire(attempts)).await
+        } else if self.keys.len() > 1 {
+            Box::pin(keys::acquire(attempts, &self.keys, || ready(Ok(())))).await
         } else {
             attempts.run(attempts.started).await
         }

@@ -15,6 +15,7 @@
 //! is the normal path, `recover` and its helpers follow a failure, and `attempt` talks to the store.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -76,6 +77,8 @@ pub(crate) struct Attempts<'a> {
     pub(crate) started: Instant,
     /// When the wait ends; `None`: never.
     pub(crate) wait_until: Option<Instant>,
+    /// With `once`: set when another call has found the record, and this one leaves the queue for that reason.
+    pub(crate) is_duplicate: Option<&'a AtomicBool>,
 }
 
 impl Attempts<'_> {
@@ -218,13 +221,14 @@ impl Attempts<'_> {
 
     /// Makes one attempt, after `earlier` ones that ended with [`Attempted::Again`].
     async fn attempt(&self, earlier: u32) -> Result<Attempted, LockError> {
-        let Self { manager, key, spec, started, wait_until } = *self;
+        let Self { manager, key, spec, started, wait_until, .. } = *self;
         let (pid, is_named) =
             (manager.watchdog().process(), manager.store().has_named_connections());
         let token = Token::for_attempt(pid, is_named).map_err(|error| self.failed(error))?;
         let mut claim =
             Claim::new(key.clone(), token, spec.terms.ttl, wait_until, self.max_outage());
         (claim.attempt, claim.fenced, claim.limit) = (earlier, spec.fenced, spec.limit);
+        claim.checks_record = spec.checks_record;
         let clock = manager.watchdog().clock();
         // The store reports `sent` on the clock of timers, and the lease counts on a clock that goes on during a
         // suspension of the machine. Reading both *before* the request keeps the conversion on the safe side.
@@ -235,7 +239,8 @@ impl Attempts<'_> {
                 // Some stores always have a fence. Hiding it makes a forgotten `.fenced()` show on every store alike.
                 let fence = fence.filter(|_| spec.fenced);
                 let (sent, arrived) = (begun.convert(sent), clock.now());
-                let grant = Grant { token, fence, contended, sent, arrived, clock };
+                let is_unrecorded = claim.unrecorded.get().is_some();
+                let grant = Grant { token, fence, contended, is_unrecorded, sent, arrived, clock };
                 let meter = Arc::clone(manager.meter());
                 let lease = Arc::new(GrantedLease::new(key.clone(), spec, grant, started, meter));
                 // The lease counts from before the request was sent. After a very slow reply it may be over already,
@@ -365,6 +370,10 @@ impl OpenAttempt<'_> {
             until,
             first_try,
         });
+        // That is how duplicates normally end. A thousand of them would flood the log, and look like an incident.
+        if self.request.is_duplicate.is_some_and(|it| it.load(Ordering::Relaxed)) {
+            return;
+        }
         tracing::info!(key = %key.logged(), template, ?waited, "abandoned");
         manager.meter().abandoned(template);
     }

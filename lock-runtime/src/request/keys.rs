@@ -8,11 +8,11 @@
 //! its single key may be lost in the same way while the record is read.
 
 use std::future::pending;
+use std::time::Instant;
 
 use futures_util::future::{join_all, select_all};
 
 use super::attempts::Attempts;
-use super::once;
 use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
@@ -25,14 +25,30 @@ use crate::store::{StoreError, retry};
 pub(super) const MAX_KEYS: usize = 256;
 
 /// Takes `keys`, which are sorted, distinct and at least one.
-pub(super) async fn acquire(attempts: &Attempts<'_>, keys: &[Key]) -> Result<LockGuard, LockError> {
+///
+/// `check_record` is the read of [`once`](super::once) that follows a grant or a busy lock. Its error ends the request.
+pub(super) async fn acquire<F: Future<Output = Result<(), LockError>>>(
+    attempts: &Attempts<'_>,
+    keys: &[Key],
+    check_record: impl Fn() -> F,
+) -> Result<LockGuard, LockError> {
     let terms = attempts.spec.terms;
     // The wait for later keys must not use up the time of the body. So each key is renewed for as long as the call is
     // polled, and `join` applies the real terms when the last one is granted.
     let spec = &Spec { terms: Terms { renew: true, max_hold: None, ..terms }, ..*attempts.spec };
+    // The first read of `once` may have failed already, and that time counts as part of the outage.
+    let mut since = attempts.started;
     loop {
         let mut held = Vec::with_capacity(keys.len());
-        let error = match take_in_order(Attempts { spec, ..*attempts }, keys, &mut held).await {
+        let taken =
+            match take_in_order(Attempts { spec, ..*attempts }, keys, since, &mut held).await {
+                Ok(()) if held[0].is_unrecorded() => Ok(()),
+                Ok(()) => LockGuard::keep_while_polled(&held, check_record()).await,
+                Err(busy) if busy.is_busy() => check_record().await.and(Err(busy)),
+                Err(error) => Err(error),
+            };
+        // A key may have been lost while the record was read, or just as the last key was granted.
+        let error = match taken.and_then(|()| held.iter().try_for_each(LockGuard::check_held)) {
             Ok(()) => return Ok(held.remove(0).join(held, terms)),
             // Releases would only wait for the same unreachable store. The dropped guards release in the background.
             Err(error) if error.is_unavailable() => return Err(error),
@@ -47,12 +63,14 @@ pub(super) async fn acquire(attempts: &Attempts<'_>, keys: &[Key]) -> Result<Loc
             return Err(Attempts { key, ..*attempts }.failed(StoreError::not_executed(what)));
         }
         retry::delay().await;
+        since = now();
     }
 }
 
 async fn take_in_order(
     attempts: Attempts<'_>,
     keys: &[Key],
+    mut since: Instant,
     held: &mut Vec<LockGuard>,
 ) -> Result<(), LockError> {
     for key in keys {
@@ -60,21 +78,15 @@ async fn take_in_order(
         let acquire = async {
             tokio::select! {
                 biased;
-                acquired = attempts.run(now()) => acquired,
+                acquired = attempts.run(since) => acquired,
                 error = first_loss(held) => Err(error),
             }
         };
-        match LockGuard::keep_while_polled(held, acquire).await {
-            Ok(guard) => held.push(guard),
-            Err(busy) if busy.is_busy() => {
-                return once::check_not_done(&attempts).await.and(Err(busy));
-            }
-            Err(error) => return Err(error),
-        }
+        let guard = LockGuard::keep_while_polled(held, acquire).await?;
+        held.push(guard);
+        since = now();
     }
-    LockGuard::keep_while_polled(held, once::check_not_done(&attempts)).await?;
-    // A key may have been lost while the record was read, or just as the last key was granted.
-    held.iter().try_for_each(LockGuard::check_held)
+    Ok(())
 }
 
 /// Waits until one of the keys is lost, and returns its error.

@@ -1,22 +1,77 @@
 //! `once`: refuses a lock while a record says that its work is done.
 //!
-//! The record is read *after* the grant. The previous holder wrote it before its release, so it is certain to be
-//! visible by then. A read before the grant could miss a holder that finishes in between, and the work would run twice.
+//! A call reads the record up to twice:
 //!
-//! The record is also read when the lock is busy. The holder may be just another duplicate that is reading the record,
-//! and the caller should then get `Done`, not `Busy`.
+//! 1. **Before it asks for the lock.** Most duplicates end here, after one request and without the lock.
+//! 2. **After the grant.** The first read may have missed a holder that finished just afterwards, and the work would
+//!    run twice. That holder wrote the record before its release, so the record is certain to be visible now. Redis and
+//!    PostgreSQL can look for it in the request that grants the lock, which saves this round trip.
+//!
+//! The second read is also made when the lock is busy. The holder may have finished meanwhile, or be just another
+//! duplicate that is reading the record, and the caller should then get `Done`, not `Busy`.
+//!
+//! A waiting call also ends as soon as another call of its manager finds the record: see `manager/duplicates.rs`.
+
+use std::slice;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::FutureExt as _;
 
 use super::attempts::Attempts;
-use crate::error::LockError;
+use super::keys;
+use crate::error::{LockError, Step};
+use crate::guard::LockGuard;
+use crate::lease::spec::Spec;
+use crate::manager::duplicates::Duplicate;
+use crate::store::Record;
 
-/// Fails with [`LockError::Done`] if the request has `once`, and its key has a record. It also fails if the record
-/// cannot be read, because it is then unknown whether the work is done.
-pub(super) async fn check_not_done(attempts: &Attempts<'_>) -> Result<(), LockError> {
-    if attempts.spec.once.is_none() {
-        return Ok(());
+/// Takes the lock, or fails with [`LockError::Done`] if its key has a record.
+pub(super) async fn acquire(attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
+    attempts.manager.start().map_err(|error| attempts.failed(error))?;
+    let (call, found) = attempts.manager.duplicates().register(attempts.key, attempts.spec.replays);
+    let is_duplicate = AtomicBool::new(false);
+    let attempts = &Attempts { is_duplicate: Some(&is_duplicate), ..*attempts };
+    let found = found.inspect(|_| is_duplicate.store(true, Ordering::Relaxed));
+    tokio::select! {
+        biased;
+        // Drops the attempt, which gives up its position in the queue.
+        record = found => Err(done(attempts, record)),
+        result = read_and_acquire(attempts, &call) => result,
     }
-    match attempts.manager.record(attempts.key).await? {
-        Some(expires_in) => Err(LockError::Done { key: attempts.key.clone(), expires_in }),
-        None => Ok(()),
+}
+
+async fn read_and_acquire(
+    attempts: &Attempts<'_>,
+    call: &Duplicate<'_>,
+) -> Result<LockGuard, LockError> {
+    let has_read = match check_not_done(attempts, call).await {
+        Ok(()) => true,
+        // A call with a wait outlasts a short outage. The attempts see to that, and the second read decides.
+        Err(LockError::Unavailable { source, .. })
+            if !source.is_refused() && attempts.can_wait() =>
+        {
+            false
+        }
+        Err(error) => return Err(error),
+    };
+    // One real read has to succeed before the body runs. It shows that this user and this schema allow records and
+    // values. Otherwise, the call would find out only when the work is done, and cannot be recorded.
+    let spec = &Spec { checks_record: has_read, ..*attempts.spec };
+    let second_read = || check_not_done(attempts, call);
+    keys::acquire(&Attempts { spec, ..*attempts }, slice::from_ref(attempts.key), second_read).await
+}
+
+/// Fails with [`LockError::Done`] if the key has a record. It also fails if the record cannot be read, because it is
+/// then unknown whether the work is done.
+async fn check_not_done(attempts: &Attempts<'_>, call: &Duplicate<'_>) -> Result<(), LockError> {
+    let Attempts { manager, key, spec, .. } = *attempts;
+    match call.share(Record::read(manager.store(), key, spec.replays)).await {
+        Ok(None) => Ok(()),
+        Ok(Some(record)) => Err(done(attempts, record)),
+        Err(source) => Err(manager.unavailable(Some(key.clone()), Step::Record, source)),
     }
+}
+
+fn done(attempts: &Attempts<'_>, record: Record) -> LockError {
+    LockError::Done { key: attempts.key.clone(), expires_in: record.keep, value: record.value }
 }

@@ -43,6 +43,10 @@ pub struct Claim {
     /// For how long a store may repeat failed requests by itself, to keep a waiter's position in its queue. A store
     /// without a queue just returns the error, and the manager retries.
     pub max_outage: Duration,
+    /// Whether the call has `once`, and the store may look for the record in the step that grants the lock.
+    pub(crate) checks_record: bool,
+    /// Set by a store that has looked, and found no record at or after the grant. Otherwise, the manager reads it.
+    pub(crate) unrecorded: OnceLock<()>,
     pub(crate) send_count: SendCount,
     /// Set by [`Self::note_keeper`].
     pub(crate) keeper: OnceLock<Box<str>>,
@@ -80,6 +84,8 @@ impl Claim {
             fenced: false,
             limit: Limit::ONE,
             max_outage,
+            checks_record: false,
+            unrecorded: OnceLock::new(),
             send_count: SendCount::default(),
             keeper: OnceLock::new(),
             key_error: OnceLock::new(),

@@ -19,8 +19,8 @@ use tokio::time::timeout_at;
 
 use self::entry::LockEntry;
 use super::{
-    Acquired, BoxFuture, Claim, Holder, Limit, Owned, Release, Renewal, Report, Standing, Store,
-    StoreError,
+    Acquired, BoxFuture, Claim, Holder, Limit, Owned, Record, RecordValue, Release, Renewal,
+    Report, Standing, Store, StoreError,
 };
 use crate::clock::{now, runtime_with_timers};
 use crate::fence::Fence;
@@ -130,9 +130,15 @@ impl MemoryStore {
         self.read(key, LockEntry::waiters)
     }
 
-    /// Returns for how much longer the record of a lock is kept.
-    pub(crate) fn done_for(&self, key: &Key) -> Option<Duration> {
-        self.read(key, LockEntry::record)
+    /// Returns the record of a lock.
+    pub(crate) fn recorded(&self, key: &Key) -> Option<Record> {
+        self.read(key, LockEntry::record_with_value)
+    }
+
+    fn write_record(&self, key: &Key, keep: Duration, value: Option<RecordValue>) {
+        let mut locks = lock(&self.0);
+        let entry = locks.entry(key);
+        (entry.done_until, entry.value) = (Some(now() + keep), value);
     }
 
     /// Renews one lease.
@@ -208,6 +214,10 @@ impl Store for MemoryStore {
         true
     }
 
+    fn has_values(&self) -> bool {
+        true
+    }
+
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(self.take(claim))
     }
@@ -232,7 +242,7 @@ impl Store for MemoryStore {
     }
 
     fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
-        Box::pin(ready(Ok(self.done_for(key))))
+        Box::pin(ready(Ok(self.read(key, LockEntry::record))))
     }
 
     fn set_record<'a>(
@@ -240,7 +250,24 @@ impl Store for MemoryStore {
         key: &'a Key,
         keep: Duration,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
-        lock(&self.0).entry(key).done_until = Some(now() + keep);
+        self.write_record(key, keep, None);
+        Box::pin(ready(Ok(())))
+    }
+
+    fn record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
+        Box::pin(ready(Ok(self.recorded(key))))
+    }
+
+    fn set_record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+        value: &'a RecordValue,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        self.write_record(key, keep, Some(value.clone()));
         Box::pin(ready(Ok(())))
     }
 

@@ -127,3 +127,24 @@ async fn writes_a_record_only_after_an_outage() {
     sleep(SECOND * 60).await;
     store.assert_not_done("k");
 }
+
+#[cfg(feature = "serde")]
+#[tokio::test(start_paused = true)]
+async fn replays_a_result_that_was_written_after_an_outage() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    let request = || locks.lock("k").once(SECOND * 60).replay().wait(SECOND * 30);
+    let held = request().await.unwrap();
+    store.disconnect();
+    held.mark_done_with(&7);
+    assert!(held.release().await.unwrap_err().is_unavailable());
+
+    // The first read of this duplicate fails, and it waits out the outage.
+    let outage = async {
+        sleep(SECOND).await;
+        store.reconnect();
+    };
+    let (duplicate, ()) = tokio::join!(request().into_future(), outage);
+    assert_eq!(duplicate.unwrap_err().replayed(), Some(7));
+    store.assert_replays("k", &7);
+}

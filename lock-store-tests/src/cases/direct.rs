@@ -11,16 +11,19 @@ use crate::fixture::random_prefix;
 use crate::steps::{SOON, ms};
 
 /// The arguments of `suite!` select the tests. With a wrong one, something that the store offers would go untested.
+#[expect(clippy::fn_params_excessive_bools, reason = "only the macro calls it")]
 pub async fn offers_what_is_declared<S: Store>(
     create: impl AsyncFn() -> S,
     queue: bool,
     records: bool,
     groups: bool,
+    values: bool,
 ) {
     let store = create().await;
     assert_eq!(store.has_queue(), queue, "`has_queue` differs from `queue` in `suite!`");
     assert_eq!(store.has_records(), records, "`has_records` differs from `records` in `suite!`");
     assert_eq!(store.has_groups(), groups, "`has_groups` differs from `groups` in `suite!`");
+    assert_eq!(store.has_values(), values, "`has_values` differs from `values` in `suite!`");
 }
 
 /// A client takes a lock and disappears. A manager cannot play that part, because it releases the locks that it loses.

@@ -68,6 +68,18 @@ pub async fn shows_and_forgets_a_record(store: &dyn Fixture) {
     locks.lock(key).once(DAY).await.unwrap().release().await.unwrap();
 }
 
+/// A duplicate that waited for the lock would never return here.
+pub async fn answers_a_duplicate_without_the_lock(store: &dyn Fixture) {
+    let (key, (locks, others)) = ("answered", pair(store).await);
+    let guard = locks.lock(key).once(DAY).await.unwrap();
+    guard.mark_done();
+    guard.release().await.unwrap();
+    let plain = locks.lock(key).await.unwrap();
+    let duplicate = tokio::time::timeout(SOON, others.lock(key).once(DAY).wait_forever()).await;
+    assert!(duplicate.expect("the duplicate waits for the lock").unwrap_err().is_done());
+    plain.release().await.unwrap();
+}
+
 /// A body that has succeeded is done, even if its lock has just been taken away.
 pub async fn records_a_success_after_a_loss(store: &dyn Fixture) {
     let (locks, others) = pair(store).await;

@@ -40,3 +40,29 @@ async fn replaces_a_revoked_lease() {
     succeed(&locks, "second".into()).await;
     assert!(locks.record("second").await.unwrap().is_some());
 }
+
+#[tokio::test]
+async fn values_need_a_permission_of_their_own() {
+    let etcd = Etcd::start_alone(&["--max-request-bytes=20000"]).await;
+    let connect = async |url| LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let url = etcd.enable_logins();
+    let (locks, root) =
+        (connect(url.clone()).await, connect(url.replace("app:pw", "root:secret")).await);
+    let replay =
+        |locks: &LockManager, key| locks.lock(key).once(SOON * 100).replay().wait_forever();
+    // The server refuses the second value, and its work is recorded all the same.
+    for (key, result) in [("small", "secret".to_owned()), ("large", "x".repeat(30_000))] {
+        let guard = replay(&root, key).await.unwrap();
+        guard.mark_done_with(&result);
+        guard.release().await.unwrap();
+    }
+    let error = replay(&root, "large").await.unwrap_err();
+    assert!(error.is_done() && error.replayed::<String>().is_none(), "{error}");
+
+    assert!(replay(&locks, "other").await.unwrap_err().is_unavailable());
+    assert!(locks.record_value("small").await.is_err());
+    assert!(locks.forget("small").await.unwrap());
+    // The value is still there, and is not mistaken for that of the next record.
+    succeed(&locks, "small".into()).await;
+    assert_eq!(root.record_value("small").await.unwrap(), None);
+}

@@ -1,10 +1,22 @@
 //! The records of `once`.
 
 use harness::Postgres;
-use lock_runtime::{LockManager, postgres};
+use lock_runtime::{LockManager, LockRequest, postgres};
 
-use super::{RECORDS, client, prepare, run_once, until};
+use super::{APP, RECORDS, VERSION_5, client, count, prepare, run_once, until, url_as};
 use crate::support::SOON;
+
+const VALUES: &str = "SELECT count(*) FROM lock_runtime.done_value";
+
+fn replay(locks: &LockManager, key: &str) -> LockRequest {
+    locks.lock(key).once(SOON * 100).replay()
+}
+
+async fn finish(locks: &LockManager, key: &str) {
+    let guard = replay(locks, key).await.unwrap();
+    guard.mark_done_with(&7);
+    guard.release().await.unwrap();
+}
 
 #[tokio::test]
 async fn record_outlives_a_crash_with_asynchronous_commits() {
@@ -12,7 +24,9 @@ async fn record_outlives_a_crash_with_asynchronous_commits() {
         Postgres::start_with(&["wal_writer_delay=10s", "synchronous_commit=off"]).await;
     let locks = LockManager::connect(server.url()).await.unwrap();
     run_once(&locks, "k").await.unwrap();
+    finish(&locks, "v").await;
     server.restart().await;
+    assert_eq!(replay(&locks, "v").await.unwrap_err().replayed(), Some(7));
     assert!(run_once(&locks, "k").await.unwrap_err().is_done());
 }
 
@@ -22,11 +36,34 @@ async fn sweeps_only_expired_records() {
         postgres::SCHEMA,
         "INSERT INTO lock_runtime.done SELECT n, now() FROM generate_series(1, 3500) n",
         "UPDATE lock_runtime.done SET expires_at = now() + '1h' WHERE key = '1'",
+        "INSERT INTO lock_runtime.done_value SELECT key, expires_at, '7' FROM lock_runtime.done",
     ])
     .await;
     let locks = LockManager::connect(server.url()).await.unwrap();
     until(&owner, RECORDS, 1).await;
     assert!(locks.record("1").await.unwrap().is_some());
+    assert_eq!(count(&owner, VALUES).await, 1);
+}
+
+#[tokio::test]
+async fn refuses_replay_until_the_upgrade_and_shows_no_reader_a_value() {
+    let reader = "CREATE ROLE reader LOGIN IN ROLE pg_read_all_data";
+    let (server, owner) = prepare(&[VERSION_5, APP, reader]).await;
+    let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
+    run_once(&locks, "old").await.unwrap();
+    let error = replay(&locks, "new").wait_forever().await.unwrap_err();
+    assert!(error.to_string().contains("`replay` needs version 6"), "{error}");
+
+    owner.batch_execute(postgres::SCHEMA).await.unwrap();
+    finish(&locks, "new").await;
+    assert_eq!(replay(&locks, "new").await.unwrap_err().replayed(), Some(7));
+    assert!(replay(&locks, "old").await.unwrap_err().is_done());
+    let reader = LockManager::builder().connect_lazy(url_as(&server, "reader")).unwrap();
+    assert!(reader.record("new").await.unwrap().is_some());
+    assert!(reader.record_value("new").await.is_err());
+
+    assert!(locks.forget("new").await.unwrap());
+    assert_eq!(count(&owner, VALUES).await, 0);
 }
 
 /// Most pages have no wanted record at all, and in this collation, `A1` stands between `a0` and `a2`.

@@ -138,6 +138,7 @@ macro_rules! suite {
             shows_and_forgets_a_record
             lists_records
             records_a_success_after_a_loss
+            never_replays_the_value_of_an_earlier_record
         }
     };
     (@restricted groups $backend:ty) => {
@@ -160,7 +161,7 @@ macro_rules! suite {
         $($crate::list_cases!($list => $crate::suite { $backend, shared().await => });)+
     };
     (@all once $backend:ty) => {
-        $crate::suite!(@portable $backend: records records_with_queue);
+        $crate::suite!(@portable $backend: records records_with_queue values);
         $crate::suite! { $backend, shared().await =>
             lists_records
             #[ignore = "nightly: 100 calls"]

@@ -99,7 +99,16 @@ impl Client {
 
     /// Executes a transaction that changes nothing. In a batch, it would cost a commit.
     pub(super) async fn read(&self, request: TxnRequest) -> Result<TxnResponse, StoreError> {
-        self.unary(Lane::Other, TXN, request).await
+        self.execute(Lane::Other, request).await
+    }
+
+    /// Executes a transaction by itself, outside of a batch.
+    pub(super) async fn execute(
+        &self,
+        lane: Lane<'_>,
+        request: TxnRequest,
+    ) -> Result<TxnResponse, StoreError> {
+        self.unary(lane, TXN, request).await
     }
 
     /// Returns the keys of a range. The read is linearizable: a majority confirms that it is up to date.

@@ -86,6 +86,12 @@ impl Etcd {
         format!("{}/.done/{}", self.prefix, encode_key(key, |_| false))
     }
 
+    /// The key of the value of a record. It is not below `<prefix>/`, so that the permission to look at locks does not
+    /// include the application's data.
+    pub(super) fn record_value(&self, key: &str) -> String {
+        format!("{}.values/{}", self.prefix, encode_key(key, |_| false))
+    }
+
     /// Moves a key to a new lease that is never refreshed, so that it lasts for `keep` whether or not this process
     /// does. The key keeps its create revision, and with it the lock. Returns whether the key contained the token.
     pub(super) async fn move_to_own_lease(

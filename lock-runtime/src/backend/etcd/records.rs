@@ -1,8 +1,11 @@
-//! [`Records`]: the records of `once`, as empty keys that expire with a lease.
+//! [`Records`]: the records of `once`, as keys that expire with a lease.
 //!
 //! Each lease costs the servers memory, one write to create it and one to end it. So records that end at about the same
 //! time share a lease, in a *bucket*. A new bucket ends a little later than its first record needs, which lets the next
 //! records fit in too. A record may therefore be kept slightly longer than requested, but never shorter.
+//!
+//! The value of `replay` is a second key on the same lease. A process without `replay` leaves that key alone, so it may
+//! hold the result of an earlier run. It counts only if the record contains [`HAS_VALUE`]; other records are empty.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -10,16 +13,19 @@ use std::time::{Duration, Instant};
 
 use super::error::is_lease_gone;
 use super::lease::Etcd;
-use super::messages::{PutRequest, RangeRequest};
+use super::messages::{DeleteRequest, PutRequest, RangeRequest};
+use super::txn::{Request, TxnRequest};
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::single_flight::SingleFlight;
 use crate::backend::sessions::session::SessionBackend as _;
 use crate::backend::sessions::store::RecordStore;
 use crate::clock::lease::Clock;
 use crate::key::Key;
-use crate::store::{BoxFuture, StoreError};
+use crate::store::{BoxFuture, Record, StoreError};
 use crate::sync::lock;
 
+/// The content of a record that was written together with a value.
+const HAS_VALUE: &[u8] = b"value";
 /// The unit in which etcd counts leases.
 const SECOND: Duration = Duration::from_secs(1);
 /// A new bucket lasts longer by `keep / SLACK`, or by a second if that is more.
@@ -46,31 +52,44 @@ struct Bucket {
 }
 
 impl RecordStore for Records {
-    fn read<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
+    fn read<'a>(
+        &'a self,
+        key: &'a Key,
+        with_value: bool,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
         Box::pin(async move {
-            let (client, key) = (self.etcd.client().await?, self.etcd.record(key.as_str()));
-            // The lane of releases passes waiting acquires. The caller usually holds the lock, and would keep it for
-            // longer if it queued behind them.
-            let found = client.first(Lane::Release, RangeRequest::one(&key)).await?;
-            let Some(record) = found else { return Ok(None) };
+            let client = self.etcd.client().await?;
+            let (record, value) = self.keys(key);
+            // The lane of releases passes waiting acquires. The caller may hold the lock, and would keep it for longer
+            // if it queued behind them.
+            let (record, value) = if with_value {
+                let both = [record, value].map(|key| Request::Range(RangeRequest::one(&key)));
+                let reply = client.execute(Lane::Release, TxnRequest::together(both)).await?;
+                let mut found = reply.into_ranges().map(|keys| keys.into_iter().next());
+                (found.next().flatten(), found.next().flatten())
+            } else {
+                (client.first(Lane::Release, RangeRequest::one(&record)).await?, None)
+            };
+            let Some(record) = record else { return Ok(None) };
+            let value = value.filter(|_| record.value == HAS_VALUE).map(|key| key.value.into());
             // etcd rounds the time down, and reports zero in the last second of a record that still exists.
-            Ok(Some(client.time_left(Lane::Release, record.lease).await?.max(SECOND)))
+            let keep = client.time_left(Lane::Release, record.lease).await?.max(SECOND);
+            Ok(Some(Record::new(keep, value)))
         })
     }
 
-    fn write<'a>(&'a self, key: &'a Key, keep: Duration) -> BoxFuture<'a, Result<(), StoreError>> {
+    fn write<'a>(&'a self, key: &'a Key, record: Record) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            let key = self.etcd.record(key.as_str());
-            if keep.is_zero() {
-                return self.etcd.client().await?.delete(&key).await.map(drop);
+            if record.keep.is_zero() {
+                return self.delete(key).await;
             }
-            match self.put(&key, keep).await {
+            match self.put(key, &record).await {
                 // The lease was revoked, or a backup was restored. The other leases may be gone too, so all are
                 // forgotten, and the second attempt gets a new one.
                 Err(error) if is_lease_gone(&error) => lock(&self.buckets).clear(),
                 written => return written,
             }
-            self.put(&key, keep).await
+            self.put(key, &record).await
         })
     }
 }
@@ -80,8 +99,26 @@ impl Records {
         Self { etcd, buckets: Mutex::default() }
     }
 
-    async fn put(&self, key: &str, keep: Duration) -> Result<(), StoreError> {
-        let Bucket { lease, end, .. } = self.reserve(keep);
+    /// Returns the keys of a record and of its value.
+    fn keys(&self, key: &Key) -> (String, String) {
+        (self.etcd.record(key.as_str()), self.etcd.record_value(key.as_str()))
+    }
+
+    /// Deletes a record, and its value in the same step. With the value gone first, a duplicate could find a record
+    /// that it cannot replay. With the record gone first, the value might already be that of the next run.
+    async fn delete(&self, key: &Key) -> Result<(), StoreError> {
+        let (client, (record, value)) = (self.etcd.client().await?, self.keys(key));
+        let both = [&record, &value]
+            .map(|key| Request::Delete(DeleteRequest { key: key.as_str().into() }));
+        match client.execute(Lane::Release, TxnRequest::together(both)).await {
+            // The user has no permission for values, or the database is full. The value then expires with its lease.
+            Err(error) if error.is_refused() => client.delete(&record).await.map(drop),
+            deleted => deleted.map(drop),
+        }
+    }
+
+    async fn put(&self, key: &Key, record: &Record) -> Result<(), StoreError> {
+        let Bucket { lease, end, .. } = self.reserve(record.keep);
         let grant = || {
             let etcd = Arc::clone(&self.etcd);
             async move { Ok(etcd.grant(Lane::Release, end - Clock::Machine.now()).await?.0) }
@@ -90,8 +127,14 @@ impl Records {
             Some(lease) => lease,
             None => lease.run(self.etcd.timeout() * GRANT_TIMEOUTS, grant).await?,
         };
-        let put = PutRequest { key: key.into(), value: Vec::new(), lease };
-        self.etcd.client().await?.put(Lane::Release, put).await
+        let (client, (record_key, value_key)) = (self.etcd.client().await?, self.keys(key));
+        let put =
+            |key: String, value: &[u8]| PutRequest { key: key.into(), value: value.into(), lease };
+        let Some(value) = &record.value else {
+            return client.put(Lane::Release, put(record_key, &[])).await;
+        };
+        let both = [put(record_key, HAS_VALUE), put(value_key, value.as_bytes())].map(Request::Put);
+        client.execute(Lane::Release, TxnRequest::together(both)).await.map(drop)
     }
 
     /// Counts a record in a bucket that ends a little after `keep` from now.

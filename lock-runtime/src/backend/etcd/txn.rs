@@ -33,6 +33,11 @@ impl TxnRequest {
         Self { compare, success: operations([request]), failure: operations(or_else) }
     }
 
+    /// Executes requests in one atomic step, without a condition.
+    pub(super) fn together(requests: impl IntoIterator<Item = Request>) -> Self {
+        Self { success: operations(requests), ..Self::default() }
+    }
+
     /// Executes transactions in one revision. All conditions are evaluated before the first change.
     pub(super) fn all(nested: &[Self]) -> Self {
         // Without a condition, the failure branch never runs. It repeats the changes because etcd's check of the quota
@@ -117,7 +122,12 @@ impl TxnResponse {
 
     /// The keys that the transaction has found.
     pub(super) fn into_keys(self) -> Vec<KeyValue> {
-        self.responses.into_iter().find_map(|response| response.range).unwrap_or_default().kvs
+        self.into_ranges().next().unwrap_or_default()
+    }
+
+    /// The keys that each read of the transaction has found.
+    pub(super) fn into_ranges(self) -> impl Iterator<Item = Vec<KeyValue>> {
+        self.responses.into_iter().filter_map(|response| Some(response.range?.kvs))
     }
 
     /// Returns the replies to nested transactions. Each gets the outer header, which has the revision.

@@ -36,7 +36,7 @@ pub(super) async fn take(
     unanswered: &Unanswered,
     claim: &Claim,
 ) -> Result<Acquired, StoreError> {
-    let Claim { token, ttl, wait_until, fenced: is_fenced, limit, .. } = *claim;
+    let Claim { token, ttl, wait_until, fenced: is_fenced, checks_record, limit, .. } = *claim;
     let fence_above = is_fenced.then_some(Fence::new(0));
     // A notification proves no grant: a hand-over has a short lease and no fence until the waiter confirms it.
     let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages: false };
@@ -48,7 +48,7 @@ pub(super) async fn take(
             _ => waiter.poll_interval(),
         });
         let (key, inbox) = (claim.key.clone(), listener.channel());
-        let acquire = Acquire { key, token, ttl, is_fenced, limit, interval, inbox };
+        let acquire = Acquire { key, token, ttl, is_fenced, checks_record, limit, interval, inbox };
         let Sent { at: sent, reply } = match request(pool, unanswered, claim, acquire).await {
             Ok(reply) => reply,
             // Repeating the request with the same token keeps the position in the queue.
@@ -60,6 +60,9 @@ pub(super) async fn take(
         };
         match read(&reply, "outcome")? {
             "granted" => {
+                if checks_record && read(&reply, "is_unrecorded")? {
+                    let _ = claim.unrecorded.set(());
+                }
                 return Ok(Acquired::Granted {
                     sent,
                     fence: read_fence(&reply)?,

@@ -33,6 +33,8 @@ const MAX_FENCED: usize = 32;
 /// The most waiters for one key in a batch. They keep the key's row locked, so its holders cannot renew or release
 /// until the batch ends.
 const MAX_WAITERS: usize = 32;
+/// The most values of `replay` in a batch. Each may have 256 KiB, and the batch has to finish within one timeout.
+const MAX_VALUES: usize = 32;
 
 /// What the `Sender` of a connection queues.
 pub(super) enum Request {
@@ -45,6 +47,14 @@ pub(super) enum Request {
 impl Request {
     fn is_fenced(&self) -> bool {
         matches!(self, Self::Call(Call::Acquire(Acquire { is_fenced: true, .. }), _))
+    }
+
+    /// Returns the key whose value the request reads or writes.
+    fn value_key(&self) -> Option<&Key> {
+        match self {
+            Self::Call(Call::ReadValue(key) | Call::WriteValue(key, ..), _) => Some(key),
+            _ => None,
+        }
     }
 
     /// Returns the key whose queue the request may join.
@@ -80,6 +90,13 @@ impl Transport for Batcher {
         }
         if let key @ Some(_) = next.awaited_key()
             && batch.iter().filter(|other| other.awaited_key() == key).count() == MAX_WAITERS
+        {
+            return false;
+        }
+        // The duplicates of one call share a row, so they count as one.
+        if let Some(key) = next.value_key()
+            && batch.iter().filter_map(Request::value_key).filter(|other| *other != key).count()
+                >= MAX_VALUES
         {
             return false;
         }

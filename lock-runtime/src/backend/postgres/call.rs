@@ -10,14 +10,23 @@ use tokio_postgres::types::Type;
 use super::dialect::Dialect;
 use super::statement::{Statement, millis};
 use crate::key::Key;
-use crate::store::{Limit, Release, Standing};
+use crate::store::{Limit, RecordValue, Release, Standing};
 use crate::token::Token;
 
 const ACQUIRE_MEMBERS: &str =
     "SELECT * FROM lock_runtime.acquire_members($1, $2, $3, $4, $5, $6, $7)";
+/// Takes the locks of calls with `once`, and looks for the record of each grant. `acquire_all` has ended before the
+/// first look-up, and each call of `read_records` takes a new snapshot, so it sees what the last holder has written.
+const ACQUIRE_UNRECORDED: &str = "\
+    SELECT *, CASE WHEN outcome = 'granted' THEN ( \
+      SELECT left_ms IS NULL FROM lock_runtime.read_records(ARRAY[$1[array_position($2, reply.claimant)]]) \
+    ) END AS is_unrecorded \
+    FROM lock_runtime.acquire_all($1, $2, $3, $4, $5, $6, $7, '200ms') AS reply";
 const RELEASE_MEMBERS: &str = "SELECT * FROM lock_runtime.release_members($1, $2, $3)";
 const READ_RECORDS: &str = "SELECT * FROM lock_runtime.read_records($1)";
 const WRITE_RECORDS: &str = "SELECT * FROM lock_runtime.write_records($1, $2)";
+const READ_VALUES: &str = "SELECT * FROM lock_runtime.read_values($1)";
+const WRITE_VALUES: &str = "SELECT * FROM lock_runtime.write_values($1, $2, $3)";
 
 /// A request to one of the SQL functions that serve batches.
 #[derive(Clone)]
@@ -27,6 +36,10 @@ pub(super) enum Call {
     ReadRecord(Key),
     /// Keeps a record for this long, or deletes it.
     WriteRecord(Key, Option<Duration>),
+    /// Reads a record with its value.
+    ReadValue(Key),
+    /// Keeps a record with its value for this long.
+    WriteValue(Key, Duration, RecordValue),
 }
 
 /// A request for a lock.
@@ -36,6 +49,8 @@ pub(super) struct Acquire {
     pub(super) token: Token,
     pub(super) ttl: Duration,
     pub(super) is_fenced: bool,
+    /// Whether the reply to a grant says if the key has a record.
+    pub(super) checks_record: bool,
     pub(super) limit: Limit,
     /// The poll interval, or `None` if the request must not join the queue, or has to leave it.
     pub(super) interval: Option<Duration>,
@@ -59,12 +74,15 @@ impl Call {
     /// Returns the statement that serves calls of this kind.
     pub(super) fn sql(&self, dialect: &Dialect) -> &'static str {
         match self {
+            Self::Acquire(Acquire { checks_record: true, .. }) => ACQUIRE_UNRECORDED,
             Self::Acquire(Acquire { limit: Limit::ONE, .. }) => dialect.acquire,
             Self::Acquire(_) => ACQUIRE_MEMBERS,
             Self::Release(Release { limit: Limit::ONE, .. }) => dialect.release,
             Self::Release(_) => RELEASE_MEMBERS,
             Self::ReadRecord(_) => READ_RECORDS,
             Self::WriteRecord(..) => WRITE_RECORDS,
+            Self::ReadValue(_) => READ_VALUES,
+            Self::WriteValue(..) => WRITE_VALUES,
         }
     }
 
@@ -74,7 +92,10 @@ impl Call {
             Self::Acquire(Acquire { token, .. }) | Self::Release(Release { token, .. }) => {
                 token.as_bytes()
             }
-            Self::ReadRecord(key) | Self::WriteRecord(key, _) => key.as_str().as_bytes(),
+            Self::ReadRecord(key)
+            | Self::WriteRecord(key, _)
+            | Self::ReadValue(key)
+            | Self::WriteValue(key, ..) => key.as_str().as_bytes(),
         }
     }
 
@@ -95,12 +116,17 @@ pub(super) fn statement<'a>(
     calls: impl Iterator<Item = &'a (Call, BatchRules)>,
 ) -> Statement {
     let (mut acquires, mut releases, mut records) = (Vec::new(), Vec::new(), Vec::new());
+    let mut values = Vec::new();
     for (call, rules) in calls {
         match call {
             Call::Acquire(acquire) => acquires.push((acquire, rules)),
             Call::Release(release) => releases.push((release, rules)),
-            Call::ReadRecord(key) => records.push((key, None)),
+            Call::ReadRecord(key) | Call::ReadValue(key) => records.push((key, None)),
             Call::WriteRecord(key, keep) => records.push((key, *keep)),
+            Call::WriteValue(key, keep, value) => {
+                records.push((key, Some(*keep)));
+                values.push(value.as_bytes().to_vec());
+            }
         }
     }
     if !acquires.is_empty() {
@@ -108,8 +134,12 @@ pub(super) fn statement<'a>(
     } else if !releases.is_empty() {
         release(sql, &releases)
     } else {
-        Statement::for_keys(sql, records.iter().map(|(key, _)| key.as_str()))
+        let mut statement = Statement::for_keys(sql, records.iter().map(|(key, _)| key.as_str()));
+        // Even one value may take several packets.
+        statement.is_large |= !values.is_empty();
+        statement
             .bind_all(Type::INT8_ARRAY, records.iter().map(|(_, keep)| keep.map(millis)))
+            .bind(Type::BYTEA_ARRAY, values)
     }
 }
 

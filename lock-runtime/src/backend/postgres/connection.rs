@@ -21,7 +21,7 @@ use tokio_postgres::Row;
 
 use super::batch::{Batcher, Reply, Request};
 use super::call::{BatchRules, Call};
-use super::dialect::{Dialect, GROUPS_SINCE};
+use super::dialect::{Dialect, GROUPS_SINCE, VALUES_SINCE};
 use super::error::Failure;
 use super::schema::Database;
 use super::session::Session;
@@ -63,18 +63,9 @@ impl Connection {
         Arc::ptr_eq(&self.session, &other.session)
     }
 
-    /// Returns whether the schema has groups and records. Its owner may have upgraded it since the handshake.
+    /// Returns whether the schema has groups and records.
     pub(super) async fn has_groups(&self) -> Result<bool, StoreError> {
-        if self.dialect.has_groups {
-            return Ok(true);
-        }
-        let rows = self.query(Lane::Other, Statement::new("SELECT lock_runtime.version()")).await?;
-        let is_upgraded = read::<i32>(only_row(&rows)?, "version")? >= GROUPS_SINCE;
-        if is_upgraded {
-            // This connection still uses the old statements. The handshake of its successor finds the new ones.
-            self.session.retire();
-        }
-        Ok(is_upgraded)
+        Ok(self.dialect.has_groups || self.is_upgraded_to(GROUPS_SINCE).await?)
     }
 
     /// Fails with advice unless the schema has groups and records.
@@ -82,14 +73,37 @@ impl Connection {
         if self.has_groups().await? {
             return Ok(());
         }
+        Err(self.outdated("`once`, `permits` and `shared` need", GROUPS_SINCE))
+    }
+
+    /// Fails with advice unless records can have values.
+    pub(super) async fn require_values(&self) -> Result<(), StoreError> {
+        if self.dialect.has_values || self.is_upgraded_to(VALUES_SINCE).await? {
+            return Ok(());
+        }
+        Err(self.outdated("`replay` needs", VALUES_SINCE))
+    }
+
+    /// Returns whether the schema's owner has upgraded it to this version since the handshake.
+    async fn is_upgraded_to(&self, version: i32) -> Result<bool, StoreError> {
+        let rows = self.query(Lane::Other, Statement::new("SELECT lock_runtime.version()")).await?;
+        let is_upgraded = read::<i32>(only_row(&rows)?, "version")? >= version;
+        if is_upgraded {
+            // This connection still uses the old statements. The handshake of its successor finds the new ones.
+            self.session.retire();
+        }
+        Ok(is_upgraded)
+    }
+
+    /// Returns the error for a request that needs a later version of the schema.
+    fn outdated(&self, what_needs: &str, version: i32) -> StoreError {
         if self.retry_at.is_some_and(|at| at <= now()) {
             self.session.retire(); // only a handshake migrates, so make the pool connect again
         }
-        let what = format!(
-            "`once`, `permits` and `shared` need version {GROUPS_SINCE} of the schema `lock_runtime`; connect once as \
-             its owner, or run the SQL of `postgres::SCHEMA` as that owner"
-        );
-        Err(StoreError::refused(what))
+        StoreError::refused(format!(
+            "{what_needs} version {version} of the schema `lock_runtime`; connect once as its owner, or run the SQL of \
+             `postgres::SCHEMA` as that owner"
+        ))
     }
 
     /// Executes a statement in a transaction of its own.

@@ -6,12 +6,16 @@
 
 /// The first version of the schema with groups and records.
 pub(super) const GROUPS_SINCE: i32 = 5;
+/// The first version of the schema with the values of `replay`.
+pub(super) const VALUES_SINCE: i32 = 6;
 
 /// The statements for plain locks in one version of the schema.
 #[derive(Debug)]
 pub(super) struct Dialect {
     /// Whether the schema has groups and records.
     pub(super) has_groups: bool,
+    /// Whether records can have values.
+    pub(super) has_values: bool,
     /// Whether `acquire` and `release` serve more than their first request.
     pub(super) has_batches: bool,
     pub(super) acquire: &'static str,
@@ -28,11 +32,14 @@ impl Dialect {
             ..3 => None,
             3 => Some(&VERSION_3),
             4 => Some(&VERSION_4),
+            5 => Some(&VERSION_5),
             // Later versions keep these functions working.
-            5.. => Some(&VERSION_5),
+            6.. => Some(&VERSION_6),
         }
     }
 }
+
+const VERSION_6: Dialect = Dialect { has_values: true, ..VERSION_5 };
 
 const VERSION_5: Dialect = Dialect {
     has_groups: true,
@@ -47,6 +54,7 @@ const VERSION_5: Dialect = Dialect {
 
 const VERSION_4: Dialect = Dialect {
     has_groups: false,
+    has_values: false,
     has_batches: true,
     acquire: "SELECT * FROM lock_runtime.acquire_all($1, $2, $3, $4, $5, $6, $7, '200ms')",
     release: "SELECT * FROM lock_runtime.release_all($1, $2, $3, $4, $5)",
@@ -70,6 +78,7 @@ macro_rules! durable_if {
 /// Version 3 serves one request at a time, so these statements take the first element of each array.
 const VERSION_3: Dialect = Dialect {
     has_groups: false,
+    has_values: false,
     has_batches: false,
     acquire: concat!(
         "SELECT *, NULL::integer AS keeper, \

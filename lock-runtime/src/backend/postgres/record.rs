@@ -1,6 +1,6 @@
 //! Reading and writing the records of `once`.
 //!
-//! Both happen while the caller holds the lock, so they use the lane of releases. Behind a burst of acquires, they
+//! Both may happen while the caller holds the lock, so they use the lane of releases. Behind a burst of acquires, they
 //! would keep that lock held for longer.
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::error::Failure;
 use super::statement::{duration, read};
 use crate::backend::remote::sender::Lane;
 use crate::key::Key;
-use crate::store::StoreError;
+use crate::store::{Record, RecordValue, StoreError};
 
 /// Returns how long the record of a key is still kept. Fails on a schema without records, so that no body runs whose
 /// success could not be recorded.
@@ -39,4 +39,30 @@ pub(super) async fn set(
         Err(Failure::InvalidKey(_)) if keep.is_none() => Ok(()),
         sent => Ok(sent.map(drop)?),
     }
+}
+
+/// Returns the record of a key with its value. Fails on a schema without values, for the same reason as [`get`].
+pub(super) async fn get_with_value(
+    connection: &Connection,
+    key: &Key,
+) -> Result<Option<Record>, StoreError> {
+    connection.require_values().await?;
+    let row = match connection.call(Lane::Release, Call::ReadValue(key.clone())).await {
+        Err(Failure::InvalidKey(_)) => return Ok(None),
+        sent => sent?.reply,
+    };
+    let value = read::<Option<Vec<u8>>>(&row, "result")?.map(RecordValue::from);
+    Ok(read::<Option<_>>(&row, "left_ms")?.map(|left| Record::new(duration(left), value)))
+}
+
+/// Keeps a record and its value for `keep`.
+pub(super) async fn set_with_value(
+    connection: &Connection,
+    key: &Key,
+    keep: Duration,
+    value: &RecordValue,
+) -> Result<(), StoreError> {
+    connection.require_values().await?;
+    connection.call(Lane::Release, Call::WriteValue(key.clone(), keep, value.clone())).await?;
+    Ok(())
 }

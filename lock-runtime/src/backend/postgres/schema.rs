@@ -44,6 +44,7 @@ pub(crate) const SCHEMA: &str = script![
     "begin.sql",
     "tables/3.sql",
     "tables/5.sql",
+    "tables/6.sql",
     "functions/common.sql",
     "functions/queue.sql",
     "functions/acquire.sql",

@@ -95,6 +95,12 @@ pub(crate) fn recorded_lock(name: &str) -> Option<Key> {
     Some(Key::from(key)).filter(|key| record(key) == name)
 }
 
+/// Returns the key of the value of that record. It has a prefix of its own, so that the permission to look at records
+/// does not include the application's data.
+pub(crate) fn record_value(key: &Key) -> String {
+    namespaced(key.as_str(), "value")
+}
+
 /// Returns the fence counter in the slot of a key.
 fn counter(key: &str) -> String {
     format!("{COUNTERS}{{{}}}", Slot::of(key).tag())

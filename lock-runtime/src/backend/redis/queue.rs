@@ -17,7 +17,7 @@
 //!   `lua/acquire.lua` beside it. [`lua`] lists all scripts.
 //! - [`pending`] tracks the acquires in flight, and delivers push messages to them.
 //! - [`contention`] remembers for which locks the fast path is not worth trying.
-//! - [`group`] is for `permits` and `shared`, and [`record`] for `once`.
+//! - [`group`] is for `permits` and `shared`, and [`record`] and [`one_server`] for `once`.
 //!
 //! # Rules
 //!
@@ -33,6 +33,7 @@ mod acquire;
 mod contention;
 mod group;
 pub(crate) mod lua;
+mod one_server;
 mod pending;
 mod record;
 mod release;
@@ -45,6 +46,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use self::contention::Contention;
+use self::one_server::OneServer;
 use self::pending::PendingAcquires;
 use self::value::LockValue;
 use super::client::config::{Config, PushHandler};
@@ -58,8 +60,8 @@ use super::topology::monitor::Monitor;
 use super::topology::router::Router;
 use crate::key::Key;
 use crate::store::{
-    Acquired, Alarm, BoxFuture, Claim, Holder, Limit, Owned, Release, Renewal, Report, Standing,
-    Store, StoreError,
+    Acquired, Alarm, BoxFuture, Claim, Holder, Limit, Owned, Record, RecordValue, Release, Renewal,
+    Report, Standing, Store, StoreError,
 };
 use crate::sync::lock;
 use crate::token::connection_name_of;
@@ -76,6 +78,7 @@ pub(super) struct QueueStore {
     monitor: Monitor,
     pending: Arc<PendingAcquires>,
     contention: Contention,
+    one_server: OneServer,
     /// Whether a push message can prove a grant. Otherwise the waiter confirms it with a poll.
     trusts_messages: bool,
     /// In a cluster: the epoch that each node has last reported, for its fences.
@@ -106,6 +109,7 @@ impl QueueStore {
             monitor: Monitor::default(),
             pending,
             contention: Contention::new(),
+            one_server: OneServer::default(),
             trusts_messages,
             epochs: PerConnection::default(),
             floor: Floor::new(fence_floor),
@@ -191,6 +195,10 @@ impl Store for QueueStore {
         true
     }
 
+    fn has_values(&self) -> bool {
+        true
+    }
+
     fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { self.router.verify(&self.name).await })
     }
@@ -216,8 +224,9 @@ impl Store for QueueStore {
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(async {
             let _unsent = self.pending.end_if_unsent(claim);
-            // `SET NX` can neither draw a fence nor join a group.
+            // `SET NX` can neither draw a fence nor join a group, nor look for a record.
             if !claim.fenced
+                && !claim.checks_record
                 && claim.limit == Limit::ONE
                 && !self.contention.is_recent(claim.key.as_str())
                 && let Some(granted) = self.take_free(claim).await?
@@ -278,7 +287,29 @@ impl Store for QueueStore {
         keep: Duration,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            let write = async |connection| record::write(&connection, key, keep).await;
+            let write = async |connection| record::write(&connection, key, keep, None).await;
+            self.send(key, write).await
+        })
+    }
+
+    fn record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
+        Box::pin(async {
+            let read = async |connection| record::read_with_value(&connection, key).await;
+            self.send(key, read).await
+        })
+    }
+
+    fn set_record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+        value: &'a RecordValue,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let write = async |connection| record::write(&connection, key, keep, Some(value)).await;
             self.send(key, write).await
         })
     }

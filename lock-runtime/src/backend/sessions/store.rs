@@ -19,8 +19,8 @@ use super::session::SessionBackend;
 use crate::clock::now;
 use crate::key::Key;
 use crate::store::{
-    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Standing,
-    Store, StoreError,
+    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Record, RecordValue, Release,
+    Renewal, Report, Standing, Store, StoreError,
 };
 
 /// One refresh of a session renews all of its locks, so a large batch costs no more than a small one. For the same
@@ -63,11 +63,15 @@ pub(crate) trait LockBackend: SessionBackend + Sized {
     ) -> impl Future<Output = Result<Self::Inspector, StoreError>> + Send;
 }
 
-/// Keeps the records of `once`; see [`Store::record`] and [`Store::set_record`].
+/// Keeps the records of `once`; see [`Store::record`], [`Store::set_record`] and their variants with a value.
 pub(crate) trait RecordStore: Debug + Send + Sync {
-    fn read<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>>;
+    fn read<'a>(
+        &'a self,
+        key: &'a Key,
+        with_value: bool,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>>;
 
-    fn write<'a>(&'a self, key: &'a Key, keep: Duration) -> BoxFuture<'a, Result<(), StoreError>>;
+    fn write<'a>(&'a self, key: &'a Key, record: Record) -> BoxFuture<'a, Result<(), StoreError>>;
 }
 
 /// Keeps locks in a cluster of etcd, or in an ensemble of ZooKeeper.
@@ -117,6 +121,10 @@ impl<B: LockBackend> Store for SessionStore<B> {
     }
 
     fn has_records(&self) -> bool {
+        self.records.is_some()
+    }
+
+    fn has_values(&self) -> bool {
         self.records.is_some()
     }
 
@@ -171,7 +179,9 @@ impl<B: LockBackend> Store for SessionStore<B> {
     }
 
     fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
-        self.records.as_ref().map_or_else(no_records, |records| records.read(key))
+        let read =
+            self.records.as_ref().map_or_else(no_records, |records| records.read(key, false));
+        Box::pin(async { Ok(read.await?.map(|record| record.keep)) })
     }
 
     fn set_record<'a>(
@@ -179,7 +189,25 @@ impl<B: LockBackend> Store for SessionStore<B> {
         key: &'a Key,
         keep: Duration,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
-        self.records.as_ref().map_or_else(no_records, |records| records.write(key, keep))
+        let record = Record::new(keep, None);
+        self.records.as_ref().map_or_else(no_records, |records| records.write(key, record))
+    }
+
+    fn record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
+        self.records.as_ref().map_or_else(no_records, |records| records.read(key, true))
+    }
+
+    fn set_record_with_value<'a>(
+        &'a self,
+        key: &'a Key,
+        keep: Duration,
+        value: &'a RecordValue,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        let record = Record::new(keep, Some(value.clone()));
+        self.records.as_ref().map_or_else(no_records, |records| records.write(key, record))
     }
 }
 

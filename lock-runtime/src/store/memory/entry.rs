@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 use crate::clock::now;
-use crate::store::{Claim, Holder, Limit, Owned, Release};
+use crate::store::{Claim, Holder, Limit, Owned, Record, RecordValue, Release};
 use crate::token::Token;
 
 #[derive(Debug, Default)]
@@ -22,6 +22,8 @@ pub(super) struct LockEntry {
     waiters: VecDeque<Waiter>,
     /// When the record of `once` expires.
     pub(super) done_until: Option<Instant>,
+    /// The value of that record.
+    pub(super) value: Option<RecordValue>,
 }
 
 #[derive(Debug)]
@@ -114,6 +116,10 @@ impl LockEntry {
 
     pub(super) fn record(&self) -> Option<Duration> {
         Some(self.done_until? - now()).filter(|left| !left.is_zero())
+    }
+
+    pub(super) fn record_with_value(&self) -> Option<Record> {
+        Some(Record::new(self.record()?, self.value.clone()))
     }
 
     /// Whether the entry still has a waiter, a holder or a record.

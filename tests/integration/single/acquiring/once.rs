@@ -1,6 +1,6 @@
 //! The record of `once`, when its reply arrives after the lease has ended.
 
-use harness::{Mode, Proxy, Server};
+use harness::{Mode, Proxy, Server, eventually};
 use lock_runtime::LockManager;
 
 use crate::support::{SOON, ms, warm_up};
@@ -17,7 +17,9 @@ async fn distrusts_a_record_read_under_a_lost_lease() {
 
     proxy.to_client(Mode::Delay(ms(300)));
     let overtake = async {
-        log.wait_for(|entry| entry.args.iter().any(|arg| arg.contains(":done:")), SOON).await;
+        // The first call on a connection reads the record after its grant, in a request of its own.
+        let reads = || log.count(|entry| entry.is("PTTL") && entry.args[1].contains(":done:"));
+        eventually("it reads the record again", SOON, async || reads() == 2).await;
         proxy.both_ways(Mode::Hold);
         let guard = request(&rival).await.unwrap();
         guard.mark_done();

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use harness::{Server, Twemproxy};
+use harness::{Server, Twemproxy, eventually};
 use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use self::stand_in::RoutingProxy;
-use crate::support::{AT_ONCE, SOON, count_keys, ms};
+use crate::support::{AT_ONCE, SOON, count_keys, ms, queued_words};
 
 /// The reply to `HELLO` of a server without shards.
 const STANDALONE: &str = "%3\r\n+server\r\n+redis\r\n+id\r\n:7\r\n+mode\r\n+standalone";
@@ -85,6 +85,30 @@ async fn keeps_leases_behind_a_proxy_that_denies_its_shards() {
     let imitates = Some(("HELLO", STANDALONE));
     let proxy = |checks_keys| RoutingProxy { checks_keys, imitates, ..RoutingProxy::default() };
     join_all([false, true].map(proxy).map(assert_keeps_leases)).await;
+}
+
+/// Each duplicate has read no record when the first call ends, and has to find it on another shard than its lock.
+#[tokio::test]
+async fn finds_records_behind_a_proxy_that_denies_its_shards() {
+    let (one, other) = tokio::join!(Server::start(), Server::start());
+    let proxy = RoutingProxy { imitates: Some(("HELLO", STANDALONE)), ..RoutingProxy::default() };
+    let url = Arc::new(proxy).start(&[&one, &other]).await;
+    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let mut shards = [one.connection().await, other.connection().await];
+    for number in 0..12 {
+        let key = format!("k{number}");
+        let first = locks.lock(&key).once(SOON * 100).await.unwrap();
+        let duplicate =
+            tokio::spawn(locks.lock(&key).once(SOON * 100).wait_forever().into_future());
+        let waits = async || {
+            !queued_words(&mut shards[0], &key).await.is_empty()
+                || !queued_words(&mut shards[1], &key).await.is_empty()
+        };
+        eventually("the duplicate waits", SOON, waits).await;
+        first.mark_done();
+        first.release().await.unwrap();
+        assert!(duplicate.await.unwrap().expect_err("the work runs twice").is_done());
+    }
 }
 
 /// Envoy reports this, whatever its servers are.

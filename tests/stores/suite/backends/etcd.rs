@@ -50,6 +50,8 @@ impl Backend for Etcd {
 }
 
 impl Restrict for Etcd {
+    const EXTENDED_USER: &'static str = "extended";
+
     async fn start_unfriendly() -> Self {
         let store = Self(harness::Etcd::start_alone(UNFRIENDLY).await);
         for key in NEIGHBOURS {
@@ -66,6 +68,11 @@ impl Restrict for Etcd {
             "role grant-permission app --prefix=true readwrite lock-runtime/",
             "user add app:pw",
             "user grant-role app app",
+            "role add values",
+            "role grant-permission values --prefix=true readwrite lock-runtime.values/",
+            "user add extended:pw",
+            "user grant-role extended app",
+            "user grant-role extended values",
             "auth enable",
         ] {
             self.ctl(command);

@@ -20,7 +20,8 @@ const AT_SENTINELS: &str =
     "+sentinel|get-master-addr-by-name +sentinel|master +subscribe +ping &+switch-master";
 
 /// What records and groups need in addition.
-const EXTENSION: &str = "~lock-runtime:done:* ~lock-runtime:members:* ~lock-runtime:limits:*";
+const EXTENSION: &str =
+    "~lock-runtime:done:* ~lock-runtime:value:* ~lock-runtime:members:* ~lock-runtime:limits:*";
 
 const UNFRIENDLY: &str =
     "CONFIG SET timeout 2 notify-keyspace-events KEA maxmemory 1gb maxmemory-policy allkeys-lru";

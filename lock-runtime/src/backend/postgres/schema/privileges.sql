@@ -23,6 +23,7 @@ BEGIN
       ('inspect', '{members, group_of, first_deadline, read_records}'),
       -- Added by version 6.
       ('keys', '{list_records}'),
+      ('write_records', '{read_values, write_values}'),
       ('contend', '{measure_queue}')
     ) AS list (predecessor, successors)
   LOOP

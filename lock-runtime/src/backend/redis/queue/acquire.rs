@@ -18,12 +18,12 @@ use redis::{Cmd, Value};
 use tokio::time::sleep_until;
 
 use super::value::LockValue;
-use super::{ACQUIRE, QueueStore, group};
+use super::{ACQUIRE, QueueStore, group, record};
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::error::unexpected;
 use crate::backend::redis::client::replication::Written;
 use crate::backend::redis::client::script::{Call, Script, millis};
-use crate::backend::redis::keys::Keys;
+use crate::backend::redis::keys::{self, Keys};
 use crate::backend::redis::reply::Acquisition;
 use crate::backend::remote::sender::{Lane, Sent};
 use crate::backend::waiter::{Message, WaitTerms, Waiter};
@@ -118,9 +118,9 @@ impl QueueStore {
         let fence_above = fenced.then(|| Fence::new(self.floor.get()));
         let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages };
         let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(claim.token.seed()));
-        // A plain claim without a fence gets here only if the lock is contended. The others have not tried yet, and
+        // A claim that `SET NX` can serve gets here only if the lock is contended. The others have not tried yet, and
         // will probably find it free.
-        let mut expects_grant = fenced || !is_plain;
+        let mut expects_grant = fenced || !is_plain || claim.checks_record;
         loop {
             let Polled { sent, reply, connection } =
                 self.poll(claim, &waiter, expects_grant).await?;
@@ -252,20 +252,33 @@ impl QueueStore {
         let (keys, ttl) = (Keys::with_limit(&claim.key, claim.limit), millis(claim.ttl));
         let [epoch, floor] = self.fence_args(&connection);
         let value = LockValue::of(claim.token);
+        // In a cluster, the record is in the slot of its lock.
+        let checks_record = claim.checks_record
+            && (self.router.is_cluster() || self.one_server.is_proven(&connection, claim.token));
+        let record = checks_record.then(|| keys::record(&claim.key));
+        let plain_script = if record.is_some() { &record::ACQUIRE } else { &ACQUIRE };
         let (script, fenced_or_limit) = match claim.limit {
-            Limit::ONE => (&ACQUIRE, if claim.fenced { "1" } else { "0" }),
+            Limit::ONE => (plain_script, if claim.fenced { "1" } else { "0" }),
             limit => (&group::ACQUIRE, &*group::argument(limit)),
         };
         let [ttl, interval, inbox, fenced_or_limit, epoch, floor] =
             [&ttl, &interval, inbox, fenced_or_limit, &epoch, &floor].map(str::as_bytes);
         let args = &[value.as_ref(), ttl, interval, inbox, fenced_or_limit, epoch, floor];
-        let call = Call { keys: &keys.all(), args };
+        let mut keys = keys.all();
+        keys.extend(record.as_deref());
+        let call = Call { keys: &keys, args };
         // Register before sending, because the message about a hand-over can be delivered before this task sees the
         // reply.
         self.pending.sent(claim.token, &connection);
         let reply = call_acquire(&connection, claim, script, call, expects_grant).await;
-        let reply = reply
-            .and_then(|Sent { at, reply }| Ok((at, connection.read(&reply, Acquisition::read)?)));
+        let reply = reply.and_then(|Sent { at, mut reply }| {
+            let is_unrecorded = record::take_unrecorded(&mut reply);
+            let acquisition = connection.read(&reply, Acquisition::read)?;
+            if is_unrecorded {
+                let _ = claim.unrecorded.set(());
+            }
+            Ok((at, acquisition))
+        });
         match &reply {
             Ok((_, Acquisition::Queued(_))) => self.pending.queued(claim.token),
             // The entry stays, so that the next poll or the release can follow on the same connection.

@@ -1,23 +1,28 @@
 //! The record of `once`, which says that the work under a lock is done.
 //!
 //! It is a key of its own with an expiry, in the slot of the lock. In the lock's own key, it would shut out plain calls
-//! for days.
+//! for days. The value of `replay` is a second key with the same expiry. Every script names the record as its first
+//! key, so a proxy sends all of them to the same server.
 
 use std::time::Duration;
 
 use redis::Value;
 
+use super::lua;
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::error::unexpected;
 use crate::backend::redis::client::script::{Call, Script, millis};
 use crate::backend::redis::keys;
 use crate::backend::remote::sender::Lane;
 use crate::key::Key;
-use crate::store::StoreError;
+use crate::store::{Record, RecordValue, StoreError};
 
 /// A script for one command, because a proxy is only required to forward `SET` and scripts.
 static READ: Script = Script::new(include_str!("lua/record.lua"));
 static WRITE: Script = Script::new(include_str!("lua/set_record.lua"));
+static READ_WITH_VALUE: Script = Script::new(include_str!("lua/record_with_value.lua"));
+static WRITE_WITH_VALUE: Script = Script::new(include_str!("lua/set_record_with_value.lua"));
+pub(super) static ACQUIRE: Script = Script::new(lua::ACQUIRE_UNRECORDED);
 
 /// What is reported for a record whose expiry was removed by hand: the longest time of `once`.
 const PERSISTED: Duration = Duration::from_secs(400 * 24 * 60 * 60);
@@ -30,12 +35,50 @@ pub(super) async fn read(
 ) -> Result<Option<Duration>, StoreError> {
     let record = keys::record(key);
     let call = Call { keys: &[&record], args: &[] };
-    match READ.call(connection, Lane::Release, call).await?.reply {
+    connection.read(&READ.call(connection, Lane::Release, call).await?.reply, time_left)
+}
+
+pub(super) async fn read_with_value(
+    connection: &Connection,
+    key: &Key,
+) -> Result<Option<Record>, StoreError> {
+    let call = Call { keys: &[&keys::record(key), &keys::record_value(key)], args: &[] };
+    let reply = READ_WITH_VALUE.call(connection, Lane::Release, call).await?.reply;
+    connection.read(&reply, record_with_value)
+}
+
+fn record_with_value(reply: &Value) -> Result<Option<Record>, StoreError> {
+    let (left, value) = match reply.as_sequence() {
+        Some([left @ Value::Int(_), Value::BulkString(value)]) => {
+            (left, Some(value.clone().into()))
+        }
+        Some([left @ Value::Int(_), Value::Nil]) => (left, None),
+        // The reply is not quoted, because it may contain the application's data.
+        _ => {
+            return Err(StoreError::unknown(
+                "unexpected reply from the server to a read of a record",
+            ));
+        }
+    };
+    Ok(time_left(left)?.map(|keep| Record::new(keep, value)))
+}
+
+/// Reads the reply of `PTTL`.
+fn time_left(reply: &Value) -> Result<Option<Duration>, StoreError> {
+    match reply {
         Value::Int(-2) => Ok(None),
         Value::Int(-1) => Ok(Some(PERSISTED)),
         Value::Int(left @ 0..) => Ok(Some(Duration::from_millis(left.unsigned_abs()))),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected(other)),
     }
+}
+
+/// Removes what [`ACQUIRE`] appends to a grant, and returns whether it says that there is no record.
+pub(super) fn take_unrecorded(reply: &mut Value) -> bool {
+    let Value::Array(parts) = reply else { return false };
+    let is_mark =
+        |last: &mut Value| matches!(last, Value::BulkString(text) if text == b"unrecorded");
+    parts.first() == Some(&Value::Int(0)) && parts.pop_if(is_mark).is_some()
 }
 
 /// Writes the record, or deletes it if `keep` is zero. Like a grant, this counts only once the replicas have
@@ -44,12 +87,19 @@ pub(super) async fn write(
     connection: &Connection,
     key: &Key,
     keep: Duration,
+    value: Option<&RecordValue>,
 ) -> Result<(), StoreError> {
-    let record = keys::record(key);
+    let (record, value_key) = (keys::record(key), keys::record_value(key));
     // `millis` never returns 0.
     let keep = if keep.is_zero() { "0".to_owned() } else { millis(keep) };
-    let call = Call { keys: &[&record], args: &[keep.as_bytes()] };
-    let written = WRITE.write(connection, Lane::Release, call).await?;
+    let written = if let Some(value) = value {
+        let args = &[keep.as_bytes(), value.as_bytes()];
+        let call = Call { keys: &[&record, &value_key], args };
+        WRITE_WITH_VALUE.write(connection, Lane::Release, call).await?
+    } else {
+        let call = Call { keys: &[&record], args: &[keep.as_bytes(), value_key.as_bytes()] };
+        WRITE.write(connection, Lane::Release, call).await?
+    };
     match written.reply {
         Value::Int(1) => connection.acknowledged(written.acknowledgement).await.check(),
         other => Err(unexpected(&other)),

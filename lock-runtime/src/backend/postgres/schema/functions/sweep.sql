@@ -51,7 +51,8 @@ BEGIN
     SELECT ctid FROM lock_runtime.done WHERE expires_at <= moment ORDER BY expires_at LIMIT 1000 FOR UPDATE SKIP LOCKED
   );
   DELETE FROM lock_runtime.member WHERE ctid = ANY (members);
-  DELETE FROM lock_runtime.done WHERE ctid = ANY (records);
+  WITH deleted AS (DELETE FROM lock_runtime.done WHERE ctid = ANY (records) RETURNING key)
+  DELETE FROM lock_runtime.done_value WHERE key = ANY (ARRAY(SELECT key FROM deleted));
   RETURN 1000 IN (cardinality(members), cardinality(records));
 END
 $$;

@@ -1,0 +1,99 @@
+//! The flag `replay`: records the `Ok` of a function, and returns it to duplicates.
+//!
+//! This module exists without the feature `serde` too. [`Replayable`] then has no implementation, and its message
+//! names the feature. Otherwise, rustc would only report an unknown function in generated code.
+
+use std::future::{Future, ready};
+use std::pin::Pin;
+
+use crate::attribute::run::{Acquiring, OnFailure, Run};
+use crate::error::LockError;
+use crate::guard::LockGuard;
+use crate::request::LockRequest;
+
+/// A return type whose success can be recorded.
+#[cfg_attr(
+    feature = "serde",
+    diagnostic::on_unimplemented(
+        message = "`replay` cannot record `{Self}`",
+        label = "a duplicate call gets the value in `Ok`, which is kept as JSON",
+        note = "return a `Result<T, _>`, and add `#[derive(Serialize, Deserialize)]` to `T`"
+    )
+)]
+#[cfg_attr(
+    not(feature = "serde"),
+    diagnostic::on_unimplemented(
+        message = "`replay` needs the feature `serde` of `lock-runtime`",
+        label = "a duplicate call gets the value in `Ok`, which is kept as JSON",
+        note = "run `cargo add lock-runtime --features serde`"
+    )
+)]
+pub trait Replayable: Sized {
+    /// Marks the work as done if the output is a success.
+    fn record(&self, guard: &LockGuard);
+
+    /// Returns the recorded output, if the error of a duplicate has one.
+    fn restore(done: &LockError) -> Option<Self>;
+}
+
+#[cfg(feature = "serde")]
+#[diagnostic::do_not_recommend]
+impl<T: serde::Serialize + serde::de::DeserializeOwned, E> Replayable for Result<T, E> {
+    fn record(&self, guard: &LockGuard) {
+        if let Ok(value) = self {
+            guard.mark_done_with(value);
+        }
+    }
+
+    fn restore(done: &LockError) -> Option<Self> {
+        done.replayed().map(Ok)
+    }
+}
+
+/// The methods of [`Replayable`] for one type. Generated code states the bound only where it makes this value, so that
+/// a wrong type is a single error.
+#[derive(Debug)]
+pub struct Replay<R> {
+    record: fn(&R, &LockGuard),
+    restore: fn(&LockError) -> Option<R>,
+}
+
+/// How a function with `replay` goes on after its request.
+#[expect(missing_debug_implementations, reason = "a future has no `Debug`")]
+pub enum Requested<R> {
+    /// There is no record. The future yields the lock, or the reason why it was not granted.
+    First(Acquiring),
+    /// The output of the first call.
+    Replayed(R),
+    /// There is a record without a usable value. The future yields [`LockError::Done`], for a function without `done`.
+    Done(Acquiring),
+}
+
+/// Returns how the outputs of a function are recorded.
+#[must_use]
+pub fn replay<R: Replayable>() -> Replay<R> {
+    Replay { record: R::record, restore: R::restore }
+}
+
+impl<R> Replay<R> {
+    /// Takes the lock, unless the call is a duplicate.
+    pub async fn request(&self, request: LockRequest) -> Requested<R> {
+        match request.with_values().await {
+            Err(done) if done.is_done() => match (self.restore)(&done) {
+                Some(output) => Requested::Replayed(output),
+                None => Requested::Done(Box::pin(ready(Err(done)))),
+            },
+            acquired => Requested::First(Box::pin(ready(acquired))),
+        }
+    }
+
+    /// Runs `body` under the lock, and records its success.
+    pub fn run<F: Future<Output = R>, E>(
+        self,
+        acquired: Acquiring,
+        on_failure: OnFailure<E, R>,
+        body: Pin<&mut Option<F>>,
+    ) -> impl Future<Output = R> {
+        Run::new(acquired, on_failure, self.record, body)
+    }
+}

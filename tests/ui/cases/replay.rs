@@ -1,0 +1,30 @@
+use lock_runtime::{LockError, redis_lock};
+
+struct Receipt;
+
+#[redis_lock(key = "a", ttl = "5s", replay)]
+async fn has_no_once() -> Result<u64, LockError> {
+    Ok(1)
+}
+
+#[redis_lock(key = "a", ttl = "5s", once = "1d", replay = true)]
+async fn has_a_value() -> Result<u64, LockError> {
+    Ok(1)
+}
+
+#[redis_lock(key = "a", ttl = "5s", once = "1d", reply)]
+async fn is_misspelt() -> Result<u64, LockError> {
+    Ok(1)
+}
+
+#[redis_lock(key = "a", ttl = "5s", once = "1d", replay)]
+async fn returns_a_type_without_serde() -> Result<Receipt, LockError> {
+    Ok(Receipt)
+}
+
+#[redis_lock(key = "a", ttl = "5s", once = "1d", replay, or_else = |_| 0)]
+async fn returns_no_result() -> u64 {
+    1
+}
+
+fn main() {}
