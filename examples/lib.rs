@@ -45,6 +45,7 @@ pub fn terminated() -> io::Result<impl Future<Output = ()>> {
 #[doc = include_str!("../docs/moving.md")]
 #[doc = include_str!("../docs/once.md")]
 #[doc = include_str!("../docs/readiness.md")]
+#[doc = include_str!("../docs/replay.md")]
 #[doc = include_str!("../docs/retries.md")]
 #[doc = include_str!("../docs/shutdown.md")]
 #[doc = include_str!("../docs/time.md")]

@@ -7,7 +7,8 @@
 //! cargo run -p examples --bin shop
 //! ```
 //!
-//! The page at <http://localhost:3000> shows a sale without the lock and with it.
+//! The page at <http://localhost:3000> shows a sale without the lock and with it, an instance that dies while it
+//! holds a lock, and a payment that is sent three times.
 //!
 //! Two instances, with locks in Redis:
 //!
@@ -31,6 +32,7 @@ mod error;
 mod items;
 mod orders;
 mod race;
+mod scenes;
 mod stats;
 mod webhook;
 
@@ -76,12 +78,19 @@ struct Args {
     /// Redis server that stores the locks, shared by all instances
     #[arg(long, env, hide_env_values = true, default_value = "memory://")]
     redis_url: String,
+
+    /// Be the process that a scene of the page kills, with this number in its key
+    #[arg(long, hide = true)]
+    instance_a: Option<u128>,
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    tracing_subscriber::fmt::init();
     let args = Args::parse();
+    if let Some(id) = args.instance_a {
+        return scenes::takeover::run_instance_a(&args.redis_url, id).await;
+    }
+    tracing_subscriber::fmt::init();
     LATENCY.get_or_init(|| Duration::from_millis(args.latency));
     let terminated = examples::terminated()?;
     let metrics = PrometheusBuilder::new().install_recorder()?;
@@ -97,6 +106,7 @@ async fn main() -> anyhow::Result<()> {
     let shop = routes(args.no_lock)
         .with_state(database)
         .merge(race::routes(&args.redis_url))
+        .merge(scenes::routes(&args.redis_url))
         .route("/metrics", get(async move || metrics.render()))
         // Otherwise, a second click on "pay" would drop the first request after the card was charged.
         .layer(RunToEnd::new(&locks));

@@ -11,7 +11,7 @@ use axum::extract::{Query, State};
 use axum::response::Html;
 use axum::routing::get;
 use axum::{Json, Router};
-use lock_runtime::{LockError, LockManager, redis_lock};
+use lock_runtime::{Fence, LockError, LockManager, redis_lock};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -127,10 +127,9 @@ impl Race {
         let arrived = Instant::now();
         self.unlocked.sale().waiting += 1;
         self.locked.sale().waiting += 1;
-        let ((), result) = tokio::join!(
-            sell_unlocked(&self.unlocked, instance, arrived),
-            sell(&self.locked, instance, arrived, locks),
-        );
+        let visit = |counter| Visit { counter, instance, locks, arrived };
+        let (unlocked, locked) = (visit(&self.unlocked), visit(&self.locked));
+        let ((), result) = tokio::join!(sell_unlocked(&unlocked), sell(&locked));
         if let Err(error) = result {
             tracing::warn!(%error, "a customer was turned away");
             if !error.is_lost() {
@@ -142,28 +141,61 @@ impl Race {
     }
 }
 
-/// Sells a coupon to one customer at a time.
-#[redis_lock(key = "coupon:race", ttl = "10s", wait = "1m", manager = locks, lease = lease)]
-async fn sell(
-    counter: &Counter,
-    instance: &'static str,
-    arrived: Instant,
-    locks: &LockManager,
-) -> Result<(), LockError> {
-    counter.sale().grants.push((instance, lease.fence().into()));
-    sell_unlocked(counter, instance, arrived).await;
+/// Sells a coupon to one customer at a time. The page shows this function, so its lines are short.
+#[redis_lock(
+    key = "coupon:race", ttl = "10s", wait = "1m",
+    manager = visit.locks, lease = lease,
+)]
+async fn sell(visit: &Visit<'_>) -> Result<(), LockError> {
+    let mut customer = visit.begin(Some(lease.fence()));
+    if let Some(left) = visit.coupons().checked_sub(1) {
+        take_payment().await;
+        visit.set_coupons(left);
+        customer.sold = true;
+    }
     Ok(())
 }
 
-/// Reads how many coupons are left, takes the payment, and writes the new number. Customers who are served at the
-/// same time get the same coupon.
-async fn sell_unlocked(counter: &Counter, instance: &'static str, arrived: Instant) {
-    let mut service = counter.serve(instance, arrived);
-    let left = counter.sale().left;
-    if let Some(left) = left.checked_sub(1) {
-        sleep(Duration::from_millis(20)).await; // Simulates the payment.
-        counter.sale().left = left;
-        service.sold = true;
+/// The same without the lock. Customers who are served at the same time get the same coupon.
+async fn sell_unlocked(visit: &Visit<'_>) {
+    let mut customer = visit.begin(None);
+    if let Some(left) = visit.coupons().checked_sub(1) {
+        take_payment().await;
+        visit.set_coupons(left);
+        customer.sold = true;
+    }
+}
+
+async fn take_payment() {
+    sleep(Duration::from_millis(20)).await; // Simulates the payment provider.
+}
+
+/// A customer at one instance, in one of the sales.
+struct Visit<'a> {
+    counter: &'a Counter,
+    instance: &'static str,
+    locks: &'a LockManager,
+    arrived: Instant,
+}
+
+impl Visit<'_> {
+    /// Begins to serve the customer.
+    fn begin(&self, fence: Option<Fence>) -> Service<'_> {
+        let Self { counter, instance, arrived, .. } = *self;
+        let mut sale = counter.sale();
+        sale.waiting -= 1;
+        sale.longest_wait_ms = sale.longest_wait_ms.max(arrived.elapsed().as_millis());
+        sale.serving.push(instance);
+        sale.grants.extend(fence.map(|fence| (instance, fence.into())));
+        Service { counter, instance, sold: false }
+    }
+
+    fn coupons(&self) -> u32 {
+        self.counter.sale().left
+    }
+
+    fn set_coupons(&self, left: u32) {
+        self.counter.sale().left = left;
     }
 }
 
@@ -182,15 +214,6 @@ impl Counter {
 
     fn sale(&self) -> MutexGuard<'_, Sale> {
         lock(&self.0)
-    }
-
-    /// Begins to serve a customer.
-    fn serve(&self, instance: &'static str, arrived: Instant) -> Service<'_> {
-        let mut sale = self.sale();
-        sale.waiting -= 1;
-        sale.longest_wait_ms = sale.longest_wait_ms.max(arrived.elapsed().as_millis());
-        sale.serving.push(instance);
-        Service { counter: self, instance, sold: false }
     }
 }
 

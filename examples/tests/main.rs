@@ -4,6 +4,7 @@ mod inventory;
 mod leader;
 mod nightly;
 mod race;
+mod replay;
 mod schedule;
 mod shop;
 mod sqlite_store;

@@ -32,7 +32,7 @@ impl Browser {
             "--disable-gpu",
             "--disable-sync",
             "--no-first-run",
-            "--window-size=1000,790",
+            "--window-size=1260,790",
         ]);
         if rustix::process::geteuid().is_root() {
             args.push("--no-sandbox"); // Chromium does not start as root otherwise.
@@ -67,6 +67,25 @@ impl Browser {
         [self.text("#unlocked .sold").await, self.text("#locked .sold").await]
     }
 
+    /// Plays both further scenes, and checks their events. `death` is how the page reports the end of instance A.
+    async fn check_scenes(&self, death: &str) {
+        for scene in ["#takeover", "#payment"] {
+            let button = Locator::Css(&format!("{scene} button"));
+            self.client.find(button).await.unwrap().click().await.unwrap();
+        }
+        for scene in ["#takeover", "#payment"] {
+            let is_over = Locator::Css(&format!("{scene} button[aria-disabled=false]"));
+            self.client.wait().at_most(LIMIT).for_element(is_over).await.unwrap();
+        }
+        let takeover = self.text("#takeover .events").await;
+        let (before, after) = takeover.split_once(death).unwrap_or_else(|| panic!("{takeover}"));
+        assert!(before.contains("A holds the lock") && !before.contains("B holds"), "{takeover}");
+        assert!(after.contains("B has exported page 4") && !after.contains("A has"), "{takeover}");
+        let payment = self.text("#payment .events").await;
+        assert_eq!(payment.matches("-0001").count(), 3, "{payment}");
+        assert!(payment.ends_with("Charges: 1."), "{payment}");
+    }
+
     async fn close(self) {
         self.client.clone().close().await.unwrap();
         let lines = self.driver.lines();
@@ -93,6 +112,11 @@ async fn page_shows_that_only_the_lock_prevents_overselling() {
     let browser = Browser::open(json!({})).await;
     browser.client.goto(&url).await.unwrap();
 
+    // The code is the last thing that the page loads.
+    let code = Locator::XPath("//pre[@data-code='payment'][contains(., 'replay')]");
+    browser.client.wait().at_most(LIMIT).for_element(code).await.unwrap();
+    assert!(browser.text("[data-code=race]").await.contains("async fn sell("));
+
     browser.press(Key::Tab).await;
     browser.press(Key::Enter).await;
     let [unlocked, locked] = browser.results().await;
@@ -104,11 +128,16 @@ async fn page_shows_that_only_the_lock_prevents_overselling() {
         fs::write(path, browser.client.screenshot().await.unwrap()).unwrap();
     }
 
-    // The next sale has its locks in memory.
+    browser.check_scenes("A is killed").await;
+
+    // From now on, the locks are in memory.
+    browser.client.execute("document.querySelector('button').focus()", Vec::new()).await.unwrap();
     browser.press(Key::Tab).await;
     browser.press(Key::Left).await;
     browser.press(Key::Enter).await;
     assert_eq!(browser.results().await[1], "100 sold");
+    assert!(browser.text("#simulated").await.contains("the store is simulated"));
+    browser.check_scenes("A dies (simulated)").await;
     browser.close().await;
 
     let phone = json!({ "mobileEmulation": { "deviceMetrics": { "width": 360, "height": 740 } } });

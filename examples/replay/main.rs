@@ -1,0 +1,70 @@
+//! Two uses of `replay`: payments with an `Idempotency-Key`, and a cache that one instance rebuilds for all.
+//!
+//! ```text
+//! cargo run -p examples --bin replay
+//! ```
+//!
+//! Set `REDIS_URL` to run several instances, each with a `--port` of its own.
+
+mod payments;
+mod prices;
+mod services;
+
+use std::env;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use axum::Router;
+use axum::routing::{get, post};
+use clap::Parser;
+use lock_runtime::{LockManager, RunToEnd};
+use tokio::net::TcpListener;
+
+use crate::services::Services;
+
+/// Serves payments that are safe to repeat, and a cached price
+#[derive(Debug, Parser)]
+struct Args {
+    /// Port to listen on, 0 for a free one
+    #[arg(long, default_value_t = 3003)]
+    port: u16,
+
+    /// Folder with the prices, shared by all instances
+    #[arg(long, default_value_os_t = env::temp_dir())]
+    folder: PathBuf,
+
+    /// How many milliseconds a charge or a query takes
+    #[arg(long, default_value_t = 500)]
+    latency: u64,
+
+    /// Redis server that stores the locks, shared by all instances
+    #[arg(long, env, hide_env_values = true, default_value = "memory://")]
+    redis_url: String,
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt::init();
+    let args = Args::parse();
+    let terminated = examples::terminated()?;
+    let locks = LockManager::connect(&args.redis_url).await?;
+    locks.install();
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await?;
+    let url = format!("http://{}", listener.local_addr()?);
+    println!("replay: listening on {url}");
+    println!(
+        r#"  curl -H 'Idempotency-Key: a1' --json '{{"card": "visa", "cents": 900}}' {url}/customers/7/payments"#
+    );
+    println!("  curl {url}/prices/7");
+    println!("  curl -X PUT --json 250 {url}/prices/7");
+
+    let routes = Router::new()
+        .route("/customers/{customer}/payments", post(payments::pay))
+        .route("/prices/{item}", get(prices::get).put(prices::put))
+        .with_state(Services::new(args.folder, Duration::from_millis(args.latency)))
+        .layer(RunToEnd::new(&locks));
+    axum::serve(listener, routes).with_graceful_shutdown(terminated).await?;
+    locks.shutdown().await;
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! `POST /customers/{customer}/payments`: a request that is repeated with its `Idempotency-Key` gets the first response.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use lock_runtime::redis_lock;
+use serde::{Deserialize, Serialize};
+
+use crate::services::{Error, Services};
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Payment {
+    /// The provider's token for the card. The card's number does not belong in a record.
+    card: String,
+    cents: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Charge {
+    Paid { receipt: String },
+    Declined,
+}
+
+#[redis_lock(key = "payment:<customer>:<key>", ttl = "30s", wait = "10s", once = "1d", replay)]
+async fn charge(
+    services: &Services,
+    customer: u64,
+    key: &str,
+    payment: &Payment,
+) -> Result<(Payment, Charge), Error> {
+    let receipt =
+        services.charge(&payment.card, payment.cents, &format!("{customer}:{key}")).await?;
+    let charge = receipt.map_or(Charge::Declined, |receipt| Charge::Paid { receipt });
+    Ok((payment.clone(), charge))
+}
+
+pub(crate) async fn pay(
+    State(services): State<Services>,
+    Path(customer): Path<u64>,
+    headers: HeaderMap,
+    Json(payment): Json<Payment>,
+) -> Result<(StatusCode, String), Error> {
+    let key = headers.get("Idempotency-Key").and_then(|key| key.to_str().ok());
+    let key = key.ok_or((StatusCode::BAD_REQUEST, "the header `Idempotency-Key` is required"))?;
+    let (first_payment, charge) = charge(&services, customer, key, &payment).await?;
+    if first_payment != payment {
+        return Err((StatusCode::UNPROCESSABLE_ENTITY, "this key was used for another payment"));
+    }
+    Ok(match charge {
+        Charge::Paid { receipt } => (StatusCode::CREATED, receipt),
+        Charge::Declined => (StatusCode::PAYMENT_REQUIRED, "the card was declined".to_owned()),
+    })
+}
