@@ -18,6 +18,7 @@ mod link;
 mod many_waiters;
 mod permits;
 mod readers;
+mod replay;
 mod shapes;
 mod stores;
 mod topologies;
@@ -69,6 +70,8 @@ pub(crate) enum Scenario {
     Leases,
     /// Round trips of several keys, `once`, a permit and a shared hold, over the link
     Shapes,
+    /// Round trips of `once` and `replay` on each store, alone and with 1,000 waiters
+    Replay,
     /// 8 permits for 64 tasks over the link, beside npm's `redis-semaphore`
     Permits,
     /// 1,000 and 10,000 shared holds of one key, over the link
@@ -155,6 +158,7 @@ impl Scenario {
                 | Self::Zookeeper
                 | Self::Stores
                 | Self::Burst
+                | Self::Replay
         )
     }
 
@@ -168,7 +172,7 @@ impl Scenario {
             | Self::HandOver
             | Self::ManyWaiters => "Waiting",
             Self::Leases => "Renewal",
-            Self::Shapes | Self::Permits | Self::Readers => "Other kinds of locks",
+            Self::Shapes | Self::Replay | Self::Permits | Self::Readers => "Other kinds of locks",
             Self::Postgres | Self::SlowCommits | Self::Etcd | Self::Zookeeper | Self::Stores => {
                 "Other stores"
             }
@@ -194,7 +198,7 @@ impl Scenario {
                 (&[Unpinned], 2)
             }
             Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 7),
-            Self::Readers => (&[Unpinned], 3),
+            Self::Replay | Self::Readers => (&[Unpinned], 3),
             Self::ManyWaiters
             | Self::Shapes
             | Self::Permits
@@ -224,6 +228,7 @@ impl Scenario {
             }
             Self::Shapes => vec![shapes::run(bench).await?],
             Self::Permits => vec![permits::run(bench).await?],
+            Self::Replay => vec![replay::run(bench).await?],
             Self::Readers => vec![readers::run(bench).await?],
             Self::Postgres => free_locks::run(bench, Store::Postgres, &[1, 64]).await?,
             Self::SlowCommits => free_locks::run(bench, Store::SlowPostgres, &[1, 64, 256]).await?,
@@ -275,6 +280,7 @@ pub(crate) async fn run_workload(
         readers::NAME => {
             to_value(workload.parse::<readers::Workload>()?.run(&worker, &url).await?)?
         }
+        replay::NAME => to_value(workload.parse::<replay::Workload>()?.run(&worker, &url).await?)?,
         shapes::NAME => to_value(workload.parse::<shapes::Workload>()?.run(&worker, &url).await?)?,
         uncontended::NAME => {
             to_value(workload.parse::<uncontended::Workload>()?.run(&worker).await?)?
