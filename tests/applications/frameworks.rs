@@ -208,6 +208,16 @@ async fn returns_503_when_the_store_is_unavailable() {
 }
 
 #[actix_web::test]
+async fn returns_500_when_the_store_refuses_the_login() {
+    let server = Server::start().await;
+    let locks = LockManager::builder().connect_lazy(server.url_as("unknown", "wrong")).unwrap();
+    for (status, retry, body) in replies(&Shop { locks, redis: None }).await {
+        assert_eq!((status, retry), (500, None), "{body}");
+        assert_discreet(&body, &server);
+    }
+}
+
+#[actix_web::test]
 async fn returns_503_when_the_lock_is_lost() {
     let (server, locks, redis) = setup().await;
     let shop = Shop { locks, redis: Some(redis) };

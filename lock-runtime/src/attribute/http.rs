@@ -20,6 +20,10 @@ impl From<&LockError> for ErrorResponse {
             LockError::Busy { .. } => (409, "another request is working on this; try again"),
             LockError::Done { .. } => (409, "this has already been done"),
             LockError::Lost { .. } => (503, "the request was interrupted and may be half done"),
+            // A wrong password or a missing permission. Trying again cannot help until an operator has mended it.
+            LockError::Unavailable { source, .. } if source.is_refused() => {
+                (500, "internal server error")
+            }
             LockError::Unavailable { .. } | LockError::NotConfigured { .. } => {
                 (503, "temporarily unavailable; try again later")
             }
