@@ -122,6 +122,10 @@ pub(crate) enum StoreAction {
         #[arg(short, long)]
         long: bool,
 
+        /// Add the result that `replay` has recorded, which is the application's data
+        #[arg(long)]
+        value: bool,
+
         /// Print a JSON object
         #[arg(long)]
         json: bool,

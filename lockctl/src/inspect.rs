@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::log::report;
-use crate::output::{TITLE, count_text, cut, ends_in, holder_json, json_line, print, printable};
+use crate::output::{
+    TITLE, count_text, cut, ends_in, escape_controls, holder_json, json_line, print, printable,
+};
 use crate::search::hint_for_key;
 
 /// The most processes that are looked up. Each look-up lists all connections of the server, which
@@ -24,6 +26,7 @@ pub(crate) async fn inspect(
     key: String,
     json: bool,
     long: bool,
+    with_value: bool,
 ) -> Result<u8, Error> {
     let key = Key::from(key);
     let (mut lines, mut fields) = (Vec::new(), json!({"key": key.as_str(), "holder": null}));
@@ -49,6 +52,25 @@ pub(crate) async fn inspect(
         // still worth showing.
         Err(error) => report(&format!("whether `once` has left a record is unknown: {error}")),
     }
+    // These lines may quote what another program has stored. The recorded value is added later, to stay whole.
+    for (_, text) in &mut lines {
+        *text = printable(&cut(text));
+    }
+    if with_value {
+        match locks.record_value(&key).await {
+            Ok(value) => {
+                // It stays text, also in JSON. Parsing it would reorder its fields, and round large numbers.
+                let text =
+                    value.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+                fields["value"] = json!(text);
+                match text {
+                    Some(text) => lines.push(("value", escape_controls(&text))),
+                    None => report(&format!("`replay` has recorded no value for {key:?}")),
+                }
+            }
+            Err(error) => report(&format!("the recorded value is unknown: {error}")),
+        }
+    }
     if lines.is_empty() {
         hint_for_key(locks, &key).await;
     } else if json {
@@ -57,7 +79,7 @@ pub(crate) async fn inspect(
         // Scripts may rely on the narrower column, but `connected` does not fit into it.
         let width = if long { 10 } else { 8 };
         for (title, value) in lines {
-            print(&format!("{TITLE}{title:width$}{TITLE:#}{}", printable(&cut(&value))))?;
+            print(&format!("{TITLE}{title:width$}{TITLE:#}{value}"))?;
         }
     }
     Ok(u8::from(held.is_none()))

@@ -99,7 +99,9 @@ async fn with_store(store: &Store, action: StoreAction) -> Result<u8, Error> {
         StoreAction::Watch { pattern, interval, json } => {
             list::watch(&locks, &pattern, interval, json).await
         }
-        StoreAction::Inspect { key, json, long } => inspect::inspect(&locks, key, json, long).await,
+        StoreAction::Inspect { key, json, long, value } => {
+            inspect::inspect(&locks, key, json, long, value).await
+        }
         StoreAction::Release { key, token, .. } => release::release(&locks, key, token).await,
         StoreAction::Forget { key } => release::forget(&locks, key).await,
     };

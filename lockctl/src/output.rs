@@ -2,7 +2,7 @@
 //!
 //! A key often contains values from the requests of strangers, and any program can write a value
 //! under it. A control character in there could forge a line of the output, or change the
-//! operator's screen. So all text from the store passes [`printable`] or [`json_line`].
+//! operator's screen. So all text from the store passes [`printable`] or [`escape_controls`].
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
@@ -105,9 +105,14 @@ pub(crate) fn cut(text: &str) -> String {
 /// Formats JSON with every control character escaped. JSON itself escapes only those below the
 /// space, and a terminal obeys others too.
 pub(crate) fn json_line(value: &Value) -> String {
+    escape_controls(&value.to_string())
+}
+
+/// Writes the characters that a terminal would obey as JSON escapes, so that compact JSON keeps its meaning.
+pub(crate) fn escape_controls(json: &str) -> String {
     let escape =
         |c: char| if is_control(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() };
-    value.to_string().chars().map(escape).collect()
+    json.chars().map(escape).collect()
 }
 
 /// Returns whether a terminal would obey `c`. That includes Unicode's line separators, and the

@@ -190,6 +190,37 @@ async fn lists_records_or_says_why_it_cannot() {
 }
 
 #[tokio::test]
+async fn shows_a_recorded_value_only_on_request() {
+    let redis =
+        Server::builder().config("user viewer on >pw ~k ~{k}:* ~lock-runtime:[dfm]* &* +@all");
+    let redis = redis.start().await;
+    let url = redis.url();
+    let locks = LockManager::connect(&url).await.unwrap();
+    let receipt = "secret \u{1b}[2J\u{9b}\u{202e}\n".repeat(100);
+    let guard = locks.lock("k").once(DAY).replay().await.unwrap();
+    guard.mark_done_with(&receipt);
+    guard.release().await.unwrap();
+    record(&locks, "plain").await;
+
+    for words in ["inspect k --long", "inspect k --json", "records", "records --json", "list"] {
+        assert!(!call(&url, words).1.contains("secret"), "{words}");
+    }
+    assert_eq!(objects(&url, "records").len(), 2, "the key of the value is no record");
+
+    let (code, text, _) = call(&url, "inspect k --value");
+    let line = text.lines().find_map(|line| line.strip_prefix("value   ")).unwrap();
+    assert!(code == 1 && line.chars().all(|c| c == ' ' || c.is_ascii_graphic()), "{line:?}");
+    assert_eq!(serde_json::from_str::<String>(line).unwrap(), receipt);
+    let lock: Value = serde_json::from_str(&call(&url, "inspect k --value --json").1).unwrap();
+    assert_eq!(serde_json::from_str::<String>(lock["value"].as_str().unwrap()).unwrap(), receipt);
+
+    assert!(call(&url, "inspect plain --value --json").1.contains(r#""value":null"#));
+    let (_, text, messages) = call(&redis.url_as("viewer", "pw"), "inspect k --value --json");
+    assert!(text.contains("done_for_ms") && !text.contains("value"), "{text}");
+    assert!(messages.contains("value is unknown"), "{messages}");
+}
+
+#[tokio::test]
 async fn hints_at_escaping_and_at_a_missing_star() {
     #[redis_lock(key = "webhook:<id>:paid", ttl = "30s", once = "1h", done = Ok(()), manager = locks)]
     async fn deliver(locks: &LockManager, id: &str) -> Result<(), lock_runtime::LockError> {
