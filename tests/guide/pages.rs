@@ -178,10 +178,14 @@ fn readme_lists_the_attributes_of_the_recipes() {
     let readme = read("README.md");
     let is_task = |line: &&str| line.starts_with("| [") && line.contains("| `key");
     let tasks: Vec<_> = readme.lines().filter(is_task).collect();
-    assert_eq!(tasks.len(), 8);
+    assert_eq!(tasks.len(), 10);
     for task in tasks {
         let page = read(links(task).next().unwrap().split('#').next().unwrap());
-        let page = page.replace(", ttl = \"30s\"", "").replace(", ttl = \"10s\"", "");
+        // The README leaves out the ttl, and has an attribute of several lines in one.
+        let mut page = page.replace("(\n    ", "(").replace(",\n    ", ", ").replace(",\n)", ")");
+        for ttl in ["5s", "10s", "30s"] {
+            page = page.replace(&format!(", ttl = \"{ttl}\""), "");
+        }
         for arguments in task.split('`').skip(1).step_by(2) {
             assert!(page.contains(&format!("({})]", arguments.replace("\\|", "|"))), "{task}");
         }
