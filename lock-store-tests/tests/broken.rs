@@ -55,7 +55,13 @@ fn catches_a_lock_that_never_expires() {
 #[test]
 #[should_panic(expected = "`has_records` differs")]
 fn catches_a_wrong_declaration() {
-    block_on(cases::offers_what_is_declared(async || TableStore::default(), false, true, false));
+    block_on(cases::offers_what_is_declared(
+        async || TableStore::default(),
+        false,
+        true,
+        false,
+        false,
+    ));
 }
 
 fn assert_caught(defect: Defect, case: impl AsyncFn(&dyn Fixture)) {
