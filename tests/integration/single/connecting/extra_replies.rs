@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join_all;
 use harness::{Mode, Proxy, Server, redlock_url};
-use lock_runtime::LockManager;
+use lock_runtime::store::StoreError;
+use lock_runtime::{LockError, LockManager};
 use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -130,4 +131,36 @@ async fn believes_no_reply_after_one_that_does_not_fit() {
         let error = held.expect_err("the lock has two holders");
         assert!(error.is_busy(), "a new connection gets the right reply: {error}");
     }
+}
+
+/// Redis 8.8 replies in this way while its memory is full.
+#[tokio::test]
+async fn connects_although_the_trial_is_refused_for_lack_of_memory() {
+    let refuse_subscribe = |replies: &str| {
+        let Some((before, rest)) = replies.split_once(">3\r\n$9\r\nsubscribe") else {
+            return replies.to_owned();
+        };
+        format!("{before}-OOM command not allowed\r\n{}", rest.split_once("\r\n:1\r\n").unwrap().1)
+    };
+    let server = Server::start().await;
+    let url = format!("redis://{}", rewriting(&server, refuse_subscribe).await);
+    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    locks.lock("k").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn takes_half_a_reply_for_an_outage() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let _ = client.read(&mut [0; 1024]).await;
+            let _ = client.write_all(b"%7\r\n$6\r\nserv").await;
+        }
+    });
+    let error = LockManager::connect(url).await.unwrap_err();
+    assert!(
+        matches!(error, LockError::Unavailable { source: StoreError::NotExecuted(_), .. }),
+        "{error}"
+    );
 }

@@ -213,7 +213,8 @@ pub(crate) fn is_refusal(error: &RedisError) -> bool {
         // A password was sent to a server that has none. This error has no code.
         || error.detail().is_some_and(|detail| detail.contains("AUTH"))
         || remote::rejects_certificate(error)
-        || error.kind() == ErrorKind::Parse
+        // The crate reports a connection that ends in the middle of a reply in the same way as another protocol.
+        || error.kind() == ErrorKind::Parse && !error.to_string().contains("end of input")
         || is_rejected(error)
         || is_wrong_url(error)
 }

@@ -81,7 +81,10 @@ async fn finish_trial(
     let arrival = reply_timer::timeout(state.config.timeout / 2, state.trial_arrived.notified());
     match Value::Array(replies).extract_error() {
         // Without a trial, the connection must not rely on messages. Its waiters poll, so none is sent to it.
-        Err(error) if error::after_sending(&error).is_rejection() => {
+        // Newer servers refuse `SUBSCRIBE` while their memory is full, and locks still have to be renewed then.
+        Err(error)
+            if error.code() == Some("OOM") || error::after_sending(&error).is_rejection() =>
+        {
             let _ = state.push.set(Err(error::text(&error)));
         }
         Err(error) => return Err(error),
