@@ -57,6 +57,25 @@ async fn f83_releases_locks_while_a_slot_moves() {
     }
 }
 
+/// The value is lost, because it needs a second key. The work must not run again.
+#[tokio::test]
+async fn records_work_while_a_slot_moves() {
+    let cluster = Cluster::start().await;
+    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let from = cluster.owner("{k}").await;
+    let request = |key| locks.lock(key).once(SOON * 100);
+    let with_value = request("{k}1").replay().await.unwrap();
+    cluster.begin_move("{k}", from, (from + 1) % 3).await;
+    let plain = request("{k}2").await.unwrap();
+    with_value.mark_done_with(&7);
+    plain.mark_done();
+    // Only the records matter here. A release may have to wait for the end of the move.
+    let _ = tokio::join!(with_value.release(), plain.release());
+    for key in ["{k}1", "{k}2"] {
+        assert!(request(key).await.unwrap_err().is_done(), "{key}");
+    }
+}
+
 /// Scripts are refused while their keys are spread over two nodes.
 #[tokio::test]
 async fn f83_retries_requests_while_a_slot_moves() {

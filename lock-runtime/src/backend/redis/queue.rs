@@ -51,6 +51,7 @@ use self::pending::PendingAcquires;
 use self::value::LockValue;
 use super::client::config::{Config, PushHandler};
 use super::client::connection::{Connection, PerConnection};
+use super::client::error::{Cause, ErrorReply as _};
 use super::client::script::Script;
 use super::fences::{Floor, ReportedEpoch};
 use super::inspect;
@@ -225,15 +226,21 @@ impl Store for QueueStore {
         Box::pin(async {
             let _unsent = self.pending.end_if_unsent(claim);
             // `SET NX` can neither draw a fence nor join a group, nor look for a record.
-            if !claim.fenced
+            let is_plain = !claim.fenced && claim.limit == Limit::ONE;
+            if is_plain
                 && !claim.checks_record
-                && claim.limit == Limit::ONE
                 && !self.contention.is_recent(claim.key.as_str())
                 && let Some(granted) = self.take_free(claim).await?
             {
                 return Ok(granted);
             }
-            Box::pin(self.take_or_queue(claim)).await
+            match Box::pin(self.take_or_queue(claim)).await {
+                // While a slot moves, a cluster refuses scripts with several keys, but still serves `SET NX`.
+                Err(error) if is_plain && claim.checks_record && error.is(&Cause::TryAgain) => {
+                    Box::pin(self.take_free(claim)).await?.ok_or(error)
+                }
+                acquired => acquired,
+            }
         })
     }
 
@@ -310,7 +317,14 @@ impl Store for QueueStore {
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             let write = async |connection| record::write(&connection, key, keep, Some(value)).await;
-            self.send(key, write).await
+            match self.send(key, write).await {
+                // The slot has been moving for a second, and may do so until the lock has expired. After a refusal, the
+                // manager writes the record alone, which needs only one key and so works during the move.
+                Err(error) if error.is(&Cause::TryAgain) => {
+                    Err(error.with_variant(StoreError::Refused))
+                }
+                written => written,
+            }
         })
     }
 

@@ -1,7 +1,7 @@
 //! The record of `once`, which says that the work under a lock is done.
 //!
 //! It is a key of its own with an expiry, in the slot of the lock. In the lock's own key, it would shut out plain calls
-//! for days. The value of `replay` is a second key with the same expiry. Every script names the record as its first
+//! for days. The value of `replay` is a second key that expires with it. Every script names the record as its first
 //! key, so a proxy sends all of them to the same server.
 
 use std::time::Duration;
