@@ -51,7 +51,7 @@ use self::pending::PendingAcquires;
 use self::value::LockValue;
 use super::client::config::{Config, PushHandler};
 use super::client::connection::{Connection, PerConnection};
-use super::client::error::{Cause, ErrorReply as _};
+use super::client::error::ErrorReply as _;
 use super::client::script::Script;
 use super::fences::{Floor, ReportedEpoch};
 use super::inspect;
@@ -236,7 +236,7 @@ impl Store for QueueStore {
             }
             match Box::pin(self.take_or_queue(claim)).await {
                 // While a slot moves, a cluster refuses scripts with several keys, but still serves `SET NX`.
-                Err(error) if is_plain && claim.checks_record && error.is(&Cause::TryAgain) => {
+                Err(error) if is_plain && claim.checks_record && error.is_slot_moving() => {
                     Box::pin(self.take_free(claim)).await?.ok_or(error)
                 }
                 acquired => acquired,
@@ -320,7 +320,7 @@ impl Store for QueueStore {
             match self.send(key, write).await {
                 // The slot has been moving for a second, and may do so until the lock has expired. After a refusal, the
                 // manager writes the record alone, which needs only one key and so works during the move.
-                Err(error) if error.is(&Cause::TryAgain) => {
+                Err(error) if error.is_slot_moving() => {
                     Err(error.with_variant(StoreError::Refused))
                 }
                 written => written,

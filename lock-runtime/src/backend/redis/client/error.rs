@@ -90,6 +90,9 @@ pub(crate) trait ErrorReply {
 
     /// Whether the server, or a proxy, replied with an error that is not known to be temporary.
     fn is_rejection(&self) -> bool;
+
+    /// Whether neither node would run the request, because its slot is moving from one to the other.
+    fn is_slot_moving(&self) -> bool;
 }
 
 impl ErrorReply for StoreError {
@@ -99,6 +102,10 @@ impl ErrorReply for StoreError {
 
     fn is_rejection(&self) -> bool {
         self.is_refused() || self.may_have_run() && self.find_cause::<Cause>().is_some()
+    }
+
+    fn is_slot_moving(&self) -> bool {
+        matches!(self.find_cause(), Some(Cause::Ask(_) | Cause::TryAgain))
     }
 }
 
