@@ -88,7 +88,10 @@ pub async fn records_a_dropped_call_only_after_a_success(store: &dyn Fixture) {
     sweep(|| deliver(&locks), || others.lock(key), runs).await;
     for polls in 0.. {
         assert!(polls < 100, "the work never ends");
+        // Under the lock, because the dropped release of the last round may still be writing the record again.
+        let guard = others.lock(key).wait(SOON).await.unwrap();
         others.forget(key).await.unwrap();
+        guard.release().await.unwrap();
         let (guard, duplicate) = (deliver(&locks).await.unwrap(), deliver(&others));
         guard.mark_done();
         let is_released =
