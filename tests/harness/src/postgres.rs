@@ -2,6 +2,7 @@
 
 use std::env;
 use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -47,7 +48,7 @@ impl Postgres {
     /// As [`start`](Self::start).
     pub async fn start_with(settings: &[&str]) -> Self {
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        Self::create("initdb", INITDB, settings, None).await
+        Self::start_in(new_database().await, settings, None).await
     }
 
     /// Starts a server that reads this clock.
@@ -56,7 +57,7 @@ impl Postgres {
     ///
     /// As [`start`](Self::start).
     pub async fn start_with_clock(clock: &Clock) -> Self {
-        Self::create("initdb", INITDB, Vec::new(), Some(clock.clone())).await
+        Self::start_in(new_database().await, Vec::new(), Some(clock.clone())).await
     }
 
     /// Starts a standby, which follows this server until it is [promoted](Self::promote).
@@ -67,7 +68,7 @@ impl Postgres {
     pub async fn start_standby(&self) -> Self {
         let port = self.addr.port().to_string();
         let options = ["-h", "127.0.0.1", "-p", &port, "-U", "postgres", "--write-recovery-conf"];
-        Self::create("pg_basebackup", &options, self.settings.clone(), None).await
+        Self::start_in(create("pg_basebackup", &options).await, self.settings.clone(), None).await
     }
 
     /// Makes a standby a server of its own.
@@ -82,19 +83,7 @@ impl Postgres {
         assert!(promoted, "cannot promote the standby:\n{}", child.lines().join("\n"));
     }
 
-    /// Creates a data directory with `program`, and starts a server on it.
-    async fn create(
-        program: &str,
-        options: &[&str],
-        settings: Vec<String>,
-        clock: Option<Clock>,
-    ) -> Self {
-        let dir = TempDir::with_prefix("postgres-").expect("a folder can be created");
-        give_to_postgres(dir.path());
-        let mut create = command(program, dir.path());
-        let child = Child::spawn(create.args(options).arg("-D").arg(dir.path().join("data")));
-        let created = child.exited(LIMIT).await.success();
-        assert!(created, "cannot create a database:\n{}", child.lines().join("\n"));
+    async fn start_in(dir: TempDir, settings: Vec<String>, clock: Option<Clock>) -> Self {
         let addr = port::free();
         let child = run(dir.path(), addr, &settings, clock.as_ref()).await;
         Self { child, addr, dir, settings, clock }
@@ -196,6 +185,56 @@ impl Drop for Postgres {
         self.resume(); // or it would never end
         self.child.quit();
     }
+}
+
+/// Returns a folder with an empty database in `data`.
+///
+/// `initdb` takes ten times as long as a copy, and the tests need more than a hundred databases. So the first one is
+/// kept beside the test programs, as a template for this build of `initdb`.
+async fn new_database() -> TempDir {
+    let initdb =
+        program("initdb").map(|path| (fs::metadata(&path).and_then(|it| it.modified()).ok(), path));
+    let build = BuildHasherDefault::<DefaultHasher>::default().hash_one((
+        initdb,
+        INITDB,
+        geteuid().as_raw(),
+    ));
+    let program = env::current_exe().expect("the program has a path");
+    let template = program.with_file_name(format!("postgres-template-{build:x}"));
+    if template.exists() {
+        let dir = new_folder();
+        copy_data(&template, dir.path());
+        return dir;
+    }
+    let dir = create("initdb", INITDB).await;
+    let copy = TempDir::with_prefix_in("postgres-", template.with_file_name(""))
+        .expect("a folder can be created");
+    copy_data(dir.path(), copy.path());
+    // Renamed, so that no test finds half a template. This fails if another test was faster.
+    let _ = fs::rename(copy.path(), template);
+    dir
+}
+
+/// Returns a folder in which `program` has created a data directory.
+async fn create(program: &str, options: &[&str]) -> TempDir {
+    let dir = new_folder();
+    let mut create = command(program, dir.path());
+    let child = Child::spawn(create.args(options).arg("-D").arg(dir.path().join("data")));
+    let created = child.exited(LIMIT).await.success();
+    assert!(created, "cannot create a database:\n{}", child.lines().join("\n"));
+    dir
+}
+
+fn new_folder() -> TempDir {
+    let dir = TempDir::with_prefix("postgres-").expect("a folder can be created");
+    give_to_postgres(dir.path());
+    dir
+}
+
+/// Copies the data directory from one folder to another, with its owner and its permissions.
+fn copy_data(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-Rp").arg(from.join("data")).arg(to).status();
+    assert!(copied.is_ok_and(|status| status.success()), "cannot copy a database");
 }
 
 /// Gives a folder to the user `postgres` if the programs run as that user.
