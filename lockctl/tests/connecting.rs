@@ -35,7 +35,9 @@ async fn runs_the_first_example_on_each_store() {
         let has_queue = B::SCHEME != "redlock";
         let knows_connections = B::SCHEME.starts_with("redis") || B::SCHEME == "postgres";
         let lines = exits_with(0, &store.url(), &["--timeout", "10s", "list", "--long"]).await;
-        let [.., age, waiters, connected] = lines[0].split('\t').collect::<Vec<_>>()[..] else {
+        // A warning about the server's version may come first.
+        let row = lines.iter().find(|line| line.starts_with("report\t")).expect("it is listed");
+        let [.., age, waiters, connected] = row.split('\t').collect::<Vec<_>>()[..] else {
             panic!("{lines:?}")
         };
         assert!(age.strip_suffix('s').is_some_and(|age| age.parse::<f64>().is_ok()), "{lines:?}");

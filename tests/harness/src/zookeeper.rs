@@ -80,13 +80,7 @@ impl ZooKeeper {
             fs::write(&file, settings).expect("the folder is writable");
             let jars: Vec<_> = JARS.iter().map(|jar| format!("{LIBRARIES}/{jar}.jar")).collect();
             let mut java = Command::new("java");
-            java.args([
-                "-Xmx256m",
-                "-XX:TieredStopAtLevel=1",
-                "-XX:+UseSerialGC",
-                "-cp",
-                &jars.join(":"),
-            ]);
+            java.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", &jars.join(":")]);
             java.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(file);
             let child = Child::spawn(&java);
             servers.push(Member { command: java, child, addr });
