@@ -215,19 +215,19 @@ impl<T: Transport> SenderInner<T> {
         }
         lane.note_submitted();
         let is_idle = state.in_flight == [0, 0];
-        if !state.has_direct
-            && (is_idle || matches!(lane, Lane::HandOver))
-            && state.queue.len() == 0
-            && self.transport.may_go_directly(lane, &request)
-        {
-            state.has_direct = true;
-            drop(state);
+        let is_next = !state.has_direct && state.queue.len() == 0;
+        if is_next && (is_idle || matches!(lane, Lane::HandOver)) {
             let at = now();
+            // Also for a request that has to take the queue, or it would not be repeated if the connection is stale.
             if is_idle {
                 self.progress.resume(at);
             }
-            let pending = Some(self.send_batch(vec![request], at));
-            return Ok(Admitted::Direct(DirectRequest { inner: self, at, pending }));
+            if self.transport.may_go_directly(lane, &request) {
+                state.has_direct = true;
+                drop(state);
+                let pending = Some(self.send_batch(vec![request], at));
+                return Ok(Admitted::Direct(DirectRequest { inner: self, at, pending }));
+            }
         }
         let (caller, reply) = oneshot::channel();
         let is_first = !state.queue.has(lane.track());
