@@ -235,8 +235,14 @@ impl Store for QueueStore {
                 return Ok(granted);
             }
             match Box::pin(self.take_or_queue(claim)).await {
-                // While a slot moves, a cluster refuses scripts with several keys, but still serves `SET NX`.
-                Err(error) if is_plain && claim.checks_record && error.is_slot_moving() => {
+                // `SET NX` works where the script does not: while a slot moves, and for a user who may not touch the keys
+                // of the queue.
+                Err(error)
+                    if is_plain
+                        && claim.checks_record
+                        && !claim.has_waited()
+                        && (error.is_slot_moving() || error.is_refused()) =>
+                {
                     Box::pin(self.take_free(claim)).await?.ok_or(error)
                 }
                 acquired => acquired,
