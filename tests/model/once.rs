@@ -50,6 +50,7 @@ enum Phase {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Hash)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about a call")]
 struct Call {
     phase: Phase,
     /// Whether it began after a record was acknowledged.
@@ -59,7 +60,7 @@ struct Call {
     missed_read: bool,
     has_succeeded: bool,
     /// The value that it has returned as a duplicate: `Some(None)` for a record without one.
-    #[expect(clippy::option_option)]
+    #[expect(clippy::option_option, reason = "the inner one is the value")]
     replayed: Option<Option<usize>>,
 }
 
@@ -204,7 +205,7 @@ impl Model for World {
         match action {
             Action::Succeed(at) => state.calls[at].phase = self.succeed(&mut state, at)?,
             Action::Fail(at) => {
-                state.calls[at].phase = self.fail(&mut state.calls[at], state.work)?
+                state.calls[at].phase = self.fail(&mut state.calls[at], state.work)?;
             }
             Action::WriteLate(at) => self.write(&mut state, at),
             Action::Share(at) => {

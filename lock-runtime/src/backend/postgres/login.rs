@@ -92,10 +92,10 @@ fn advice_for_pooler(text: &str, login: &Config) -> Option<&'static str> {
     // When the server refuses the pooler's own login, PgBouncer 1.18 passes on the message without its code. In any
     // language, a refusal names the user or the database, and "starting up" or "too many clients" does not. The
     // exceptions are a limit on connections and a database that is closed for maintenance, in English only.
-    const PASSING: [&str; 3] = ["too many connections", "is disabled", "not currently accepting"];
+    let passing = ["too many connections", "is disabled", "not currently accepting"];
     let mut names = [login.get_user(), login.get_dbname()].into_iter().flatten();
     let is_refusal = names.any(|name| !find_quoted(text, name).is_empty());
-    (is_refusal && !PASSING.iter().any(|cause| text.contains(cause))).then_some(CHECK_ALL)
+    (is_refusal && !passing.iter().any(|cause| text.contains(cause))).then_some(CHECK_ALL)
 }
 
 /// Removes the name of the user from a message: in a malformed URL, the password may end up in that name.
