@@ -16,4 +16,8 @@ if redis.pcall('GET', KEYS[1]) == 'value' then
 end
 -- A deletion writes the key too. If it is repeated after a lost reply, the replicas then have a write to acknowledge.
 redis.call('SET', KEYS[1], 'done')
+-- With an expiry of zero, Kvrocks would still show the record for the rest of the millisecond.
+if ARGV[1] == '0' then
+  return redis.call('DEL', KEYS[1])
+end
 return redis.call('PEXPIRE', KEYS[1], ARGV[1])
