@@ -16,9 +16,9 @@ use redis::aio::MultiplexedConnection;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use crate::contenders::{Contender, Settings};
+use crate::contenders::{Contender, Retry, Settings, is_ours};
 use crate::info::Info;
-use crate::machine::{self, CLIENT_CORE, SERVER_CORE};
+use crate::machine::{self, SERVER_CORE};
 use crate::options::Options;
 use crate::ping;
 use crate::setup::Setup;
@@ -36,7 +36,6 @@ pub(crate) struct Bench {
     server: Server,
     connection: MultiplexedConnection,
     overlaps: Rc<Cell<u64>>,
-    busy_loops: Vec<Child>,
 }
 
 /// Worker processes that have connected and wait for the start gate.
@@ -53,7 +52,10 @@ pub(crate) struct Workers {
 type Participants = Vec<(&'static str, Contender)>;
 
 /// Names of contenders that are not measured, and the reasons.
-type Excluded = Vec<(&'static str, String)>;
+type Excluded = Vec<(String, String)>;
+
+/// Names of rows, with their contenders and the settings that choose the retry interval.
+type Waiters = Vec<(String, (Contender, Settings))>;
 
 impl Bench {
     pub(crate) async fn start(options: Options) -> Result<Self> {
@@ -66,22 +68,14 @@ impl Bench {
             connection: server.connection().await,
             server,
             overlaps: Rc::default(),
-            busy_loops: Vec::new(),
         })
     }
 
-    /// Prepares the next scenario.
-    pub(crate) fn prepare(&mut self, setup: Setup, default_rounds: usize) {
+    /// Prepares the next scenario. It gets a new server, so that it inherits nothing from one that has failed.
+    pub(crate) async fn prepare(&mut self, setup: Setup, default_rounds: usize) {
         (self.setup, self.default_rounds) = (setup, default_rounds);
-        self.busy_loops.clear();
-    }
-
-    /// Keeps the cores awake until the next scenario.
-    pub(crate) fn keep_cores_awake(&mut self) -> Result<()> {
-        for core in [SERVER_CORE, CLIENT_CORE].into_iter().take(machine::cores()) {
-            self.busy_loops.push(Child::spawn(this_program()?.arg("spin").arg(core.to_string())));
-        }
-        Ok(())
+        self.server = Server::start().await;
+        self.connection = self.server.connection().await;
     }
 
     pub(crate) fn setup(&self) -> Setup {
@@ -100,23 +94,45 @@ impl Bench {
         contenders.iter().copied().filter(is_chosen).collect()
     }
 
-    /// Partitions the contenders by whether they support a scenario. Variants of the lock by hand
-    /// differ for free locks only, and are left out.
+    /// Partitions the contenders of Redis by whether they support a scenario. The variants of the lock by hand differ
+    /// for free locks only, and are left out. So is our guard API, unless `--contender` names it.
     pub(crate) fn participants(
         &self,
         check: impl Fn(Contender) -> Result<(), &'static str>,
     ) -> (Participants, Excluded) {
         let (mut participants, mut excluded) = (Vec::new(), Vec::new());
         for contender in self.chosen(Contender::OF_REDIS) {
-            if matches!(contender, Contender::RawNodelay | Contender::RawNative) {
+            let is_variant = match contender {
+                Contender::RawNodelay | Contender::RawNative => true,
+                Contender::This => self.options.contender.is_empty(),
+                _ => false,
+            };
+            if is_variant {
                 continue;
             }
             match check(contender) {
                 Ok(()) => participants.push((contender.name(), contender)),
-                Err(reason) => excluded.push((contender.name(), reason.to_owned())),
+                Err(reason) => excluded.push((contender.name().to_owned(), reason.to_owned())),
             }
         }
         (participants, excluded)
+    }
+
+    /// Returns the contenders of Redis that can wait: this project, then all that poll at their default retry
+    /// interval, and then these again at the short one.
+    pub(crate) fn waiters(&self) -> (Waiters, Excluded) {
+        let (participants, excluded) = self.participants(Contender::check_waits);
+        let mut waiters = Vec::new();
+        for &(name, contender) in participants.iter().filter(|(name, _)| is_ours(name)) {
+            waiters.push((name.to_owned(), (contender, Settings::default())));
+        }
+        for retry in [Retry::Default, Retry::Short] {
+            for &(_, contender) in &participants {
+                let settings = Settings { retry, ..Settings::default() };
+                waiters.extend(contender.name_at(retry).map(|name| (name, (contender, settings))));
+            }
+        }
+        (waiters, excluded)
     }
 
     /// Returns `full`, or `quick` in a quick run.
@@ -194,9 +210,7 @@ impl Bench {
         workloads: Vec<NamedWorkload>,
     ) -> Result<Workers> {
         for server in machine::descendants()? {
-            if !self.busy_loops.iter().any(|busy| busy.id() == server) {
-                machine::place_process(server, self.setup.is_pinned().then_some(SERVER_CORE))?;
-            }
+            machine::place_process(server, self.setup.is_pinned().then_some(SERVER_CORE))?;
         }
         let dir = TempDir::with_prefix("benches-")?;
         let gate_path = dir.path().join("gate");

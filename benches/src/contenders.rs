@@ -22,22 +22,39 @@ use anyhow::Result;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use lock::{Lock, Settings};
+pub(crate) use lock::{Lock, Retry, Settings};
 pub(crate) use raw::connect as connect_raw;
+
+/// The name of this project in tables. The names of all of its rows begin with it.
+pub(crate) const OURS: &str = "redis_lock";
+
+/// The name of the lock by hand in tables, with which the names of its variants begin.
+pub(crate) const BY_HAND: &str = "by hand";
+
+/// Whether a row of a table belongs to this project.
+pub(crate) fn is_ours(row: &str) -> bool {
+    row.starts_with(OURS)
+}
 
 /// One way to lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Contender {
+    /// A lock by hand
     Raw,
+    /// The same, with Nagle's algorithm off
     RawNodelay,
+    /// The same, released by a command instead of a script
     RawNative,
+    /// The guard API of this project
     This,
+    /// The attribute of this project
     Attribute,
     Rslock,
     AsyncRedisLock,
     Rlock,
     Distkit,
     DistributedLockRedis,
+    /// The crate of that name, which is not this project
     RedisLock,
     Sqlx,
     ZookeeperClient,
@@ -45,11 +62,11 @@ pub(crate) enum Contender {
 
 impl Contender {
     pub(crate) const OF_REDIS: &[Self] = &[
+        Self::Attribute,
+        Self::This,
         Self::Raw,
         Self::RawNodelay,
         Self::RawNative,
-        Self::This,
-        Self::Attribute,
         Self::Rslock,
         Self::AsyncRedisLock,
         Self::Rlock,
@@ -61,13 +78,31 @@ impl Contender {
     /// Returns the name for tables.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Raw => "raw",
-            Self::RawNodelay => "raw, NODELAY",
-            Self::RawNative => "raw, native release",
-            Self::This => "this",
-            Self::Attribute => "this, attribute",
+            Self::Raw => BY_HAND,
+            Self::RawNodelay => "by hand, TCP_NODELAY",
+            Self::RawNative => "by hand, without a script",
+            Self::This => "redis_lock, guard API",
+            Self::Attribute => OURS,
+            Self::RedisLock => "unrelated crate redis-lock",
+            Self::Sqlx => "sqlx advisory lock",
             _ => self.package(),
         }
+    }
+
+    /// Returns the name with the pause between two tries for a held lock, or `None` if the contender does not poll.
+    /// The defaults are those in the sources of the crates.
+    pub(crate) fn name_at(self, retry: Retry) -> Option<String> {
+        let (default, short) = match self {
+            Self::Raw => ("50–150", "1"),
+            Self::Rslock => ("0–200", "0–2"),
+            Self::AsyncRedisLock | Self::Rlock | Self::RedisLock => ("100", "1"),
+            Self::Distkit => ("50", "1"),
+            _ => return None,
+        };
+        Some(match retry {
+            Retry::Default => format!("{}, default retry {default} ms", self.name()),
+            Retry::Short => format!("{}, retry {short} ms", self.name()),
+        })
     }
 
     /// Returns the package whose version is reported.
@@ -96,7 +131,7 @@ impl Contender {
     pub(crate) fn check_waits(self) -> Result<(), &'static str> {
         match self {
             Self::DistributedLockRedis => {
-                Err("`acquire` tries a single server once, and fails at once when the lock is held")
+                Err("with a single server, its `acquire` does not wait for a lock that is held")
             }
             _ => Ok(()),
         }
@@ -105,8 +140,7 @@ impl Contender {
     /// Fails with the reason if leases are not renewed while the body runs.
     pub(crate) fn check_renews(self) -> Result<(), &'static str> {
         match self {
-            Self::Raw => Err("does not renew: it is the floor of acquire and release"),
-            Self::RedisLock => Err("does not renew"),
+            Self::Raw | Self::RedisLock => Err("it does not renew"),
             _ => Ok(()),
         }
     }
@@ -146,5 +180,15 @@ impl Contender {
                 Arc::new(zookeeper::Recipe(zookeeper::connect(url, settings).await?))
             }
         })
+    }
+}
+
+impl Retry {
+    /// Returns the retry interval of a row that [`Contender::name_at`] has named.
+    pub(crate) fn of(row: &str) -> Option<Self> {
+        let has_row = |&retry: &Self| {
+            Contender::OF_REDIS.iter().any(|it| it.name_at(retry).is_some_and(|name| name == row))
+        };
+        [Self::Default, Self::Short].into_iter().find(has_row)
     }
 }

@@ -2,16 +2,19 @@
 
 use std::fs;
 use std::io::{Error, Result};
-use std::iter::successors;
+use std::iter::{Sum, successors};
 use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use rustix::process::{Pid, nice, setpriority_process};
+use rustix::process::{Pid, setpriority_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, Timespec, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+use crate::stats::float;
 
 /// The core of the server.
 pub(crate) const SERVER_CORE: usize = 0;
@@ -111,12 +114,41 @@ fn cpu_set(core: Option<usize>) -> Result<CpuSet> {
     Ok(set)
 }
 
-/// Keeps one core busy at the lowest priority; otherwise, the time to wake it would be measured.
-pub(crate) fn spin(core: usize) -> Result<()> {
-    nice(19)?;
-    pin_self(core)?;
-    loop {
-        std::hint::spin_loop();
+/// Time of all cores, in ticks of the kernel.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Ticks {
+    /// The time in which this virtual machine had work, but its host ran something else.
+    stolen: u64,
+    total: u64,
+}
+
+impl Ticks {
+    /// Returns the ticks since the machine has started.
+    pub(crate) fn now() -> Self {
+        // The line begins: cpu user nice system idle iowait irq softirq steal
+        let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+        let fields = stat.split_whitespace().skip(1).take(8);
+        let ticks: Vec<u64> = fields.filter_map(|field| field.parse().ok()).collect();
+        Self { stolen: ticks.get(7).copied().unwrap_or(0), total: ticks.iter().sum() }
+    }
+
+    pub(crate) fn elapsed(self) -> Self {
+        let now = Self::now();
+        Self {
+            stolen: now.stolen.saturating_sub(self.stolen),
+            total: now.total.saturating_sub(self.total),
+        }
+    }
+
+    pub(crate) fn steal_percent(self) -> f64 {
+        100.0 * float(self.stolen) / float(self.total.max(1))
+    }
+}
+
+impl Sum for Ticks {
+    fn sum<I: Iterator<Item = Self>>(ticks: I) -> Self {
+        let add = |a: Self, b: Self| Self { stolen: a.stolen + b.stolen, total: a.total + b.total };
+        ticks.fold(Self::default(), add)
     }
 }
 

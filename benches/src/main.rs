@@ -8,7 +8,7 @@
 //!
 //! Imports run one way. A module uses only those below it in this list, or to its right:
 //!
-//! 1. `report`, `plot`, `tables`: the results as Markdown, CSV and SVG.
+//! 1. `report`, `plot`, `summary`, `tables`, `results`: the results as Markdown, SVG and CSV.
 //! 2. `scenarios`: what is measured, one file for each kind of scenario.
 //! 3. `rounds`: lets the contenders take turns, and collects their samples.
 //! 4. `bench`, `options`, `versions`: the measuring process, with its server and its workers.
@@ -25,14 +25,18 @@ mod overlap;
 mod ping;
 mod plot;
 mod report;
+mod results;
 mod rounds;
 mod scenarios;
 mod setup;
 mod stats;
+mod summary;
 mod tables;
 mod versions;
 mod worker;
 
+use std::num::NonZeroU32;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -42,7 +46,7 @@ use tokio::runtime;
 use bench::Bench;
 use contenders::Contender;
 use options::Options;
-use rounds::Section;
+use results::Results;
 use scenarios::Scenario;
 
 /// Compares this project with other distributed locks
@@ -54,12 +58,17 @@ struct Args {
     #[command(flatten)]
     options: Options,
     #[command(subcommand)]
-    part: Option<Part>,
+    command: Option<Command>,
 }
 
-/// The parts of this program that run as separate processes.
+/// What this program can do besides measuring.
 #[derive(Debug, Subcommand)]
-enum Part {
+enum Command {
+    /// Write docs/performance.md and its charts from saved results, without measuring
+    Publish {
+        /// Folders of runs; the scenarios of a later one replace those of an earlier one [default: benches/results]
+        folders: Vec<PathBuf>,
+    },
     /// Take and release a free lock, for a run under callgrind
     Count {
         /// Lock to use
@@ -68,6 +77,9 @@ enum Part {
         /// Number of pairs of acquire and release
         #[arg(long)]
         pairs: u32,
+        /// Number of tasks that share the pairs, each on a key of its own
+        #[arg(long, default_value = "1")]
+        tasks: NonZeroU32,
         /// URL of the server
         #[arg(long)]
         url: String,
@@ -75,42 +87,52 @@ enum Part {
     /// Run a job that is described in JSON
     #[command(hide = true)]
     Worker { job: String },
-    /// Keep a core awake
-    #[command(hide = true)]
-    Spin { core: usize },
 }
 
 fn main() -> Result<ExitCode> {
     let args = Args::parse();
-    match &args.part {
-        None => measure(args.scenario, args.options),
-        Some(Part::Count { contender, pairs, url }) => {
-            scenarios::count(*contender, *pairs, url).map(|()| ExitCode::SUCCESS)
+    match &args.command {
+        None => return measure(args.scenario, args.options),
+        Some(Command::Publish { folders }) => publish(folders)?,
+        Some(Command::Count { contender, pairs, tasks, url }) => {
+            scenarios::count(*contender, *pairs, tasks.get(), url)?;
         }
-        Some(Part::Worker { job }) => {
-            worker::run(job, scenarios::run_workload).map(|()| ExitCode::SUCCESS)
-        }
-        Some(Part::Spin { core }) => Ok(machine::spin(*core).map(|()| ExitCode::SUCCESS)?),
+        Some(Command::Worker { job }) => worker::run(job, scenarios::run_workload)?,
     }
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Measures the scenarios; the exit code is a failure if two bodies ran at the same time.
+/// Measures the scenarios. The exit code is a failure if one of them failed, or if two bodies ran at the same time.
 fn measure(chosen: Vec<Scenario>, mut options: Options) -> Result<ExitCode> {
     options.has_all_scenarios = chosen.is_empty();
     let scenarios = if chosen.is_empty() { Scenario::all() } else { chosen };
+    let publishes = options.is_complete() && options.out.is_none();
+    let dir = options.out.clone().unwrap_or_else(report::default_dir);
+    let mut results = Results::new(options.quick);
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut bench = Bench::start(options).await?;
-        let mut sections = Vec::new();
         for scenario in scenarios {
-            sections.extend(scenario.run(&mut bench).await?);
+            results.parts.extend(scenario.run(&mut bench).await);
+            results.servers.clone_from(&bench.servers.borrow());
             // After each scenario, so that stopping a long run loses no results.
-            report::save(&bench, &sections)?;
+            results.save(&dir)?;
         }
-        if bench.options.is_complete() && bench.options.out.is_none() {
-            report::publish(&bench, &sections)?;
-        }
-        print!("{}", report::markdown(&bench, &sections)?);
-        Ok(ExitCode::from(u8::from(sections.iter().any(Section::has_overlaps))))
-    })
+        anyhow::Ok(())
+    })?;
+    if publishes {
+        report::publish(&results)?;
+    }
+    print!("{}", report::write(&results, &dir)?);
+    let has_failed = results.parts.iter().any(|part| part.error.is_some());
+    let has_overlaps = results.sections().any(|section| !section.overlaps.is_empty());
+    Ok(ExitCode::from(u8::from(has_failed || has_overlaps)))
+}
+
+fn publish(folders: &[PathBuf]) -> Result<()> {
+    let mut results = Results::load(folders.first().unwrap_or(&report::published_dir()))?;
+    for folder in folders.iter().skip(1) {
+        results.amend(Results::load(folder)?)?;
+    }
+    report::publish(&results)
 }

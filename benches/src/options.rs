@@ -10,7 +10,7 @@ pub(crate) struct Options {
     /// Whether no `--scenario` was given.
     #[arg(skip)]
     pub(crate) has_all_scenarios: bool,
-    /// Contenders to measure beside `raw`; all by default
+    /// Contenders to measure beside `raw`, the lock by hand; all by default
     #[arg(long, value_delimiter = ',')]
     pub(crate) contender: Vec<Contender>,
     /// Runtimes and cores; each scenario has its defaults
@@ -19,7 +19,7 @@ pub(crate) struct Options {
     /// Number of rounds, in which contenders take turns; each scenario has its default
     #[arg(long)]
     pub(crate) rounds: Option<usize>,
-    /// Folder for tables and plots; without it, a complete run replaces the published figures
+    /// Folder for values, tables and charts; without it, a complete run replaces the published figures
     #[arg(long)]
     pub(crate) out: Option<PathBuf>,
     /// Only try everything out; the numbers mean little

@@ -1,81 +1,92 @@
-//! The results as Markdown, CSV and plots.
+//! The results as a page with charts.
 
 use std::fmt::Write as _;
-use std::path::Path;
-use std::{env, fs};
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use clap::ValueEnum as _;
 
-use crate::bench::Bench;
-use crate::contenders::Contender;
-use crate::rounds::{Metric, Section};
-use crate::{machine, plot, tables, versions};
+use crate::machine::Ticks;
+use crate::results::Results;
+use crate::scenarios::Part;
+use crate::tables::{self, Detail, paragraph};
+use crate::{plot, summary};
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
-const COMMAND: &str = "cargo run --release --manifest-path benches/Cargo.toml";
 
-/// The plot that the README shows.
-const PUBLISHED_PLOT: &str = "hand-over";
+/// Returns the folder of the published values and charts.
+pub(crate) fn published_dir() -> PathBuf {
+    Path::new(HERE).join("results")
+}
 
-/// Writes `README.md`, `rounds.csv` and one plot for each section to the folder of this run.
-pub(crate) fn save(bench: &Bench, sections: &[Section]) -> Result<()> {
-    let dir = bench.options.out.clone().unwrap_or_else(|| Path::new(HERE).join("target/results"));
-    fs::create_dir_all(&dir)?;
-    for section in sections {
-        plot::draw(&dir.join(section.id()).with_extension("svg"), section)?;
+/// Returns the folder of a run without `--out`.
+pub(crate) fn default_dir() -> PathBuf {
+    Path::new(HERE).join("target/results")
+}
+
+/// Writes a page with all columns as `README.md`, and a chart for each section. Returns the page.
+pub(crate) fn write(results: &Results, dir: &Path) -> Result<String> {
+    let page = page(results, Detail::Full)?;
+    fs::write(dir.join("README.md"), &page)?;
+    for section in results.sections() {
+        plot::draw(&dir.join(format!("{}.svg", section.id)), section)?;
     }
-    fs::write(dir.join("rounds.csv"), csv(sections)?)?;
-    Ok(fs::write(dir.join("README.md"), markdown(bench, sections)?)?)
+    Ok(page)
 }
 
-/// Replaces the page of figures in the guide, and everything in `results`.
-pub(crate) fn publish(bench: &Bench, sections: &[Section]) -> Result<()> {
-    let dir = Path::new(HERE).join("results");
-    fs::remove_dir_all(&dir)?;
-    fs::create_dir(&dir)?;
-    if let Some(section) = sections.iter().find(|section| section.id().starts_with(PUBLISHED_PLOT))
-    {
-        plot::draw(&dir.join(PUBLISHED_PLOT).with_extension("svg"), section)?;
-    }
-    fs::write(dir.join("rounds.csv"), csv(sections)?)?;
-    Ok(fs::write(Path::new(HERE).join("../docs/performance.md"), markdown(bench, sections)?)?)
-}
-
-pub(crate) fn markdown(bench: &Bench, sections: &[Section]) -> Result<String> {
-    let quick = bench.pick("", " **This was a quick run: the numbers mean little.**");
-    let mut text = format!(include_str!("introduction.md"), quick = quick);
-    for chapter in sections.chunk_by(|a, b| a.chapter == b.chapter) {
-        tables::write_chapter(&mut text, chapter, bench.options.is_complete())?;
-    }
-    Ok(text + &reproduction(bench))
-}
-
-fn reproduction(bench: &Bench) -> String {
-    let arguments = env::args().skip(1).collect::<Vec<_>>().join(" ");
-    let packages = Contender::value_variants().iter().map(|contender| contender.package());
-    let mut packages: Vec<_> = packages.map(versions::package).collect();
-    packages.dedup();
-    format!(
-        include_str!("reproduction.md"),
-        command = format!("{COMMAND} -- {arguments}").trim_end_matches(" -- "),
-        machine = machine::description(),
-        servers = Vec::from_iter(bench.servers.borrow().clone()).join(", "),
-        packages = packages.join(", "),
-    )
-}
-
-fn csv(sections: &[Section]) -> Result<String> {
-    let mut text = String::from("scenario,subject,metric,unit,round,value\n");
-    for section in sections {
-        for row in &section.rows {
-            for (index, Metric { name, unit, .. }) in section.metrics.iter().enumerate() {
-                for (round, sample) in &row.samples {
-                    let (id, subject, value) = (section.id(), row.name, sample[index]);
-                    writeln!(text, "{id},{subject:?},{name},{unit},{round},{value}")?;
-                }
-            }
+/// Replaces the page of figures in the guide, and the files in [`published_dir`].
+pub(crate) fn publish(results: &Results) -> Result<()> {
+    let dir = published_dir();
+    results.save(&dir)?;
+    for part in &results.parts {
+        if let Some((file, section)) = part.chart() {
+            plot::draw(&dir.join(file), section)?;
         }
     }
+    Ok(fs::write(
+        Path::new(HERE).join("../docs/performance.md"),
+        page(results, Detail::Published)?,
+    )?)
+}
+
+fn page(results: &Results, detail: Detail) -> Result<String> {
+    let mut text = String::from("# Performance\n");
+    write_opening(&mut text, results)?;
+    summary::write(&mut text, results)?;
+    write!(text, "\n{}", include_str!("introduction.md"))?;
+    let mut chapters = Vec::new();
+    for chapter in results.parts.iter().map(|part| part.scenario.chapter()) {
+        if !chapters.contains(&chapter) {
+            chapters.push(chapter);
+            let parts = results.parts.iter().filter(|part| part.scenario.chapter() == chapter);
+            writeln!(text, "\n## {chapter}")?;
+            tables::write_chapter(&mut text, &parts.collect::<Vec<&Part>>(), detail)?;
+        }
+    }
+    text.push_str("\n## Versions\n");
+    paragraph(
+        &mut text,
+        &format!("Servers: {}.", Vec::from_iter(results.servers.clone()).join(", ")),
+    );
+    paragraph(&mut text, &format!("Crates: {}.", results.packages.join(", ")));
     Ok(text)
+}
+
+fn write_opening(text: &mut String, results: &Results) -> Result<()> {
+    let minutes = results.parts.iter().map(|part| part.seconds).sum::<f64>() / 60.0;
+    let steal = results.parts.iter().map(|part| part.ticks).sum::<Ticks>().steal_percent();
+    paragraph(
+        text,
+        &format!(
+            "What `#[redis_lock]` costs, beside a lock written by hand and other libraries. Clients \
+             and servers shared one machine: {}. Measuring took {minutes:.0} minutes, of which the \
+             machine lost {steal:.1} % to other virtual machines (steal time). To repeat it:",
+            results.machine
+        ),
+    );
+    writeln!(text, "\n```sh\n{}\n```", results.commands.join("\n"))?;
+    if results.is_quick {
+        paragraph(text, "**This was a quick run: the numbers mean little.**");
+    }
+    Ok(())
 }

@@ -29,18 +29,32 @@ use std::time::Instant;
 
 use anyhow::{Result, bail};
 use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
 use crate::bench::Bench;
+use crate::machine::Ticks;
 use crate::ping;
-use crate::rounds::Section;
+use crate::rounds::{Section, attempt};
 use crate::setup::Setup::{self, CurrentThread, Pinned, Unpinned};
 use crate::worker::{NamedWorkload, Worker};
 use stores::Store;
 
 pub(crate) use instructions::count;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+/// The results of one scenario in one setup.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Part {
+    pub(crate) scenario: Scenario,
+    pub(crate) setup: Setup,
+    pub(crate) seconds: f64,
+    pub(crate) ticks: Ticks,
+    pub(crate) sections: Vec<Section>,
+    /// Why it has no sections.
+    pub(crate) error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Scenario {
     /// One task on free keys
     #[value(alias = "a")]
@@ -48,7 +62,7 @@ pub(crate) enum Scenario {
     /// 64 tasks on free keys
     #[value(alias = "b")]
     FreeKeys,
-    /// 4, 16 and 64 tasks on free keys, over a link with a round trip of 1 ms
+    /// 1, 4, 16 and 64 tasks on free keys, over a link with a round trip of 1 ms
     #[value(alias = "o")]
     Link,
     /// 16 tasks of one process on one key
@@ -65,7 +79,7 @@ pub(crate) enum Scenario {
     /// 1,000 waiters for one key
     #[value(alias = "g")]
     ManyWaiters,
-    /// 1,000 and 10,000 held leases
+    /// 10,000 held leases
     #[value(alias = "f")]
     Leases,
     /// Round trips of several keys, `once`, a permit and a shared hold, over the link
@@ -87,7 +101,7 @@ pub(crate) enum Scenario {
     /// Short for `postgres,slow-commits,etcd,zookeeper`
     #[value(alias = "p")]
     Stores,
-    /// 1,000 and 10,000 calls at once, on every store
+    /// 10,000 calls at once, on every store
     Burst,
     /// A lone call with Sentinel
     #[value(alias = "j")]
@@ -112,6 +126,25 @@ pub(crate) enum Scenario {
     CompileTime,
 }
 
+impl Part {
+    /// Returns the arguments that repeat the measurement.
+    pub(crate) fn arguments(&self) -> String {
+        match self.setup {
+            Unpinned if self.scenario.defaults().0 == [Unpinned] => {
+                format!("--scenario {}", self.scenario.name())
+            }
+            setup => format!("--scenario {} --setup {}", self.scenario.name(), setup.name()),
+        }
+    }
+
+    /// Returns the file name and the section of its published chart, if it has one.
+    pub(crate) fn chart(&self) -> Option<(String, &Section)> {
+        let has_chart = matches!(self.scenario, Scenario::HandOver | Scenario::HotKey);
+        let section = self.sections.first().filter(|_| has_chart && self.setup == Unpinned)?;
+        Some((format!("{}.svg", self.scenario.name()), section))
+    }
+}
+
 impl Scenario {
     /// Returns the scenarios of a complete run.
     pub(crate) fn all() -> Vec<Self> {
@@ -122,61 +155,54 @@ impl Scenario {
             .collect()
     }
 
-    /// Measures the scenario in each of its setups.
-    pub(crate) async fn run(self, bench: &mut Bench) -> Result<Vec<Section>> {
-        let (setups, rounds) = self.defaults();
-        let setups = if bench.options.setup.is_empty() { setups } else { &bench.options.setup };
-        let (setups, mut sections) = (setups.to_vec(), Vec::new());
-        let value = self.to_possible_value().expect("no variant is hidden");
-        for setup in setups {
-            let began = Instant::now();
-            let arguments = format!("--scenario {} --setup {}", value.get_name(), setup.name());
-            bench.prepare(setup, rounds);
-            // Beside a busy loop, a write to the disk may end only at the kernel's next tick.
-            if setup.is_pinned() && !self.uses_the_disk() {
-                bench.keep_cores_awake()?;
-            }
-            for mut section in self.measure(bench).await? {
-                if !matches!(self, Self::Instructions | Self::CompileTime) {
-                    section.title = format!("{}, {}", section.title, setup.name());
-                }
-                section.chapter = self.chapter();
-                section.arguments.clone_from(&arguments);
-                sections.push(section);
-            }
-            eprintln!("{arguments} took {:.0?}", began.elapsed());
-        }
-        Ok(sections)
+    /// Returns the name on the command line.
+    pub(crate) fn name(self) -> String {
+        self.to_possible_value().expect("no variant is hidden").get_name().to_owned()
     }
 
-    fn uses_the_disk(self) -> bool {
-        matches!(
-            self,
-            Self::Postgres
-                | Self::SlowCommits
-                | Self::Etcd
-                | Self::Zookeeper
-                | Self::Stores
-                | Self::Burst
-                | Self::Replay
-        )
+    /// Measures the scenario in each of its setups. A failure is part of the results, so that the run can go on.
+    pub(crate) async fn run(self, bench: &mut Bench) -> Vec<Part> {
+        let (setups, rounds) = self.defaults();
+        let setups = if bench.options.setup.is_empty() { setups } else { &bench.options.setup };
+        let (setups, mut parts) = (setups.to_vec(), Vec::new());
+        for setup in setups {
+            let (began, ticks) = (Instant::now(), Ticks::now());
+            let result = attempt(Box::pin(async {
+                bench.prepare(setup, rounds).await;
+                self.measure(bench).await
+            }));
+            let (mut sections, error) = match result.await {
+                Ok(sections) => (sections, None),
+                Err(error) => (Vec::new(), Some(error)),
+            };
+            for section in &mut sections {
+                section.id = format!("{}-{}", anchor(&section.title), setup.name());
+                section.title += setup.title_suffix();
+            }
+            let (seconds, ticks) = (began.elapsed().as_secs_f64(), ticks.elapsed());
+            let part = Part { scenario: self, setup, seconds, ticks, sections, error };
+            let steal = ticks.steal_percent();
+            eprintln!("{} took {seconds:.0} s, with {steal:.1} % steal time", part.arguments());
+            parts.push(part);
+        }
+        parts
     }
 
     /// Returns the heading under which the results are published.
-    fn chapter(self) -> &'static str {
+    pub(crate) fn chapter(self) -> &'static str {
         match self {
-            Self::LoneCall | Self::FreeKeys | Self::Link => "Free locks",
+            Self::LoneCall | Self::FreeKeys => "Free locks on a local Redis",
+            Self::Link => "Free locks over a network",
             Self::HotKey
             | Self::HotKeyLink
             | Self::HotKeyProcesses
             | Self::HandOver
-            | Self::ManyWaiters => "Waiting",
-            Self::Leases => "Renewal",
+            | Self::ManyWaiters => "Waiting for a lock",
+            Self::Leases | Self::Burst => "Many locks at once",
             Self::Shapes | Self::Replay | Self::Permits | Self::Readers => "Other kinds of locks",
-            Self::Postgres | Self::SlowCommits | Self::Etcd | Self::Zookeeper | Self::Stores => {
-                "Other stores"
-            }
-            Self::Burst => "Bursts",
+            Self::Postgres | Self::SlowCommits => "Free locks on PostgreSQL",
+            Self::Etcd | Self::Zookeeper => "Free locks on etcd and ZooKeeper",
+            Self::Stores => "Free locks on other stores",
             Self::Sentinel | Self::Cluster | Self::Redlock | Self::Failover | Self::RoundTrips => {
                 "Several Redis servers"
             }
@@ -188,19 +214,16 @@ impl Scenario {
     fn defaults(self) -> (&'static [Setup], usize) {
         match self {
             Self::LoneCall => (&[Unpinned, Pinned], 5),
-            Self::FreeKeys => (&[Unpinned, Pinned, CurrentThread], 3),
-            Self::HotKey => (&[Unpinned, Pinned], 3),
-            Self::Postgres => (&[Unpinned, Pinned], 2),
-            Self::SlowCommits | Self::Etcd | Self::Zookeeper | Self::Stores => {
-                (&[Unpinned, Pinned], 1)
+            Self::FreeKeys => (&[Unpinned, Pinned, CurrentThread], 5),
+            Self::Link | Self::Postgres | Self::Etcd | Self::Zookeeper | Self::Stores => {
+                (&[Unpinned], 3)
             }
-            Self::Link | Self::HotKeyLink | Self::HotKeyProcesses | Self::HandOver => {
-                (&[Unpinned], 2)
-            }
+            Self::HotKey | Self::HandOver | Self::Readers => (&[Unpinned], 3),
+            Self::HotKeyLink | Self::HotKeyProcesses | Self::SlowCommits => (&[Unpinned], 2),
             Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 7),
-            Self::Replay | Self::Readers => (&[Unpinned], 3),
             Self::ManyWaiters
             | Self::Shapes
+            | Self::Replay
             | Self::Permits
             | Self::Leases
             | Self::Burst
@@ -223,9 +246,7 @@ impl Scenario {
             }
             Self::HandOver => vec![handover::run(bench).await?],
             Self::ManyWaiters => vec![many_waiters::run(bench).await?],
-            Self::Leases => {
-                vec![leases::run(bench, 1_000).await?, leases::run(bench, 10_000).await?]
-            }
+            Self::Leases => vec![leases::run(bench, 10_000).await?],
             Self::Shapes => vec![shapes::run(bench).await?],
             Self::Permits => vec![permits::run(bench).await?],
             Self::Replay => vec![replay::run(bench).await?],
@@ -241,7 +262,7 @@ impl Scenario {
                 }
                 sections
             }
-            Self::Burst => burst::run(bench).await?,
+            Self::Burst => vec![burst::run(bench).await?],
             Self::Sentinel => vec![topologies::sentinel(bench).await?],
             Self::Cluster => vec![topologies::cluster(bench).await?],
             Self::Redlock => vec![topologies::redlock(bench).await?],
@@ -253,6 +274,12 @@ impl Scenario {
             Self::CompileTime => vec![compile_time::run(bench).await?],
         })
     }
+}
+
+/// Returns the anchor of a heading, as forges and mdBook make it.
+pub(crate) fn anchor(heading: &str) -> String {
+    let is_kept = |c: &char| c.is_alphanumeric() || " -_".contains(*c);
+    heading.to_lowercase().chars().filter(is_kept).collect::<String>().replace(' ', "-")
 }
 
 /// Runs a workload in a worker process, and returns its measurements. A new workload needs a line here.

@@ -27,6 +27,15 @@ impl Setup {
         }
     }
 
+    /// Returns what the title of a section has to add.
+    pub(crate) fn title_suffix(self) -> &'static str {
+        match self {
+            Self::Unpinned => "",
+            Self::Pinned => ", a core each",
+            Self::CurrentThread => ", a core each, single-threaded runtime",
+        }
+    }
+
     pub(crate) fn is_pinned(self) -> bool {
         self != Self::Unpinned
     }

@@ -1,4 +1,6 @@
-//! Averages, quantiles and conversions.
+//! Averages, quantiles, conversions and random times.
+
+use std::time::Duration;
 
 /// Converts a count to a float; all counts here are far below `u32::MAX`.
 pub(crate) fn float(count: impl TryInto<u32>) -> f64 {
@@ -28,6 +30,17 @@ pub(crate) fn quantile(values: &[f64], permille: usize) -> f64 {
         }
         [value, ..] => value,
     }
+}
+
+/// Returns the smallest count in percent of the mean: 100 if all had an even share, and 0 if one had nothing.
+pub(crate) fn smallest_share(counts: impl IntoIterator<Item = impl TryInto<u32>>) -> f64 {
+    let counts: Vec<f64> = counts.into_iter().map(float).collect();
+    100.0 * quantile(&counts, 0) / mean(&counts)
+}
+
+/// Returns a random time between zero and `limit`.
+pub(crate) fn random_up_to(limit: Duration) -> Result<Duration, getrandom::Error> {
+    Ok(limit.mul_f64(f64::from(getrandom::u32()?) / f64::from(u32::MAX)))
 }
 
 #[cfg(test)]

@@ -5,67 +5,181 @@ use std::fmt::Write as _;
 
 use anyhow::Result;
 
-use crate::rounds::{Metric, Row, Section};
+use crate::contenders::{OURS, is_ours};
+use crate::rounds::{Metric, Row, Section, Statistic};
+use crate::scenarios::Part;
 use crate::stats::{median, quantile};
 
-/// Writes each description once: under the chapter's heading if all of its sections share it. In a `brief` chapter,
-/// a long series of such sections shares its tables, too.
-pub(crate) fn write_chapter(text: &mut String, sections: &[Section], brief: bool) -> Result<()> {
-    let (first, mut described) = (&sections[0], BTreeSet::new());
-    writeln!(text, "\n## {}", first.chapter)?;
-    if sections.iter().all(|section| section.description == first.description) {
-        described.insert(&first.description);
-        writeln!(text, "\n{}", first.description)?;
-        if brief && sections.len() > 2 {
-            return write_series(text, sections);
-        }
+/// The width of the guide's lines.
+const WIDTH: usize = 120;
+
+/// How much a page shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// What a user asks for. Sections that are columns share their tables.
+    Published,
+    /// Also what explains it, for those who work on the speed. Each section has its own table.
+    Full,
+}
+
+/// Writes the results of all parts of a chapter, and each description once.
+pub(crate) fn write_chapter(text: &mut String, parts: &[&Part], detail: Detail) -> Result<()> {
+    let sections = parts.iter().flat_map(|&part| part.sections.iter().map(move |it| (part, it)));
+    let (columns, others): (Vec<_>, Vec<_>) =
+        sections.partition(|(_, section)| section.is_column && detail == Detail::Published);
+    if let Some((_, first)) = columns.first() {
+        paragraph(text, &first.description);
+        write_columns(text, &columns)?;
     }
-    for section in sections {
-        writeln!(text, "\n### {}\n", section.title)?;
+    let mut described = BTreeSet::new();
+    for (part, section) in others {
+        writeln!(text, "\n### {}", section.title)?;
         if described.insert(&section.description) {
-            writeln!(text, "{}\n", section.description)?;
+            paragraph(text, &section.description);
         }
-        write_results(text, section)?;
+        if let Some((file, _)) = part.chart().filter(|_| detail == Detail::Published) {
+            writeln!(text, "\n![{}](../benches/results/{file})", section.title)?;
+        }
+        write_section(text, section, detail)?;
+        let rounds = match (section.metrics[0].statistic, rounds(section)) {
+            (Statistic::Trials, _) => String::new(),
+            (_, 1) => " one round,".to_owned(),
+            (_, rounds) => format!(" {rounds} rounds,"),
+        };
+        let (arguments, steal) = (part.arguments(), part.ticks.steal_percent());
+        writeln!(text, "\n`{arguments}`:{rounds} {steal:.1} % steal time.")?;
+        write_notes(text, section);
+    }
+    for part in parts {
+        if let Some(error) = &part.error {
+            paragraph(text, &format!("**`{}` failed:** {error}", part.arguments()));
+        }
     }
     Ok(())
 }
 
-/// Writes a table for each metric, with a row for each section and a column for each subject.
-fn write_series(text: &mut String, sections: &[Section]) -> Result<()> {
-    let subjects = distinct(sections.iter().flat_map(|section| &section.rows).map(|row| row.name));
-    let metrics = sections.iter().flat_map(|section| section.metrics);
-    for name in distinct(metrics.filter(|metric| !metric.is_detail).map(label)) {
-        writeln!(text, "\n| {name} | rounds | {} |", subjects.join(" | "))?;
-        writeln!(text, "| --- |{}", " ---: |".repeat(1 + subjects.len()))?;
-        for section in sections {
-            if let Some(index) = section.metrics.iter().position(|metric| label(metric) == name) {
-                let cells: Vec<_> =
-                    subjects.iter().map(|name| cell(section, name, index)).collect();
-                writeln!(
-                    text,
-                    "| {} | {} | {} |",
-                    section.title,
-                    rounds(section),
-                    cells.join(" | ")
-                )?;
-            }
+/// Writes one table for each first metric, with a column for each section that has it.
+fn write_columns(text: &mut String, sections: &[(&Part, &Section)]) -> Result<()> {
+    let head = |section: &Section| section.metrics[0].label();
+    for label in distinct(sections.iter().map(|(_, section)| head(section))) {
+        let columns: Vec<_> = sections.iter().filter(|(_, it)| head(it) == label).collect();
+        let line = |first: &str, cell: &dyn Fn(&Part, &Section) -> String| {
+            let cells = columns.iter().map(|(part, section)| cell(part, section));
+            [first.to_owned()].into_iter().chain(cells).collect::<Vec<_>>()
+        };
+        let mut lines = vec![line(&label, &|_, section| section.title.clone())];
+        let rows = columns.iter().flat_map(|(_, section)| &section.rows);
+        for name in distinct(rows.map(|row| &row.name)) {
+            lines.push(line(&row_head(name), &|_, section| {
+                section.row(name).map_or_else(String::new, |row| cell(section, row, 0))
+            }));
         }
+        lines.push(line("*middle half of the ratios of `redis_lock`*", &|_, it| spread(it)));
+        lines.push(line("*rounds; steal time*", &|part, section| {
+            format!("{}; {:.1} %", rounds(section), part.ticks.steal_percent())
+        }));
+        write_table(text, &lines, "---:")?;
     }
-    let scenarios = sections.iter().filter_map(|section| section.arguments.split(' ').nth(1));
-    writeln!(text, "\n`--scenario {}`.", distinct(scenarios).join(","))?;
-    sections.iter().try_for_each(|section| write_notes(text, section))
+    let scenarios = distinct(sections.iter().map(|(part, _)| part.scenario.name()));
+    paragraph(text, &format!("`--scenario {}`", scenarios.join(",")));
+    for (_, section) in sections {
+        write_notes(text, section);
+    }
+    Ok(())
 }
 
-/// Formats a value of a series: as a ratio if the metric has one, and the subject is not the baseline.
-fn cell(section: &Section, subject: &str, index: usize) -> String {
-    let Some(row) = section.rows.iter().find(|row| row.name == subject) else {
+fn write_section(text: &mut String, section: &Section, detail: Detail) -> Result<()> {
+    let is_shown = |(_, metric): &(usize, &Metric)| !metric.is_detail || detail == Detail::Full;
+    let metrics: Vec<_> = section.metrics.iter().enumerate().filter(is_shown).collect();
+    let mut lines = vec![vec![String::new()]];
+    for (_, metric) in &metrics {
+        if metric.statistic == Statistic::Trials {
+            let heads = ["median", "99th percentile", "longest"];
+            lines[0].extend(heads.map(|head| format!("{head} ({})", metric.unit)));
+            lines[0].push("trials".to_owned());
+        } else {
+            lines[0].push(metric.label());
+        }
+    }
+    for row in &section.rows {
+        let mut line = vec![row_head(&row.name)];
+        for &(index, metric) in &metrics {
+            line.push(cell(section, row, index));
+            if metric.statistic == Statistic::Trials {
+                let trials = row.column(index);
+                line.extend([990, 1000].map(|permille| number(quantile(&trials, permille))));
+                line.push(trials.len().to_string());
+            }
+        }
+        lines.push(line);
+    }
+    write_table(text, &lines, "---:")
+}
+
+/// Writes a table whose first line is its head. `alignment` is the rule of all columns but the first.
+pub(crate) fn write_table(text: &mut String, lines: &[Vec<String>], alignment: &str) -> Result<()> {
+    writeln!(text, "\n| {} |", lines[0].join(" | "))?;
+    writeln!(text, "| --- |{}", format!(" {alignment} |").repeat(lines[0].len() - 1))?;
+    for line in &lines[1..] {
+        writeln!(text, "| {} |", line.join(" | "))?;
+    }
+    Ok(())
+}
+
+fn write_notes(text: &mut String, section: &Section) {
+    let title = &section.title;
+    for (name, reason) in &section.excluded {
+        let mut note = String::new();
+        paragraph(&mut note, &format!("\"{name}\" is left out: {reason}."));
+        if !text.contains(&note) {
+            text.push_str(&note);
+        }
+    }
+    for (name, round, error) in &section.failures {
+        paragraph(text, &format!("{title}: \"{name}\" failed in round {round}: {error}"));
+    }
+    for (name, overlaps) in &section.overlaps {
+        paragraph(
+            text,
+            &format!("**{title}: {name} ran {overlaps} bodies while another body ran.**"),
+        );
+    }
+}
+
+fn row_head(name: &str) -> String {
+    if is_ours(name) {
+        format!("**{}**", name.replace(OURS, "`redis_lock`"))
+    } else {
+        name.to_owned()
+    }
+}
+
+/// Formats the value of a row, and its ratio to the first baseline if the metric has one.
+fn cell(section: &Section, row: &Row, metric: usize) -> String {
+    let value = number(section.value(row, metric));
+    match baseline(section) {
+        Some(baseline) if section.metrics[metric].ratio && baseline.name != row.name => {
+            format!("{value} ({:.2}×)", median(&row.ratios(baseline, metric)))
+        }
+        _ => value,
+    }
+}
+
+/// Formats the quartiles of our ratio to the baseline, which show how noisy the machine was.
+fn spread(section: &Section) -> String {
+    let Some((ours, baseline)) = section.row(OURS).zip(baseline(section)) else {
         return String::new();
     };
-    let metric = &section.metrics[index];
-    match baselines(section, metric).first().filter(|baseline| **baseline != subject) {
-        Some(baseline) => format!("×{}", ratio(&section.ratios(row, baseline, index))),
-        None => number((metric.average)(&row.column(index))),
-    }
+    let ratios = ours.ratios(baseline, 0);
+    format!("{:.2}–{:.2}×", quantile(&ratios, 250), quantile(&ratios, 750))
+}
+
+fn baseline(section: &Section) -> Option<&Row> {
+    section.row(section.baselines.first()?)
+}
+
+fn rounds(section: &Section) -> usize {
+    section.rows.iter().map(|row| row.samples.len()).max().unwrap_or(0)
 }
 
 fn distinct<T: Ord + Clone>(items: impl Iterator<Item = T>) -> Vec<T> {
@@ -73,95 +187,51 @@ fn distinct<T: Ord + Clone>(items: impl Iterator<Item = T>) -> Vec<T> {
     items.filter(|item| seen.insert(item.clone())).collect()
 }
 
-fn rounds(section: &Section) -> usize {
-    section.rows.iter().map(|row| row.samples.len()).max().unwrap_or(0)
-}
-
-fn write_results(text: &mut String, section: &Section) -> Result<()> {
-    write_table(text, section)?;
-    write!(text, "\n`{}`; rounds: {}", section.arguments, rounds(section))?;
-    if section.metrics.iter().any(|metric| metric.unit.contains("ping")) {
-        write!(text, "; a `PING` took {} µs", number(median(&section.pings)))?;
+/// Appends a paragraph, wrapped as the guide's are.
+pub(crate) fn paragraph(text: &mut String, words: &str) {
+    let mut column = WIDTH;
+    text.push('\n');
+    for (index, word) in words.split_whitespace().enumerate() {
+        let length = word.chars().count();
+        if column + 1 + length > WIDTH {
+            text.push_str(if index == 0 { "" } else { "\n" });
+            column = length;
+        } else {
+            text.push(' ');
+            column += 1 + length;
+        }
+        text.push_str(word);
     }
-    writeln!(text, ".")?;
-    write_notes(text, section)
+    text.push('\n');
 }
 
-fn write_notes(text: &mut String, section: &Section) -> Result<()> {
-    let title = &section.title;
-    for (name, reason) in &section.excluded {
-        let note = format!("\n- {name} is left out: {reason}\n");
-        if !text.contains(&note) {
-            text.push_str(&note);
+/// Formats a value with three significant digits, which is more than two runs agree on.
+pub(crate) fn number(value: f64) -> String {
+    match value.abs() {
+        size if !size.is_finite() => "–".to_owned(),
+        0.0 => "0".to_owned(),
+        ..1.0 => format!("{value:.3}"),
+        ..10.0 => format!("{value:.2}"),
+        ..100.0 => format!("{value:.1}"),
+        size => {
+            let step = 10_f64.powf(size.log10().floor() - 2.0);
+            let mut digits = format!("{:.0}", (size / step).round() * step);
+            for at in (1..digits.len()).rev().skip(2).step_by(3) {
+                digits.insert(at, ',');
+            }
+            if value < 0.0 { format!("-{digits}") } else { digits }
         }
     }
-    for (name, round, error) in &section.failures {
-        writeln!(text, "\n- {title}: {name} failed in round {round}: {error}")?;
-    }
-    for (name, overlaps) in &section.overlaps {
-        writeln!(text, "\n- **{title}: {name} ran {overlaps} bodies while another body ran.**")?;
-    }
-    Ok(())
 }
 
-fn write_table(text: &mut String, section: &Section) -> Result<()> {
-    let (mut head, mut rule) = (String::from("| |"), String::from("| --- |"));
-    for metric in section.metrics {
-        write!(head, " {} |", label(metric))?;
-        rule.push_str(" ---: |");
-        for baseline in baselines(section, metric) {
-            write!(head, " × {baseline} |")?;
-            rule.push_str(" ---: |");
-        }
-    }
-    writeln!(text, "{head}\n{rule}")?;
-    for row in &section.rows {
-        writeln!(text, "{}", line(section, row)?)?;
-    }
-    Ok(())
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn line(section: &Section, row: &Row) -> Result<String> {
-    let mut line = format!("| {} |", row.name);
-    for (index, metric) in section.metrics.iter().enumerate() {
-        write!(line, " {} |", number((metric.average)(&row.column(index))))?;
-        for baseline in baselines(section, metric) {
-            write!(line, " {} |", ratio(&section.ratios(row, baseline, index)))?;
-        }
-    }
-    Ok(line)
-}
-
-fn baselines<'a>(section: &'a Section, metric: &Metric) -> &'a [&'static str] {
-    if metric.ratio { section.baselines } else { &[] }
-}
-
-/// Returns the name of a metric with its unit.
-pub(crate) fn label(metric: &Metric) -> String {
-    match metric.unit {
-        "" => metric.name.to_owned(),
-        unit => format!("{} ({unit})", metric.name),
-    }
-}
-
-/// Formats the median and, if they differ, the quartiles.
-fn ratio(ratios: &[f64]) -> String {
-    let [low, median, high] =
-        [250, 500, 750].map(|permille| format!("{:.2}", quantile(ratios, permille)));
-    match ratios {
-        [] => "–".to_owned(),
-        _ if low == high => median,
-        _ => format!("{median} ({low}–{high})"),
-    }
-}
-
-/// Formats a value with three significant digits.
-fn number(value: f64) -> String {
-    match value {
-        _ if value.is_infinite() => "∞".to_owned(),
-        _ if value.abs() >= 100.0 || value == 0.0 => format!("{value:.0}"),
-        _ if value.abs() >= 10.0 => format!("{value:.1}"),
-        _ if value.abs() >= 1.0 => format!("{value:.2}"),
-        _ => format!("{value:.3}"),
+    #[test]
+    fn formats_three_significant_digits() {
+        let numbers = [0.0, 0.0625, 1.234, 12.34, 123.4, -1234.0, 999_999.0, f64::INFINITY];
+        let texts = ["0", "0.062", "1.23", "12.3", "123", "-1,230", "1,000,000", "–"];
+        assert_eq!(numbers.map(number), texts);
     }
 }

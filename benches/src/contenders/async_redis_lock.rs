@@ -12,11 +12,14 @@ pub(super) struct AsyncRedisLock {
 
 impl AsyncRedisLock {
     pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
-        let options = Options::new()
+        let mut options = Options::new()
             .timeout(Some(MAX_WAIT))
             .ttl(settings.ttl)
             // As the documentation recommends.
             .extend(settings.ttl / 3);
+        if let Some(interval) = settings.retry.interval() {
+            options = options.retry(interval);
+        }
         Ok(Self { locker: Locker::from_redis_url(url).await?, options })
     }
 }

@@ -34,11 +34,34 @@ pub(crate) struct Settings {
     pub(crate) replicas: u32,
     /// How long a call waits for a busy lock; only for this project.
     pub(crate) wait: Duration,
+    /// Only for contenders that poll.
+    pub(crate) retry: Retry,
+}
+
+/// The pause between two tries for a held lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Retry {
+    Default,
+    Short,
+}
+
+impl Retry {
+    /// Returns the interval to set, if any. The short one is the least that Tokio's timers can do, which gives a lock
+    /// that polls its best possible hand-over.
+    pub(super) fn interval(self) -> Option<Duration> {
+        (self == Self::Short).then_some(Duration::from_millis(1))
+    }
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { ttl: Duration::from_secs(30), renewed: false, replicas: 0, wait: MAX_WAIT }
+        Self {
+            ttl: Duration::from_secs(30),
+            renewed: false,
+            replicas: 0,
+            wait: MAX_WAIT,
+            retry: Retry::Default,
+        }
     }
 }
 

@@ -15,7 +15,7 @@ const RELEASE: &str =
 pub(super) struct Raw {
     connection: MultiplexedConnection,
     release: Release,
-    ttl_ms: u128,
+    settings: Settings,
 }
 
 /// How a key is deleted if it still has the token.
@@ -51,13 +51,13 @@ impl Raw {
             [Value::Nil, _] => Release::Delex,
             _ => Release::Delifeq,
         };
-        Ok(Self { connection, release, ttl_ms: settings.ttl.as_millis() })
+        Ok(Self { connection, release, settings })
     }
 
     async fn new(mut connection: MultiplexedConnection, settings: Settings) -> Result<Self> {
         let digest =
             redis::cmd("SCRIPT").arg("LOAD").arg(RELEASE).query_async(&mut connection).await?;
-        Ok(Self { connection, release: Release::Script(digest), ttl_ms: settings.ttl.as_millis() })
+        Ok(Self { connection, release: Release::Script(digest), settings })
     }
 
     /// Connects to each server of a list of hosts, separated by commas.
@@ -82,9 +82,13 @@ impl Lock for Raw {
             let mut connection = self.connection.clone();
             let token = token()?;
             let mut set = redis::cmd("SET");
-            set.arg(key).arg(&token).arg("NX").arg("PX").arg(self.ttl_ms.to_string());
+            set.arg(key)
+                .arg(&token)
+                .arg("NX")
+                .arg("PX")
+                .arg(self.settings.ttl.as_millis().to_string());
             while set.query_async::<Option<String>>(&mut connection).await?.is_none() {
-                sleep(retry_delay()?).await;
+                sleep(self.settings.retry.interval().map_or_else(retry_delay, Ok)?).await;
             }
             body.await;
             let released: u32 =
@@ -112,7 +116,7 @@ pub(crate) async fn connect(url: &str) -> Result<MultiplexedConnection> {
     Ok(Client::open(url)?.get_multiplexed_async_connection().await?)
 }
 
-/// Returns the delay before the next try for a held lock: 100 ms as in most crates, with jitter so
+/// Returns the default delay before the next try for a held lock: 100 ms as in most crates, with jitter so
 /// that waiters do not retry in step.
 fn retry_delay() -> Result<Duration> {
     Ok(Duration::from_millis(50 + u64::from(getrandom::u32()?) % 100))

@@ -13,8 +13,11 @@ pub(super) struct Rlock {
 
 impl Rlock {
     pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
-        let options = AcquireOptions::builder().ttl(settings.ttl).build()?;
-        Ok(Self { locks: RLock::new(url).await?, options })
+        let mut options = AcquireOptions::builder().ttl(settings.ttl);
+        if let Some(interval) = settings.retry.interval() {
+            options = options.retry_interval(interval);
+        }
+        Ok(Self { locks: RLock::new(url).await?, options: options.build()? })
     }
 }
 

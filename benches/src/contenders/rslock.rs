@@ -6,6 +6,9 @@ use rslock::LockManager;
 
 use super::lock::{Body, Call, Lock, Settings};
 
+/// The crate's default, which cannot be kept when the delay is set.
+const DEFAULT_TRIES: u32 = 3;
+
 pub(super) struct Rslock {
     locks: LockManager,
     settings: Settings,
@@ -14,7 +17,12 @@ pub(super) struct Rslock {
 impl Rslock {
     /// Connects when the first lock is taken.
     pub(super) fn new(url: &str, settings: Settings) -> Self {
-        Self { locks: LockManager::new(vec![url]), settings }
+        let mut locks = LockManager::new(vec![url]);
+        if let Some(interval) = settings.retry.interval() {
+            // It pauses for whole milliseconds below its delay, so a delay of 1 ms would mean no pause at all.
+            locks.set_retry(DEFAULT_TRIES, 2 * interval);
+        }
+        Self { locks, settings }
     }
 }
 

@@ -12,41 +12,38 @@ use super::stores::Store;
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::machine;
-use crate::rounds::{Metric, Sample, Section};
+use crate::rounds::{Metric, Sample, Section, Statistic};
 use crate::stats::float;
 use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
-    Metric::ratio("until all have returned", "ms"),
-    Metric::mean("failed calls", ""),
+    Metric::plain("time until all have returned", "ms"),
+    Metric::plain("failed calls", "").with(Statistic::Mean),
     Metric::plain("peak memory", "MB"),
 ];
 
-const DESCRIPTION: &str = "One process makes all calls at once, each for a new key, with default \
-                           settings and without `wait`.";
-
-pub(super) async fn run(bench: &Bench) -> Result<Vec<Section>> {
-    let chosen = bench.chosen(&[Contender::Raw, Contender::Attribute]);
-    let subjects: Vec<_> =
-        chosen.into_iter().map(|contender| (contender.name(), contender)).collect();
+pub(super) async fn run(bench: &Bench) -> Result<Section> {
+    let calls = bench.pick(10_000, 200);
+    let description = format!(
+        "One process makes {calls} calls at once, each for a new key, with default settings and without `wait`."
+    );
     let settings = Settings { wait: Duration::ZERO, ..Settings::default() };
-    let mut sections = Vec::new();
+    let mut section = Section::new("A burst of calls", description, METRICS, &[]);
     for store in [Store::Redis, Store::Postgres, Store::SlowPostgres, Store::Etcd, Store::ZooKeeper]
     {
         let (url, _servers) = store.start(bench).await?;
-        for &calls in bench.pick(&[1_000, 10_000][..], &[200]) {
-            let title = format!("{}: a burst of {calls} calls", store.name());
-            let section = Section::new(title, DESCRIPTION, METRICS, &["raw"]);
-            let measured = section.measure(bench, &subjects, async |contender, _| {
-                let workload = vec![NamedWorkload::new(NAME, Workload { calls })];
-                let workers = bench.start_workers_at(&url, contender, settings, workload).await?;
-                let [sample] = workers.run().await?;
-                Ok(sample)
-            });
-            sections.push(measured.await?);
-        }
+        let subjects: Vec<_> = (bench.chosen(&[Contender::Attribute, Contender::Raw]).into_iter())
+            .map(|contender| (format!("{} on {}", contender.name(), store.name()), contender))
+            .collect();
+        let measured = section.measure(bench, &subjects, async |contender, _| {
+            let workload = vec![NamedWorkload::new(NAME, Workload { calls })];
+            let workers = bench.start_workers_at(&url, contender, settings, workload).await?;
+            let [sample] = workers.run().await?;
+            Ok(sample)
+        });
+        section = measured.await?;
     }
-    Ok(sections)
+    Ok(section)
 }
 
 pub(super) const NAME: &str = "burst";

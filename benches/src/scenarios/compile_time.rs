@@ -16,7 +16,7 @@ use crate::stats::float;
 
 const FUNCTIONS: usize = 200;
 
-const METRICS: &[Metric] = &[Metric::ratio("user time", "ms")];
+const METRICS: &[Metric] = &[Metric::ratio("processor time", "ms")];
 
 /// A crate to compile, with an attribute on each function.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +50,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
     }
     let subjects = TEST_CRATES.map(|test_crate| (test_crate.package, test_crate));
     let title = "Compile time";
-    Section::new(title, description, METRICS, &["plain", "instrument"])
+    Section::new(title, description, METRICS, &["plain"])
         .measure(bench, &subjects, async |TestCrate { package, .. }, _| {
             let source = fs::File::options()
                 .append(true)

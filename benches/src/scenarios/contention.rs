@@ -1,31 +1,37 @@
 //! Many tasks take the same key repeatedly.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinSet, yield_now};
+use tokio::time::sleep;
 
 use super::link;
 use crate::bench::{Bench, Workers};
 use crate::contenders::{Contender, Settings};
 use crate::machine::AtomicDuration;
-use crate::rounds::{Metric, Section};
-use crate::stats::{float, quantile};
+use crate::rounds::{Metric, Section, Statistic};
+use crate::stats::{float, quantile, random_up_to, smallest_share};
 use crate::worker::{NamedWorkload, Worker};
 
 const KEY: &str = "account";
 
 const METRICS: &[Metric] = &[
-    Metric::ratio("acquisitions", "1/s"),
-    Metric::plain("server CPU per acquisition", "µs"),
-    Metric::plain("most / fewest per task", ""),
-    Metric::plain("wait p50", "ms"),
-    Metric::plain("longest wait", "ms"),
-    Metric::plain("commands per acquisition", ""),
-    Metric::plain("with those of scripts", ""),
+    Metric::plain("longest wait", "ms").with(Statistic::Greatest),
+    Metric::plain("median wait", "ms"),
+    Metric::rate("turns a second"),
+    Metric::plain("turns of the unluckiest task", "% of the average"),
+    Metric::plain("commands per turn", ""),
+    Metric::plain("server CPU per turn", "µs"),
+    Metric::detail("commands per turn, with those of scripts", ""),
 ];
+
+/// The tasks start at random moments within this time, and their turns count from its end. Tasks that started together
+/// would retry together, and only one of them could win each time. That would overstate the waits of locks that poll.
+const ARRIVAL: Duration = Duration::from_millis(100);
 
 /// The contending processes, and the tasks of each.
 #[derive(Debug, Clone, Copy)]
@@ -37,45 +43,56 @@ pub(super) struct Variant {
 }
 
 pub(super) const ONE_PROCESS: Variant =
-    Variant { title: "16 tasks on one key", processes: 1, tasks: 16, has_link: false };
+    Variant { title: "A hot key", processes: 1, tasks: 16, has_link: false };
 
 pub(super) const OVER_A_LINK: Variant =
-    Variant { title: "16 tasks on one key over a link of 1 ms", has_link: true, ..ONE_PROCESS };
+    Variant { title: "A hot key over a link", has_link: true, ..ONE_PROCESS };
 
-pub(super) const FOUR_PROCESSES: Variant = Variant {
-    title: "4 processes with 4 tasks each on one key",
-    processes: 4,
-    tasks: 4,
-    has_link: false,
-};
+pub(super) const FOUR_PROCESSES: Variant =
+    Variant { title: "A hot key in four processes", processes: 4, tasks: 4, has_link: false };
 
 pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
-    let time = bench.pick(Duration::from_millis(600), Duration::from_millis(200));
-    let description = format!(
-        "All tasks take the same key repeatedly for {time:?}. The body yields once to other tasks. A \
-         wait lasts from the call to the beginning of the body. Commands are those that clients send."
-    );
+    let time = bench.pick(Duration::from_secs(1), Duration::from_millis(200));
+    let description = match variant {
+        Variant { has_link: true, .. } => format!(
+            "16 tasks take one key again and again, over a link that adds {} ms to each round trip.",
+            link::ROUND_TRIP.as_millis()
+        ),
+        Variant { processes: 1, .. } => format!(
+            "16 tasks take one key on a local Redis again and again, with a body that only yields. A \
+             wait lasts from the call to the start of the body. A round lasts {} ms, so a wait of \
+             about that length means that a task was passed over until the others had stopped.",
+            (ARRIVAL + time).as_millis()
+        ),
+        Variant { processes, tasks, .. } => format!(
+            "{processes} processes with {tasks} tasks each take one key on a local Redis again and again."
+        ),
+    };
     let url = if variant.has_link { link::start(bench)? } else { bench.url() };
-    let (subjects, excluded) = bench.participants(Contender::check_waits);
-    let mut section = Section::new(variant.title, description, METRICS, &["raw"]);
+    let (subjects, excluded) = bench.waiters();
+    let mut section = Section::new(variant.title, description, METRICS, &[]);
     section.excluded = excluded;
+    // Counts hardly vary, so one pass serves all rounds of a subject.
+    let mut counted = vec![None; subjects.len()];
+    let numbered: Vec<_> = subjects.iter().map(|(name, _)| name).zip(0..).collect();
     section
-        .measure(bench, &subjects, async |contender, _| {
-            let start = |time| variant.start(bench, &url, contender, time);
+        .measure(bench, &numbered, async |index: usize, _| {
+            let (_, (contender, settings)) = subjects[index];
+            let start = |time| variant.start(bench, &url, contender, settings, time);
             let (total, server_cpu) = contend(bench, start(time).await?).await?;
-            let (sent, executed) = commands(bench, start(time / 4).await?).await?;
-            let rate = float(total.per_task.iter().sum::<u64>()) / time.as_secs_f64();
-            let [most, fewest] = [total.per_task.iter().max(), total.per_task.iter().min()];
-            let values = vec![
-                rate,
-                server_cpu * 1e6 / float(total.acquisitions),
-                float(most.copied().unwrap_or(0)) / float(fewest.copied().unwrap_or(0)),
-                quantile(&total.waits, 500),
+            let (sent, executed) = match counted[index] {
+                Some(counts) => counts,
+                None => *counted[index].insert(commands(bench, start(time / 2).await?).await?),
+            };
+            Ok(vec![
                 quantile(&total.waits, 1000),
+                quantile(&total.waits, 500),
+                float(total.per_task.iter().sum::<u64>()) / time.as_secs_f64(),
+                smallest_share(total.per_task),
                 sent,
+                server_cpu * 1e6 / float(total.acquisitions),
                 executed,
-            ];
-            Ok(values)
+            ])
         })
         .await
 }
@@ -105,13 +122,12 @@ impl Variant {
         bench: &Bench,
         url: &str,
         contender: Contender,
+        settings: Settings,
         time: Duration,
     ) -> Result<Workers> {
         let workload = NamedWorkload::new(NAME, Workload { tasks: self.tasks, time });
         let () = bench.query(&redis::cmd("FLUSHALL")).await?;
-        bench
-            .start_workers_at(url, contender, Settings::default(), vec![workload; self.processes])
-            .await
+        bench.start_workers_at(url, contender, settings, vec![workload; self.processes]).await
     }
 }
 
@@ -129,7 +145,7 @@ pub(crate) struct Outcome {
     waits: Vec<f64>,
     /// The number of bodies that each task began in time.
     per_task: Vec<u64>,
-    /// All bodies, including those of calls that were still waiting at the end.
+    /// All bodies, including those before and after the time that counts.
     acquisitions: u64,
 }
 
@@ -146,10 +162,10 @@ impl Workload {
     pub(super) async fn run(self, worker: Arc<Worker>) -> Result<Outcome> {
         worker.lock.run("warm-up", Box::pin(async {})).await?;
         let clock = worker.begin().await?;
-        let end = clock.started + self.time;
+        let window = clock.started + ARRIVAL..clock.started + ARRIVAL + self.time;
         let mut tasks = JoinSet::new();
         for _ in 0..self.tasks {
-            tasks.spawn(acquire_repeatedly(Arc::clone(&worker), end));
+            tasks.spawn(acquire_repeatedly(Arc::clone(&worker), window.clone()));
         }
         let mut total = Outcome::default();
         while let Some(result) = tasks.join_next().await {
@@ -159,12 +175,13 @@ impl Workload {
     }
 }
 
-async fn acquire_repeatedly(worker: Arc<Worker>, end: Instant) -> Result<Outcome> {
+async fn acquire_repeatedly(worker: Arc<Worker>, window: Range<Instant>) -> Result<Outcome> {
+    sleep(random_up_to(ARRIVAL)?).await;
     let mut outcome = Outcome { per_task: vec![0], ..Outcome::default() };
     let waited = Arc::new(AtomicDuration::default());
     loop {
         let called = Instant::now();
-        if called >= end {
+        if called >= window.end {
             return Ok(outcome);
         }
         let (body_worker, body_waited) = (Arc::clone(&worker), Arc::clone(&waited));
@@ -178,7 +195,7 @@ async fn acquire_repeatedly(worker: Arc<Worker>, end: Instant) -> Result<Outcome
         outcome.acquisitions += 1;
         let wait = waited.load();
         outcome.waits.push(wait.as_secs_f64() * 1e3);
-        if called + wait < end {
+        if window.contains(&(called + wait)) {
             outcome.per_task[0] += 1;
         }
     }

@@ -79,13 +79,13 @@ impl DelayedServers {
         let replicated =
             |replicas| Some((&*self.server, Settings { replicas, ..Settings::default() }));
         [
-            ("PING", None),
-            ("this, one server", plain(&*self.server)),
-            ("this, Sentinel", plain(&self.sentinels)),
-            ("this, Cluster", plain(&self.cluster)),
-            ("this, replicas(1)", replicated(1)),
-            ("this, replicas(2)", replicated(2)),
-            ("this, Redlock", Some((&self.redlock, self.redlock_settings))),
+            ("`PING`", None),
+            ("redis_lock, one server", plain(&*self.server)),
+            ("redis_lock, Sentinel", plain(&self.sentinels)),
+            ("redis_lock, Cluster", plain(&self.cluster)),
+            ("redis_lock, replicas(1)", replicated(1)),
+            ("redis_lock, replicas(2)", replicated(2)),
+            ("redis_lock, Redlock", Some((&self.redlock, self.redlock_settings))),
         ]
     }
 }

@@ -18,11 +18,9 @@ use crate::rounds::{Metric, Sample, Section};
 use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
-    Metric::plain("without a write", "ms"),
-    Metric::plain("without a grant", "ms"),
-    Metric::plain("beyond the write", "ms"),
-    Metric::plain("waiter without a grant", "ms"),
-    Metric::plain("waiter beyond the write", "ms"),
+    Metric::plain("outage of plain writes", "ms"),
+    Metric::plain("outage of locks", "ms"),
+    Metric::plain("outage of locks with `wait`", "ms"),
 ];
 
 /// Pause between two attempts.
@@ -43,12 +41,11 @@ enum Topology {
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
     let description = format!(
-        "The master is killed. A process requests free locks every {PAUSE:?}, one without a wait \
-         and one with a wait of a minute (the waiter), and writes a plain value by hand to the \
-         server that a sentinel names, or to the server of the cluster that accepts it. The times \
-         are those between the last success before the kill and the first one after it. Sentinels \
-         and servers consider a master down after a second. The time beyond that without a write \
-         is due to the lock itself."
+        "The master is killed, and the other servers consider it down after a second. Every {} ms, a \
+         process takes free locks, and writes a plain value to whichever server is the master. An \
+         outage lasts from the last success before the kill to the first one after it. What the \
+         locks take longer than the plain writes is due to `redis_lock`.",
+        PAUSE.as_millis()
     );
     let subjects = [("Sentinel", Topology::Sentinel), ("Cluster", Topology::Cluster)];
     Section::new("Death of a master", description, METRICS, &[])
@@ -111,7 +108,7 @@ impl Workload {
         master.kill();
         let [Outcome { writes, tries, waits }] = workers.results().await?;
         let [writes, tries, waits] = [writes, tries, waits].map(|time| time.as_secs_f64() * 1e3);
-        Ok(vec![writes, tries, tries - writes, waits, waits - writes])
+        Ok(vec![writes, tries, waits])
     }
 
     pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<Outcome> {

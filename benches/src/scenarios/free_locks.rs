@@ -13,19 +13,21 @@ use tokio::task::JoinSet;
 use super::link;
 use super::stores::Store;
 use crate::bench::Bench;
-use crate::contenders::{Contender, Lock, Settings, connect_raw};
+use crate::contenders::{BY_HAND, Contender, Lock, Settings, connect_raw};
 use crate::info::Info;
-use crate::rounds::{Metric, Sample, Section};
+use crate::rounds::{Metric, Sample, Section, attempt};
 use crate::stats::{float, median};
 use crate::worker::{Clock, NamedWorkload, Worker};
 
-const LATENCY: &[Metric] = &[Metric::ratio("p50", "µs"), CLIENT_CPU, SERVER_CPU, READS];
-const THROUGHPUT: &[Metric] = &[Metric::ratio("pairs", "1/s"), CLIENT_CPU, SERVER_CPU, READS];
-const CLIENT_CPU: Metric = Metric::detail("client CPU per pair", "µs");
-const SERVER_CPU: Metric = Metric::detail("server CPU per pair", "µs");
-const READS: Metric = Metric::detail("socket reads of the server per pair", "");
+const LATENCY: &[Metric] =
+    &[Metric::ratio("time of a lone call", "µs"), CLIENT_CPU, SERVER_CPU, READS];
+const THROUGHPUT: &[Metric] = &[Metric::rate("locks a second"), CLIENT_CPU, SERVER_CPU, READS];
+const CLIENT_CPU: Metric = Metric::detail("client CPU per lock", "µs");
+const SERVER_CPU: Metric = Metric::detail("server CPU per lock", "µs");
+const READS: Metric = Metric::detail("socket reads of the server per lock", "");
 
-const DESCRIPTION: &str = "Each task takes and releases free locks of its own, with an empty body.";
+const DESCRIPTION: &str = "Each task takes and releases locks that no other task wants, with an empty \
+    body. The ratios are to the lock by hand.";
 
 /// Number of keys that a lone task takes in turn.
 const LONE_KEYS: usize = 150;
@@ -42,10 +44,14 @@ pub(super) async fn run(bench: &Bench, store: Store, tasks: &[usize]) -> Result<
 
 pub(super) async fn over_a_link(bench: &Bench) -> Result<Vec<Section>> {
     let url = link::start(bench)?;
-    let name = format!("Redis over a link of {} ms", link::ROUND_TRIP.as_millis());
     let mut sections = Vec::new();
-    for tasks in [4, 16, 64] {
-        sections.push(measure(bench, Store::Redis, &name, &url, tasks).await?);
+    for tasks in [1, 4, 16, 64] {
+        let mut section = measure(bench, Store::Redis, "Redis over a link", &url, tasks).await?;
+        section.description = format!(
+            "The link adds {} ms to each round trip. {DESCRIPTION}",
+            link::ROUND_TRIP.as_millis()
+        );
+        sections.push(section);
     }
     Ok(sections)
 }
@@ -60,29 +66,33 @@ async fn measure(
     tasks: usize,
 ) -> Result<Section> {
     let (title, metrics, millis) = match tasks {
-        1 => (format!("{name}: a lone call"), LATENCY, 20),
-        _ => (format!("{name}: {tasks} tasks on free keys"), THROUGHPUT, 60),
+        1 => (format!("{name}, one task"), LATENCY, 20),
+        _ => (format!("{name}, {tasks} tasks"), THROUGHPUT, 60),
     };
     // The other servers are slower, and report nothing about themselves.
     let is_redis = store == Store::Redis;
     let (metrics, millis) = if is_redis { (metrics, millis) } else { (&metrics[..2], 3 * millis) };
     let block = Block { tasks, time: Duration::from_millis(millis) };
-    let mut section = Section::new(title, DESCRIPTION, metrics, &["raw"]);
+    let mut section = Section::new(title, DESCRIPTION, metrics, &[BY_HAND]);
+    section.is_column = true;
     let mut contenders = bench.chosen(store.contenders());
     if contenders.contains(&Contender::RawNative)
         && let Err(error) = Contender::RawNative.connect(url, Settings::default()).await
     {
         contenders.retain(|&contender| contender != Contender::RawNative);
-        section.excluded.push((Contender::RawNative.name(), error.to_string()));
+        section.excluded.push((Contender::RawNative.name().to_owned(), error.to_string()));
     }
     let rounds = bench.pick(4, 1);
     for process in 0..bench.rounds() {
         let workload = Workload { contenders: contenders.clone(), rounds, block, is_redis };
         let workload = vec![NamedWorkload::new(NAME, workload)];
-        let workers =
-            bench.start_workers_at(url, Contender::Raw, Settings::default(), workload).await?;
-        let results = workers.run().await.unwrap_or_else(|error| {
-            section.failures.push(("a process", process + 1, format!("{error:#}")));
+        let results = attempt(async {
+            let workers =
+                bench.start_workers_at(url, Contender::Raw, Settings::default(), workload);
+            workers.await?.run().await
+        });
+        let results = results.await.unwrap_or_else(|error| {
+            section.record("a process", process + 1, Err(error));
             [Vec::new()]
         });
         for Measured { contender, round, result } in results.into_iter().flatten() {

@@ -9,14 +9,16 @@ use serde::{Deserialize, Serialize};
 
 use super::delayed_servers::{self, DelayedServers};
 use crate::bench::Bench;
-use crate::contenders::{Contender, Settings};
+use crate::contenders::{Contender, OURS, Settings};
 use crate::machine::{self, AtomicDuration};
 use crate::rounds::{Metric, Sample, Section};
 use crate::stats::median;
 use crate::worker::{NamedWorkload, Worker};
 
-const METRICS: &[Metric] =
-    &[Metric::ratio("p50 of a grant", "µs"), Metric::ratio("p50 of a release", "µs")];
+const METRICS: &[Metric] = &[
+    Metric::ratio("median time of an acquire", "µs"),
+    Metric::ratio("median time of a release", "µs"),
+];
 
 pub(super) async fn replicas(bench: &Bench) -> Result<Section> {
     let master = Server::start().await;
@@ -27,8 +29,8 @@ pub(super) async fn replicas(bench: &Bench) -> Result<Section> {
                        With `replicas(n)`, a grant counts once n replicas \
                        have acknowledged it.";
     let title = "Acknowledged by replicas";
-    let subjects = [("this", 0), ("this, replicas(1)", 1), ("this, replicas(2)", 2)];
-    Section::new(title, description, METRICS, &["this"])
+    let subjects = [(OURS, 0), ("redis_lock, replicas(1)", 1), ("redis_lock, replicas(2)", 2)];
+    Section::new(title, description, METRICS, &[OURS])
         .measure(bench, &subjects, async |replicas, _| {
             sample(bench, &url, Settings { replicas, ..Settings::default() }, count).await
         })
@@ -39,11 +41,11 @@ pub(super) async fn round_trips(bench: &Bench) -> Result<Section> {
     let servers = DelayedServers::start().await?;
     let count = bench.pick(20, 5);
     let description = format!(
-        "The same with a latency of {:?} one way between clients and servers, and between masters \
-         and replicas, so that multiples of a `PING` are round trips.",
-        delayed_servers::ONE_WAY_DELAY
+        "The same with a latency of {} ms one way between clients and servers, and between masters \
+         and replicas. The ratios are to a `PING`, so they count round trips.",
+        delayed_servers::ONE_WAY_DELAY.as_millis()
     );
-    Section::new("Round trips", description, METRICS, &["PING"])
+    Section::new("Round trips", description, METRICS, &["`PING`"])
         .measure(bench, &servers.subjects(), async |subject, _| match subject {
             None => {
                 let ping = bench.ping_at(servers.server(), Duration::ZERO, count).await?;
@@ -56,7 +58,7 @@ pub(super) async fn round_trips(bench: &Bench) -> Result<Section> {
 
 async fn sample(bench: &Bench, url: &str, settings: Settings, count: usize) -> Result<Sample> {
     let workloads = vec![NamedWorkload::new(NAME, Workload { count })];
-    let workers = bench.start_workers_at(url, Contender::This, settings, workloads).await?;
+    let workers = bench.start_workers_at(url, Contender::Attribute, settings, workloads).await?;
     let [Outcome { grants, releases }] = workers.run().await?;
     Ok(vec![median(&grants), median(&releases)])
 }

@@ -1,116 +1,155 @@
 //! The time from a release in one process to the body in another.
+//!
+//! A waiter that polls starts its timer when it asks for the lock. If the release always came at the same time after
+//! that, it would always hit the same phase of the poll. So the holder keeps the lock for a random time, whose range
+//! is a multiple of every fixed retry interval.
 
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep_until};
 
 use crate::bench::Bench;
-use crate::contenders::{Contender, Settings};
+use crate::contenders::{Contender, Retry, Settings, is_ours};
 use crate::machine::{self, AtomicDuration};
-use crate::rounds::{Metric, Section};
-use crate::stats::{median, quantile};
+use crate::rounds::{Metric, Section, Statistic, attempt};
+use crate::stats::random_up_to;
 use crate::worker::{NamedWorkload, Worker};
 
-const METRICS: &[Metric] = &[
-    Metric::ratio("median", "ms"),
-    Metric::plain("median", "pings"),
-    Metric::plain("median", "pings after a rest"),
-    Metric::plain("longest", "ms"),
-];
+const METRICS: &[Metric] =
+    &[Metric::plain("time from the release to the next body", "ms").with(Statistic::Trials)];
 
-/// How long the first process holds the lock.
-const HOLD: Duration = Duration::from_millis(50);
+const DESCRIPTION: &str = "One process holds a lock on a local Redis, and another one waits for it. \
+    The holder releases it after a random time, so that the release falls on any moment between two \
+    retries. Measured is the time from the end of the first body to the start of the second.";
 
-/// Interval of the trials: long enough for the slowest contender to retry.
-const TRIAL: Duration = Duration::from_millis(350);
+/// How long after the holder the waiter asks for the lock.
+const LEAD: Duration = Duration::from_millis(5);
+
+/// The least time for which the waiter waits.
+const MIN_WAIT: Duration = Duration::from_millis(10);
+
+/// The time that the schedule leaves for a hand-over before the next trial starts.
+const GAP: Duration = Duration::from_millis(10);
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
-    let trials = bench.pick(7, 2);
-    let description = format!(
-        "A process holds a lock for {HOLD:?}; another one requests it 5 to 45 ms after it was \
-         taken. The time is that from the end of the first body to the beginning of the second, in \
-         {trials} trials per round with alternating roles. Before a hand-over, both processes are \
-         idle for most of {HOLD:?}, which makes a `PING` slower as well: \"after a rest\" is in \
-         multiples of a `PING` after {HOLD:?} of idle time."
-    );
-    let (subjects, excluded) = bench.participants(Contender::check_waits);
-    let mut section =
-        Section::new("Hand-over from process to process", description, METRICS, &["raw"]);
+    let (subjects, excluded) = bench.waiters();
+    let mut section = Section::new("Hand-over to another process", DESCRIPTION, METRICS, &[]);
     section.excluded = excluded;
-    let idle_ping = bench.ping_after(HOLD, 20).await?;
-    section
-        .measure(bench, &subjects, async |contender, ping| {
-            let workload = |first| NamedWorkload::new(NAME, Workload { first, trials });
-            let workloads = vec![workload(true), workload(false)];
-            let workers = bench.start_workers(contender, Settings::default(), workloads).await?;
-            let [first, second]: [Outcome; 2] = workers.run().await?;
-            let times = first.hand_overs(&second);
-            ensure!(!times.is_empty(), "no trial had a hand-over");
-            let (middle, longest) = (median(&times), quantile(&times, 1000));
-            Ok(vec![middle, middle * 1e3 / ping, middle * 1e3 / idle_ping, longest])
-        })
-        .await
+    for round in 1..=bench.rounds() {
+        for (name, (contender, settings)) in &subjects {
+            let count = bench.pick(if is_ours(name) { 170 } else { 40 }, 10);
+            let trials = schedule(count, Retry::of(name) == Some(Retry::Default))?;
+            match attempt(measure(bench, *contender, *settings, trials)).await {
+                Ok(times) => {
+                    let before = section.row(name).map_or(0, |row| row.samples.len());
+                    for (time, number) in times.into_iter().zip(before + 1..) {
+                        section.record(name, number, Ok(vec![time]));
+                    }
+                }
+                Err(error) => section.record(name, round, Err(error)),
+            }
+            section.add_overlaps(name, bench.take_overlaps());
+        }
+    }
+    Ok(section)
+}
+
+/// Plans trials on a key each.
+///
+/// Those of a slow poll run side by side, which saves minutes: a few hundred commands a second cannot distort tens of
+/// milliseconds. The others run one at a time, because trials beside them would keep the cores awake.
+fn schedule(count: usize, polls_slowly: bool) -> Result<Vec<Trial>> {
+    let range = Duration::from_millis(if polls_slowly { 400 } else { 20 });
+    let (mut trials, mut start) = (Vec::new(), GAP);
+    for _ in 0..count {
+        let hold = LEAD + MIN_WAIT + random_up_to(range)?;
+        trials.push(Trial { start, hold });
+        start += if polls_slowly { GAP } else { hold + GAP };
+    }
+    Ok(trials)
+}
+
+/// Returns the times of the hand-overs in milliseconds.
+async fn measure(
+    bench: &Bench,
+    contender: Contender,
+    settings: Settings,
+    trials: Vec<Trial>,
+) -> Result<Vec<f64>> {
+    let workload = |holds| NamedWorkload::new(NAME, Workload { holds, trials: trials.clone() });
+    let workers = bench.start_workers(contender, settings, [true, false].map(workload).into());
+    let [holders, waiters]: [Vec<Call>; 2] = workers.await?.run().await?;
+    let mut times = Vec::new();
+    for (holder, waiter) in holders.iter().zip(&waiters) {
+        // The workers' detector knows no keys, so it cannot judge trials that run side by side.
+        bench.add_overlaps((waiter.began < holder.ended && holder.began < waiter.ended).into());
+        // A stall may have kept one process from its schedule, so that the waiter did not have to wait.
+        if (holder.began..holder.ended).contains(&waiter.called) {
+            times.push(waiter.began.saturating_sub(holder.ended).as_secs_f64() * 1e3);
+        }
+    }
+    ensure!(!times.is_empty(), "no trial had a hand-over");
+    Ok(times)
 }
 
 pub(super) const NAME: &str = "handover";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {
-    /// Whether this process is the holder of the first trial and of every other one after it.
-    first: bool,
-    trials: u32,
+    /// Whether this process is the holder.
+    holds: bool,
+    trials: Vec<Trial>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Outcome {
-    /// Beginning and end of the body in each trial, by the clock that all processes share.
-    bodies: Vec<(Duration, Duration)>,
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Trial {
+    /// When the holder asks for the lock, counted from the start gate.
+    start: Duration,
+    hold: Duration,
 }
 
-impl Outcome {
-    /// Returns the times in milliseconds, for all trials in which the holder was first.
-    fn hand_overs(&self, other: &Self) -> Vec<f64> {
-        let trials = self.bodies.iter().zip(&other.bodies).enumerate();
-        let roles = trials.map(|(n, (a, b))| if n % 2 == 0 { (a, b) } else { (b, a) });
-        let times = roles.filter_map(|((_, end), (begin, _))| begin.checked_sub(*end));
-        times.map(|time| time.as_secs_f64() * 1e3).collect()
-    }
+/// The times of a call and its body, by the clock that all processes share.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Call {
+    called: Duration,
+    began: Duration,
+    ended: Duration,
 }
 
 impl Workload {
-    pub(super) async fn run(self, worker: Arc<Worker>) -> Result<Outcome> {
-        worker.lock.run("warm-up", Box::pin(async {})).await?;
-        let clock = worker.begin().await?;
-        let mut outcome = Outcome::default();
-        for trial in 0..self.trials {
-            let holds = (trial % 2 == 0) == self.first;
-            // The delays vary, because some contenders poll at a fixed interval.
-            let delay = Duration::from_millis(5 + u64::from(trial) * 17 % 41);
-            let start = Instant::from_std(clock.started) + TRIAL * trial;
-            sleep_until(start + if holds { Duration::ZERO } else { delay }).await;
-            outcome.bodies.push(body(&worker, trial, holds).await?);
+    /// Returns the call of each trial.
+    pub(super) async fn run(self, worker: Arc<Worker>) -> Result<Vec<Call>> {
+        worker.lock.run(&format!("warm-up-{}", self.holds), Box::pin(async {})).await?;
+        let started = Instant::from_std(worker.begin().await?.started);
+        let mut calls = JoinSet::new();
+        for (number, Trial { start, hold }) in self.trials.into_iter().enumerate() {
+            sleep_until(started + if self.holds { start } else { start + LEAD }).await;
+            let call = call(Arc::clone(&worker), number, self.holds.then_some(hold));
+            calls.spawn(async move { (number, call.await) });
         }
-        Ok(outcome)
+        let mut calls = calls.join_all().await;
+        calls.sort_by_key(|(number, _)| *number);
+        calls.into_iter().map(|(_, call)| call).collect()
     }
 }
 
-/// Makes a locked call and returns the beginning and the end of its body.
-async fn body(worker: &Arc<Worker>, trial: u32, holds: bool) -> Result<(Duration, Duration)> {
+async fn call(worker: Arc<Worker>, number: usize, hold: Option<Duration>) -> Result<Call> {
     let times = Arc::new([AtomicDuration::default(), AtomicDuration::default()]);
-    let (body_worker, body_times) = (Arc::clone(worker), Arc::clone(&times));
+    let body_times = Arc::clone(&times);
     let body = async move {
-        let began = machine::now();
-        let running = body_worker.overlaps.enter();
-        if holds {
-            sleep(HOLD).await;
+        body_times[0].store(machine::now());
+        if let Some(hold) = hold {
+            // Tokio's timers round to milliseconds, which would put the release in phase with a retry after 1 ms.
+            spawn_blocking(move || thread::sleep(hold)).await.expect("sleeping cannot fail");
         }
-        drop(running);
-        body_times[0].store(began);
         body_times[1].store(machine::now());
     };
-    worker.lock.run(&format!("trial-{trial}"), Box::pin(body)).await?;
-    Ok((times[0].load(), times[1].load()))
+    let (key, called) = (format!("trial-{number}"), machine::now());
+    worker.lock.run(&key, Box::pin(body)).await?;
+    Ok(Call { called, began: times[0].load(), ended: times[1].load() })
 }

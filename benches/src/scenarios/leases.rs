@@ -18,13 +18,11 @@ use crate::stats::float;
 use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
-    Metric::plain("CPU of both", "% of a core"),
     Metric::plain("client CPU", "% of a core"),
     Metric::plain("server CPU", "% of a core"),
-    Metric::plain("renewals per lease", ""),
-    Metric::plain("renewals", "× window / 0.7 ttl"),
-    Metric::plain("least time left", "% of ttl"),
-    Metric::plain("lost leases", ""),
+    Metric::plain("renewals of each lock", ""),
+    Metric::detail("least time left", "% of ttl"),
+    Metric::plain("lost locks", ""),
 ];
 
 /// Commands that set an expiry. No lock is acquired during the window, so these are the renewals.
@@ -44,11 +42,12 @@ pub(super) async fn run(bench: &Bench, leases: usize) -> Result<Section> {
     let ttl = Duration::from_secs(3);
     let window = bench.pick(Duration::from_secs(7), ttl);
     let description = format!(
-        "One process holds the locks with a ttl of {ttl:?} for {window:?}. The least time left is \
-         the minimum over {SAMPLE} leases that are sampled each second. A lost lease has expired \
-         on the server or was reported lost to its holder."
+        "One process holds {leases} locks on a local Redis for {} s, with a ttl of {} s. A lost lock \
+         has expired on the server, or was reported lost to its holder.",
+        window.as_secs(),
+        ttl.as_secs()
     );
-    let title = format!("{leases} held leases");
+    let title = "Renewing held locks";
     let (subjects, excluded) = bench.participants(Contender::check_renews);
     let mut section = Section::new(title, description, METRICS, &[]);
     section.excluded = excluded;
@@ -71,11 +70,9 @@ pub(super) async fn run(bench: &Bench, leases: usize) -> Result<Section> {
             let [client, server] =
                 [cpu, end.cpu()? - before.cpu()?].map(|cpu| cpu / seconds * 100.0);
             let values = vec![
-                client + server,
                 client,
                 server,
                 renewals,
-                renewals / (seconds / (0.7 * ttl.as_secs_f64())),
                 sampler.least_left * 100.0,
                 expired.max(float(lost)),
             ];

@@ -9,10 +9,10 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::bench::Bench;
-use crate::contenders::{Contender, Settings};
+use crate::contenders::is_ours;
 use crate::machine::{self, AtomicDuration};
 use crate::rounds::{Metric, Section};
-use crate::stats::float;
+use crate::stats::{float, random_up_to};
 use crate::worker::{NamedWorkload, Worker};
 
 const KEY: &str = "concert";
@@ -20,12 +20,18 @@ const KEY: &str = "concert";
 const WAITERS: u32 = 1_000;
 
 const METRICS: &[Metric] = &[
-    Metric::ratio("commands while idle", "1/s"),
-    Metric::ratio("server CPU while idle", "% of a core"),
-    Metric::ratio("drained", "waiters/s"),
-    Metric::plain("drained", "%"),
-    Metric::plain("time to drain", "s"),
+    Metric::plain("commands a second while they wait", ""),
+    Metric::plain("server CPU while they wait", "% of a core"),
+    Metric::rate("waiters served a second after the release"),
+    Metric::detail("waiters served", "%"),
 ];
+
+/// The waiters arrive at random moments within this time. If they arrived together, those that poll would retry
+/// together, and only a few of them could be served each time.
+const ARRIVAL: Duration = Duration::from_millis(400);
+
+/// The time from the start until the load is measured.
+const SETTLE: Duration = Duration::from_secs(1);
 
 /// When the holder and the waiters act, counted from the start.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -37,35 +43,33 @@ struct Schedule {
 }
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
-    let [settle, count, drain] = bench.pick([1, 5, 3], [1, 1, 1]).map(Duration::from_secs);
-    let release = settle + count + Duration::from_millis(500);
-    let schedule = Schedule { release, end: release + drain };
+    let drain = Duration::from_secs(bench.pick(3, 1));
     let description = format!(
-        "A process holds a lock for which {WAITERS} tasks of another process wait. Commands are \
-         those that clients send while the lock stays held. Then the lock is released, and each \
-         waiter takes it for a body that yields once. Waiters without the lock {drain:?} after the \
-         release are abandoned, and the time to drain is then shown as {drain:?}."
+        "One process holds a lock on a local Redis, and 1,000 tasks of another process wait for it. \
+         Then the lock is released, and each waiter takes it for a body that only yields, until all \
+         are served or {} s have passed. With the short retry interval, the waiters send as many \
+         commands as the machine can handle.",
+        drain.as_secs()
     );
-    let (subjects, excluded) = bench.participants(Contender::check_waits);
-    let mut section = Section::new("1,000 waiters for one key", description, METRICS, &["raw"]);
+    let (subjects, excluded) = bench.waiters();
+    let mut section = Section::new("1,000 waiters for one key", description, METRICS, &[]);
     section.excluded = excluded;
     section
-        .measure(bench, &subjects, async |contender, _| {
+        .measure(bench, &subjects, async |(contender, settings), _| {
+            // Most of our waiters poll every 5 to 6 s. A shorter window could fall between two of their polls.
+            let seconds = if is_ours(contender.name()) { bench.pick(11, 1) } else { 1 };
+            let window = Duration::from_secs(seconds);
+            let release = SETTLE + 2 * window + Duration::from_millis(500);
+            let schedule = Schedule { release, end: release + drain };
             let workloads = vec![
                 NamedWorkload::new(HOLD, Hold { schedule }),
                 NamedWorkload::new(WAIT, Wait { schedule }),
             ];
-            let workers = bench.start_workers(contender, Settings::default(), workloads).await?;
+            let workers = bench.start_workers(contender, settings, workloads).await?;
             workers.start()?;
-            sleep(settle).await;
-            let before = bench.info().await?.cpu()?;
-            let log = bench.record_commands();
-            sleep(count).await;
-            let cpu = bench.info().await?.cpu()? - before;
-            log.settle().await;
-            // The `INFO` is the benchmark's own.
-            let commands = log.count(|entry| !entry.from_script() && !entry.is("INFO"));
-            drop(log);
+            sleep(SETTLE).await;
+            let cpu = server_load(bench, window).await?;
+            let commands = commands_a_second(bench, window).await;
 
             let [released, last]: [LastBody; 2] = workers.results().await?;
             ensure!(last.bodies > 0, "none of the waiters got the lock");
@@ -76,16 +80,25 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
             }
             .as_secs_f64();
             let bodies = f64::from(last.bodies);
-            let values = vec![
-                float(commands) / count.as_secs_f64(),
-                cpu / count.as_secs_f64() * 100.0,
-                bodies / seconds,
-                bodies / f64::from(WAITERS) * 100.0,
-                seconds,
-            ];
-            Ok(values)
+            Ok(vec![commands, cpu * 100.0, bodies / seconds, bodies / f64::from(WAITERS) * 100.0])
         })
         .await
+}
+
+/// Returns the share of a core that the server uses.
+async fn server_load(bench: &Bench, window: Duration) -> Result<f64> {
+    let (before, began) = (bench.info().await?.cpu()?, Instant::now());
+    sleep(window).await;
+    Ok((bench.info().await?.cpu()? - before) / began.elapsed().as_secs_f64())
+}
+
+/// Counts the commands of clients. It has a window of its own, because `MONITOR` adds to the server's load.
+async fn commands_a_second(bench: &Bench, window: Duration) -> f64 {
+    let (log, began) = (bench.record_commands(), Instant::now());
+    sleep(window).await;
+    log.settle().await;
+    let seconds = began.elapsed().as_secs_f64();
+    float(log.count(|entry| !entry.from_script())) / seconds
 }
 
 /// The end of the last body, by the clock that all processes share.
@@ -136,7 +149,9 @@ impl Wait {
         let mut tasks = JoinSet::new();
         for _ in 0..WAITERS {
             let (worker, end) = (Arc::clone(&worker), Arc::clone(&end));
+            let arrival = random_up_to(ARRIVAL)?;
             tasks.spawn(async move {
+                sleep(arrival).await;
                 let body_worker = Arc::clone(&worker);
                 let body = async move {
                     let running = body_worker.overlaps.enter();

@@ -15,14 +15,14 @@ use tokio::time::sleep;
 use super::link;
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
-use crate::rounds::{Metric, Sample, Section};
-use crate::stats::{float, quantile};
+use crate::rounds::{Metric, Sample, Section, Statistic};
+use crate::stats::{float, smallest_share};
 use crate::worker::{Clock, LIMIT, NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::plain("permits in use", "% of the time"),
-    Metric::plain("most / fewest turns", ""),
-    Metric::plain("longest wait", "ms"),
+    Metric::plain("turns of the unluckiest task", "% of the average"),
+    Metric::plain("longest wait", "ms").with(Statistic::Greatest),
     Metric::plain("server CPU per turn", "µs"),
 ];
 
@@ -37,15 +37,17 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
     let url = link::start(bench)?;
     let time = Duration::from_secs(bench.pick(8, 1));
     let description = format!(
-        "The tasks of one process take permits of one key for {time:?}, over a link of 1 ms. A body \
-         sleeps for {BODY:?}. `redis-semaphore` runs on Node.js and polls every 10 ms, its default."
+        "The tasks of one process take permits of one key for {} s, over a link of 1 ms. A body \
+         sleeps for {} ms. `redis-semaphore` is a library for Node.js.",
+        time.as_secs(),
+        BODY.as_millis()
     );
     let title = format!("{PERMITS} permits for {TASKS} tasks");
     let mut section = Section::new(title, description, METRICS, &[]);
     let mut subjects = vec![(Contender::This.name(), false)];
     match Command::new("npm").arg("--version").output() {
-        Ok(_) => subjects.push((RIVAL, true)),
-        Err(_) => section.excluded.push((RIVAL, "npm is not installed".to_owned())),
+        Ok(_) => subjects.push(("redis-semaphore 5.8.0, default retry 10 ms", true)),
+        Err(_) => section.excluded.push((RIVAL.to_owned(), "npm is not installed".to_owned())),
     }
     section
         .measure(bench, &subjects, async |is_rival, _| {
@@ -89,11 +91,10 @@ fn beyond_the_permits(turns: &[Turn]) -> usize {
 fn sample(tasks: &[Vec<Turn>], end: f64, server_cpu: f64) -> Sample {
     let turns = tasks.concat();
     let used: f64 = turns.iter().map(|turn| turn.ended.min(end) - turn.began.min(end)).sum();
-    let count = |task: &Vec<Turn>| float(task.iter().filter(|turn| turn.began < end).count());
-    let counts: Vec<_> = tasks.iter().map(count).collect();
+    let count = |task: &Vec<Turn>| task.iter().filter(|turn| turn.began < end).count();
     vec![
         100.0 * used / end / float(PERMITS),
-        quantile(&counts, 1_000) / quantile(&counts, 0),
+        smallest_share(tasks.iter().map(count)),
         turns.iter().map(|turn| turn.began - turn.called).fold(0.0, f64::max) * 1e3,
         server_cpu * 1e6 / float(turns.len()),
     ]

@@ -14,8 +14,8 @@ use crate::worker::{LIMIT, NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
     Metric::ratio("time per reader", "µs"),
-    Metric::ratio("client CPU per reader", "µs"),
-    Metric::ratio("server CPU per reader", "µs"),
+    Metric::plain("client CPU per reader", "µs"),
+    Metric::plain("server CPU per reader", "µs"),
 ];
 
 const DESCRIPTION: &str = "All readers request one key with `shared` at once, over a link of 1 ms. \

@@ -31,9 +31,9 @@ impl Store {
     pub(super) fn contenders(self) -> &'static [Contender] {
         match self {
             Self::Redis => Contender::OF_REDIS,
-            Self::Postgres | Self::SlowPostgres => &[Raw, This, Attribute, Sqlx],
-            Self::Etcd => &[Raw, This, Attribute],
-            Self::ZooKeeper => &[Raw, This, Attribute, ZookeeperClient],
+            Self::Postgres | Self::SlowPostgres => &[Attribute, This, Raw, Sqlx],
+            Self::Etcd => &[Attribute, This, Raw],
+            Self::ZooKeeper => &[Attribute, This, Raw, ZookeeperClient],
         }
     }
 

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::uncontended::{self, METRICS};
 use crate::bench::{Bench, lower_priority};
-use crate::contenders::{Contender, Settings};
+use crate::contenders::{BY_HAND, Contender, OURS, Settings};
 use crate::rounds::Section;
 
 /// Number of Redlock servers.
@@ -29,13 +29,13 @@ pub(super) async fn sentinel(bench: &Bench) -> Result<Section> {
     let (master, url) = (master[0].url(), sentinels.url());
     let description = "A lone call with three sentinels, a master and two replicas. In production, \
                        the replicas would have machines of their own, so here they are stopped \
-                       during the measurement. The sentinels are queried once, for a connection; \
-                       `raw` and \"this, one server\" connect directly to the same master.";
-    let section = Section::new("Sentinel", description, METRICS, &["raw", ONE_SERVER]);
+                       during the measurement. The sentinels are queried once, for a connection. \
+                       The lock by hand connects directly to the master.";
+    let section = Section::new("Sentinel", description, METRICS, &[BY_HAND]);
     let subjects: [Subject; 3] = [
-        ("raw", (Contender::Raw, &master)),
-        (ONE_SERVER, (Contender::This, &master)),
-        ("this, Sentinel", (Contender::This, &url)),
+        (BY_HAND, (Contender::Raw, &master)),
+        ("redis_lock, directly to the master", (Contender::Attribute, &master)),
+        (OURS, (Contender::Attribute, &url)),
     ];
     measure(section, bench, Settings::default(), &subjects, replicas).await
 }
@@ -48,10 +48,11 @@ pub(super) async fn cluster(bench: &Bench) -> Result<Section> {
     let url = cluster.url();
     let description = "A lone call with three masters on the servers' core. Each has a replica, which \
                        is stopped during the measurement. The keys are spread over all slots. \
-                       `raw` has a connection to each master and knows the owner of each key.";
-    let section = Section::new("Cluster", description, METRICS, &["raw"]);
+                       The lock by hand has a connection to each master, and knows the owner of \
+                       each key.";
+    let section = Section::new("Cluster", description, METRICS, &[BY_HAND]);
     let subjects: [Subject; 2] =
-        [("raw", (Contender::Raw, &url)), ("this, Cluster", (Contender::This, &url))];
+        [(BY_HAND, (Contender::Raw, &url)), (OURS, (Contender::Attribute, &url))];
     measure(section, bench, Settings::default(), &subjects, replicas).await
 }
 
@@ -59,17 +60,14 @@ pub(super) async fn redlock(bench: &Bench) -> Result<Section> {
     let servers = join_all((0..REDLOCK_SERVERS).map(|_| Server::start())).await;
     let url = redlock_url(servers.iter().map(Server::addr));
     let description = format!(
-        "A lone call with {REDLOCK_SERVERS} independent servers, all on the servers' core. `raw` \
-         sends its two commands to all of them at once and awaits the slowest."
+        "A lone call with {REDLOCK_SERVERS} independent servers, all on the servers' core. The \
+         lock by hand sends its two commands to all of them at once, and awaits the slowest."
     );
-    let section = Section::new("Redlock", description, METRICS, &["raw"]);
+    let section = Section::new("Redlock", description, METRICS, &[BY_HAND]);
     let subjects: [Subject; 2] =
-        [("raw", (Contender::Raw, &url)), ("this, Redlock", (Contender::This, &url))];
+        [(BY_HAND, (Contender::Raw, &url)), (OURS, (Contender::Attribute, &url))];
     measure(section, bench, redlock_settings().await, &subjects, &[]).await
 }
-
-/// The row of this project without sentinels.
-const ONE_SERVER: &str = "this, one server";
 
 async fn measure(
     section: Section,

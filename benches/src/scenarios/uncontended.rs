@@ -12,10 +12,10 @@ use crate::stats::{float, quantile};
 use crate::worker::{NamedWorkload, Worker};
 
 pub(super) const METRICS: &[Metric] = &[
-    Metric::ratio("p50", "µs"),
-    Metric::ratio("p99", "µs"),
-    Metric::plain("p50", "pings"),
-    Metric::plain("client CPU per pair", "µs"),
+    Metric::ratio("median time of a call", "µs"),
+    Metric::detail("99th percentile", "µs"),
+    Metric::detail("median time of a call", "round trips"),
+    Metric::detail("client CPU per lock", "µs"),
 ];
 
 pub(super) fn workload(bench: &Bench) -> Vec<NamedWorkload> {

@@ -1,0 +1,222 @@
+//! The table that opens the page: the questions of a user, answered from the measured values.
+//!
+//! The questions are fixed, but no answer is. Each compares this project with the best other row of a section,
+//! whichever that turns out to be.
+
+use anyhow::Result;
+
+use crate::contenders::{BY_HAND, Contender, OURS, Retry, is_ours};
+use crate::results::Results;
+use crate::rounds::{Row, Section, Statistic};
+use crate::scenarios::anchor;
+use crate::stats::quantile;
+use crate::tables::{number, paragraph, write_table};
+
+/// Values within this factor of each other count as level.
+const LEVEL: f64 = 1.05;
+
+/// The least number of rounds whose quartiles say something about the noise.
+const ROUNDS_FOR_QUARTILES: usize = 4;
+
+struct Question {
+    text: &'static str,
+    /// The id of the section whose first metric answers it, or the metric that [`Self::metric`] names.
+    section: &'static str,
+    metric: Option<&'static str>,
+    /// Leaves out the rows with the other retry interval.
+    retry: Option<Retry>,
+}
+
+const QUESTIONS: &[Question] = &[
+    ask("What does a lone call cost on a local Redis?", "redis-one-task-unpinned"),
+    ask("How many locks a second do 64 tasks take there?", "redis-64-tasks-unpinned"),
+    ask("… on one core, with the server on the other?", "redis-64-tasks-pinned"),
+    ask("… over a link of 1 ms?", "redis-over-a-link-64-tasks-unpinned"),
+    ask("How long can one of 16 callers wait on a hot key?", HOT_KEY).at(Retry::Default),
+    ask("… if the others retry after 1 ms?", HOT_KEY).at(Retry::Short),
+    ask("How many turns a second does that key make?", HOT_KEY).of(TURNS),
+    ask("… over a link of 1 ms?", "a-hot-key-over-a-link-unpinned").of(TURNS),
+    ask("How soon after a release does the next process start?", HAND_OVER).at(Retry::Default),
+    ask("… if the others retry after 1 ms?", HAND_OVER).at(Retry::Short),
+    ask("How many commands a second do 1,000 waiters send?", "1000-waiters-for-one-key-unpinned"),
+    ask("What does a lone call cost on PostgreSQL?", "postgresql-one-task-unpinned"),
+    ask("How many locks a second do 64 tasks take there?", "postgresql-64-tasks-unpinned"),
+    ask("… on etcd?", "etcd-64-tasks-unpinned"),
+    ask("… on ZooKeeper?", "zookeeper-64-tasks-unpinned"),
+];
+
+const HOT_KEY: &str = "a-hot-key-unpinned";
+const HAND_OVER: &str = "hand-over-to-another-process-unpinned";
+const TURNS: &str = "turns a second";
+
+const fn ask(text: &'static str, section: &'static str) -> Question {
+    Question { text, section, metric: None, retry: None }
+}
+
+/// How this project compares with another row.
+#[derive(Debug, PartialEq)]
+enum Verdict {
+    Better(f64),
+    Level,
+    Worse(f64),
+}
+
+pub(crate) fn write(text: &mut String, results: &Results) -> Result<()> {
+    let head = ["", "`redis_lock`", "by hand", "the best other library", "`redis_lock` is"];
+    let mut lines = vec![head.map(str::to_owned).to_vec()];
+    // A run of a few scenarios answers a few questions. After a failure, the gap has to show.
+    let shows_gaps = results.parts.iter().any(|part| part.error.is_some());
+    for question in QUESTIONS {
+        let gap = [question.text, "not measured", "", "", ""].map(str::to_owned).to_vec();
+        lines.extend(question.answer(results).or(shows_gaps.then_some(gap)));
+    }
+    if lines.len() > 1 {
+        write_table(text, &lines, "---")?;
+        paragraph(
+            text,
+            "The last column compares with the better of the two before it. \"Level\" is within \
+             5 %, or within the noise between rounds.",
+        );
+    }
+    write_advisory_lock(text, results);
+    Ok(())
+}
+
+/// Names each measurement in which a user would be served as well by an advisory lock.
+fn write_advisory_lock(text: &mut String, results: &Results) {
+    let (mut compared, mut cases) = (0, Vec::new());
+    for section in results.sections() {
+        let Some((ours, sqlx)) = our_row(section).zip(section.row(Contender::Sqlx.name())) else {
+            continue;
+        };
+        compared += 1;
+        match Verdict::new(section, 0, ours, sqlx) {
+            Verdict::Better(_) => {}
+            Verdict::Level => cases.push(format!("{} (level)", section.title)),
+            Verdict::Worse(factor) => cases.push(format!("{} ({})", section.title, times(factor))),
+        }
+    }
+    if !cases.is_empty() {
+        let words = format!(
+            "**The advisory lock of sqlx is as fast or faster in {} of {compared} measurements:** {}. \
+             It writes nothing to the disk, but occupies a connection for each holder and each waiter.",
+            cases.len(),
+            cases.join("; ")
+        );
+        paragraph(text, &words);
+    }
+}
+
+impl Question {
+    const fn of(self, metric: &'static str) -> Self {
+        Self { metric: Some(metric), ..self }
+    }
+
+    const fn at(self, retry: Retry) -> Self {
+        Self { retry: Some(retry), ..self }
+    }
+
+    /// Returns the cells of its line, unless the values are missing.
+    fn answer(&self, results: &Results) -> Option<Vec<String>> {
+        let (part, section) = results.parts.iter().find_map(|part| {
+            Some((part, part.sections.iter().find(|section| section.id == self.section)?))
+        })?;
+        let metric = match self.metric {
+            Some(name) => section.metrics.iter().position(|metric| metric.name == name)?,
+            None => 0,
+        };
+        let ours = our_row(section)?;
+        let has_retry = |row: &&Row| self.retry.is_none_or(|it| Retry::of(&row.name) == Some(it));
+        let others = section.rows.iter().filter(|row| !is_ours(&row.name)).filter(has_retry);
+        let (by_hand, libraries): (Vec<_>, Vec<_>) =
+            others.partition(|row| row.name.starts_with(BY_HAND));
+        let [by_hand, library] = [by_hand, libraries].map(|rows| best(section, metric, rows));
+        let rival = best(section, metric, by_hand.into_iter().chain(library));
+
+        let cell = |row: &Row| {
+            let value = number(section.value(row, metric));
+            let value = format!("{value} {}", section.metrics[metric].unit);
+            let name = row.name.trim_start_matches(BY_HAND).trim_start_matches(OURS);
+            match name.trim_start_matches(", ") {
+                "" => value.trim_end().to_owned(),
+                name => format!("{}: {name}", value.trim_end()),
+            }
+        };
+        let heading = if section.is_column { part.scenario.chapter() } else { &section.title };
+        Some(vec![
+            format!("[{}](#{})", self.text, anchor(heading)),
+            cell(ours),
+            by_hand.map_or_else(|| "–".to_owned(), cell),
+            library.map_or_else(|| "–".to_owned(), cell),
+            match rival.map(|rival| Verdict::new(section, metric, ours, rival)) {
+                Some(Verdict::Better(factor)) => format!("{} better", times(factor)),
+                Some(Verdict::Level) => "level".to_owned(),
+                Some(Verdict::Worse(factor)) => format!("**{} worse**", times(factor)),
+                None => "–".to_owned(),
+            },
+        ])
+    }
+}
+
+impl Verdict {
+    fn new(section: &Section, metric: usize, ours: &Row, other: &Row) -> Self {
+        let ratio = section.value(ours, metric) / section.value(other, metric);
+        let advantage = if section.metrics[metric].more_is_better { ratio } else { ratio.recip() };
+        // Single trials are not pairs: the first trial of one row has nothing to do with the first of another.
+        let ratios = ours.ratios(other, metric);
+        let is_noise = section.metrics[metric].statistic != Statistic::Trials
+            && ratios.len() >= ROUNDS_FOR_QUARTILES
+            && (quantile(&ratios, 250)..=quantile(&ratios, 750)).contains(&1.0);
+        match advantage {
+            _ if is_noise => Self::Level,
+            LEVEL.. => Self::Better(advantage),
+            _ if advantage.recip() >= LEVEL => Self::Worse(advantage.recip()),
+            _ => Self::Level,
+        }
+    }
+}
+
+/// Returns the row of the attribute, or else another one of this project.
+fn our_row(section: &Section) -> Option<&Row> {
+    section.row(OURS).or_else(|| section.rows.iter().find(|row| is_ours(&row.name)))
+}
+
+fn best<'a>(
+    section: &Section,
+    metric: usize,
+    rows: impl IntoIterator<Item = &'a Row>,
+) -> Option<&'a Row> {
+    let sign = if section.metrics[metric].more_is_better { -1.0 } else { 1.0 };
+    let cost = |row| sign * section.value(row, metric);
+    let rows = rows.into_iter().filter(|row| !cost(*row).is_nan());
+    rows.min_by(|a, b| cost(*a).total_cmp(&cost(*b)))
+}
+
+fn times(factor: f64) -> String {
+    if factor < 10.0 { format!("{factor:.1}×") } else { format!("{factor:.0}×") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rounds::Metric;
+
+    fn verdict(metric: Metric, ours: &[f64], other: &[f64]) -> Verdict {
+        let mut section = Section::new("", "", &[metric], &[]);
+        for (name, values) in [(OURS, ours), (BY_HAND, other)] {
+            for (round, &value) in values.iter().enumerate() {
+                section.record(name, round, Ok(vec![value]));
+            }
+        }
+        Verdict::new(&section, 0, &section.rows[0], &section.rows[1])
+    }
+
+    #[test]
+    fn a_verdict_follows_the_values_and_their_direction() {
+        let (time, rate) = (|| Metric::plain("time", "ms"), || Metric::rate("rate"));
+        assert_eq!(verdict(time(), &[1.0], &[2.0]), Verdict::Better(2.0));
+        assert_eq!(verdict(rate(), &[1.0], &[2.0]), Verdict::Worse(2.0));
+        assert_eq!(verdict(rate(), &[1.0], &[1.04]), Verdict::Level);
+        assert_eq!(verdict(rate(), &[0.5, 0.5, 3.0, 3.0], &[1.0; 4]), Verdict::Level);
+    }
+}
