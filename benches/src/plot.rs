@@ -11,7 +11,7 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use crate::contenders::{OURS, Retry, is_ours};
 use crate::rounds::{Section, Statistic};
-use crate::tables::number;
+use crate::stats::number;
 
 const WIDTH: u32 = 900;
 const FONT: &str = "sans-serif";
@@ -41,16 +41,16 @@ pub(crate) fn draw(path: &Path, section: &Section) -> Result<()> {
 
 fn chart(path: &Path, section: &Section, range: Range<f64>) -> Result<(), Box<dyn Error>> {
     let rows = section.rows.len();
-    let area = SVGBackend::new(path, (WIDTH, 160 + 28 * u32::try_from(rows)?)).into_drawing_area();
-    area.fill(&WHITE)?;
-    let (top, area) = area.split_vertically(90);
+    let root = SVGBackend::new(path, (WIDTH, 160 + 28 * u32::try_from(rows)?)).into_drawing_area();
+    root.fill(&WHITE)?;
+    let (top, area) = root.split_vertically(90);
     draw_title_and_legend(&top, section)?;
     let mut chart = ChartBuilder::on(&area)
         .margin(10)
         .margin_right(90)
         .x_label_area_size(48)
-        .y_label_area_size(340)
-        .build_cartesian_2d(range.clone().log_scale(), (0..rows - 1).into_segmented())?;
+        .y_label_area_size(360)
+        .build_cartesian_2d(range.clone().log_scale(), (0..rows.max(2) - 1).into_segmented())?;
     // The first row is on top.
     let position = |row: usize| rows - 1 - row;
     let metric = &section.metrics[0];
@@ -84,9 +84,9 @@ fn chart(path: &Path, section: &Section, range: Range<f64>) -> Result<(), Box<dy
         // In the margin, where no dot can hide it.
         let (x, y) = chart.backend_coord(&at(range.end));
         let text = format!("{} {}", number(value), metric.unit);
-        top.draw(&Text::new(text, (x + 10, y), left_aligned(16).color(&color)))?;
+        root.draw(&Text::new(text, (x + 10, y), left_aligned(16).color(&color)))?;
     }
-    area.present()?;
+    root.present()?;
     Ok(())
 }
 
@@ -100,7 +100,7 @@ fn draw_title_and_legend(area: &Area<'_>, section: &Section) -> Result<(), Box<d
         if section.rows.iter().any(|row| kind(&row.name) == index) {
             area.draw(&Circle::new((x + 5, 55), 5, color.filled()))?;
             area.draw(&Text::new(meaning, (x + 16, 55), left_aligned(16)))?;
-            x += 220;
+            x += 40 + 7 * i32::try_from(meaning.len())?; // SVG has no way to measure text
         }
     }
     let marks = match metric.statistic {

@@ -35,7 +35,12 @@ pub(crate) struct Results {
 impl Results {
     /// Describes this run, before anything is measured.
     pub(crate) fn new(is_quick: bool) -> Self {
-        let arguments = env::args().skip(1).collect::<Vec<_>>().join(" ");
+        let mut arguments: Vec<_> = env::args().skip(1).collect();
+        // A folder of this machine is of no use to the reader of the page.
+        if let Some(at) = arguments.iter().position(|argument| argument == "--out") {
+            arguments.drain(at..at + 2);
+        }
+        let arguments = arguments.join(" ");
         let packages = Contender::value_variants().iter().map(|contender| contender.package());
         let mut packages: Vec<_> = packages.map(versions::package).collect();
         packages.dedup();

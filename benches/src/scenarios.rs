@@ -54,6 +54,7 @@ pub(crate) struct Part {
     pub(crate) error: Option<String>,
 }
 
+/// A complete run measures them in this order, which is also that of the page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Scenario {
     /// One task on free keys
@@ -65,6 +66,17 @@ pub(crate) enum Scenario {
     /// 1, 4, 16 and 64 tasks on free keys, over a link with a round trip of 1 ms
     #[value(alias = "o")]
     Link,
+    /// 1 and 64 tasks on free keys in PostgreSQL
+    Postgres,
+    /// 1, 64 and 256 tasks on free keys in PostgreSQL, with commits of 2 ms
+    SlowCommits,
+    /// 1 and 64 tasks on free keys in etcd
+    Etcd,
+    /// 1 and 64 tasks on free keys in ZooKeeper
+    Zookeeper,
+    /// Short for `postgres,slow-commits,etcd,zookeeper`
+    #[value(alias = "p")]
+    Stores,
     /// 16 tasks of one process on one key
     #[value(alias = "c")]
     HotKey,
@@ -82,6 +94,8 @@ pub(crate) enum Scenario {
     /// 10,000 held leases
     #[value(alias = "f")]
     Leases,
+    /// 10,000 calls at once, on every store
+    Burst,
     /// Round trips of several keys, `once`, a permit and a shared hold, over the link
     Shapes,
     /// Round trips of `once` and `replay` on each store, alone and with 1,000 waiters
@@ -90,19 +104,6 @@ pub(crate) enum Scenario {
     Permits,
     /// 1,000 and 10,000 shared holds of one key, over the link
     Readers,
-    /// 1 and 64 tasks on free keys in PostgreSQL
-    Postgres,
-    /// 1, 64 and 256 tasks on free keys in PostgreSQL, with commits of 2 ms
-    SlowCommits,
-    /// 1 and 64 tasks on free keys in etcd
-    Etcd,
-    /// 1 and 64 tasks on free keys in ZooKeeper
-    Zookeeper,
-    /// Short for `postgres,slow-commits,etcd,zookeeper`
-    #[value(alias = "p")]
-    Stores,
-    /// 10,000 calls at once, on every store
-    Burst,
     /// A lone call with Sentinel
     #[value(alias = "j")]
     Sentinel,
@@ -214,18 +215,21 @@ impl Scenario {
     fn defaults(self) -> (&'static [Setup], usize) {
         match self {
             Self::LoneCall => (&[Unpinned, Pinned], 5),
-            Self::FreeKeys => (&[Unpinned, Pinned, CurrentThread], 5),
-            Self::Link | Self::Postgres | Self::Etcd | Self::Zookeeper | Self::Stores => {
-                (&[Unpinned], 3)
-            }
-            Self::HotKey | Self::HandOver | Self::Readers => (&[Unpinned], 3),
-            Self::HotKeyLink | Self::HotKeyProcesses | Self::SlowCommits => (&[Unpinned], 2),
-            Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 7),
+            Self::FreeKeys => (&[Unpinned, Pinned, CurrentThread], 4),
+            Self::Postgres | Self::HotKey | Self::HandOver | Self::Readers => (&[Unpinned], 3),
+            Self::Link
+            | Self::Etcd
+            | Self::Zookeeper
+            | Self::Stores
+            | Self::HotKeyLink
+            | Self::HotKeyProcesses => (&[Unpinned], 2),
+            Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 5),
             Self::ManyWaiters
             | Self::Shapes
             | Self::Replay
             | Self::Permits
             | Self::Leases
+            | Self::SlowCommits
             | Self::Burst
             | Self::Failover
             | Self::RoundTrips

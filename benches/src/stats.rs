@@ -1,4 +1,4 @@
-//! Averages, quantiles, conversions and random times.
+//! Averages, quantiles, random times, and the format of numbers.
 
 use std::time::Duration;
 
@@ -43,6 +43,25 @@ pub(crate) fn random_up_to(limit: Duration) -> Result<Duration, getrandom::Error
     Ok(limit.mul_f64(f64::from(getrandom::u32()?) / f64::from(u32::MAX)))
 }
 
+/// Formats a value with three significant digits, which is more than two runs agree on.
+pub(crate) fn number(value: f64) -> String {
+    match value.abs() {
+        size if !size.is_finite() => "–".to_owned(),
+        0.0 => "0".to_owned(),
+        ..1.0 => format!("{value:.3}"),
+        ..10.0 => format!("{value:.2}"),
+        ..100.0 => format!("{value:.1}"),
+        size => {
+            let step = 10_f64.powf(size.log10().floor() - 2.0);
+            let mut digits = format!("{:.0}", (size / step).round() * step);
+            for at in (1..digits.len()).rev().skip(2).step_by(3) {
+                digits.insert(at, ',');
+            }
+            if value < 0.0 { format!("-{digits}") } else { digits }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -55,5 +74,12 @@ mod tests {
         assert!((quantile(&[7.0], 990) - 7.0).abs() < f64::EPSILON);
         assert!((median(&[1.0, 2.0]) - 1.5).abs() < f64::EPSILON);
         assert!(median(&[]).is_nan());
+    }
+
+    #[test]
+    fn formats_three_significant_digits() {
+        let numbers = [0.0, 0.0625, 1.234, 12.34, 123.4, -1234.0, 999_999.0, f64::INFINITY];
+        let texts = ["0", "0.062", "1.23", "12.3", "123", "-1,230", "1,000,000", "–"];
+        assert_eq!(numbers.map(number), texts);
     }
 }

@@ -8,9 +8,9 @@ use anyhow::Result;
 use crate::contenders::{BY_HAND, Contender, OURS, Retry, is_ours};
 use crate::results::Results;
 use crate::rounds::{Row, Section, Statistic};
-use crate::scenarios::anchor;
-use crate::stats::quantile;
-use crate::tables::{number, paragraph, write_table};
+use crate::scenarios::{Scenario, anchor};
+use crate::stats::{number, quantile};
+use crate::tables::{paragraph, write_table};
 
 /// Values within this factor of each other count as level.
 const LEVEL: f64 = 1.05;
@@ -18,31 +18,51 @@ const LEVEL: f64 = 1.05;
 /// The least number of rounds whose quartiles say something about the noise.
 const ROUNDS_FOR_QUARTILES: usize = 4;
 
+/// A cell without a value.
+const NONE: &str = "–";
+
 struct Question {
     text: &'static str,
-    /// The id of the section whose first metric answers it, or the metric that [`Self::metric`] names.
+    /// The id of the section that answers it.
     section: &'static str,
+    /// The name of the metric, unless it is the first.
     metric: Option<&'static str>,
-    /// Leaves out the rows with the other retry interval.
-    retry: Option<Retry>,
+    rows: Rows,
+}
+
+/// The rows of a section that answer a question.
+#[derive(Clone, Copy)]
+enum Rows {
+    All,
+    /// This project, and the others with one retry interval.
+    At(Retry),
+    /// Each row is this project on another store, so there is nothing to compare with.
+    Stores,
 }
 
 const QUESTIONS: &[Question] = &[
     ask("What does a lone call cost on a local Redis?", "redis-one-task-unpinned"),
-    ask("How many locks a second do 64 tasks take there?", "redis-64-tasks-unpinned"),
-    ask("… on one core, with the server on the other?", "redis-64-tasks-pinned"),
-    ask("… over a link of 1 ms?", "redis-over-a-link-64-tasks-unpinned"),
-    ask("How long can one of 16 callers wait on a hot key?", HOT_KEY).at(Retry::Default),
-    ask("… if the others retry after 1 ms?", HOT_KEY).at(Retry::Short),
-    ask("How many turns a second does that key make?", HOT_KEY).of(TURNS),
-    ask("… over a link of 1 ms?", "a-hot-key-over-a-link-unpinned").of(TURNS),
-    ask("How soon after a release does the next process start?", HAND_OVER).at(Retry::Default),
-    ask("… if the others retry after 1 ms?", HAND_OVER).at(Retry::Short),
+    ask("How many locks a second do 64 tasks take?", "redis-64-tasks-unpinned"),
+    ask("… with one core for them and one for Redis?", "redis-64-tasks-pinned"),
+    ask("… and a single-threaded runtime?", "redis-64-tasks-current-thread"),
+    ask("… over a network link of 1 ms?", "redis-over-a-link-64-tasks-unpinned"),
+    ask("How long can one of 16 callers wait on a hot key?", HOT_KEY)
+        .among(Rows::At(Retry::Default)),
+    ask("… if the others retry after 1 ms?", HOT_KEY).among(Rows::At(Retry::Short)),
+    ask("How many turns a second does a hot key make?", HOT_KEY).of(TURNS),
+    ask("… over a network link of 1 ms?", "a-hot-key-over-a-link-unpinned").of(TURNS),
+    ask("How soon does the next caller start (median)?", HAND_OVER).among(Rows::At(Retry::Default)),
+    ask("… if the others retry after 1 ms?", HAND_OVER).among(Rows::At(Retry::Short)),
     ask("How many commands a second do 1,000 waiters send?", "1000-waiters-for-one-key-unpinned"),
     ask("What does a lone call cost on PostgreSQL?", "postgresql-one-task-unpinned"),
-    ask("How many locks a second do 64 tasks take there?", "postgresql-64-tasks-unpinned"),
+    ask("How many locks a second on PostgreSQL, with 64 tasks?", "postgresql-64-tasks-unpinned"),
     ask("… on etcd?", "etcd-64-tasks-unpinned"),
     ask("… on ZooKeeper?", "zookeeper-64-tasks-unpinned"),
+    ask("How many turns a second on a hot key in PostgreSQL?", "a-hot-key-in-postgresql-unpinned"),
+    ask("… in ZooKeeper?", "a-hot-key-in-zookeeper-unpinned"),
+    ask("What does a cart of 16 free keys cost?", "carts-of-free-keys-unpinned")
+        .of("16 keys")
+        .among(Rows::Stores),
 ];
 
 const HOT_KEY: &str = "a-hot-key-unpinned";
@@ -50,7 +70,7 @@ const HAND_OVER: &str = "hand-over-to-another-process-unpinned";
 const TURNS: &str = "turns a second";
 
 const fn ask(text: &'static str, section: &'static str) -> Question {
-    Question { text, section, metric: None, retry: None }
+    Question { text, section, metric: None, rows: Rows::All }
 }
 
 /// How this project compares with another row.
@@ -64,8 +84,9 @@ enum Verdict {
 pub(crate) fn write(text: &mut String, results: &Results) -> Result<()> {
     let head = ["", "`redis_lock`", "by hand", "the best other library", "`redis_lock` is"];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
-    // A run of a few scenarios answers a few questions. After a failure, the gap has to show.
-    let shows_gaps = results.parts.iter().any(|part| part.error.is_some());
+    // A run of a few scenarios answers a few questions. In a run of all, a missing answer has to show.
+    let has_run = |scenario| results.parts.iter().any(|part| part.scenario == scenario);
+    let shows_gaps = Scenario::all().into_iter().all(has_run);
     for question in QUESTIONS {
         let gap = [question.text, "not measured", "", "", ""].map(str::to_owned).to_vec();
         lines.extend(question.answer(results).or(shows_gaps.then_some(gap)));
@@ -75,7 +96,7 @@ pub(crate) fn write(text: &mut String, results: &Results) -> Result<()> {
         paragraph(
             text,
             "The last column compares with the better of the two before it. \"Level\" is within \
-             5 %, or within the noise between rounds.",
+             5 %, or within the noise between rounds. A turn is one locked call on a key that all want.",
         );
     }
     write_advisory_lock(text, results);
@@ -112,8 +133,8 @@ impl Question {
         Self { metric: Some(metric), ..self }
     }
 
-    const fn at(self, retry: Retry) -> Self {
-        Self { retry: Some(retry), ..self }
+    const fn among(self, rows: Rows) -> Self {
+        Self { rows, ..self }
     }
 
     /// Returns the cells of its line, unless the values are missing.
@@ -125,36 +146,50 @@ impl Question {
             Some(name) => section.metrics.iter().position(|metric| metric.name == name)?,
             None => 0,
         };
-        let ours = our_row(section)?;
-        let has_retry = |row: &&Row| self.retry.is_none_or(|it| Retry::of(&row.name) == Some(it));
-        let others = section.rows.iter().filter(|row| !is_ours(&row.name)).filter(has_retry);
-        let (by_hand, libraries): (Vec<_>, Vec<_>) =
-            others.partition(|row| row.name.starts_with(BY_HAND));
-        let [by_hand, library] = [by_hand, libraries].map(|rows| best(section, metric, rows));
-        let rival = best(section, metric, by_hand.into_iter().chain(library));
-
-        let cell = |row: &Row| {
-            let value = number(section.value(row, metric));
-            let value = format!("{value} {}", section.metrics[metric].unit);
-            let name = row.name.trim_start_matches(BY_HAND).trim_start_matches(OURS);
-            match name.trim_start_matches(", ") {
-                "" => value.trim_end().to_owned(),
-                name => format!("{}: {name}", value.trim_end()),
-            }
-        };
         let heading = if section.is_column { part.scenario.chapter() } else { &section.title };
-        Some(vec![
-            format!("[{}](#{})", self.text, anchor(heading)),
-            cell(ours),
-            by_hand.map_or_else(|| "–".to_owned(), cell),
-            library.map_or_else(|| "–".to_owned(), cell),
-            match rival.map(|rival| Verdict::new(section, metric, ours, rival)) {
-                Some(Verdict::Better(factor)) => format!("{} better", times(factor)),
-                Some(Verdict::Level) => "level".to_owned(),
-                Some(Verdict::Worse(factor)) => format!("**{} worse**", times(factor)),
-                None => "–".to_owned(),
-            },
-        ])
+        let answer = match self.rows {
+            Rows::All => compare(section, metric, None)?,
+            Rows::At(retry) => compare(section, metric, Some(retry))?,
+            Rows::Stores => [range(section, metric)?, NONE.into(), NONE.into(), NONE.into()],
+        };
+        Some([format!("[{}](#{})", self.text, anchor(heading))].into_iter().chain(answer).collect())
+    }
+}
+
+/// Returns the cells of this project, of the best lock by hand, of the best other library, and the verdict.
+fn compare(section: &Section, metric: usize, retry: Option<Retry>) -> Option<[String; 4]> {
+    let ours = our_row(section)?;
+    let has_retry = |row: &&Row| retry.is_none() || Retry::of(&row.name) == retry;
+    let others = section.rows.iter().filter(|row| !is_ours(&row.name)).filter(has_retry);
+    let (by_hand, libraries): (Vec<_>, Vec<_>) =
+        others.partition(|row| row.name.starts_with(BY_HAND));
+    let [by_hand, library] = [by_hand, libraries].map(|rows| best(section, metric, rows));
+    let rival = best(section, metric, by_hand.into_iter().chain(library));
+    let verdict = match rival.map(|rival| Verdict::new(section, metric, ours, rival)) {
+        Some(Verdict::Better(factor)) => format!("{} better", times(factor)),
+        Some(Verdict::Level) => "level".to_owned(),
+        Some(Verdict::Worse(factor)) => format!("**{} worse**", times(factor)),
+        None => NONE.to_owned(),
+    };
+    let [ours, by_hand, library] = [Some(ours), by_hand, library]
+        .map(|row| row.map_or_else(|| NONE.to_owned(), |row| cell(section, metric, row)));
+    Some([ours, by_hand, library, verdict])
+}
+
+/// Returns the least and the greatest value, with the names of their rows.
+fn range(section: &Section, metric: usize) -> Option<String> {
+    let mut rows: Vec<_> = section.rows.iter().collect();
+    rows.sort_by(|a, b| section.value(a, metric).total_cmp(&section.value(b, metric)));
+    let [least, greatest] = [rows.first()?, rows.last()?].map(|row| cell(section, metric, row));
+    Some(format!("{least} to {greatest}"))
+}
+
+/// Returns a value with its unit, and with that part of the row's name which the column's head does not tell.
+fn cell(section: &Section, metric: usize, row: &Row) -> String {
+    let value = format!("{} {}", number(section.value(row, metric)), section.metrics[metric].unit);
+    match row.name.trim_start_matches(BY_HAND).trim_start_matches(OURS).trim_start_matches(", ") {
+        "" => value.trim_end().to_owned(),
+        name => format!("{} ({name})", value.trim_end()),
     }
 }
 
@@ -193,7 +228,12 @@ fn best<'a>(
 }
 
 fn times(factor: f64) -> String {
-    if factor < 10.0 { format!("{factor:.1}×") } else { format!("{factor:.0}×") }
+    let decimals = match factor {
+        ..1.2 => 2,
+        ..10.0 => 1,
+        _ => 0,
+    };
+    format!("{factor:.decimals$}×")
 }
 
 #[cfg(test)]

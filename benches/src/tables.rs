@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::contenders::{OURS, is_ours};
 use crate::rounds::{Metric, Row, Section, Statistic};
 use crate::scenarios::Part;
-use crate::stats::{median, quantile};
+use crate::stats::{median, number, quantile};
 
 /// The width of the guide's lines.
 const WIDTH: usize = 120;
@@ -203,35 +203,4 @@ pub(crate) fn paragraph(text: &mut String, words: &str) {
         text.push_str(word);
     }
     text.push('\n');
-}
-
-/// Formats a value with three significant digits, which is more than two runs agree on.
-pub(crate) fn number(value: f64) -> String {
-    match value.abs() {
-        size if !size.is_finite() => "–".to_owned(),
-        0.0 => "0".to_owned(),
-        ..1.0 => format!("{value:.3}"),
-        ..10.0 => format!("{value:.2}"),
-        ..100.0 => format!("{value:.1}"),
-        size => {
-            let step = 10_f64.powf(size.log10().floor() - 2.0);
-            let mut digits = format!("{:.0}", (size / step).round() * step);
-            for at in (1..digits.len()).rev().skip(2).step_by(3) {
-                digits.insert(at, ',');
-            }
-            if value < 0.0 { format!("-{digits}") } else { digits }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn formats_three_significant_digits() {
-        let numbers = [0.0, 0.0625, 1.234, 12.34, 123.4, -1234.0, 999_999.0, f64::INFINITY];
-        let texts = ["0", "0.062", "1.23", "12.3", "123", "-1,230", "1,000,000", "–"];
-        assert_eq!(numbers.map(number), texts);
-    }
 }

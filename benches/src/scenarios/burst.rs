@@ -13,7 +13,7 @@ use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::machine;
 use crate::rounds::{Metric, Sample, Section, Statistic};
-use crate::stats::float;
+use crate::stats::{self, float};
 use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
@@ -25,7 +25,8 @@ const METRICS: &[Metric] = &[
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
     let calls = bench.pick(10_000, 200);
     let description = format!(
-        "One process makes {calls} calls at once, each for a new key, with default settings and without `wait`."
+        "One process makes {} calls at once, each for a new key, with default settings and without `wait`.",
+        stats::number(float(calls))
     );
     let settings = Settings { wait: Duration::ZERO, ..Settings::default() };
     let mut section = Section::new("A burst of calls", description, METRICS, &[]);

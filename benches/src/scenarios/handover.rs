@@ -42,7 +42,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
     section.excluded = excluded;
     for round in 1..=bench.rounds() {
         for (name, (contender, settings)) in &subjects {
-            let count = bench.pick(if is_ours(name) { 170 } else { 40 }, 10);
+            let count = bench.pick(if is_ours(name) { 170 } else { 45 }, 10);
             let trials = schedule(count, Retry::of(name) == Some(Retry::Default))?;
             match attempt(measure(bench, *contender, *settings, trials)).await {
                 Ok(times) => {

@@ -26,7 +26,12 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
     let description = "The instructions with which a client takes and releases a free lock on Redis, \
                        as valgrind counts them: all threads, on a single-threaded runtime, without \
                        the kernel and the server. The ratios are to the lock by hand.";
-    let (subjects, _) = bench.participants(|_| Ok(()));
+    // Valgrind is slow, so the other libraries are counted only if `--contender` names them.
+    let contenders = match bench.options.contender[..] {
+        [] => vec![Contender::Attribute, Contender::This, Contender::Raw],
+        _ => bench.chosen(Contender::OF_REDIS),
+    };
+    let subjects: Vec<_> = contenders.into_iter().map(|it| (it.name(), it)).collect();
     let title = "Instructions of a client";
     let mut section = Section::new(title, description, METRICS, &[BY_HAND]);
     if Command::new("valgrind").arg("--version").output().is_err() {

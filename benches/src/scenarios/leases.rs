@@ -14,7 +14,7 @@ use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::info::Info;
 use crate::rounds::{Metric, Section};
-use crate::stats::float;
+use crate::stats::{float, number};
 use crate::worker::{NamedWorkload, Worker};
 
 const METRICS: &[Metric] = &[
@@ -40,10 +40,11 @@ const MARGIN: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(bench: &Bench, leases: usize) -> Result<Section> {
     let ttl = Duration::from_secs(3);
-    let window = bench.pick(Duration::from_secs(7), ttl);
+    let window = bench.pick(Duration::from_secs(5), ttl);
     let description = format!(
-        "One process holds {leases} locks on a local Redis for {} s, with a ttl of {} s. A lost lock \
+        "One process holds {} locks on a local Redis for {} s, with a ttl of {} s. A lost lock \
          has expired on the server, or was reported lost to its holder.",
+        number(float(leases)),
         window.as_secs(),
         ttl.as_secs()
     );

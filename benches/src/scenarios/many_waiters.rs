@@ -43,7 +43,7 @@ struct Schedule {
 }
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
-    let drain = Duration::from_secs(bench.pick(3, 1));
+    let drain = Duration::from_secs(bench.pick(2, 1));
     let description = format!(
         "One process holds a lock on a local Redis, and 1,000 tasks of another process wait for it. \
          Then the lock is released, and each waiter takes it for a body that only yields, until all \
