@@ -12,6 +12,7 @@ mod failover;
 mod free_locks;
 mod grants;
 mod handover;
+mod hot_key_stores;
 mod instructions;
 mod leases;
 mod link;
@@ -85,6 +86,8 @@ pub(crate) enum Scenario {
     /// 4 processes with 4 tasks each on one key
     #[value(alias = "d")]
     HotKeyProcesses,
+    /// 16 tasks on one key in PostgreSQL, etcd and ZooKeeper
+    HotKeyStores,
     /// Time from a release to the next body in another process
     #[value(alias = "e")]
     HandOver,
@@ -197,6 +200,7 @@ impl Scenario {
             Self::HotKey
             | Self::HotKeyLink
             | Self::HotKeyProcesses
+            | Self::HotKeyStores
             | Self::HandOver
             | Self::ManyWaiters => "Waiting for a lock",
             Self::Leases | Self::Burst => "Many locks at once",
@@ -222,7 +226,8 @@ impl Scenario {
             | Self::Zookeeper
             | Self::Stores
             | Self::HotKeyLink
-            | Self::HotKeyProcesses => (&[Unpinned], 2),
+            | Self::HotKeyProcesses
+            | Self::HotKeyStores => (&[Unpinned], 2),
             Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 5),
             Self::ManyWaiters
             | Self::Shapes
@@ -248,6 +253,7 @@ impl Scenario {
             Self::HotKeyProcesses => {
                 vec![contention::run(bench, contention::FOUR_PROCESSES).await?]
             }
+            Self::HotKeyStores => hot_key_stores::run(bench).await?,
             Self::HandOver => vec![handover::run(bench).await?],
             Self::ManyWaiters => vec![many_waiters::run(bench).await?],
             Self::Leases => vec![leases::run(bench, 10_000).await?],

@@ -135,22 +135,22 @@ pub(super) const NAME: &str = "contention";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Workload {
-    tasks: usize,
-    time: Duration,
+    pub(super) tasks: usize,
+    pub(super) time: Duration,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// In milliseconds.
-    waits: Vec<f64>,
+    pub(super) waits: Vec<f64>,
     /// The number of bodies that each task began in time.
-    per_task: Vec<u64>,
+    pub(super) per_task: Vec<u64>,
     /// All bodies, including those before and after the time that counts.
-    acquisitions: u64,
+    pub(super) acquisitions: u64,
 }
 
 impl Outcome {
-    fn merge(mut self, other: Self) -> Self {
+    pub(super) fn merge(mut self, other: Self) -> Self {
         self.waits.extend(other.waits);
         self.per_task.extend(other.per_task);
         self.acquisitions += other.acquisitions;
