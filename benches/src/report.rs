@@ -79,8 +79,8 @@ fn write_opening(text: &mut String, results: &Results) -> Result<()> {
         text,
         &format!(
             "What `#[redis_lock]` costs, beside a lock written by hand and other libraries. Clients \
-             and servers shared one machine: {}. Measuring took {minutes:.0} minutes, of which the \
-             machine lost {steal:.1} % to other virtual machines (steal time). To repeat it:",
+             and servers shared one machine: {}. Measuring took {minutes:.0} min, and the host took \
+             {steal:.1} % of the cores' time away from the machine (steal time). To repeat it:",
             results.machine
         ),
     );

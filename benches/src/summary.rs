@@ -110,12 +110,14 @@ fn write_advisory_lock(text: &mut String, results: &Results) {
         let Some((ours, sqlx)) = our_row(section).zip(section.row(Contender::Sqlx.name())) else {
             continue;
         };
+        let Some(verdict) = Verdict::new(section, 0, ours, sqlx) else { continue };
         compared += 1;
-        match Verdict::new(section, 0, ours, sqlx) {
-            Verdict::Better(_) => {}
-            Verdict::Level => cases.push(format!("{} (level)", section.title)),
-            Verdict::Worse(factor) => cases.push(format!("{} ({})", section.title, times(factor))),
-        }
+        let how = match verdict {
+            Verdict::Better(_) => continue,
+            Verdict::Level => "level".to_owned(),
+            Verdict::Worse(factor) => format!("{} as fast", times(factor)),
+        };
+        cases.push(format!("\"{}\" ({how})", section.title));
     }
     if !cases.is_empty() {
         let words = format!(
@@ -165,7 +167,7 @@ fn compare(section: &Section, metric: usize, retry: Option<Retry>) -> Option<[St
         others.partition(|row| row.name.starts_with(BY_HAND));
     let [by_hand, library] = [by_hand, libraries].map(|rows| best(section, metric, rows));
     let rival = best(section, metric, by_hand.into_iter().chain(library));
-    let verdict = match rival.map(|rival| Verdict::new(section, metric, ours, rival)) {
+    let verdict = match rival.and_then(|rival| Verdict::new(section, metric, ours, rival)) {
         Some(Verdict::Better(factor)) => format!("{} better", times(factor)),
         Some(Verdict::Level) => "level".to_owned(),
         Some(Verdict::Worse(factor)) => format!("**{} worse**", times(factor)),
@@ -194,20 +196,24 @@ fn cell(section: &Section, metric: usize, row: &Row) -> String {
 }
 
 impl Verdict {
-    fn new(section: &Section, metric: usize, ours: &Row, other: &Row) -> Self {
+    /// Returns `None` if one of the values is zero or missing, which says more about the run than about the lock.
+    fn new(section: &Section, metric: usize, ours: &Row, other: &Row) -> Option<Self> {
         let ratio = section.value(ours, metric) / section.value(other, metric);
+        if !ratio.is_normal() {
+            return None;
+        }
         let advantage = if section.metrics[metric].more_is_better { ratio } else { ratio.recip() };
         // Single trials are not pairs: the first trial of one row has nothing to do with the first of another.
         let ratios = ours.ratios(other, metric);
         let is_noise = section.metrics[metric].statistic != Statistic::Trials
             && ratios.len() >= ROUNDS_FOR_QUARTILES
             && (quantile(&ratios, 250)..=quantile(&ratios, 750)).contains(&1.0);
-        match advantage {
+        Some(match advantage {
             _ if is_noise => Self::Level,
             LEVEL.. => Self::Better(advantage),
             _ if advantage.recip() >= LEVEL => Self::Worse(advantage.recip()),
             _ => Self::Level,
-        }
+        })
     }
 }
 
@@ -241,7 +247,7 @@ mod tests {
     use super::*;
     use crate::rounds::Metric;
 
-    fn verdict(metric: Metric, ours: &[f64], other: &[f64]) -> Verdict {
+    fn verdict(metric: Metric, ours: &[f64], other: &[f64]) -> Option<Verdict> {
         let mut section = Section::new("", "", &[metric], &[]);
         for (name, values) in [(OURS, ours), (BY_HAND, other)] {
             for (round, &value) in values.iter().enumerate() {
@@ -254,9 +260,10 @@ mod tests {
     #[test]
     fn a_verdict_follows_the_values_and_their_direction() {
         let (time, rate) = (|| Metric::plain("time", "ms"), || Metric::rate("rate"));
-        assert_eq!(verdict(time(), &[1.0], &[2.0]), Verdict::Better(2.0));
-        assert_eq!(verdict(rate(), &[1.0], &[2.0]), Verdict::Worse(2.0));
-        assert_eq!(verdict(rate(), &[1.0], &[1.04]), Verdict::Level);
-        assert_eq!(verdict(rate(), &[0.5, 0.5, 3.0, 3.0], &[1.0; 4]), Verdict::Level);
+        assert_eq!(verdict(time(), &[1.0], &[2.0]), Some(Verdict::Better(2.0)));
+        assert_eq!(verdict(rate(), &[1.0], &[2.0]), Some(Verdict::Worse(2.0)));
+        assert_eq!(verdict(rate(), &[1.0], &[1.04]), Some(Verdict::Level));
+        assert_eq!(verdict(rate(), &[1.0], &[0.0]), None);
+        assert_eq!(verdict(rate(), &[0.5, 0.5, 3.0, 3.0], &[1.0; 4]), Some(Verdict::Level));
     }
 }
