@@ -2,6 +2,7 @@
 
 mod nodes;
 mod permissions;
+mod requests;
 mod sessions;
 
 use std::time::Instant;

@@ -13,24 +13,29 @@
 //! | [`acquire`] | creates the node of a claim, and waits; start here |
 //! | [`session`] | begins and refreshes sessions |
 //! | [`reconnect`] | notices that the connection of a session is lost, and replaces it |
-//! | [`connector`], [`driver`] | open one connection, and keep the client library from reconnecting by itself |
+//! | [`connector`] | chooses a server, to begin a session or to resume one |
 //! | [`diagnosis`] | finds out why a server does not begin a session |
 //! | [`connection`], [`pipeline`] | send requests, and combine them into transactions |
+//! | [`client`], [`watches`] | the operations of ZooKeeper, and the events that it sends |
+//! | [`socket`], [`wire`] | the handshake and the task of one connection; the bytes of a message |
 //! | [`node`], [`tree`] | the names and contents of entries; the directories and their permissions |
 //! | [`inspect`], [`error`] | the locks of other processes; what ZooKeeper's errors mean |
 
 mod acquire;
+mod client;
 mod connection;
 mod connector;
 mod diagnosis;
-mod driver;
 mod error;
 mod inspect;
 mod node;
 mod pipeline;
 mod reconnect;
 mod session;
+mod socket;
 mod tree;
+mod watches;
+mod wire;
 
 use std::sync::Arc;
 use std::time::Duration;

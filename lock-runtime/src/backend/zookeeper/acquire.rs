@@ -13,8 +13,8 @@ use std::time::Instant;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
-use zookeeper_client::{AddWatchMode, Client, EventType};
 
+use super::client::Client;
 use super::connection::Connection;
 use super::error::disconnected;
 use super::inspect::{NodeInspector, time_left};
@@ -115,7 +115,7 @@ async fn create(
         // The password was changed, and this connection has only the old one. Dropping the connection resumes the
         // session with the new login, and the manager repeats a request after a disconnect.
         Err(error) if error.is_refused() && has_old_login(zookeeper, &connection).await => {
-            connection.driver.stop.cancel();
+            connection.socket.stop.cancel();
             return Err(disconnected());
         }
         _ => {}
@@ -156,8 +156,8 @@ impl QueuedNode<'_> {
     /// deleted when that is over, because its process may have exited.
     async fn watch_node(&self, name: String) -> Result<String, StoreError> {
         let (connection, path) = (connection(self.session).await?, self.sibling(&name));
-        let watch = async move |client: Client| client.get_and_watch_data(&path).await;
-        let Some((data, stat, watcher)) = connection.call(Lane::Other, watch).await? else {
+        let watch = async move |client: Client| client.watch_node(&path).await;
+        let Some((data, stat, mut watch)) = connection.call(Lane::Other, watch).await? else {
             return Ok(name);
         };
         let kept = match Content::parse(&name, &data) {
@@ -165,9 +165,7 @@ impl QueuedNode<'_> {
             _ => None,
         };
         tokio::select! {
-            _ = watcher.changed() => {}
-            // Watches do not survive their connection, because the session is resumed with a new client.
-            () = connection.driver.stop.cancelled() => {}
+            _ = watch.next() => {}
             () = sleep(kept.unwrap_or_default()), if kept.is_some() => {
                 connection.delete(self.sibling(&name)).await?;
             }
@@ -182,25 +180,16 @@ impl QueuedNode<'_> {
         let (connection, directory) =
             (connection(self.session).await?, node::directory(&self.path));
         let path = directory.to_owned();
-        let watch = async move |client: Client| {
-            client.watch(&path, AddWatchMode::PersistentRecursive).await
-        };
-        let Some(mut watcher) = connection.call(Lane::Other, watch).await? else { return Ok(()) };
+        let watch = async move |client: Client| client.watch_directory(&path).await;
+        let Some(mut watch) = connection.call(Lane::Other, watch).await? else { return Ok(()) };
         // The watch reports only what happens from now on. A new list shows which blockers have left since the poll.
         let mut gone: HashSet<_> = blockers.names().into_iter().collect();
         for name in connection.queue(directory.to_owned()).await?.names() {
             gone.remove(name);
         }
         let mut is_blocked = gone.into_iter().all(|name| blockers.block_without(&name));
-        while is_blocked {
-            let event = tokio::select! {
-                event = watcher.changed() => event,
-                () = connection.driver.stop.cancelled() => break,
-            };
-            is_blocked = match event.event_type {
-                EventType::NodeDeleted => blockers.block_without(&node::name(&event.path).into()),
-                other => other != EventType::Session,
-            };
+        while is_blocked && let Some(name) = watch.next().await {
+            is_blocked = blockers.block_without(&name);
         }
         Ok(())
     }

@@ -10,21 +10,22 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
-use zookeeper_client::{Acls, Client, CreateMode, Error, Stat};
+use tokio::task::unconstrained;
 
-use super::driver::Driver;
-use super::error::{Found, disconnected, found};
+use super::client::{Client, Mode};
+use super::error::{Error, Found, disconnected, found};
 use super::node::{self, Queue};
 use super::pipeline::{Caller, Pipeline, Request};
+use super::socket::Socket;
 use super::tree::{SIGNATURE, Tree};
+use super::wire::Stat;
 use crate::backend::remote::sender::{Lane, Sender};
 use crate::clock::lease::Clock;
 use crate::store::StoreError;
 
 /// A connection, which is not used again after it was lost.
 pub(super) struct Connection {
-    pub(super) client: Client,
-    pub(super) driver: Driver,
+    pub(super) socket: Arc<Socket>,
     /// The index of the server in the URL.
     pub(super) host: usize,
     /// The logins that were sent, as `user:password`.
@@ -44,54 +45,50 @@ impl fmt::Debug for Connection {
 
 impl Connection {
     pub(super) fn new(
-        (client, driver): (Client, Driver),
+        socket: Socket,
         host: usize,
         logins: Vec<String>,
         tree: Arc<Tree>,
         timeout: Duration,
     ) -> Self {
-        let heartbeat = format!("{}/.session-{}", tree.root, client.session_id());
+        let heartbeat = format!("{}/.session-{:#x}", tree.root, socket.ticket.id);
+        let socket = Arc::new(socket);
         let pipeline = Pipeline {
-            client: client.clone(),
+            client: Client(Arc::clone(&socket)),
             tree: Arc::clone(&tree),
             heartbeat: heartbeat.clone(),
-            stop: driver.stop.clone(),
+            stop: socket.stop.clone(),
         };
-        Self {
-            client,
-            driver,
-            host,
-            logins,
-            sender: Sender::new(pipeline, timeout),
-            tree,
-            heartbeat,
-        }
+        Self { socket, host, logins, sender: Sender::new(pipeline, timeout), tree, heartbeat }
     }
 
     /// Creates the heartbeat node of a new session, and the root if it is missing. Returns when that write was sent, on
     /// the clock of leases; the session counts from then.
     pub(super) async fn set_up(&self) -> Result<Instant, StoreError> {
+        if !self.tree.has_valid_root() {
+            return Err(StoreError::refused(
+                "the path of the URL has an empty part, `.`, `..` or a character that ZooKeeper rejects",
+            ));
+        }
         // A server before 3.6 would grant locks, but could renew none, because it lacks this request. It closes the
         // connection after its reply, which the sender would report as an outage. So the request bypasses the sender.
-        // Replies come in order, so this one has arrived when the next request has ended.
-        let ephemerals = self.client.list_ephemerals(&self.tree.root);
+        // Replies come in order, so this one has arrived when the next request has ended. Without
+        // `unconstrained`, Tokio would hide it from a task that has used up its budget.
+        let ephemerals = self.client().list_ephemerals(&self.tree.root);
         let root = self.read_acl().await;
-        if let Some(Err(Error::Unimplemented)) = ephemerals.now_or_never() {
+        if let Some(Err(Error::Unimplemented)) = unconstrained(ephemerals).now_or_never() {
             return Err(StoreError::refused(
                 "the server is too old; locks need ZooKeeper 3.6 or newer",
             ));
         }
         if root?.is_none() {
             let (root, acl) = (self.tree.root.clone(), self.tree.acl());
-            let create = async move |client: Client| {
-                client.mkdir(&root, &CreateMode::Persistent.with_acls(Acls::new(&acl))).await
-            };
+            let create = async move |client: Client| client.create_all(&root, &acl).await;
             self.call(Lane::Renewal, create).await?;
         }
         let (path, acl) = (self.heartbeat.clone(), self.tree.acl());
-        let create = async move |client: Client| {
-            client.create(&path, &[], &CreateMode::Ephemeral.with_acls(Acls::new(&acl))).await
-        };
+        let create =
+            async move |client: Client| client.create(&path, &[], Mode::Ephemeral, &acl).await;
         let deleted = || StoreError::disconnected("the root was deleted");
         let sent = Clock::Machine.now();
         self.call(Lane::Renewal, create).await?.map(|_| sent).ok_or_else(deleted)
@@ -102,7 +99,7 @@ impl Connection {
         let root = self.tree.root.clone();
         let read = async move |client: Client| match client.get_acl(&root).await {
             Err(Error::NoAuth) => Ok(None), // a lock needs only the right to create
-            acl => Ok(Some(acl?.0)),
+            acl => Ok(Some(acl?)),
         };
         Ok(self.call(Lane::Renewal, read).await?.map(|acl| {
             if let Some(acl) = acl {
@@ -127,7 +124,7 @@ impl Connection {
     pub(super) async fn refresh(&self) -> Found<HashSet<String>> {
         let (heartbeat, root) = (self.heartbeat.clone(), self.tree.root.clone());
         let refresh = async move |client: Client| {
-            let written = client.set_data(&heartbeat, &[], None);
+            let written = client.set_data(&heartbeat, &[]);
             let (_, paths) = tokio::try_join!(written, client.list_ephemerals(&root))?;
             Ok(paths.iter().filter_map(|path| Some(node::split_number(path)?.0.into())).collect())
         };
@@ -146,7 +143,7 @@ impl Connection {
     }
 
     pub(super) async fn write(&self, lane: Lane<'_>, path: String, data: Vec<u8>) -> Found<Stat> {
-        self.call(lane, async move |client| client.set_data(&path, &data, None).await).await
+        self.call(lane, async move |client| client.set_data(&path, &data).await).await
     }
 
     pub(super) async fn queue(&self, directory: String) -> Result<Arc<Queue>, StoreError> {
@@ -184,7 +181,7 @@ impl Connection {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let request = |caller: Caller<_>| {
-            let call = call(self.client.clone());
+            let call = call(self.client());
             Request::Call(Box::pin(async { drop(caller.send(found(call.await))) }))
         };
         Ok(self.send(lane, request).await?.1)
@@ -200,15 +197,19 @@ impl Connection {
         let sent = match self.sender.send(lane, request(caller)).await {
             // The session is moving to the next server, so a retry may work at once. The error keeps its cause, because
             // `Builder::connect` goes on trying only after a timeout.
-            Err(error) if self.driver.stop.is_cancelled() => {
+            Err(error) if self.socket.stop.is_cancelled() => {
                 return Err(StoreError::from(error).with_variant(StoreError::Disconnected));
             }
             sent => sent?,
         };
         let reply = reply.try_recv().unwrap_or_else(|_| Err(disconnected()));
         if reply.as_ref().is_err_and(StoreError::is_disconnected) {
-            self.driver.stop.cancel();
+            self.socket.stop.cancel();
         }
         Ok((sent.at, reply?))
+    }
+
+    fn client(&self) -> Client {
+        Client(Arc::clone(&self.socket))
     }
 }

@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use zookeeper_client::{Client, Error};
 
 use super::connection::Connection;
 use super::diagnosis::diagnose;
-use super::driver;
-use super::error::classify;
+use super::error::{Error, classify};
+use super::socket::{Socket, Ticket};
 use super::tree::Tree;
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
@@ -129,17 +128,17 @@ impl Connector {
         logins: &[String],
     ) -> Result<Connection, StoreError> {
         loop {
-            match self.connect(settings(length), host, logins).await {
+            match self.connect(&Ticket::for_new_session(length), host, logins).await {
                 // An ensemble rejects connections while it elects a leader. A URL with one host is taken for a
                 // standalone server, which has no elections, so its error is reported at once.
-                Err(Error::NoHosts | Error::Timeout) if self.hosts.len() > 1 => {
+                Err(Error::NoSession) if self.hosts.len() > 1 => {
                     sleep(RECONNECT_BACKOFF.jittered(0)).await;
                 }
-                Err(error @ Error::NoHosts) => {
+                Err(error @ Error::NoSession) => {
                     let found = timeout(self.timeout / 2, diagnose(&self.hosts[0])).await;
-                    return Err(found.ok().flatten().unwrap_or_else(|| classify(&error)));
+                    return Err(found.ok().flatten().unwrap_or_else(|| classify(error)));
                 }
-                connected => return connected.map_err(|error| classify(&error)),
+                connected => return connected.map_err(classify),
             }
         }
     }
@@ -174,12 +173,10 @@ impl Connector {
         let current = self.login().await.unwrap_or_else(|_| lost.logins.last().cloned());
         let mut logins: Vec<_> = lost.logins.first().cloned().into_iter().chain(current).collect();
         logins.dedup();
-        let session = lost.client.session().clone();
-        let settings = settings(lost.client.session_timeout()).with_session(session);
         let (mut host, mut limit) = (lost.host, self.timeout);
         loop {
             host += 1;
-            match timeout(limit, self.connect(settings.clone(), host, &logins)).await {
+            match timeout(limit, self.connect(&lost.socket.ticket, host, &logins)).await {
                 Ok(Ok(connection)) => return Some(connection),
                 Ok(Err(Error::SessionExpired | Error::AuthFailed)) => return None,
                 Ok(Err(_)) => sleep(RECONNECT_BACKOFF.jittered(0)).await,
@@ -191,28 +188,15 @@ impl Connector {
 
     async fn connect(
         &self,
-        mut settings: zookeeper_client::Connector,
+        ticket: &Ticket,
         host: usize,
         logins: &[String],
     ) -> Result<Connection, Error> {
-        for login in logins {
-            settings = settings.with_auth("digest", login.as_bytes());
-        }
         let (host, began) = (host % self.hosts.len(), now());
-        let connected = driver::connect(settings, &self.hosts[host]).await?;
+        let socket = Socket::open(&self.hosts[host], ticket, logins).await?;
         *lock(&self.last_connect_time) = now() - began;
         self.preferred.store(host, Ordering::Relaxed);
-        *lock(&self.latest_lost) = Some(connected.1.stop.clone());
-        Ok(Connection::new(connected, host, logins.to_vec(), Arc::clone(&self.tree), self.timeout))
+        *lock(&self.latest_lost) = Some(socket.stop.clone());
+        Ok(Connection::new(socket, host, logins.to_vec(), Arc::clone(&self.tree), self.timeout))
     }
-}
-
-/// Returns the settings of the client library. Our sender decides when a connection is dead, so the library's own limit
-/// for silence is a long one. It fails eagerly, because the retries are ours too.
-fn settings(length: Duration) -> zookeeper_client::Connector {
-    let silence = length / 2;
-    Client::connector()
-        .with_session_timeout(length)
-        .with_connection_timeout(silence)
-        .with_fail_eagerly()
 }

@@ -1,7 +1,7 @@
 //! Finds out why a server does not begin a session.
 //!
-//! The client library reports each such failure as "no available hosts", and another kind of server may simply wait for
-//! more input. So we ask the server for its state, with the four-letter command `srvr`.
+//! ZooKeeper closes such a connection without a reason, and another kind of server may simply wait for more input. So
+//! we ask the server for its state, with the four-letter command `srvr`.
 
 use tokio::net::TcpStream;
 

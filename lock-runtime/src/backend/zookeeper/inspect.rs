@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
-use zookeeper_client::{Client, Error, Stat};
 
+use super::client::Client;
 use super::connection::Connection;
-use super::error::Found;
+use super::error::{Error, Found};
 use super::node::{self, Content, Queue};
 use super::session::{ZooKeeper, connection};
+use super::wire::Stat;
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::group;
 use crate::backend::sessions::inspect::{Inspector, ListedEntry};
@@ -44,7 +45,7 @@ impl NodeInspector {
         zookeeper: &Arc<ZooKeeper>,
         connection: Arc<Connection>,
     ) -> Result<Self, StoreError> {
-        connection.call(Lane::Other, async |client| client.sync("/").await).await?;
+        connection.call(Lane::Other, async |client| client.sync().await).await?;
         Ok(Self { zookeeper: Arc::clone(zookeeper), connection })
     }
 

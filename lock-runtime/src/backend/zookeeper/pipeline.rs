@@ -1,8 +1,8 @@
 //! [`Pipeline`]: sends a batch of requests in one round trip.
 //!
-//! The client library sends a request when its method is *called*, not when the future is awaited, and the server
-//! executes the requests of a session in order. This file relies on both. It calls `create` and then `list_children`
-//! before it awaits either, and the list is certain to include the new node.
+//! The [`Client`] sends a request when its method is *called*, not when the future is awaited, and the server executes
+//! the requests of a session in order. This file relies on both. It calls `create` and then `list_children` before it
+//! awaits either, and the list is certain to include the new node.
 //!
 //! The creations of a batch share one transaction, and its deletions another, because each transaction costs the
 //! servers a commit. A transaction fails as a whole if one of its nodes is not as expected. Nothing has changed then,
@@ -14,9 +14,9 @@ use std::sync::Arc;
 use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
-use zookeeper_client::{Acls, Client, CreateMode, Error, MultiWriteError, MultiWriteResult};
 
-use super::error::{Found, classify, found};
+use super::client::{Client, Mode, Write, Written};
+use super::error::{Error, Found, classify, found};
 use super::node::{self, Content, Queue};
 use super::tree::{SIGNATURE, Tree};
 use crate::backend::remote::sender::Transport;
@@ -78,13 +78,15 @@ impl Transport for Pipeline {
     /// Both limits are small, because a renewal waits in the server behind the batches of all sessions. With more than
     /// 32 of the longest keys, a transaction would also come close to the 1 MB that servers accept.
     const BATCH: usize = 16;
+    /// A wider window would save a call with hundreds of keys some round trips. But on a server that is short of CPU,
+    /// a burst then costs leases of three seconds their renewal: now and then with 8 batches, and mostly with 16.
     const IN_FLIGHT: usize = 4;
 
     async fn send(&self, batch: Vec<Request>) -> Vec<()> {
         let replies = vec![(); batch.len()];
         tokio::select! {
             biased;
-            // The client of a stopped connection is no longer polled, so its replies would never come.
+            // On a stopped connection, no creation is marked as sent, so none has to be looked for afterwards.
             () = self.stop.cancelled() => {}
             () = self.execute(batch) => {}
         }
@@ -127,22 +129,19 @@ impl Pipeline {
         let (paths, callers): (Vec<_>, Vec<_>) = deletions.into_iter().unzip();
         let together = OptionFuture::from((paths.len() > 1).then(|| self.delete_together(&paths)));
         let replies = match together.await {
-            None | Some(Err(MultiWriteError::OperationFailed { .. })) => {
-                join_all(paths.iter().map(|path| self.client.delete(path, None))).await
+            None | Some(Err(Error::Aborted)) => {
+                join_all(paths.iter().map(|path| self.client.delete(path))).await
             }
-            Some(reply) => vec![reply.map_err(Error::from); paths.len()],
+            Some(reply) => vec![reply; paths.len()],
         };
         for (caller, reply) in callers.into_iter().zip(replies) {
             let _ = caller.send(found(reply).map(|deleted| deleted.is_some()));
         }
     }
 
-    async fn delete_together(&self, paths: &[String]) -> Result<(), MultiWriteError> {
-        let mut transaction = self.client.new_multi_writer();
-        for path in paths {
-            transaction.add_delete(path, None)?;
-        }
-        transaction.commit().await.map(drop)
+    async fn delete_together(&self, paths: &[String]) -> Result<(), Error> {
+        let writes: Vec<_> = paths.iter().map(|path| Write::Delete(path)).collect();
+        self.client.transaction(&writes).await.map(drop)
     }
 
     async fn create(&self, nodes: Vec<NewNode>) {
@@ -151,13 +150,9 @@ impl Pipeline {
         let may_share = nodes.len() > 1 && directories.len() == nodes.len();
         let replies =
             match OptionFuture::from(may_share.then(|| self.create_together(&nodes))).await {
-                None | Some(Err(MultiWriteError::OperationFailed { .. })) => {
-                    self.create_each(&nodes).await
-                }
+                None | Some(Err(Error::Aborted)) => self.create_each(&nodes).await,
                 Some(Ok(replies)) => replies.into_iter().map(Ok).collect(),
-                Some(Err(MultiWriteError::RequestFailed { source })) => {
-                    nodes.iter().map(|_| Err(classify(&source))).collect()
-                }
+                Some(Err(error)) => nodes.iter().map(|_| Err(classify(error))).collect(),
             };
         for (new, reply) in nodes.into_iter().zip(replies) {
             new.creation.settle(reply.as_ref().map(|created| match created {
@@ -168,61 +163,59 @@ impl Pipeline {
         }
     }
 
-    async fn create_together(&self, nodes: &[NewNode]) -> Result<Vec<Created>, MultiWriteError> {
-        let (acl, mut transaction) = (self.tree.acl(), self.client.new_multi_writer());
-        let container = CreateMode::Container.with_acls(Acls::new(&acl));
-        let ephemeral = CreateMode::EphemeralSequential.with_acls(Acls::new(&acl));
+    async fn create_together(&self, nodes: &[NewNode]) -> Result<Vec<Created>, Error> {
+        let (acl, mut writes) = (self.tree.acl(), Vec::new());
         for new in nodes.iter().filter(|new| new.needs_directory) {
-            transaction.add_create(new.directory(), SIGNATURE, &container)?;
+            writes.push(Write::Create(new.directory(), SIGNATURE, Mode::Container, &acl));
         }
         // The reply to this write reveals the number of the transaction, which is the fence. Older servers omit it in
         // the replies to creations (ZOOKEEPER-4026).
-        transaction.add_set_data(&self.heartbeat, &[], None)?;
+        writes.push(Write::Set(&self.heartbeat, &[]));
         for new in nodes {
-            transaction.add_create(&new.prefix, &new.content, &ephemeral)?;
+            writes.push(Write::Create(&new.prefix, &new.content, Mode::EphemeralSequential, &acl));
         }
         // This sends the transaction. The lists follow it without waiting for its reply.
-        let results = transaction.commit();
+        let results = self.client.transaction(&writes);
         let shared =
             nodes.iter().filter(|new| !new.needs_directory).map(NewNode::directory).collect();
         let queues = self.queues(shared).await;
-        let created = read_transaction(&results.await?, nodes, &queues);
-        Ok(created
-            .ok_or_else(|| Error::UnexpectedError("invalid reply to a transaction".into()))?)
+        read_transaction(&results.await?, nodes, &queues).ok_or(Error::InvalidReply)
     }
 
     /// Creates each node with a request of its own. All requests are sent before the first reply is awaited.
     async fn create_each(&self, nodes: &[NewNode]) -> Vec<Result<Created, StoreError>> {
         let (acl, mut requests) = (self.tree.acl(), Vec::new());
-        let container = CreateMode::Container.with_acls(Acls::new(&acl));
-        let ephemeral = CreateMode::EphemeralSequential.with_acls(Acls::new(&acl));
         for new in nodes {
-            let create_directory = || self.client.create(new.directory(), SIGNATURE, &container);
+            let create_directory =
+                || self.client.create(new.directory(), SIGNATURE, Mode::Container, &acl);
             let directory = OptionFuture::from(new.needs_directory.then(create_directory));
             requests.push((
                 new,
                 directory,
-                self.client.create(&new.prefix, &new.content, &ephemeral),
+                self.client.create(&new.prefix, &new.content, Mode::EphemeralSequential, &acl),
             ));
         }
         let queues = self.queues(nodes.iter().map(NewNode::directory).collect()).await;
         let mut replies = Vec::new();
         for (new, directory, node) in requests {
             replies.push(match node.await {
-                Ok((stat, number)) => {
-                    let node = Node { number: number.into_i64(), zxid: stat.czxid };
-                    Ok(Created::Node(node, queues[new.directory()].clone()))
-                }
+                Ok((path, stat)) => match node::split_number(&path) {
+                    Some((_, number)) => {
+                        let node = Node { number, zxid: stat.czxid };
+                        Ok(Created::Node(node, queues[new.directory()].clone()))
+                    }
+                    None => Err(classify(Error::InvalidReply)),
+                },
                 // The directory is missing. If we have just tried to create it, that reply shows why.
                 Err(Error::NoNode) => {
                     self.tree.note_missing(new.directory());
                     match directory.await {
                         None | Some(Ok(_) | Err(Error::NodeExists)) => Ok(Created::NoDirectory),
                         Some(Err(Error::NoNode)) => Ok(Created::NoRoot),
-                        Some(Err(error)) => Err(classify(&error)),
+                        Some(Err(error)) => Err(classify(error)),
                     }
                 }
-                Err(error) => Err(classify(&error)),
+                Err(error) => Err(classify(error)),
             });
         }
         replies
@@ -252,14 +245,14 @@ impl NewNode {
 
 /// Reads the results of [`Pipeline::create_together`]. A node in a new directory is alone in its queue.
 fn read_transaction(
-    results: &[MultiWriteResult],
+    results: &[Written],
     nodes: &[NewNode],
     queues: &BTreeMap<&str, Listed>,
 ) -> Option<Vec<Created>> {
     let (before, results) = results.split_at(results.len().checked_sub(nodes.len())?);
-    let MultiWriteResult::SetData { stat } = before.last()? else { return None };
+    let Written::Set(stat) = before.last()? else { return None };
     let created = nodes.iter().zip(results).map(|(new, result)| {
-        let MultiWriteResult::Create { path, .. } = result else { return None };
+        let Written::Created(path) = result else { return None };
         let node = Node { number: node::split_number(path)?.1, zxid: stat.mzxid };
         let alone = || Ok(Arc::new(Queue::new(vec![node::name(path).to_owned()])));
         Some(Created::Node(node, queues.get(new.directory()).cloned().unwrap_or_else(alone)))

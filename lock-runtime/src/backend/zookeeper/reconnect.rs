@@ -1,7 +1,7 @@
 //! [`ReconnectingClient`]: keeps a session connected.
 //!
 //! A connection counts as lost when its socket fails, when a request has had no reply for one timeout, or when a claim
-//! finds that the login has changed. All three cancel `driver.stop`. The session pings all the time, so a silent server
+//! finds that the login has changed. All three cancel `socket.stop`. The session pings all the time, so a silent server
 //! is noticed even while no lock is used.
 //!
 //! [`keep_connected`] then resumes the session on the next server, and requests wait up to one timeout for that. It
@@ -68,7 +68,7 @@ impl ReconnectingClient {
     pub(super) async fn connection(&self) -> Found<Arc<Connection>> {
         current_runtime()?; // outside Tokio, the timer below would panic
         let mut current = self.connection.clone();
-        let open = current.wait_for(|connection| !connection.driver.stop.is_cancelled());
+        let open = current.wait_for(|connection| !connection.socket.stop.is_cancelled());
         let open = timeout(self.timeout, open).await.map_err(|_| StoreError::no_connection())?;
         Ok(open.ok().map(|connection| Arc::clone(&connection)))
     }
@@ -82,7 +82,7 @@ impl ReconnectingClient {
 /// Checks that the session is long enough for its locks. A server silently clamps the length to its own limits, also
 /// when a session is resumed. The session could then end while a holder still trusts its lease.
 fn check_length(connection: &Connection, ttl: Duration) -> Result<(), StoreError> {
-    let length = connection.client.session_timeout();
+    let length = connection.socket.ticket.length;
     if ttl + MARGIN <= length {
         return Ok(());
     }
@@ -102,10 +102,10 @@ async fn keep_connected(
     loop {
         let connection = Arc::clone(&current.borrow());
         tokio::select! {
-            () = connection.driver.stop.cancelled() => {}
+            () = connection.socket.stop.cancelled() => {}
             // Without its heartbeat node, the session cannot be refreshed. It is abandoned but not closed, so that its
             // locks stay taken until their holders have stopped.
-            () = ping(&connection) => return connection.driver.stop.cancel(),
+            () = ping(&connection) => return connection.socket.stop.cancel(),
             () = prune(connector, &connection) => {}
         }
         let Some(next) = reconnect(connector, connection, ttl).await else { return };
@@ -121,9 +121,9 @@ async fn reconnect(
 ) -> Option<Arc<Connection>> {
     loop {
         connection = Arc::new(connector.resume(&connection).await?);
-        // Dropping a running client closes the session, which would free its locks while their holders still work. This
-        // guard stops the client first, so that a session that is rejected below just expires.
-        let rejected = connection.driver.stop.clone().drop_guard();
+        // Dropping a working socket closes the session, which would free its locks while their holders still work. This
+        // guard stops the socket first, so that a session that is rejected below just expires.
+        let rejected = connection.socket.stop.clone().drop_guard();
         if let Err(error) = check_length(&connection, ttl) {
             tracing::warn!(%error, "a server has shortened a session, its locks are given up");
             return None;

@@ -57,7 +57,7 @@ impl ZooKeeper {
             return Ok(longest);
         }
         let connector = Arc::clone(&self.connector);
-        let ask = || async move { Ok(connector.begin(LONGEST).await?.client.session_timeout()) };
+        let ask = || async move { Ok(connector.begin(LONGEST).await?.socket.ticket.length) };
         self.longest_session.run(self.connector.timeout * BEGIN_TIMEOUTS, ask).await
     }
 }

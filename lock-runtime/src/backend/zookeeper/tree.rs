@@ -9,8 +9,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use zookeeper_client::{Acl, Acls};
-
+use super::wire::Acl;
 use crate::backend::sessions::names::encode_key;
 use crate::clock::now;
 use crate::sync::lock;
@@ -47,15 +46,18 @@ impl fmt::Debug for Tree {
 
 impl Tree {
     pub(super) fn new(root: String, has_login: bool) -> Self {
-        let acl = if has_login { Acls::creator_all() } else { Acls::anyone_all() };
-        Self { root, has_login, acl: Mutex::new(acl[..].into()), used: Mutex::default() }
+        let acl = if has_login { creator() } else { all_rights("world", "anyone") };
+        Self { root, has_login, acl: Mutex::new([acl].into()), used: Mutex::default() }
+    }
+
+    /// Whether the server accepts the root as a path. If not, we might create some of its ancestors before we find out.
+    pub(super) fn has_valid_root(&self) -> bool {
+        !self.root.contains(|c: char| c.is_control() || is_invalid(c))
+            && self.root.split('/').skip(1).all(|name| !matches!(name, "" | "." | ".."))
     }
 
     /// The node of one lock.
     pub(super) fn directory(&self, key: &str) -> String {
-        // The server rejects these ranges. That includes all characters beyond U+FFFF, which Java stores as surrogate
-        // pairs.
-        let is_invalid = |c| matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
         format!("{}/{}", self.root, encode_key(key, is_invalid))
     }
 
@@ -68,8 +70,8 @@ impl Tree {
     /// root.
     pub(super) fn inherit(&self, root: &[Acl]) {
         if self.has_login {
-            let named = root.iter().filter(|acl| acl.scheme() != "world");
-            *lock(&self.acl) = named.chain(Acls::creator_all().iter()).cloned().collect();
+            let named = root.iter().filter(|acl| acl.scheme != "world");
+            *lock(&self.acl) = named.cloned().chain([creator()]).collect();
         }
     }
 
@@ -101,5 +103,35 @@ impl Tree {
     pub(super) fn take_unused(&self) -> Vec<String> {
         let (mut used, now) = (lock(&self.used), now());
         used.extract_if(|_, used| now - used.at >= LINGER).map(|(directory, _)| directory).collect()
+    }
+}
+
+/// Whether the server rejects a character in paths, as it does control characters. That includes all characters beyond
+/// U+FFFF, which Java stores as surrogate pairs.
+fn is_invalid(c: char) -> bool {
+    matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
+}
+
+/// All rights for the logins of the connection that creates a node. The server fills in their identities.
+fn creator() -> Acl {
+    all_rights("auth", "")
+}
+
+fn all_rights(scheme: &str, id: &str) -> Acl {
+    // One bit each to read, write, create, delete and administer.
+    Acl { rights: 0b1_1111, scheme: scheme.to_owned(), id: id.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_only_a_root_that_the_server_accepts() {
+        let is_valid = |root: &str| Tree::new(root.to_owned(), false).has_valid_root();
+        assert!(is_valid("/shop/.locks/中文"));
+        for root in ["/a//b", "/a/./b", "/a/..", "/a/\0", "/a/🔒"] {
+            assert!(!is_valid(root), "{root}");
+        }
     }
 }

@@ -1,0 +1,272 @@
+//! [`Socket`]: one TCP connection to a server, from the handshake to its end.
+//!
+//! A task writes the requests in the order in which they were submitted, without waiting for replies. The server
+//! replies in the same order, and sends the events of watches in between. The task never reconnects and never repeats
+//! a request; it has no pings and no limit for a reply either. [`super::reconnect`] and the sender see to all of that.
+//!
+//! The connection ends in one of two ways, and the difference matters to holders:
+//!
+//! - **It is stopped**, by a failure or through [`Socket::stop`]. The session stays open with its locks, until it is
+//!   resumed or expires.
+//! - **The socket is dropped** while it still works. That closes the session, and frees its locks at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::error::Error;
+use super::watches::Watches;
+use super::wire::{Reader, Writer, op};
+
+/// The `xid`s that the protocol reserves. Those of other requests are positive.
+const EVENT_XID: i32 = -1;
+const PING_XID: i32 = -2;
+const AUTH_XID: i32 = -4;
+/// The replies of a handshake have about 40 bytes. The text of another kind of server reads as a far greater length,
+/// which we would wait for in vain.
+const MAX_HANDSHAKE_REPLY: u32 = 1_024;
+
+/// What a server needs to begin or resume a session. This has no `Debug`, because of the password.
+#[derive(Clone)]
+pub(super) struct Ticket {
+    pub(super) id: i64,
+    /// How long the session lasts without a request. Each server clamps this to its own limits.
+    pub(super) length: Duration,
+    password: Vec<u8>,
+}
+
+impl Ticket {
+    pub(super) fn for_new_session(length: Duration) -> Self {
+        Self { id: 0, length, password: vec![0; 16] }
+    }
+}
+
+/// A connection that carries a session.
+pub(super) struct Socket {
+    /// The session, as this server has granted it.
+    pub(super) ticket: Ticket,
+    /// Cancelled when the connection has ended. Cancelling it ends the connection, and leaves the session open.
+    pub(super) stop: CancellationToken,
+    pub(super) watches: Arc<Watches>,
+    /// The sender's window bounds the length of this queue.
+    requests: mpsc::UnboundedSender<Request>,
+}
+
+/// An operation, its fields, and the channel for its reply.
+type Request = (i32, Writer, Caller);
+type Caller = oneshot::Sender<Result<Reader, Error>>;
+
+impl Socket {
+    /// Connects to a server, and runs the task on the current runtime. The timeout is the caller's job.
+    pub(super) async fn open(
+        host: &str,
+        ticket: &Ticket,
+        logins: &[String],
+    ) -> Result<Self, Error> {
+        let (reader, mut writer) = connect(host).await.map_err(|_| Error::NoSession)?.into_split();
+        let mut reader = BufReader::new(reader);
+        let ticket = match handshake(&mut reader, &mut writer, ticket, logins).await {
+            Err(error @ (Error::SessionExpired | Error::AuthFailed)) => return Err(error),
+            granted => granted.map_err(|_| Error::NoSession)?,
+        };
+        let (requests, submitted) = mpsc::unbounded_channel();
+        let (stop, watches, length) = (CancellationToken::new(), Arc::default(), ticket.length);
+        let socket = Self { ticket, stop: stop.clone(), watches: Arc::clone(&watches), requests };
+        tokio::spawn(async move {
+            let (sent, unanswered) = mpsc::unbounded_channel();
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                _ = read_replies(reader, unanswered, &watches) => {}
+                _ = write_requests(writer, submitted, sent, &stop, length) => {}
+            }
+            stop.cancel();
+        });
+        Ok(socket)
+    }
+
+    /// Submits a request **at once**, and returns the future of its reply. Dropping that does not withdraw the request.
+    pub(super) fn send(
+        &self,
+        op: i32,
+        fields: Writer,
+    ) -> impl Future<Output = Result<Reader, Error>> + Send + use<> {
+        let (caller, reply) = oneshot::channel();
+        let _ = self.requests.send((op, fields, caller)); // a failure drops `caller`
+        async { reply.await.unwrap_or(Err(Error::ConnectionLoss)) }
+    }
+}
+
+async fn connect(host: &str) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect(host).await?;
+    // Nagle's algorithm holds a request back until the server has acknowledged the one before. A claim sends two or
+    // three requests in a row, and would take a round trip more.
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Begins or resumes a session, and logs in. Returns the session as the server has granted it.
+async fn handshake(
+    reader: &mut BufReader<OwnedReadHalf>,
+    writer: &mut OwnedWriteHalf,
+    ticket: &Ticket,
+    logins: &[String],
+) -> Result<Ticket, Error> {
+    // A server turns away a client that has seen a later transaction than itself, and after a loss of its data, it
+    // would do so for a very long time. So we claim to have seen none, and write before we read on a new connection.
+    let (version, last_zxid, accepts_read_only) = (0, 0, false);
+    let millis = ticket.length.as_millis().try_into().unwrap_or(i32::MAX);
+    let hello = Writer::default().int(version).long(last_zxid).int(millis).long(ticket.id);
+    let hello = hello.bytes(&ticket.password).bool(accepts_read_only);
+    write(writer, &Writer::default().frame(&hello)).await?;
+    let mut reply = Reader::receive(reader, MAX_HANDSHAKE_REPLY).await?;
+    let (_version, millis, id, password) =
+        (reply.int()?, reply.int()?, reply.long()?, reply.bytes()?);
+    let Ok(millis @ 1..) = u64::try_from(millis) else { return Err(Error::SessionExpired) };
+
+    let mut frames = Writer::default();
+    for login in logins {
+        let fields = Writer::default().int(0).bytes("digest").bytes(login);
+        frames = frames.request(AUTH_XID, op::AUTH, &fields);
+    }
+    // A server that requires a login says so only in reply to the first other request.
+    write(writer, &frames.request(PING_XID, op::PING, &Writer::default())).await?;
+    for _ in 0..=logins.len() {
+        let (_, outcome) = Reader::receive(reader, MAX_HANDSHAKE_REPLY).await?.header()?;
+        outcome?;
+    }
+    Ok(Ticket { id, length: Duration::from_millis(millis), password })
+}
+
+/// Writes the requests, and passes their callers on to [`read_replies`]. Closes the session once the socket is dropped.
+async fn write_requests(
+    mut writer: OwnedWriteHalf,
+    mut submitted: mpsc::UnboundedReceiver<Request>,
+    sent: mpsc::UnboundedSender<(i32, Caller)>,
+    stop: &CancellationToken,
+    length: Duration,
+) -> Result<(), Error> {
+    // Once the socket is dropped, no sender is left to notice a server that hangs. So the length of the session limits
+    // each wait here.
+    let mut write = async |frames| {
+        timeout(length, write(&mut writer, &frames)).await.unwrap_or(Err(Error::ConnectionLoss))
+    };
+    let (mut requests, mut xid) = (Vec::new(), 0);
+    while submitted.recv_many(&mut requests, usize::MAX).await > 0 {
+        let mut frames = Writer::default();
+        for (op, fields, caller) in requests.drain(..) {
+            xid = xid % i32::MAX + 1;
+            frames = frames.request(xid, op, &fields);
+            let _ = sent.send((xid, caller));
+        }
+        write(frames).await?;
+    }
+    // Another thread may have stopped and dropped the socket since the task last looked. Holders may still be at work.
+    if !stop.is_cancelled() {
+        write(Writer::default().request(0, op::CLOSE_SESSION, &Writer::default())).await?;
+        // A server may discard the requests of a closed connection, so we leave it to the server to close this one.
+        sleep(length).await;
+    }
+    Ok(())
+}
+
+/// Passes each reply to its caller, and each event to the watches, until the connection fails.
+async fn read_replies(
+    mut reader: BufReader<OwnedReadHalf>,
+    mut unanswered: mpsc::UnboundedReceiver<(i32, Caller)>,
+    watches: &Watches,
+) -> Result<(), Error> {
+    loop {
+        let mut reply = Reader::receive(&mut reader, u32::MAX).await?;
+        let (xid, outcome) = reply.header()?;
+        if xid == EVENT_XID {
+            let (kind, _state, path) = (reply.int()?, reply.int()?, reply.string()?);
+            watches.notify(kind, &path);
+            continue;
+        }
+        match unanswered.try_recv() {
+            Ok((expected, caller)) if xid == expected => drop(caller.send(outcome.map(|()| reply))),
+            // After a reply out of order, no further one can be trusted to reach the right caller.
+            _ => return Err(Error::InvalidReply),
+        }
+    }
+}
+
+async fn write(writer: &mut OwnedWriteHalf, frames: &Writer) -> Result<(), Error> {
+    writer.write_all(frames.as_bytes()).await.map_err(|_| Error::ConnectionLoss)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Returns a socket, and the server's end of it after the handshake.
+    async fn open() -> (Socket, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let host = listener.local_addr().unwrap().to_string();
+        let server = async {
+            let (mut server, _) = listener.accept().await.unwrap();
+            let granted = Writer::default().int(0).int(60_000).long(7).bytes([0; 16]);
+            for fields in [granted, reply(PING_XID)] {
+                Reader::receive(&mut server, 100).await.unwrap();
+                server.write_all(Writer::default().frame(&fields).as_bytes()).await.unwrap();
+            }
+            server
+        };
+        let ticket = Ticket::for_new_session(Duration::from_secs(60));
+        let (socket, server) = tokio::join!(Socket::open(&host, &ticket, &[]), server);
+        (socket.unwrap(), server)
+    }
+
+    fn reply(xid: i32) -> Writer {
+        Writer::default().int(xid).long(0).int(0)
+    }
+
+    /// Returns the operation of the next request; `None` at the end of the connection.
+    async fn next_op(server: &mut TcpStream) -> Option<i32> {
+        let mut request = Reader::receive(server, 100).await.ok()?;
+        request.int().and_then(|_xid| request.int()).ok()
+    }
+
+    #[tokio::test]
+    async fn turns_off_the_algorithm_of_nagle() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        assert!(stream.nodelay().unwrap());
+    }
+
+    #[tokio::test]
+    async fn closes_the_session_only_if_it_was_not_stopped() {
+        let (socket, mut server) = open().await;
+        drop(socket);
+        assert_eq!(next_op(&mut server).await, Some(op::CLOSE_SESSION));
+
+        let (socket, mut server) = open().await;
+        socket.stop.cancel();
+        drop(socket);
+        assert_eq!(next_op(&mut server).await, None);
+    }
+
+    #[tokio::test]
+    async fn fails_the_rest_of_a_pipeline_after_a_reply_out_of_order() {
+        let (socket, mut server) = open().await;
+        let [first, second, third] = [(); 3].map(|()| socket.send(op::SYNC, Writer::default()));
+        for _ in 0..3 {
+            assert_eq!(next_op(&mut server).await, Some(op::SYNC));
+        }
+        let replies = Writer::default().frame(&reply(1)).frame(&reply(3)).frame(&reply(2));
+        server.write_all(replies.as_bytes()).await.unwrap();
+        assert!(first.await.is_ok());
+        assert_eq!(second.await.err(), Some(Error::ConnectionLoss));
+        assert_eq!(third.await.err(), Some(Error::ConnectionLoss));
+        assert!(socket.stop.is_cancelled());
+    }
+}

@@ -1,0 +1,131 @@
+//! Which requests a call sends, and that those of one step do not wait for each other's replies.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::try_join_all;
+use harness::{Mode, Proxy, ZooKeeper, eventually};
+use lock_runtime::LockManager;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::support::SOON;
+
+/// The requests of a claim whose manager has not used the key before.
+const JOIN: [&str; 3] = ["createContainer", "create2", "getChildren"];
+
+/// One server for all of them, because it is slow to start.
+#[tokio::test]
+async fn sends_only_the_requests_that_a_call_needs() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let proxy = Proxy::start(zookeeper.addr(0));
+    let log = RequestLog::start(proxy.addr()).await;
+    let connect = |url: String| LockManager::builder().timeout(SOON * 2).connect(url);
+    let locks = connect(format!("zookeeper://{}", log.addr)).await.unwrap();
+    let others = connect(zookeeper.url()).await.unwrap();
+    locks.lock("begins the session").await.unwrap().release().await.unwrap();
+
+    takes_a_free_key_in_one_round_trip(&locks, &proxy, &log, "new").await;
+    others.lock("known to others").await.unwrap().release().await.unwrap();
+    takes_a_free_key_in_one_round_trip(&locks, &proxy, &log, "known to others").await;
+    lists_once_after_a_hand_over(&locks, &others, &log).await;
+    removes_its_watch_on_a_directory(&locks, &others, &log).await;
+}
+
+async fn takes_a_free_key_in_one_round_trip(
+    locks: &LockManager,
+    proxy: &Proxy,
+    log: &RequestLog,
+    key: &'static str,
+) {
+    proxy.to_client(Mode::Hold);
+    let call = tokio::spawn(locks.lock(key).wait(SOON * 4).into_future());
+    eventually("all are sent before a reply", SOON, async || log.of(key) == JOIN).await;
+    proxy.to_client(Mode::Pass);
+    call.await.unwrap().unwrap().release().await.unwrap();
+    assert_eq!(log.of(key)[JOIN.len()..], ["delete"]);
+}
+
+async fn lists_once_after_a_hand_over(locks: &LockManager, others: &LockManager, log: &RequestLog) {
+    let holder = others.lock("hot").await.unwrap();
+    let call = tokio::spawn(locks.lock("hot").wait(SOON * 4).into_future());
+    eventually("it watches", SOON, async || log.of("hot").len() > JOIN.len()).await;
+    holder.release().await.unwrap();
+    call.await.unwrap().unwrap().release().await.unwrap();
+    assert_eq!(log.of("hot")[JOIN.len()..], ["getData", "getChildren", "delete"]);
+}
+
+async fn removes_its_watch_on_a_directory(
+    locks: &LockManager,
+    others: &LockManager,
+    log: &RequestLog,
+) {
+    let request =
+        |locks: &LockManager| locks.lock("group").permits(17).wait(SOON * 4).into_future();
+    let mut holders = try_join_all((0..17).map(|_| request(others))).await.unwrap();
+    let call = tokio::spawn(request(locks));
+    eventually("it watches", SOON, async || log.of("group").len() > JOIN.len()).await;
+    holders.remove(3).release().await.unwrap();
+    call.await.unwrap().unwrap().release().await.unwrap();
+    let expected = ["addWatch", "getChildren", "removeWatches", "getChildren", "delete"];
+    assert_eq!(log.of("group")[JOIN.len()..], expected);
+}
+
+/// A relay that records the frames of its clients.
+struct RequestLog {
+    addr: SocketAddr,
+    frames: Arc<Mutex<Vec<Vec<u8>>>>,
+}
+
+impl RequestLog {
+    async fn start(server: SocketAddr) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let log = Self { addr: listener.local_addr().unwrap(), frames: Arc::default() };
+        let frames = Arc::clone(&log.frames);
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, server, Arc::clone(&frames)));
+            }
+        });
+        log
+    }
+
+    /// Returns the operations on a lock so far. Those that prune its directory depend on time, and are left out.
+    fn of(&self, key: &str) -> Vec<&'static str> {
+        let operation = |frame: &Vec<u8>| {
+            let text = String::from_utf8_lossy(frame);
+            let is_on_an_entry =
+                text.split_once(&format!("/lock-runtime/{key}"))?.1.starts_with('/');
+            Some(match i32::from_be_bytes(frame[4..8].try_into().unwrap()) {
+                2 | 4 if !is_on_an_entry => return None,
+                2 => "delete",
+                4 => "getData",
+                8 => "getChildren",
+                15 => "create2",
+                18 => "removeWatches",
+                19 => "createContainer",
+                106 => "addWatch",
+                _ => "another",
+            })
+        };
+        self.frames.lock().unwrap().iter().filter_map(operation).collect()
+    }
+}
+
+async fn relay(
+    client: TcpStream,
+    server: SocketAddr,
+    frames: Arc<Mutex<Vec<Vec<u8>>>>,
+) -> io::Result<()> {
+    let (mut requests, mut to_client) = client.into_split();
+    let (mut replies, mut to_server) = TcpStream::connect(server).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut replies, &mut to_client).await });
+    loop {
+        let length = requests.read_u32().await?;
+        let mut frame = vec![0; length as usize];
+        requests.read_exact(&mut frame).await?;
+        frames.lock().unwrap().push(frame.clone());
+        to_server.write_all(&[&length.to_be_bytes()[..], &frame].concat()).await?;
+    }
+}
