@@ -40,6 +40,21 @@ BEGIN
     RETURN NEXT;
   END LOOP;
 
+  -- The leases that are left in `locked` have waiters. `leave` would lock and check each of them again, while the lock
+  -- is idle. It still gets the rare ones whose waiters are all dead, or whose holder also has to leave the queue.
+  IF cardinality(freed) < cardinality(locked) THEN
+    FOR request IN
+      SELECT key, token FROM lock_runtime.lease
+      WHERE ctid = ANY (locked) AND (SELECT true FROM lock_runtime.waiter WHERE token = lease.token) IS NULL
+    LOOP
+      IF lock_runtime.hand_over(request.key, NULL) IS NOT NULL THEN
+        claimant := request.token;
+        freed := freed || claimant;
+        RETURN NEXT;
+      END IF;
+    END LOOP;
+  END IF;
+
   IF cardinality(freed) < cardinality(tokens) THEN
     FOR request IN
       SELECT * FROM unnest(keys, tokens) WITH ORDINALITY AS batch (key, token, arrival)
