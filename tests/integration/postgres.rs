@@ -5,6 +5,7 @@ mod durability;
 mod failover;
 mod faults;
 mod groups;
+mod hand_over;
 mod idle;
 mod load;
 mod mistakes;

@@ -38,10 +38,13 @@ pub(super) async fn take(
 ) -> Result<Acquired, StoreError> {
     let Claim { token, ttl, wait_until, fenced: is_fenced, checks_record, limit, .. } = *claim;
     let fence_above = is_fenced.then_some(Fence::new(0));
-    // A notification proves no grant: a hand-over has a short lease and no fence until the waiter confirms it.
+    // A notification proves no grant: any role can send one, and a hand-over is not durable, and has a short lease and
+    // no fence, until the waiter confirms it.
     let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages: false };
     let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(token.seed()));
-    let mut subscription = None;
+    // A subscription from before the first request misses no notification, which saves the extra poll below.
+    let may_wait = waiter.may_queue(Instant::now());
+    let mut subscription = may_wait.then(|| listener.subscribe_if_listening(token)).flatten();
     loop {
         let interval = waiter.may_queue(Instant::now()).then(|| match &subscription {
             Some(_) if !listener.is_listening() => WITHOUT_NOTIFICATIONS,
@@ -89,8 +92,8 @@ pub(super) async fn take(
         let subscription = if let Some(subscription) = &subscription {
             subscription
         } else {
-            // Only a request that has to wait subscribes, so that free locks need no listener. A notification may have
-            // been missed before this, so the next poll follows at once.
+            // Only a request that has to wait starts the listener, so that free locks need no connection for it. A
+            // notification may have been missed before this, so the next poll follows at once.
             let subscribed = listener.subscribe(token, waiter.poll_at()).await;
             waiter.receive(Message::Free(Duration::ZERO), Instant::now());
             subscription.insert(subscribed)

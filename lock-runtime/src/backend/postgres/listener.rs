@@ -116,14 +116,25 @@ impl Listener {
     /// Registers a waiter. Returns when it is known whether notifications arrive, or at `until`, so that the waiter's
     /// next poll can choose the right interval.
     pub(super) async fn subscribe(&self, token: Token, until: Instant) -> Subscription<'_> {
-        let (token, wake) = (token.to_string(), Arc::new(Notify::new()));
-        lock(&self.waiters).insert(token.clone(), Arc::clone(&wake));
-        let subscription = Subscription { listener: self, token, wake };
+        let subscription = self.register(token);
         self.wanted.notify_one();
         let mut state = self.state.subscribe();
         let known = state.wait_for(|state| *state != ListenerState::Idle);
         let _ = timeout_at(until.into(), known).await;
         subscription
+    }
+
+    /// Registers a request that may have to wait, but only if notifications arrive already. It opens no connection.
+    pub(super) fn subscribe_if_listening(&self, token: Token) -> Option<Subscription<'_>> {
+        let subscription = self.is_listening().then(|| self.register(token))?;
+        // The connection may have ended just now, and `run` wakes only the waiters that were registered by then.
+        self.is_listening().then_some(subscription)
+    }
+
+    fn register(&self, token: Token) -> Subscription<'_> {
+        let (token, wake) = (token.to_string(), Arc::new(Notify::new()));
+        lock(&self.waiters).insert(token.clone(), Arc::clone(&wake));
+        Subscription { listener: self, token, wake }
     }
 
     /// Listens while there are waiters. Runs on the manager's own thread, until it ends.
