@@ -143,8 +143,10 @@ use crate::model::Lock;
 ///
 /// # Several keys
 ///
-/// `keys` takes its keys in sorted order and without duplicates, so such calls never deadlock each
+/// `keys` removes duplicates, and waits for its keys in sorted order, so such calls never deadlock each
 /// other. One `wait` covers all keys, and the loss of one stops the body. An empty list is an error.
+///
+/// With a `wait`, free keys are requested together. Without one, each key costs a round trip to the store.
 ///
 /// ```
 /// # use lock_runtime::{LockError, key, redis_lock};
@@ -153,7 +155,7 @@ use crate::model::Lock;
 ///     Ok(())
 /// }
 ///
-/// #[redis_lock(keys = cart.iter().map(|sku| key!("stock:<sku>")), ttl = "10s")]
+/// #[redis_lock(keys = cart.iter().map(|sku| key!("stock:<sku>")), ttl = "10s", wait = "5s")]
 /// async fn check_out(cart: Vec<String>) -> Result<(), LockError> {
 ///     Ok(())
 /// }

@@ -4,10 +4,11 @@
 //! keys, the guard of the first key owns the guards of the others.
 //!
 //! This file polls work under the lease, and stops it at a loss. [`release`] ends the hold, awaited or on drop, and
-//! [`stream`] holds the lock for a streamed response.
+//! [`stream`] holds the lock for a streamed response. [`held`] keeps the guards of a call that still lacks some keys.
 //!
 //! A guard never relies on the watchdog to learn that time is up: it reads the clock before each poll of the work.
 
+pub(crate) mod held;
 mod release;
 mod stream;
 
@@ -81,16 +82,14 @@ impl LockGuard {
         self
     }
 
-    /// Awaits a step of the call during which it holds `guards`, but runs none of the application's work.
+    /// Awaits a step of the call during which it holds this one key, but runs none of the application's work.
     ///
     /// The watchdog renews a lease whether or not its call is polled, and `max_hold` covers only the work. So a call
-    /// that hangs in such a step would keep its locks for ever. This proves regularly that it is still polled. If the
-    /// proof stops for a ttl, the watchdog releases the locks.
-    pub(crate) async fn keep_while_polled<F: Future>(guards: &[Self], step: F) -> F::Output {
-        let Some(first) = guards.first() else { return step.await };
+    /// that hangs in such a step would keep its lock for ever. This proves regularly that it is still polled. If the
+    /// proof stops for a ttl, the watchdog releases the lock.
+    pub(crate) async fn keep_while_polled<F: Future>(&self, step: F) -> F::Output {
         // The watchdog need not be woken, because it looks at each lease within a ttl anyway.
-        let note_poll = || guards.iter().for_each(|guard| guard.lease.note_poll());
-        noting_polls(first.lease.terms.ttl / 4, note_poll, step).await
+        noting_polls(self.lease.terms.ttl / 4, || self.lease.note_poll(), step).await
     }
 
     /// Begins the hold, and fills in the view of the lease that the body already has. Until now, the request could
@@ -106,7 +105,7 @@ impl LockGuard {
         iter::once(&self.lease).chain(self.others.iter().map(|other| &other.lease))
     }
 
-    /// All keys, in the order in which they were taken.
+    /// All keys, in sorted order.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.leases().map(|lease| &lease.key)
     }

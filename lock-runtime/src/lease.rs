@@ -87,7 +87,7 @@ impl Lease {
         &self.key
     }
 
-    /// The keys that were granted, in the order in which they were taken.
+    /// The keys that were granted, in sorted order.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.grants().map(|lease| &lease.key)
     }

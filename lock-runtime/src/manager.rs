@@ -13,12 +13,14 @@
 //! | [`shutdown`] | `shutdown_within`, `shutdown` and `stopping`, and the counts of what a shutdown waits for |
 //!
 //! [`turns`] is the queue inside the process, and [`duplicates`] lets the calls with `once` share a record.
+//! [`try_budget`] decides whether a call with several keys tries them together.
 
 mod check;
 pub(crate) mod duplicates;
 pub(crate) mod inspect;
 mod installed;
 mod shutdown;
+mod try_budget;
 mod turns;
 
 use std::fmt;
@@ -27,6 +29,7 @@ use std::time::Duration;
 
 use self::duplicates::Duplicates;
 use self::shutdown::Activity;
+use self::try_budget::TryBudget;
 use self::turns::Turns;
 use crate::clock::lease::Clock;
 use crate::error::{LockError, Step};
@@ -62,6 +65,7 @@ struct ManagerParts {
     timeout: Duration,
     key_prefix: Box<str>,
     turns: Turns,
+    try_budget: TryBudget,
     duplicates: Duplicates,
     activity: Activity,
 }
@@ -77,6 +81,7 @@ impl LockManager {
             store,
             timeout,
             key_prefix,
+            try_budget: TryBudget::new(),
             duplicates: Duplicates::default(),
             activity: Activity::default(),
         }))
@@ -144,6 +149,10 @@ impl LockManager {
 
     pub(crate) fn turns(&self) -> &Turns {
         &self.0.turns
+    }
+
+    pub(crate) fn try_budget(&self) -> &TryBudget {
+        &self.0.try_budget
     }
 
     pub(crate) fn duplicates(&self) -> &Duplicates {

@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | [`acquire`] | checks the options, and counts and logs the request |
 //! | [`once`] | reads the record of `once`. A plain lock skips this part and the next. |
-//! | [`keys`] | takes several keys one after another |
+//! | [`keys`] | takes several keys: together if they are free, and otherwise in order |
 //! | [`attempts`] | asks the store for one key, and repeats that after a failure |
 //!
 //! Two rules hold throughout. A request can be dropped at any await, so whatever it may own in the store is in a value
@@ -78,6 +78,9 @@ impl LockManager {
     ///
     /// One wait covers all keys, and the loss of one is the loss of all. `max_hold`, `min_hold` and the ttl of
     /// `renew(false)` count from the grant of the last key.
+    ///
+    /// With a [`wait`](LockRequest::wait), free keys are requested together, which takes about as long as one key.
+    /// Without it, and from the first busy key on, each key costs a round trip to the store.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};

@@ -59,6 +59,7 @@ macro_rules! list_cases {
             releases_all_locks_at_shutdown
             passes_checks_and_keeps_nothing_of_them
             takes_all_keys_or_none
+            holds_no_later_key_while_it_waits
             transfers_without_a_deadlock
             keeps_and_loses_keys_together
             takes_or_refuses_odd_keys

@@ -4,7 +4,7 @@
 //! the safety net below it. `release_on_drop` is cleared only when the store has replied, so after a failure or a
 //! cancellation, the watchdog takes over what is left.
 
-use std::{iter, mem, slice};
+use std::{iter, mem};
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -45,7 +45,7 @@ impl LockGuard {
     async fn record_and_release(&mut self, record: Record) -> Result<(), LockError> {
         let (held, key) = (self.check_held(), self.key());
         let write = record.write(self.manager.store(), key);
-        if let Err(source) = Self::keep_while_polled(slice::from_ref(self), write).await {
+        if let Err(source) = self.keep_while_polled(write).await {
             self.lease.report_failed_release(&source, &self.manager.store_name());
             return held.and(Err(self.manager.unavailable(
                 Some(key.clone()),

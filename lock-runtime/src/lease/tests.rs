@@ -1,15 +1,14 @@
 //! Leases on a made-up clock, with a store that behaves in unusual but valid ways.
 
 use std::future::{pending, poll_fn};
+use std::mem;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use std::{mem, slice};
 
 use futures_util::FutureExt as _;
 use tokio::time::{advance, sleep};
 
-use crate::guard::LockGuard;
 use crate::key::Key;
 use crate::manager::LockManager;
 use crate::store::memory::MemoryStore;
@@ -91,7 +90,7 @@ async fn writes_the_record_if_a_view_notices_the_stall_first() {
     let store = TestStore::new();
     let guard = store.manager().lock("a").ttl(SECOND).once(SECOND * 60).await.unwrap();
     guard.mark_done();
-    let write = LockGuard::keep_while_polled(slice::from_ref(&guard), pending::<()>());
+    let write = guard.keep_while_polled(pending::<()>());
     assert!(write.now_or_never().is_none());
     sleep(SECOND * 9 / 10).await;
     // The first poll moves the clock. Awaiting the rest would let the watchdog run.

@@ -97,13 +97,8 @@ impl Turns {
         key: &'a Key,
         limit: Option<Instant>,
     ) -> Option<Turn<'a>> {
-        let mut permit = pin!({
-            let mut queues = lock(&self.queues);
-            let queue = queues.entry(key.clone()).or_insert_with(|| KeyQueue::new(self.width, 0));
-            queue.requests += 1;
-            Arc::clone(&queue.semaphore).acquire_owned()
-        });
-        let registration = Registration { turns: self, key };
+        let (semaphore, registration) = self.register(key);
+        let mut permit = pin!(semaphore.acquire_owned());
         while limit.is_none_or(|limit| now() < limit) {
             let check = registration.change(KeyQueue::widen_if_unpolled)?;
             let until = limit.map_or(check, |limit| limit.min(check));
@@ -112,6 +107,19 @@ impl Turns {
             }
         }
         None
+    }
+
+    /// Takes a turn if one is free now, which is never the case while other requests wait for one.
+    pub(crate) fn try_take<'a>(&'a self, key: &'a Key) -> Option<Turn<'a>> {
+        let (semaphore, registration) = self.register(key);
+        Some(Turn { _permit: semaphore.try_acquire_owned().ok()?, registration })
+    }
+
+    fn register<'a>(&'a self, key: &'a Key) -> (Arc<Semaphore>, Registration<'a>) {
+        let mut queues = lock(&self.queues);
+        let queue = queues.entry(key.clone()).or_insert_with(|| KeyQueue::new(self.width, 0));
+        queue.requests += 1;
+        (Arc::clone(&queue.semaphore), Registration { turns: self, key })
     }
 }
 

@@ -11,8 +11,9 @@
 //! **Each attempt has a new token.** The clean-up of an earlier attempt may arrive late. Under the same token, it would
 //! release the lock that a later attempt has just been granted, while the body runs.
 //!
-//! From top to bottom: `run` and `compete_in_turn` decide whether the call first queues inside this process, `compete`
-//! is the normal path, `recover` and its helpers follow a failure, and `attempt` talks to the store.
+//! From top to bottom: `try_now` is the try that comes first in a call with several keys. `run` and `compete_in_turn`
+//! decide whether the call first queues inside this process, `compete` is the normal path, `recover` and its helpers
+//! follow a failure, and `attempt` talks to the store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -82,6 +83,34 @@ pub(crate) struct Attempts<'a> {
 }
 
 impl Attempts<'_> {
+    /// Takes the lock if that needs no waiting. Returns `None` if the call has to [`run`](Self::run) for it instead:
+    /// because the lock is busy, or after a failure that is worth a retry.
+    pub(super) async fn try_now(&self, since: Instant) -> Result<Option<LockGuard>, LockError> {
+        self.manager.start().map_err(|error| self.failed(error))?;
+        let (turns, without_wait) =
+            (self.manager.turns(), Attempts { wait_until: Some(self.started), ..*self });
+        let outcome = if turns.are_needed(self.manager.meter().waiting()) {
+            // The store does not know the calls that queue inside the process, and would let this one overtake them.
+            let Some(turn) = turns.try_take(self.key) else { return Ok(None) };
+            Box::pin(turn.run(without_wait.attempt_until_failure())).await
+        } else {
+            without_wait.attempt_until_failure().await
+        };
+        let mut failure = match outcome {
+            Ok(Ok(guard)) => return Ok(Some(guard)),
+            Ok(Err(failure)) => failure,
+            Err(LockError::Busy { .. }) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let first = Situation { is_first_failure: true, ..self.situation(since) };
+        if retry::decide(&failure.error, first) == Retry::Never {
+            return Err(self.failed(failure.error));
+        }
+        // The attempt may have taken the lock, and the call is about to wait for this key or an earlier one.
+        failure.cleaned_up().await;
+        Ok(None)
+    }
+
     /// Makes attempts until the store has granted the lock, or the call has to fail. If the first attempt fails without
     /// any reply, the outage counts from `since`.
     pub(crate) async fn run(&self, since: Instant) -> Result<LockGuard, LockError> {

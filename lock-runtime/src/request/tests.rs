@@ -1,5 +1,7 @@
 //! Several keys and `once` over time, on a made-up clock.
 
+mod together;
+
 use std::future::pending;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -183,7 +185,7 @@ async fn writes_the_record_of_a_call_that_hangs_after_its_work() {
         let request = store.manager().lock("a").ttl(SECOND).max_hold(max_hold).once(SECOND * 60);
         let guard = request.await.unwrap();
         guard.mark_done();
-        let write = LockGuard::keep_while_polled(std::slice::from_ref(&guard), pending::<()>());
+        let write = guard.keep_while_polled(pending::<()>());
         assert!(write.now_or_never().is_none());
         sleep(SECOND * 11 / 10).await;
         store.assert_done("a");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 
 use futures_util::future::join_all;
+use lock_runtime::Key;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
@@ -63,6 +64,24 @@ pub async fn takes_all_keys_or_none(store: &dyn Fixture) {
     }
     guard.release().await.unwrap();
     assert_eq!(others.list("all:").await.unwrap(), []);
+}
+
+/// A call that may wait tries all keys together. It then has to release the keys after a busy one, or the holder of
+/// that key could not take them, and the two would deadlock.
+pub async fn holds_no_later_key_while_it_waits(store: &dyn Fixture) {
+    let (locks, others) = (store.connect().await, store.connect().await);
+    let keys: Vec<_> = (10..50).map(|number| format!("later:{number}")).collect();
+    let held = others.lock(&keys[20]).await.unwrap();
+    let waiter = tokio::spawn(locks.lock_all(&keys).fenced().wait_forever().into_future());
+    await_census(&others, &keys[19], (1, 0)).await;
+    let later = others.lock_all(&keys[21..]).fenced().wait(SOON).await.unwrap();
+    let fence = later.fence_of(&keys[39]);
+    later.release().await.unwrap();
+    held.release().await.unwrap();
+    let guard = granted(waiter).await;
+    assert!(guard.keys().map(Key::as_str).eq(&keys) && guard.fence_of(&keys[39]) > fence);
+    assert_eq!(locks.stats().busy, 0);
+    guard.release().await.unwrap();
 }
 
 /// An earlier key outlasts its ttl during the wait. Then another one is taken away during the body.

@@ -1,0 +1,48 @@
+//! [`TryBudget`]: whether a call with several keys should first try all of them together.
+//!
+//! Such a try saves round trips if the keys are free. If one is busy, the keys after it were taken and released for
+//! nothing, and other calls had to wait for them meanwhile. When most calls overlap, as in a sale of a few items, that
+//! would nearly double the requests to a store that is busy already.
+//!
+//! So a try that finds a key busy is paid from a budget, and a try that gets all keys adds to it. While the budget is
+//! used up, calls take their keys in order. Each of them adds a little, so that a later call finds out when the rush is
+//! over. The budget affects speed only: both ways are correct at any time.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The cost of a try that misses a key. A call that goes in order earns 1, so about one in this many calls still tries.
+const MISS: u32 = 32;
+/// What a try earns if it gets all keys. With half of a miss, the budget lasts while up to a third of the tries miss.
+const HIT: u32 = MISS / 2;
+/// The full budget. It outlasts a few misses in a row, but a quiet day does not pay for a whole rush.
+const FULL: u32 = MISS * 8;
+
+/// The budget of one manager.
+#[derive(Debug)]
+pub(crate) struct TryBudget(AtomicU32);
+
+impl TryBudget {
+    pub(crate) fn new() -> Self {
+        Self(AtomicU32::new(FULL))
+    }
+
+    /// Returns whether a call may try its keys together. If so, it has to [`record`](Self::record) the outcome.
+    pub(crate) fn admits_call(&self) -> bool {
+        self.change(|left| if left < MISS { left + 1 } else { left }) >= MISS
+    }
+
+    pub(crate) fn record(&self, has_all_keys: bool) {
+        if has_all_keys {
+            self.change(|left| FULL.min(left + HIT));
+        } else {
+            self.change(|left| left.saturating_sub(MISS));
+        }
+    }
+
+    /// Changes the budget, and returns its earlier value.
+    fn change(&self, change: impl Fn(u32) -> u32) -> u32 {
+        let changed =
+            self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(change(left)));
+        changed.unwrap_or_else(|left| left)
+    }
+}
