@@ -5,6 +5,7 @@
 //! `stores` and `delayed_servers` start the servers that several of them need.
 
 mod burst;
+mod carts;
 mod compile_time;
 mod contention;
 mod delayed_servers;
@@ -101,6 +102,8 @@ pub(crate) enum Scenario {
     Burst,
     /// Round trips of several keys, `once`, a permit and a shared hold, over the link
     Shapes,
+    /// Round trips of 1, 16 and 256 keys on each store, and the throughput of carts that overlap
+    Carts,
     /// Round trips of `once` and `replay` on each store, alone and with 1,000 waiters
     Replay,
     /// 8 permits for 64 tasks over the link, beside npm's `redis-semaphore`
@@ -204,7 +207,9 @@ impl Scenario {
             | Self::HandOver
             | Self::ManyWaiters => "Waiting for a lock",
             Self::Leases | Self::Burst => "Many locks at once",
-            Self::Shapes | Self::Replay | Self::Permits | Self::Readers => "Other kinds of locks",
+            Self::Shapes | Self::Carts | Self::Replay | Self::Permits | Self::Readers => {
+                "Other kinds of locks"
+            }
             Self::Postgres | Self::SlowCommits => "Free locks on PostgreSQL",
             Self::Etcd | Self::Zookeeper => "Free locks on etcd and ZooKeeper",
             Self::Stores => "Free locks on other stores",
@@ -231,6 +236,7 @@ impl Scenario {
             Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 5),
             Self::ManyWaiters
             | Self::Shapes
+            | Self::Carts
             | Self::Replay
             | Self::Permits
             | Self::Leases
@@ -258,6 +264,7 @@ impl Scenario {
             Self::ManyWaiters => vec![many_waiters::run(bench).await?],
             Self::Leases => vec![leases::run(bench, 10_000).await?],
             Self::Shapes => vec![shapes::run(bench).await?],
+            Self::Carts => carts::run(bench).await?,
             Self::Permits => vec![permits::run(bench).await?],
             Self::Replay => vec![replay::run(bench).await?],
             Self::Readers => vec![readers::run(bench).await?],
@@ -301,6 +308,7 @@ pub(crate) async fn run_workload(
     Ok(match workload.name() {
         ping::NAME => to_value(workload.parse::<ping::Workload>()?.run(&worker, &url).await?)?,
         burst::NAME => to_value(workload.parse::<burst::Workload>()?.run(&worker).await?)?,
+        carts::NAME => to_value(workload.parse::<carts::Workload>()?.run(&worker, &url).await?)?,
         contention::NAME => to_value(workload.parse::<contention::Workload>()?.run(worker).await?)?,
         failover::NAME => {
             to_value(workload.parse::<failover::Workload>()?.run(&worker, &url).await?)?

@@ -22,7 +22,8 @@ const METRICS: &[Metric] = &[
 
 const DESCRIPTION: &str = "One task takes and releases free locks over a link of 1 ms. Round trips \
                            are median times in multiples of a `PING`, so they include the work of \
-                           client and server.";
+                           client and server. The calls have no `wait`, so they take several keys \
+                           one by one.";
 
 const SHAPES: [(&str, Shape); 7] = [
     ("a plain lock", Shape::Plain),

@@ -1,0 +1,232 @@
+//! Calls with several keys: the round trips of free carts, and the throughput of carts that overlap.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use futures_util::future::try_join_all;
+use harness::{Mode, Proxy};
+use lock_runtime::{LockGuard, LockManager};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use super::stores::Store;
+use crate::bench::Bench;
+use crate::contenders::{Contender, Settings};
+use crate::rounds::{Metric, Section};
+use crate::stats::{float, median};
+use crate::worker::{LIMIT, NamedWorkload, Worker};
+
+const FREE_METRICS: &[Metric] = &[
+    Metric::plain("1 key", "round trips"),
+    Metric::plain("16 keys", "round trips"),
+    Metric::plain("256 keys", "round trips"),
+    Metric::plain("16 plain locks at once", "round trips"),
+];
+
+/// The columns of [`FREE_METRICS`].
+const FREE_CARTS: [(Way, usize); 4] =
+    [(Way::OneCall, 1), (Way::OneCall, 16), (Way::OneCall, 256), (Way::AllAtOnce, 16)];
+
+const FREE: &str = "One call with `wait` takes and releases new keys, over a link of 30 ms. Round \
+                    trips are median times in multiples of a `PING` over such a link, so they \
+                    include the work of client and server. The last column is the yardstick: 16 \
+                    plain locks without `wait`, all requested at the same time.";
+
+const OVERLAP_METRICS: &[Metric] = &[
+    Metric::plain("one call", "carts/s"),
+    Metric::plain("key by key", "carts/s"),
+    Metric::plain("one call, as a multiple of key by key", ""),
+];
+
+const OVERLAP: &str = "16 tasks with four managers take carts of five random items, and release \
+                       them at once. With 10,000 items, few carts overlap. With 500, a cart shares \
+                       an item with one of the other 15 about half of the time, and with 20 nearly \
+                       always. \"Key by key\" takes the same kind of carts with plain locks in \
+                       sorted order. The link adds about 1 ms to a round trip.";
+
+/// The name of each row, its store, whether it has a link, and the number of items.
+const OVERLAPS: [(&str, (Store, bool, u64)); 12] = [
+    ("Redis, loopback, 10,000 items", (Store::Redis, false, 10_000)),
+    ("Redis, loopback, 500 items", (Store::Redis, false, 500)),
+    ("Redis, loopback, 20 items", (Store::Redis, false, 20)),
+    ("Redis, link, 10,000 items", (Store::Redis, true, 10_000)),
+    ("Redis, link, 500 items", (Store::Redis, true, 500)),
+    ("Redis, link, 20 items", (Store::Redis, true, 20)),
+    ("PostgreSQL, loopback, 10,000 items", (Store::Postgres, false, 10_000)),
+    ("PostgreSQL, loopback, 500 items", (Store::Postgres, false, 500)),
+    ("PostgreSQL, loopback, 20 items", (Store::Postgres, false, 20)),
+    ("PostgreSQL, link, 10,000 items", (Store::Postgres, true, 10_000)),
+    ("PostgreSQL, link, 500 items", (Store::Postgres, true, 500)),
+    ("PostgreSQL, link, 20 items", (Store::Postgres, true, 20)),
+];
+
+const FAR: Duration = Duration::from_millis(30);
+/// The proxy's timers round this up to their next millisecond.
+const NEAR: Duration = Duration::from_micros(500);
+
+const MANAGERS: usize = 4;
+const TASKS: usize = 16;
+const ITEMS_IN_A_CART: usize = 5;
+/// The two ways take turns in blocks of this length, so that drift over time affects both.
+const BLOCK: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(bench: &Bench) -> Result<Vec<Section>> {
+    Ok(vec![free(bench).await?, overlapping(bench).await?])
+}
+
+async fn free(bench: &Bench) -> Result<Section> {
+    let stores = [Store::Redis, Store::Postgres, Store::Etcd, Store::ZooKeeper];
+    Section::new("Carts of free keys", FREE, FREE_METRICS, &[])
+        .measure(bench, &stores.map(|store| (store.name(), store)), async |store, _| {
+            let (ping_url, _proxy) = delay(&bench.url(), FAR)?;
+            let round_trip = bench.ping_at(&ping_url, Duration::ZERO, 10).await? / 1e6;
+            let (url, _servers) = store.start(bench).await?;
+            let (url, _proxy) = delay(&url, FAR)?;
+            let seconds = measure(bench, &url, Workload::Free { calls: bench.pick(7, 1) }).await?;
+            Ok(seconds.into_iter().map(|seconds| seconds / round_trip).collect())
+        })
+        .await
+}
+
+async fn overlapping(bench: &Bench) -> Result<Section> {
+    let (redis, _server) = Store::Redis.start(bench).await?;
+    let (postgres, _server) = Store::Postgres.start(bench).await?;
+    Section::new("Carts that overlap", OVERLAP, OVERLAP_METRICS, &[])
+        .measure(bench, &OVERLAPS, async |(store, has_link, items), _| {
+            let direct = if store == Store::Redis { &redis } else { &postgres };
+            let (delayed, _proxy) = delay(direct, NEAR)?;
+            let url = if has_link { &delayed } else { direct };
+            let workload = Workload::Overlapping { items, blocks: bench.pick(3, 1) };
+            let rates = measure(bench, url, workload).await?;
+            Ok(vec![rates[0], rates[1], rates[0] / rates[1]])
+        })
+        .await
+}
+
+async fn measure(bench: &Bench, url: &str, workload: Workload) -> Result<Vec<f64>> {
+    let workloads = vec![NamedWorkload::new(NAME, workload)];
+    let workers = bench.start_workers_at(url, Contender::This, Settings::default(), workloads);
+    let [values] = workers.await?.run().await?;
+    Ok(values)
+}
+
+/// Puts a link before the one server of a URL, which delays each reply.
+fn delay(url: &str, round_trip: Duration) -> Result<(String, Proxy)> {
+    let server = url.split('/').nth(2).and_then(|authority| authority.rsplit('@').next());
+    let server = server.context("the URL has no server")?;
+    let proxy = Proxy::start(server.parse()?);
+    proxy.to_client(Mode::Delay(round_trip));
+    Ok((url.replace(server, &proxy.addr().to_string()), proxy))
+}
+
+pub(super) const NAME: &str = "carts";
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Workload {
+    /// Returns the median seconds of each of [`FREE_CARTS`].
+    Free { calls: usize },
+    /// Returns the carts per second with one call, and key by key.
+    Overlapping { items: u64, blocks: usize },
+}
+
+impl Workload {
+    pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<Vec<f64>> {
+        let count = if matches!(self, Self::Free { .. }) { 1 } else { MANAGERS };
+        let managers = try_join_all((0..count).map(|_| LockManager::connect(url))).await?;
+        for locks in &managers {
+            Way::AllAtOnce.check_out(locks, &new_cart("warm-up", 16)).await?;
+        }
+        worker.begin().await?;
+        let values = match self {
+            Self::Free { calls } => time_free_carts(&managers[0], calls).await?,
+            Self::Overlapping { items, blocks } => {
+                let mut rates = vec![0.0; 2];
+                for _ in 0..blocks {
+                    for (rate, way) in rates.iter_mut().zip([Way::OneCall, Way::KeyByKey]) {
+                        *rate += run_block(&managers, way, items).await? / float(blocks);
+                    }
+                }
+                rates
+            }
+        };
+        for locks in managers {
+            locks.shutdown().await;
+        }
+        Ok(values)
+    }
+}
+
+async fn time_free_carts(locks: &LockManager, calls: usize) -> Result<Vec<f64>> {
+    let mut columns = [const { Vec::new() }; FREE_CARTS.len()];
+    for call in 0..calls {
+        for (column, (way, size)) in columns.iter_mut().zip(FREE_CARTS) {
+            let (cart, began) = (new_cart(&format!("{way:?}-{size}-{call}"), size), Instant::now());
+            way.check_out(locks, &cart).await?;
+            column.push(began.elapsed().as_secs_f64());
+        }
+    }
+    Ok(columns.iter().map(|column| median(column)).collect())
+}
+
+/// Lets all tasks check out random carts for one block, and returns the carts per second.
+async fn run_block(managers: &[LockManager], way: Way, items: u64) -> Result<f64> {
+    let began = Instant::now();
+    let shop = |locks: LockManager| async move {
+        let mut carts = 0_u32;
+        while began.elapsed() < BLOCK {
+            way.check_out(&locks, &random_cart(items)).await?;
+            carts += 1;
+        }
+        anyhow::Ok(carts)
+    };
+    let tasks: JoinSet<_> = managers.iter().cycle().take(TASKS).cloned().map(shop).collect();
+    let carts = tasks.join_all().await.into_iter().sum::<Result<u32>>()?;
+    Ok(float(carts) / began.elapsed().as_secs_f64())
+}
+
+type Cart = BTreeSet<String>;
+
+fn new_cart(name: &str, size: usize) -> Cart {
+    (0..size).map(|item| format!("{name}-{item}")).collect()
+}
+
+fn random_cart(items: u64) -> Cart {
+    let mut cart = Cart::new();
+    while cart.len() < ITEMS_IN_A_CART {
+        cart.insert(format!("item-{}", RandomState::new().hash_one(()) % items));
+    }
+    cart
+}
+
+/// How the keys of a cart are taken.
+#[derive(Debug, Clone, Copy)]
+enum Way {
+    /// With `lock_all`.
+    OneCall,
+    /// With plain locks, each of which is awaited before the next one is requested.
+    KeyByKey,
+    /// With plain locks that are all requested at the same time. They must not wait, or carts could deadlock.
+    AllAtOnce,
+}
+
+impl Way {
+    /// Takes the keys of a cart, and releases them together.
+    async fn check_out(self, locks: &LockManager, cart: &Cart) -> Result<()> {
+        let mut guards = Vec::new();
+        match self {
+            Self::OneCall => guards.push(locks.lock_all(cart).wait(LIMIT).await?),
+            Self::KeyByKey => {
+                for key in cart {
+                    guards.push(locks.lock(key).wait(LIMIT).await?);
+                }
+            }
+            Self::AllAtOnce => {
+                guards = try_join_all(cart.iter().map(|key| locks.lock(key).into_future())).await?;
+            }
+        }
+        try_join_all(guards.into_iter().map(LockGuard::release)).await?;
+        Ok(())
+    }
+}
