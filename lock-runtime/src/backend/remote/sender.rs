@@ -4,7 +4,8 @@
 //! request can still be passed or withdrawn while it waits.
 //!
 //! - **A lone request goes out directly**, from the caller's task, which saves it two task switches. So does a
-//!   hand-over while nothing is queued, because a waiter is idle until it arrives.
+//!   hand-over while nothing is queued, because a waiter is idle until it arrives. Right after a batch of several
+//!   requests, the next one does not count as lone.
 //! - **Any other request joins the queue.** The [`SenderTask`] sends what it finds there in batches. Only a bounded
 //!   number of them is in flight, or a renewal would wait behind a whole burst on the wire.
 //! - **Renewals go first, then releases, then the rest** (see [`Lane`]), so that a burst of acquires neither lets
@@ -22,6 +23,7 @@ mod queue;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -112,6 +114,9 @@ struct SenderState<T: Transport> {
     /// Whether a caller awaits a direct request. That request is not counted in `in_flight`: its caller may stop
     /// polling it, and would then block the queue of a transport that allows only one batch.
     has_direct: bool,
+    /// Whether the task found several requests the last time that it sent any. Others will then probably follow the
+    /// next request, and sending it directly would cost a system call and wake the server for that one request.
+    is_loaded: bool,
     /// Direct requests whose callers have gone. The task takes them over and polls them to their end.
     orphans: Vec<PendingBatch<T>>,
     /// Whether the task has ended with its runtime.
@@ -128,6 +133,7 @@ impl<T: Transport> Sender<T> {
             queue: Queue::default(),
             in_flight: [0, 0],
             has_direct: false,
+            is_loaded: false,
             orphans: Vec::new(),
             is_closed: false,
         });
@@ -222,7 +228,8 @@ impl<T: Transport> SenderInner<T> {
             if is_idle {
                 self.progress.resume(at);
             }
-            if self.transport.may_go_directly(lane, &request) {
+            let expects_others = state.is_loaded && !matches!(lane, Lane::HandOver);
+            if !expects_others && self.transport.may_go_directly(lane, &request) {
                 state.has_direct = true;
                 drop(state);
                 let pending = Some(self.send_batch(vec![request], at));
@@ -349,25 +356,35 @@ impl<T: Transport> SenderTask<T> {
     async fn run(self) {
         let SenderInner { transport, state, wake, .. } = &*self.0;
         let mut batches = FuturesUnordered::new();
+        let mut finished = VecDeque::new();
         loop {
-            let finished = poll_fn(|cx| {
-                let mut finished = Poll::Pending;
-                while batches.poll_next_unpin(cx) == Poll::Ready(Some(())) {
-                    finished = Poll::Ready(());
+            let has_finished = poll_fn(|cx| {
+                while let Poll::Ready(Some(batch)) = batches.poll_next_unpin(cx) {
+                    finished.push_back(batch);
                 }
-                finished
+                if finished.is_empty() { Poll::Pending } else { Poll::Ready(()) }
             });
             tokio::select! {
                 biased;
-                () = finished => {}
+                () = has_finished => {}
                 () = wake.notified() => {}
+            }
+            // If all replies have come at once, the server is idle now. Waking all callers would keep it idle until
+            // the last of them has sent its next request, and then we would be idle while it works. So half of the
+            // callers wait for the next round, and run while the server works for the first half.
+            let held_back = if batches.is_empty() { finished.len() / 2 } else { 0 };
+            for batch in finished.drain(..finished.len() - held_back) {
+                self.deliver(batch);
             }
             // Tokio runs a woken task next, ahead of the other callers that are about to send. Without this yield, most
             // batches would hold a single request.
             yield_now().await;
             let (mut state, at) = (lock(state), now());
+            if state.queue.len() > 0 {
+                state.is_loaded = state.queue.len() > 1;
+            }
             for pending in state.orphans.drain(..) {
-                batches.push(self.deliver(pending, Track::Common, at, Vec::new()));
+                batches.push(finish(pending, Track::Common, at, Vec::new()));
             }
             // Each track has its own window, so renewals leave even while acquires fill theirs.
             for track in [Track::Renewals, Track::Common] {
@@ -375,21 +392,15 @@ impl<T: Transport> SenderTask<T> {
                     let joins = |batch: &[_], next: &_| transport.joins(batch, next);
                     let (batch, callers) = state.queue.take(track, T::BATCH, joins);
                     state.in_flight[track as usize] += 1;
-                    batches.push(self.deliver(self.0.send_batch(batch, at), track, at, callers));
+                    batches.push(finish(self.0.send_batch(batch, at), track, at, callers));
                 }
             }
         }
     }
 
-    /// Awaits the replies to a batch, and passes them to the callers that are still there.
-    async fn deliver(
-        &self,
-        pending: PendingBatch<T>,
-        track: Track,
-        at: Instant,
-        callers: Vec<oneshot::Sender<Outcome<T>>>,
-    ) {
-        let (mut replies, error) = match pending.await {
+    /// Passes the replies of a batch to the callers that are still there.
+    fn deliver(&self, FinishedBatch { replies, track, at, callers }: FinishedBatch<T>) {
+        let (mut replies, error) = match replies {
             Ok(replies) => (replies.into_iter(), SendError::NoReply),
             Err(error) => (Vec::new().into_iter(), error),
         };
@@ -398,6 +409,24 @@ impl<T: Transport> SenderTask<T> {
             let _ = caller.send(replies.next().map(|reply| Sent { at, reply }).ok_or(error));
         }
     }
+}
+
+/// A batch that has its replies or has failed. It counts as in flight until it is delivered.
+struct FinishedBatch<T: Transport> {
+    replies: Result<Vec<T::Reply>, SendError>,
+    track: Track,
+    /// See [`Sent::at`].
+    at: Instant,
+    callers: Vec<oneshot::Sender<Outcome<T>>>,
+}
+
+async fn finish<T: Transport>(
+    pending: PendingBatch<T>,
+    track: Track,
+    at: Instant,
+    callers: Vec<oneshot::Sender<Outcome<T>>>,
+) -> FinishedBatch<T> {
+    FinishedBatch { replies: pending.await, track, at, callers }
 }
 
 /// Fails the queued requests when the task ends, as with its runtime. Callers on other runtimes would wait in vain.
