@@ -46,6 +46,7 @@ impl Watchdog {
             store,
             clock,
             process: process::id(),
+            forks: forkguard::Guard::try_new().ok(),
             running: AtomicBool::new(false),
             agenda: Mutex::default(),
             wake: Notify::new(),
@@ -149,6 +150,8 @@ struct Worker {
     clock: Clock,
     /// The process that created the manager. A forked child has neither its thread nor its connections.
     process: u32,
+    /// Notices when this process is a forked child; `None` if the system could not register it.
+    forks: Option<forkguard::Guard>,
     running: AtomicBool,
     agenda: Mutex<Agenda>,
     /// Notified when the thread has to wake earlier than planned.
@@ -184,7 +187,10 @@ impl Agenda {
 
 impl Worker {
     fn is_inherited(&self) -> bool {
-        self.process != process::id()
+        // Each acquire and each release asks this. Reading the process id is a system call, and the two would take
+        // up to a sixth of a client's time. A clone is asked, because a guard reports each fork only once.
+        let may_have_forked = self.forks.clone().is_none_or(|mut forks| forks.detected_fork());
+        may_have_forked && self.process != process::id()
     }
 
     fn agenda(&self) -> MutexGuard<'_, Agenda> {
