@@ -37,20 +37,16 @@ impl KeyParts {
     /// Adds the value of the placeholder `name`, escaped.
     #[must_use]
     pub fn value(self, name: &str, value: fmt::Arguments<'_>) -> Self {
-        self.add(name, value, |key, c| match c {
-            ':' | '{' | '}' | '%' => escape(key, c),
-            c if c.is_control() => escape(key, c),
-            c => key.push(c),
-        })
+        self.add(name, value, push_escaped)
     }
 
     /// Adds the value of the placeholder `name` as it is.
     #[must_use]
     pub fn raw(self, name: &str, value: fmt::Arguments<'_>) -> Self {
-        self.add(name, value, String::push)
+        self.add(name, value, String::push_str)
     }
 
-    fn add(mut self, name: &str, value: fmt::Arguments<'_>, push: fn(&mut String, char)) -> Self {
+    fn add(mut self, name: &str, value: fmt::Arguments<'_>, push: fn(&mut String, &str)) -> Self {
         let start = self.key.len();
         let mut writer = Value { key: &mut self.key, bytes: 0, push };
         let written = writer.write_fmt(value);
@@ -77,6 +73,17 @@ impl KeyParts {
     }
 }
 
+fn push_escaped(key: &mut String, text: &str) {
+    let is_special = |c: char| matches!(c, ':' | '{' | '}' | '%') || c.is_control();
+    // Most values are ids, which can be copied whole. That takes less than half the time of adding each character.
+    if text.bytes().all(|byte| byte.is_ascii() && !is_special(byte.into())) {
+        return key.push_str(text);
+    }
+    for c in text.chars() {
+        if is_special(c) { escape(key, c) } else { key.push(c) }
+    }
+}
+
 /// Percent-encodes the bytes of `c`.
 pub(crate) fn escape(key: &mut String, c: char) {
     for byte in c.encode_utf8(&mut [0; 4]).bytes() {
@@ -88,7 +95,7 @@ pub(crate) fn escape(key: &mut String, c: char) {
 struct Value<'a> {
     key: &'a mut String,
     bytes: usize,
-    push: fn(&mut String, char),
+    push: fn(&mut String, &str),
 }
 
 impl fmt::Write for Value<'_> {
@@ -97,7 +104,7 @@ impl fmt::Write for Value<'_> {
         if self.bytes > MAX_VALUE {
             return Err(fmt::Error);
         }
-        text.chars().for_each(|c| (self.push)(self.key, c));
+        (self.push)(self.key, text);
         Ok(())
     }
 }

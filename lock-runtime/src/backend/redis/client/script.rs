@@ -56,5 +56,11 @@ pub(super) fn command(head: [&str; 2], Call { keys, args }: Call<'_>) -> Cmd {
 /// A duration as an argument of Redis, which counts in milliseconds: rounded up, and never zero,
 /// because an expiry of zero deletes the key.
 pub(crate) fn millis(duration: Duration) -> String {
-    duration.as_nanos().div_ceil(1_000_000).max(1).to_string()
+    whole_millis(duration).to_string()
+}
+
+/// Like [`millis`], but as a number, which a command can take without an allocation.
+pub(crate) fn whole_millis(duration: Duration) -> u64 {
+    let part = duration.subsec_nanos().div_ceil(1_000_000);
+    duration.as_secs().saturating_mul(1_000).saturating_add(part.into()).max(1)
 }

@@ -22,7 +22,7 @@ use super::{ACQUIRE, QueueStore, group, record};
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::error::unexpected;
 use crate::backend::redis::client::replication::Written;
-use crate::backend::redis::client::script::{Call, Script, millis};
+use crate::backend::redis::client::script::{Call, Script, millis, whole_millis};
 use crate::backend::redis::keys::{self, Keys};
 use crate::backend::redis::reply::Acquisition;
 use crate::backend::remote::sender::{Lane, Sent};
@@ -81,9 +81,9 @@ impl QueueStore {
         claim: &Claim,
     ) -> Result<Sent<bool>, StoreError> {
         let in_flight = self.pending.in_flight(claim.token, connection);
-        let mut command = Cmd::with_capacity(6, 160);
+        let mut command = Cmd::with_capacity(6, 64 + claim.key.as_str().len());
         command.arg("SET").arg(claim.key.as_str()).arg(LockValue::of(claim.token).as_ref());
-        command.arg("NX").arg("PX").arg(millis(claim.ttl));
+        command.arg("NX").arg("PX").arg(whole_millis(claim.ttl));
         let lane = Lane::Acquire(&claim.send_count);
         let reply = if connection.is_replicated() {
             Box::pin(async {

@@ -3,8 +3,6 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
-use crate::backend::redis::topology::slot::Slot;
-
 /// How long a lock counts as contended after it was seen to be, in milliseconds.
 const RECENT: u32 = 1_000;
 /// The size of the table, which is fixed so that memory does not grow with the number of keys. Locks that share an
@@ -40,7 +38,10 @@ impl Contention {
     }
 
     fn entry(&self, key: &str) -> &AtomicU32 {
-        &self.last[usize::from(Slot::of(key).number()) % ENTRIES]
+        // Every acquire computes this, so it is as cheap as a hash can be. Collisions are harmless.
+        let hash =
+            key.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        &self.last[hash % ENTRIES]
     }
 
     /// Returns the milliseconds since the start. They wrap after 49 days, and are never 0, which stands for "not yet".
