@@ -140,6 +140,8 @@ impl LockGuard {
 
     /// Declares the work of a request with [`once`](crate::LockRequest::once) done. Releasing or dropping the guard
     /// then writes the record first, even if the lease is lost. Without `once`, this only logs an error.
+    ///
+    /// The last declaration counts: after `mark_done_with`, this drops the result from the record.
     pub fn mark_done(&self) {
         self.lease.set_owed_record(self.lease.once.map(|keep| Record::new(keep, None)));
         if self.lease.once.is_none() {
