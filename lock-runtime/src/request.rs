@@ -79,8 +79,8 @@ impl LockManager {
     /// One wait covers all keys, and the loss of one is the loss of all. `max_hold`, `min_hold` and the ttl of
     /// `renew(false)` count from the grant of the last key.
     ///
-    /// With a [`wait`](LockRequest::wait), free keys are requested together, which takes about as long as one key.
-    /// Without it, and from the first busy key on, each key costs a round trip to the store.
+    /// With a [`wait`](LockRequest::wait), free keys are requested together, which saves a round trip for each.
+    /// Without it, and from the first busy key on, the keys are taken one by one.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};
