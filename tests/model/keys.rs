@@ -195,7 +195,7 @@ impl Model for World {
         for (call, Call { phase, untried, .. }) in state.calls.iter().enumerate() {
             match phase {
                 Phase::Idle => {
-                    actions.extend([false, true].map(|tries| Action::Begin { call, tries }))
+                    actions.extend([false, true].map(|tries| Action::Begin { call, tries }));
                 }
                 Phase::Waits(_) => actions.extend([Action::GoOn(call), Action::GiveUp(call)]),
                 _ => actions.push(Action::GoOn(call)),
@@ -218,7 +218,7 @@ impl Model for World {
             Action::Begin { call, tries: true } => state.start_tries(call),
             Action::Begin { call, tries: false } => state.calls[call].phase = Phase::InOrder,
             Action::Try { call, key, loses_reply } => {
-                self.try_key(&mut state, call, key, loses_reply)
+                self.try_key(&mut state, call, key, loses_reply);
             }
             Action::GoOn(call) => self.go_on(&mut state, call)?,
             Action::GiveUp(call) => state.end(call),
