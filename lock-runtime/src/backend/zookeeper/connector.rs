@@ -173,7 +173,9 @@ impl Connector {
         let current = self.login().await.unwrap_or_else(|_| lost.logins.last().cloned());
         let mut logins: Vec<_> = lost.logins.first().cloned().into_iter().chain(current).collect();
         logins.dedup();
-        let (mut host, mut limit) = (lost.host, self.timeout);
+        // With a long timeout, one silent server could otherwise use up the rest of the session.
+        let step = self.timeout.min(lost.socket.ticket.max_silence());
+        let (mut host, mut limit) = (lost.host, step);
         loop {
             host += 1;
             match timeout(limit, self.connect(&lost.socket.ticket, host, &logins)).await {
@@ -181,7 +183,7 @@ impl Connector {
                 Ok(Err(Error::SessionExpired | Error::AuthFailed)) => return None,
                 Ok(Err(_)) => sleep(RECONNECT_BACKOFF.jittered(0)).await,
                 // The servers may only be slow, so the next attempt gets more time.
-                Err(_) => limit = (limit + self.timeout).min(self.timeout * ROUND_TRIPS),
+                Err(_) => limit = (limit + step).min(step * ROUND_TRIPS),
             }
         }
     }

@@ -1,8 +1,8 @@
 //! [`ReconnectingClient`]: keeps a session connected.
 //!
-//! A connection counts as lost when its socket fails, when a request has had no reply for one timeout, or when a claim
-//! finds that the login has changed. All three cancel `socket.stop`. The session pings all the time, so a silent server
-//! is noticed even while no lock is used.
+//! A connection counts as lost when its socket fails, when the server has been silent for one timeout or for half of
+//! the session, or when a claim finds that the login has changed. All three cancel `socket.stop`. The session pings all
+//! the time, so a silent server is noticed even while no lock is used.
 //!
 //! [`keep_connected`] then resumes the session on the next server, and requests wait up to one timeout for that. It
 //! goes on trying until a server reports that the session has ended, or the session is dropped. Holders do not depend

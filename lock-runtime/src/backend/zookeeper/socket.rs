@@ -2,7 +2,7 @@
 //!
 //! A task writes the requests in the order in which they were submitted, without waiting for replies. The server
 //! replies in the same order, and sends the events of watches in between. The task never reconnects and never repeats
-//! a request; it has no pings and no limit for a reply either. [`super::reconnect`] and the sender see to all of that.
+//! a request, and it sends no pings. [`super::reconnect`] sees to that, and the sender limits the wait for each reply.
 //!
 //! The connection ends in one of two ways, and the difference matters to holders:
 //!
@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::error::Error;
 use super::watches::Watches;
 use super::wire::{Reader, Writer, op};
+use crate::backend::remote::reply_timer;
 
 /// The `xid`s that the protocol reserves. Those of other requests are positive.
 const EVENT_XID: i32 = -1;
@@ -44,6 +45,12 @@ pub(super) struct Ticket {
 impl Ticket {
     pub(super) fn for_new_session(length: Duration) -> Self {
         Self { id: 0, length, password: vec![0; 16] }
+    }
+
+    /// How long a server may be silent, however long the manager's timeout is. The other half of the session is left
+    /// to move it to another server before it expires.
+    pub(super) fn max_silence(&self) -> Duration {
+        self.length / 2
     }
 }
 
@@ -77,13 +84,14 @@ impl Socket {
         };
         let (requests, submitted) = mpsc::unbounded_channel();
         let (stop, watches, length) = (CancellationToken::new(), Arc::default(), ticket.length);
+        let max_silence = ticket.max_silence();
         let socket = Self { ticket, stop: stop.clone(), watches: Arc::clone(&watches), requests };
         tokio::spawn(async move {
             let (sent, unanswered) = mpsc::unbounded_channel();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
-                _ = read_replies(reader, unanswered, &watches) => {}
+                _ = read_replies(reader, unanswered, &watches, max_silence) => {}
                 _ = write_requests(writer, submitted, sent, &stop, length) => {}
             }
             stop.cancel();
@@ -181,8 +189,14 @@ async fn read_replies(
     mut reader: BufReader<OwnedReadHalf>,
     mut unanswered: mpsc::UnboundedReceiver<(i32, Caller)>,
     watches: &Watches,
+    max_silence: Duration,
 ) -> Result<(), Error> {
     loop {
+        // A session pings, so a working server is never silent for long. This limits only the wait for the first byte,
+        // because a long list may take a while on a slow network.
+        if !matches!(reply_timer::timeout(max_silence, reader.fill_buf()).await, Ok(Ok(_))) {
+            return Err(Error::ConnectionLoss);
+        }
         let mut reply = Reader::receive(&mut reader, u32::MAX).await?;
         let (xid, outcome) = reply.header()?;
         if xid == EVENT_XID {
@@ -253,6 +267,14 @@ mod tests {
         socket.stop.cancel();
         drop(socket);
         assert_eq!(next_op(&mut server).await, None);
+    }
+
+    #[tokio::test]
+    async fn leaves_a_silent_server_before_the_session_expires() {
+        let (socket, mut server) = open().await;
+        tokio::time::pause();
+        timeout(socket.ticket.length * 3 / 4, socket.stop.cancelled()).await.unwrap();
+        assert_eq!(next_op(&mut server).await, None, "the session stays open");
     }
 
     #[tokio::test]
