@@ -40,6 +40,8 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio_util::task::AbortOnDropHandle;
+
 use self::inspect::NodeInspector;
 use self::node::Content;
 use self::session::ZooKeeper;
@@ -72,9 +74,13 @@ impl LockBackend for ZooKeeper {
     /// Checks that a session can create nodes below the root. The session is closed again at once: the manager's thread
     /// does not run yet, and the ttls of the locks are not known.
     async fn verify(&self) -> Result<(), StoreError> {
-        current_runtime()?; // outside Tokio, the timers below would panic
-        let limit = self.connector.connect_limit;
-        self.connector.begin_within(limit, limit * 3).await?.set_up().await.map(drop)
+        let (connector, limit) = (Arc::clone(&self.connector), self.connector.connect_limit);
+        let check = async move { connector.begin_within(limit, limit * 3).await?.set_up().await };
+        // Tokio panics at the first socket of a runtime without I/O. In a task, that does not reach the caller.
+        let checked = AbortOnDropHandle::new(current_runtime()?.spawn(check)).await;
+        let what =
+            "the check was interrupted: its runtime has ended, or was built without `enable_all()`";
+        checked.map_err(|_| StoreError::not_executed(what))?.map(drop)
     }
 
     fn start(&self) {

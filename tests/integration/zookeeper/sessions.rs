@@ -103,3 +103,12 @@ async fn connects_again_after_a_lost_reply_to_the_first_write() {
     LockManager::connect(format!("zookeeper://{}", proxy.addr())).await.unwrap();
     assert!(proxy.connections() > 1);
 }
+
+#[test]
+fn names_the_remedy_for_a_runtime_without_sockets() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("zookeeper://{}", listener.local_addr().unwrap());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let error = runtime.block_on(LockManager::connect(url)).unwrap_err();
+    assert!(error.to_string().contains("enable_all()"), "{error}");
+}
