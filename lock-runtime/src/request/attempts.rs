@@ -106,9 +106,13 @@ impl Attempts<'_> {
         if retry::decide(&failure.error, first) == Retry::Never {
             return Err(self.failed(failure.error));
         }
-        // The attempt may have taken the lock, and the call is about to wait for this key or an earlier one.
-        failure.cleaned_up().await;
-        Ok(None)
+        // The attempt may have taken the lock, and the call is about to wait for this key or an earlier one. On a
+        // silent store, the clean-ups of many calls with many keys queue up for far longer than an outage may last.
+        let outage_left = self.max_outage().saturating_sub(now() - since);
+        match timeout(outage_left, failure.cleaned_up()).await {
+            Ok(()) => Ok(None),
+            Err(_) => Err(self.failed(failure.error)),
+        }
     }
 
     /// Makes attempts until the store has granted the lock, or the call has to fail. If the first attempt fails without

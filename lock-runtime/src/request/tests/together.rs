@@ -15,6 +15,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(30);
 struct FarStore {
     store: TestStore,
     max_waiters: usize,
+    ignores_releases: bool,
     acquires: Arc<AtomicUsize>,
     /// The next acquire of this key is executed, and then fails with this error.
     fault: Arc<Mutex<Option<(&'static str, StoreError)>>>,
@@ -25,7 +26,8 @@ struct FarStore {
 impl FarStore {
     fn new(store: &TestStore) -> Self {
         let (acquires, fault, held_at_first_wait) = Default::default();
-        Self { store: store.peer(), max_waiters: usize::MAX, acquires, fault, held_at_first_wait }
+        let (store, max_waiters) = (store.peer(), usize::MAX);
+        Self { store, max_waiters, ignores_releases: false, acquires, fault, held_at_first_wait }
     }
 
     fn manager(&self) -> LockManager {
@@ -84,6 +86,9 @@ impl Store for FarStore {
     }
 
     fn release<'a>(&'a self, release: &'a Release) -> BoxFuture<'a, Result<Owned, StoreError>> {
+        if self.ignores_releases {
+            return Box::pin(pending());
+        }
         Box::pin(far(self.store.release(release)))
     }
 
@@ -138,6 +143,17 @@ async fn cleans_up_a_try_without_a_reply_before_it_waits() {
     let guard = behind_b(&store, far.manager().lock_all(["a", "b", "c"]), || {}).await;
     assert_eq!(far.held_at_first_wait(), ["a", "b"]);
     guard.release().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn fails_at_the_outage_limit_if_a_clean_up_is_stuck() {
+    let far = FarStore { ignores_releases: true, ..FarStore::new(&TestStore::new()) };
+    *far.fault.lock().unwrap() = Some(("b", StoreError::unknown("no reply")));
+    let (locks, began) = (far.manager(), Instant::now());
+    let call = locks.lock_all(["a", "b"]).wait(SECOND * 2).into_future();
+    let error = timeout(SECOND * 60, call).await.expect("the call hangs").unwrap_err();
+    assert!(error.is_unavailable() && error.key() == Some(&"b".into()), "{error}");
+    assert_eq!(began.elapsed().as_secs(), 5);
 }
 
 #[tokio::test(start_paused = true)]
