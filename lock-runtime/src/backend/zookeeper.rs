@@ -15,6 +15,7 @@
 //! | [`reconnect`] | notices that the connection of a session is lost, and replaces it |
 //! | [`connector`] | chooses a server, to begin a session or to resume one |
 //! | [`diagnosis`] | finds out why a server does not begin a session |
+//! | [`own_thread`] | runs the first check of the servers, before the manager's thread exists |
 //! | [`connection`], [`pipeline`] | send requests, and combine them into transactions |
 //! | [`client`], [`watches`] | the operations of ZooKeeper, and the events that it sends |
 //! | [`socket`], [`wire`] | the handshake and the task of one connection; the bytes of a message |
@@ -29,6 +30,7 @@ mod diagnosis;
 mod error;
 mod inspect;
 mod node;
+mod own_thread;
 mod pipeline;
 mod reconnect;
 mod session;
@@ -40,14 +42,11 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_util::task::AbortOnDropHandle;
-
 use self::inspect::NodeInspector;
 use self::node::Content;
 use self::session::ZooKeeper;
 use super::options::Options;
 use super::remote::address::ServerList;
-use super::remote::current_runtime;
 use super::remote::sender::Lane;
 use super::sessions::registry::{Entry, Sessions};
 use super::sessions::store::{LockBackend, SessionStore};
@@ -75,12 +74,10 @@ impl LockBackend for ZooKeeper {
     /// does not run yet, and the ttls of the locks are not known.
     async fn verify(&self) -> Result<(), StoreError> {
         let (connector, limit) = (Arc::clone(&self.connector), self.connector.connect_limit);
-        let check = async move { connector.begin_within(limit, limit * 3).await?.set_up().await };
-        // Tokio panics at the first socket of a runtime without I/O. In a task, that does not reach the caller.
-        let checked = AbortOnDropHandle::new(current_runtime()?.spawn(check)).await;
-        let what =
-            "the check was interrupted: its runtime has ended, or was built without `enable_all()`";
-        checked.map_err(|_| StoreError::not_executed(what))?.map(drop)
+        own_thread::run(async move {
+            connector.begin_within(limit, limit * 3).await?.set_up().await.map(drop)
+        })
+        .await
     }
 
     fn start(&self) {

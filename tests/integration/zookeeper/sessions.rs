@@ -104,11 +104,14 @@ async fn connects_again_after_a_lost_reply_to_the_first_write() {
     assert!(proxy.connections() > 1);
 }
 
-#[test]
-fn names_the_remedy_for_a_runtime_without_sockets() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("zookeeper://{}", listener.local_addr().unwrap());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let error = runtime.block_on(LockManager::connect(url)).unwrap_err();
-    assert!(error.to_string().contains("enable_all()"), "{error}");
+#[tokio::test]
+async fn works_on_a_runtime_without_sockets() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let url = zookeeper.url();
+    let application = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime
+            .block_on(async { LockManager::connect(url).await?.lock("k").await?.release().await })
+    };
+    tokio::task::spawn_blocking(application).await.unwrap().unwrap();
 }

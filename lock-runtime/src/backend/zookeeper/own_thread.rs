@@ -1,0 +1,48 @@
+//! Runs the first check of the servers on a thread with a runtime of its own.
+//!
+//! All later connections belong to the manager's thread, which does not run yet. The application's runtime cannot stand
+//! in, because it may have been built without I/O, and Tokio would then panic at the first socket.
+
+use std::thread;
+use std::time::Duration;
+
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+use tracing::instrument::WithSubscriber as _;
+
+use crate::backend::remote::current_runtime;
+use crate::store::StoreError;
+
+/// How often the thread looks whether the connection of the check has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Returns the outcome of `check`. Dropping the future stops the check.
+pub(super) async fn run(
+    check: impl Future<Output = Result<(), StoreError>> + Send + 'static,
+) -> Result<(), StoreError> {
+    current_runtime()?; // the calls that follow need its timers
+    let (check, (mut reply, replied)) = (check.with_current_subscriber(), oneshot::channel());
+    let work = move || {
+        let runtime = match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => {
+                return drop(reply.send(Err(StoreError::not_executed(error.to_string()))));
+            }
+        };
+        runtime.block_on(async {
+            tokio::select! {
+                checked = check => drop(reply.send(checked)),
+                () = reply.closed() => {}
+            }
+            // The task of the socket still has to close the session, which would otherwise stay until it expires. That
+            // task ends after the length of the session at the latest.
+            while runtime.metrics().num_alive_tasks() > 0 {
+                sleep(POLL_INTERVAL).await;
+            }
+        });
+    };
+    let thread = thread::Builder::new().name("lock-runtime-check".into());
+    thread.spawn(work).map_err(|error| StoreError::not_executed(error.to_string()))?;
+    replied.await.unwrap_or_else(|_| Err(StoreError::not_executed("the check has panicked")))
+}
