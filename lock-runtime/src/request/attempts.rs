@@ -106,12 +106,11 @@ impl Attempts<'_> {
         if retry::decide(&failure.error, first) == Retry::Never {
             return Err(self.failed(failure.error));
         }
-        // The attempt may have taken the lock, and the call is about to wait for this key or an earlier one. On a
-        // silent store, the clean-ups of many calls with many keys queue up for far longer than an outage may last.
-        let outage_left = self.max_outage().saturating_sub(now() - since);
-        match timeout(outage_left, failure.cleaned_up()).await {
-            Ok(()) => Ok(None),
-            Err(_) => Err(self.failed(failure.error)),
+        // The attempt may have taken the lock, and the call is about to wait for this key or an earlier one.
+        if self.await_clean_up(&mut failure, since).await {
+            Ok(None)
+        } else {
+            Err(self.failed(failure.error))
         }
     }
 
@@ -213,11 +212,11 @@ impl Attempts<'_> {
     ) -> Result<LockGuard, LockError> {
         let mut late_grants = 0;
         loop {
-            if self.has_time() {
-                failure.cleaned_up().await;
-            }
             // If the store has replied to the last attempt, the earlier outage was over, and a new one has begun.
             failing_since = failure.failing_since.unwrap_or(failing_since);
+            if self.has_time() && !self.await_clean_up(&mut failure, failing_since).await {
+                return Err(self.failed(failure.error));
+            }
             late_grants = if failure.is_late { late_grants + 1 } else { 0 };
             let situation = Situation { late_grants, ..self.situation(failing_since) };
             if retry::decide(&failure.error, situation) == Retry::Never {
@@ -230,6 +229,13 @@ impl Attempts<'_> {
                 Err(failure) => failure,
             };
         }
+    }
+
+    /// Waits for the clean-up of a failure. Returns `false` if the outage, which began at `failing_since`, reaches its
+    /// limit first. On a silent store, the clean-ups of a burst of calls queue up for far longer than that.
+    async fn await_clean_up(&self, failure: &mut Failure, failing_since: Instant) -> bool {
+        let limit = failing_since + self.max_outage();
+        timeout_at(limit.into(), failure.cleaned_up()).await.is_ok()
     }
 
     /// Makes attempts until one is granted or fails. The outer error is final; a [`Failure`] may be

@@ -4,7 +4,7 @@
 //! bytes. So a transfer from a to b and one from b to a both wait for a first, and cannot deadlock each other.
 //!
 //! Taking the keys in order costs a round trip for each. So a call that may wait first *tries* all of them together,
-//! without joining any queue. If one is busy, the call keeps the keys before it, releases those after it, and goes on
+//! without waiting for any. If one is busy, the call keeps the keys before it, releases those after it, and goes on
 //! in order. `tests/model/keys.rs` checks that such calls neither deadlock nor starve. A call without a wait goes in
 //! order from the start, or two of them could each take one key, and both fail.
 //!

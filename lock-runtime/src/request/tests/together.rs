@@ -147,13 +147,15 @@ async fn cleans_up_a_try_without_a_reply_before_it_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn fails_at_the_outage_limit_if_a_clean_up_is_stuck() {
-    let far = FarStore { ignores_releases: true, ..FarStore::new(&TestStore::new()) };
-    *far.fault.lock().unwrap() = Some(("b", StoreError::unknown("no reply")));
-    let (locks, began) = (far.manager(), Instant::now());
-    let call = locks.lock_all(["a", "b"]).wait(SECOND * 2).into_future();
-    let error = timeout(SECOND * 60, call).await.expect("the call hangs").unwrap_err();
-    assert!(error.is_unavailable() && error.key() == Some(&"b".into()), "{error}");
-    assert_eq!(began.elapsed().as_secs(), 5);
+    for keys in [&["a", "b"][..], &["b"]] {
+        let far = FarStore { ignores_releases: true, ..FarStore::new(&TestStore::new()) };
+        *far.fault.lock().unwrap() = Some(("b", StoreError::unknown("no reply")));
+        let (locks, began) = (far.manager(), Instant::now());
+        let call = locks.lock_all(keys.iter().copied()).wait_forever().into_future();
+        let error = timeout(SECOND * 60, call).await.expect("the call hangs").unwrap_err();
+        assert!(error.is_unavailable() && error.key() == Some(&"b".into()), "{error}");
+        assert_eq!(began.elapsed().as_secs(), 5);
+    }
 }
 
 #[tokio::test(start_paused = true)]
