@@ -78,9 +78,10 @@ fn write_opening(text: &mut String, results: &Results) -> Result<()> {
     paragraph(
         text,
         &format!(
-            "What `#[redis_lock]` costs, beside a lock written by hand and other libraries. Clients \
-             and servers shared one machine: {}. Measuring took {minutes:.0} min, and the host took \
-             {steal:.1} % of the cores' time away from the machine (steal time). To repeat it:",
+            "What `#[redis_lock]` costs, compared with a lock written by hand and with other \
+             libraries. Clients and servers shared one machine: {}. Measuring took {minutes:.0} \
+             min, with {steal:.1} % steal time, which is CPU time that the host withheld from \
+             this virtual machine. To repeat the measurements:",
             results.machine
         ),
     );

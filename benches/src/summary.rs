@@ -41,26 +41,26 @@ enum Rows {
 }
 
 const QUESTIONS: &[Question] = &[
-    ask("What does a lone call cost on a local Redis?", "redis-one-task-unpinned"),
+    ask("How long does one call take on a local Redis?", "redis-one-task-unpinned"),
     ask("How many locks a second do 64 tasks take?", "redis-64-tasks-unpinned"),
-    ask("… with one core for them and one for Redis?", "redis-64-tasks-pinned"),
-    ask("… and a single-threaded runtime?", "redis-64-tasks-current-thread"),
+    ask("… with the tasks on one core, Redis on another?", "redis-64-tasks-pinned"),
+    ask("… the same with a single-threaded runtime?", "redis-64-tasks-current-thread"),
     ask("… over a network link of 1 ms?", "redis-over-a-link-64-tasks-unpinned"),
     ask("How long can one of 16 callers wait on a hot key?", HOT_KEY)
         .among(Rows::At(Retry::Default)),
-    ask("… if the others retry after 1 ms?", HOT_KEY).among(Rows::At(Retry::Short)),
-    ask("How many turns a second does a hot key make?", HOT_KEY).of(TURNS),
+    ask("… if the other locks retry after 1 ms?", HOT_KEY).among(Rows::At(Retry::Short)),
+    ask("How many turns a second does a hot key allow?", HOT_KEY).of(TURNS),
     ask("… over a network link of 1 ms?", "a-hot-key-over-a-link-unpinned").of(TURNS),
-    ask("How soon does the next caller start (median)?", HAND_OVER).among(Rows::At(Retry::Default)),
-    ask("… if the others retry after 1 ms?", HAND_OVER).among(Rows::At(Retry::Short)),
+    ask("How soon after a release does a waiter start?", HAND_OVER).among(Rows::At(Retry::Default)),
+    ask("… if the other locks retry after 1 ms?", HAND_OVER).among(Rows::At(Retry::Short)),
     ask("How many commands a second do 1,000 waiters send?", "1000-waiters-for-one-key-unpinned"),
-    ask("What does a lone call cost on PostgreSQL?", "postgresql-one-task-unpinned"),
+    ask("How long does one call take on PostgreSQL?", "postgresql-one-task-unpinned"),
     ask("How many locks a second on PostgreSQL, with 64 tasks?", "postgresql-64-tasks-unpinned"),
     ask("… on etcd?", "etcd-64-tasks-unpinned"),
     ask("… on ZooKeeper?", "zookeeper-64-tasks-unpinned"),
     ask("How many turns a second on a hot key in PostgreSQL?", "a-hot-key-in-postgresql-unpinned"),
     ask("… in ZooKeeper?", "a-hot-key-in-zookeeper-unpinned"),
-    ask("What does a cart of 16 free keys cost?", "carts-of-free-keys-unpinned")
+    ask("What does one call with 16 free keys cost?", "carts-of-free-keys-unpinned")
         .of("16 keys")
         .among(Rows::Stores),
 ];
@@ -95,8 +95,11 @@ pub(crate) fn write(text: &mut String, results: &Results) -> Result<()> {
         write_table(text, &lines, "---")?;
         paragraph(
             text,
-            "The last column compares with the better of the two before it. \"Level\" is within \
-             5 %, or within the noise between rounds. A turn is one locked call on a key that all want.",
+            "The last column compares `redis_lock` with the better of the lock by hand and the \
+             best other library. \"Level\" means that the difference is below 5 %, or within the \
+             noise between rounds. A hot key is a key that many callers want at once, and a turn \
+             is one locked call on it. Each value is a median, except for the longest waits on a \
+             hot key.",
         );
     }
     write_advisory_lock(text, results);

@@ -74,7 +74,7 @@ fn write_columns(text: &mut String, sections: &[(&Part, &Section)]) -> Result<()
                 section.row(name).map_or_else(String::new, |row| cell(section, row, 0))
             }));
         }
-        lines.push(line("*middle half of the ratios of `redis_lock`*", &|_, it| spread(it)));
+        lines.push(line("*ratio of `redis_lock`, lower to upper quartile*", &|_, it| spread(it)));
         lines.push(line("*rounds; steal time*", &|part, section| {
             format!("{}; {:.1} %", rounds(section), part.ticks.steal_percent())
         }));

@@ -29,10 +29,10 @@ const FREE_METRICS: &[Metric] = &[
 const FREE_CARTS: [(Way, usize); 4] =
     [(Way::OneCall, 1), (Way::OneCall, 16), (Way::OneCall, 256), (Way::AllAtOnce, 16)];
 
-const FREE: &str = "One call with `wait` takes and releases new keys, over a link of 30 ms. Round \
-                    trips are median times in multiples of a `PING` over such a link, so they \
-                    include the work of client and server. The last column is the yardstick: 16 \
-                    plain locks without `wait`, all requested at the same time.";
+const FREE: &str = "One call with `wait` takes and releases new keys, over a link of 30 ms. Each \
+                    value is the median time of a call, divided by that of a `PING` over such a \
+                    link, so it includes the work of client and server. For comparison, the last \
+                    column has 16 separate locks without `wait`, all requested at the same time.";
 
 const OVERLAP_METRICS: &[Metric] = &[
     Metric::plain("one call", "carts/s"),
@@ -41,10 +41,11 @@ const OVERLAP_METRICS: &[Metric] = &[
 ];
 
 const OVERLAP: &str = "16 tasks with four managers take carts of five random items, and release \
-                       them at once. With 10,000 items, few carts overlap. With 500, a cart shares \
-                       an item with one of the other 15 about half of the time, and with 20 nearly \
-                       always. \"Key by key\" takes the same kind of carts with plain locks in \
-                       sorted order. The link adds about 1 ms to a round trip.";
+                       them at once. If the shop has 10,000 items, few carts overlap. With 500 \
+                       items, about half of the carts share an item with another task's cart, and \
+                       with 20 items nearly all do. \"One call\" takes a cart with `lock_all`, \
+                       and \"key by key\" takes a separate lock for each item, in sorted order. \
+                       The link adds about 1 ms to a round trip.";
 
 /// The name of each row, its store, whether it has a link, and the number of items.
 const OVERLAPS: [(&str, (Store, bool, u64)); 12] = [

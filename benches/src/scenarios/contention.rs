@@ -59,9 +59,10 @@ pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
             link::ROUND_TRIP.as_millis()
         ),
         Variant { processes: 1, .. } => format!(
-            "16 tasks take one key on a local Redis again and again, with a body that only yields. A \
-             wait lasts from the call to the start of the body. A round lasts {} s, so a wait of \
-             about that length means that a task was passed over until the others had stopped.",
+            "16 tasks take one key on a local Redis again and again, with a body that only \
+             yields. A wait lasts from the call to the start of the body. A round lasts {} s. A \
+             wait of about that length means that a task did not get the lock until the others \
+             had stopped.",
             (ARRIVAL + time).as_secs_f32()
         ),
         Variant { processes, tasks, .. } => format!(

@@ -41,10 +41,11 @@ enum Topology {
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
     let description = format!(
-        "The master is killed, and the other servers consider it down after a second. Every {} ms, a \
-         process takes free locks, and writes a plain value to whichever server is the master. An \
-         outage lasts from the last success before the kill to the first one after it. What the \
-         locks take longer than the plain writes is due to `redis_lock`.",
+        "The master is killed, and the other servers consider it down after a second. Every {} \
+         ms, a process takes free locks, and writes a plain value to whichever server is the \
+         master. An outage lasts from the last success before the kill to the first one after it. \
+         The outage of plain writes is the failover itself, and any time beyond it is added by \
+         `redis_lock`.",
         PAUSE.as_millis()
     );
     let subjects = [("Sentinel", Topology::Sentinel), ("Cluster", Topology::Cluster)];

@@ -23,9 +23,10 @@ use crate::worker::{NamedWorkload, Worker};
 const METRICS: &[Metric] =
     &[Metric::plain("time from the release to the next body", "ms").with(Statistic::Trials)];
 
-const DESCRIPTION: &str = "One process holds a lock on a local Redis, and another one waits for it. \
-    The holder releases it after a random time, so that the release falls on any moment between two \
-    retries. Measured is the time from the end of the first body to the start of the second.";
+const DESCRIPTION: &str = "One process holds a lock on a local Redis, and another one waits for \
+    it. The holder releases it after a random time, so that the release can come at any point \
+    between two retries of the waiter. The table shows the time from the end of the first body to \
+    the start of the second.";
 
 /// How long after the holder the waiter asks for the lock.
 const LEAD: Duration = Duration::from_millis(5);

@@ -52,9 +52,10 @@ async fn measure_store(bench: &Bench, store: Store) -> Result<Vec<Section>> {
         let name = store.name();
         let (title, description) = if processes == 1 {
             let description = format!(
-                "{TASKS} tasks take one key in {name} again and again, with a body that only yields. For \
-                 comparison, one task alone takes and releases the key, which is then always free. The \
-                 longest wait includes the connections that a lock opens when it first has to wait."
+                "{TASKS} tasks take one key in {name} again and again, with a body that only \
+                 yields. For comparison, one task alone takes and releases the key, which is then \
+                 always free. The longest wait includes the time to open the connections that a \
+                 lock needs when it first waits."
             );
             (format!("A hot key in {name}"), description)
         } else {

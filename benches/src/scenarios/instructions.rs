@@ -23,9 +23,10 @@ const METRICS: &[Metric] = &[
 const RUNS: [(u32, u32, u32); 2] = [(1, 100, 1_100), (64, 640, 3_840)];
 
 pub(super) async fn run(bench: &Bench) -> Result<Section> {
-    let description = "The instructions with which a client takes and releases a free lock on Redis, \
-                       as valgrind counts them: all threads, on a single-threaded runtime, without \
-                       the kernel and the server. The ratios are to the lock by hand.";
+    let description = "The CPU instructions that a client needs to take and release a free lock \
+                       on Redis, counted by valgrind. The client uses a single-threaded runtime. \
+                       The count covers all threads of its process, but neither the kernel nor \
+                       the server. The ratios are to the lock by hand.";
     // Valgrind is slow, so the other libraries are counted only if `--contender` names them.
     let contenders = match bench.options.contender[..] {
         [] => vec![Contender::Attribute, Contender::This, Contender::Raw],

@@ -20,10 +20,10 @@ const METRICS: &[Metric] = &[
     Metric::plain("commands", ""),
 ];
 
-const DESCRIPTION: &str = "One task takes and releases free locks over a link of 1 ms. Round trips \
-                           are median times in multiples of a `PING`, so they include the work of \
-                           client and server. The calls have no `wait`, so they take several keys \
-                           one by one.";
+const DESCRIPTION: &str = "One task takes and releases free locks over a link of 1 ms. A figure \
+                           in round trips is a median time divided by that of a `PING`, so it \
+                           includes the work of client and server. The calls have no `wait`, so \
+                           they take several keys one by one.";
 
 const SHAPES: [(&str, Shape); 7] = [
     ("a plain lock", Shape::Plain),

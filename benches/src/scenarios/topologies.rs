@@ -27,10 +27,10 @@ pub(super) async fn sentinel(bench: &Bench) -> Result<Section> {
     let (master, replicas) = sentinels.servers().split_at(1);
     lower_priority(replicas.iter().chain(sentinels.sentinels())).await?;
     let (master, url) = (master[0].url(), sentinels.url());
-    let description = "A lone call with three sentinels, a master and two replicas. In production, \
-                       the replicas would have machines of their own, so here they are stopped \
-                       during the measurement. The sentinels are queried once, for a connection. \
-                       The lock by hand connects directly to the master.";
+    let description = "A lone call with three sentinels, a master and two replicas. In \
+                       production, the replicas would have machines of their own, so here they \
+                       are stopped during the measurement. The sentinels are queried only once, \
+                       to connect. The lock by hand connects directly to the master.";
     let section = Section::new("Sentinel", description, METRICS, &[BY_HAND]);
     let subjects: [Subject; 3] = [
         (BY_HAND, (Contender::Raw, &master)),
