@@ -4,8 +4,9 @@
 //! release may fail, and a call may give up while it waits. To the others, a call that starts over after a loss looks
 //! like one that gives up and calls again.
 //!
-//! A search cannot see "for ever", so three bounds stand for "no call starves": some call can always go on, a waiter is
-//! passed only by those that queued before it, and a call needs a limited number of requests.
+//! Starvation means waiting for ever, which no single state shows. So the model checks three properties that together
+//! rule it out: some call can always go on, a waiter waits only for calls that queued before it, and a call needs a
+//! limited number of requests.
 
 use stateright::{Model, Property};
 

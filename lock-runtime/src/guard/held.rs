@@ -1,8 +1,9 @@
 //! [`HeldKeys`]: the keys that a call has been granted so far, while it asks for the others.
 //!
 //! A call that hangs at this stage must not keep them for ever, so it has to prove that it is still polled, as in
-//! [`LockGuard::keep_while_polled`]. A call with 256 keys has 256 steps, and a proof for every guard at every step
-//! would be quadratic. So this type remembers the last proof, and repeats it only when some time has passed.
+//! [`LockGuard::keep_while_polled`]. It does so by noting the time of a poll in each lease. A call with 256 keys has up
+//! to 256 steps, and updating every lease at every step would take quadratic time. So this type updates the leases only
+//! when some time has passed since it last did.
 
 use std::time::Instant;
 
@@ -50,7 +51,8 @@ impl HeldKeys {
         noting_polls(interval, note_poll, step).await
     }
 
-    /// Sorts the guards, and removes and returns those that follow the first of `keys` that is not held.
+    /// Sorts the guards, and removes and returns those after the first missing key. If `keys` is a, b, c, d and only b
+    /// is missing, it keeps a, and returns c and d.
     pub(crate) fn split_off_after_gap(&mut self, keys: &[Key]) -> Vec<LockGuard> {
         self.guards.sort_by(|a, b| a.key().cmp(b.key()));
         let before_gap =

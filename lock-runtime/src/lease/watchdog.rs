@@ -150,7 +150,7 @@ struct Worker {
     clock: Clock,
     /// The process that created the manager. A forked child has neither its thread nor its connections.
     process: u32,
-    /// Notices when this process is a forked child; `None` if the system could not register it.
+    /// Notices when this process is a forked child; `None` if its fork handler could not be registered.
     forks: Option<forkguard::Guard>,
     running: AtomicBool,
     agenda: Mutex<Agenda>,
@@ -187,8 +187,9 @@ impl Agenda {
 
 impl Worker {
     fn is_inherited(&self) -> bool {
-        // Each acquire and each release asks this. Reading the process id is a system call, and the two would take
-        // up to a sixth of a client's time. A clone is asked, because a guard reports each fork only once.
+        // Each acquire and each release calls this. Reading the process id is a system call, which would take up to a
+        // sixth of a client's time, so the id is read only if there may have been a fork. The fork guard is cloned,
+        // because it reports each fork only once.
         let may_have_forked = self.forks.clone().is_none_or(|mut forks| forks.detected_fork());
         may_have_forked && self.process != process::id()
     }

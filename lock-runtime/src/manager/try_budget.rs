@@ -4,17 +4,19 @@
 //! nothing, and other calls had to wait for them meanwhile. When most calls overlap, as in a sale of a few items, that
 //! would nearly double the requests to a store that is busy already.
 //!
-//! So a try that finds a key busy is paid from a budget, and a try that gets all keys adds to it. While the budget is
-//! used up, calls take their keys in order. Each of them adds a little, so that a later call finds out when the rush is
-//! over. The budget affects speed only: both ways are correct at any time.
+//! So a try that finds a key busy (a miss) takes from a budget, and a try that gets all keys (a hit) adds to it. While
+//! the budget is used up, calls take their keys in order. Each such call adds a little, so that now and then a call
+//! tries again, and finds out whether the keys are still busy. The budget affects speed only: both ways are correct at
+//! any time.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The cost of a try that misses a key. A call that goes in order earns 1, so about one in this many calls still tries.
+/// What a miss costs. While the budget is used up, each call adds 1, so about one in this many calls still tries.
 const MISS: u32 = 32;
-/// What a try earns if it gets all keys. With half of a miss, the budget lasts while up to a third of the tries miss.
+/// What a hit adds. Two hits pay for one miss, so the budget lasts as long as at most a third of the tries miss.
 const HIT: u32 = MISS / 2;
-/// The full budget. It outlasts a few misses in a row, but a quiet day does not pay for a whole rush.
+/// The cap of the budget, which allows a few misses in a row. Without a cap, the hits of a quiet day would keep calls
+/// trying long after their keys have become busy.
 const FULL: u32 = MISS * 8;
 
 /// The budget of one manager.

@@ -106,7 +106,8 @@ impl Attempts<'_> {
         if retry::decide(&failure.error, first) == Retry::Never {
             return Err(self.failed(failure.error));
         }
-        // The attempt may have taken the lock, and the call is about to wait for this key or an earlier one.
+        // The failed attempt may have taken the lock. It has to be released before the call waits for this key or an
+        // earlier one, or the call could block itself or deadlock with another.
         if self.await_clean_up(&mut failure, since).await {
             Ok(None)
         } else {

@@ -98,8 +98,8 @@ async fn try_together(
     let try_key = |key| async move { Attempts { key, ..attempts }.try_now(since).await };
     let mut tries: FuturesUnordered<_> = keys.iter().map(try_key).collect();
     let mut outcome = Ok(());
-    // Each try runs to its end, even after another has failed. A dropped one might still take its key, and only the
-    // background would release that.
+    // Each try runs to its end, even after another has failed. A dropped try might still take its key, which would then
+    // stay taken until the watchdog releases it.
     while let Some(tried) = held.keep_during(tries.next()).await {
         match tried {
             Ok(Some(guard)) => held.push(guard),
@@ -110,7 +110,8 @@ async fn try_together(
     outcome?;
     let later = held.split_off_after_gap(keys);
     // Awaited, so that the call holds no later key when it joins a queue. If a release fails, the watchdog repeats it,
-    // and the key is no longer renewed. It then becomes free whether or not this call goes on, which is no deadlock.
+    // and the key is no longer renewed. The key thus becomes free even while this call waits, so it cannot cause a
+    // deadlock.
     held.keep_during(join_all(later.into_iter().map(LockGuard::release))).await;
     Ok(())
 }

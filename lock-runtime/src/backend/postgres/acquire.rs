@@ -38,11 +38,11 @@ pub(super) async fn take(
 ) -> Result<Acquired, StoreError> {
     let Claim { token, ttl, wait_until, fenced: is_fenced, checks_record, limit, .. } = *claim;
     let fence_above = is_fenced.then_some(Fence::new(0));
-    // A notification proves no grant: any role can send one, and a hand-over is not durable, and has a short lease and
-    // no fence, until the waiter confirms it.
+    // A notification proves no grant, because any role can send one. Also, until the waiter confirms a hand-over, it is
+    // not durable, has only a short lease, and has no fence.
     let terms = WaitTerms { ttl, fence_above, wait_until, trusts_messages: false };
     let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(token.seed()));
-    // A subscription from before the first request misses no notification, which saves the extra poll below.
+    // A waiter that subscribes before its first request cannot miss a notification, so it needs no extra poll below.
     let may_wait = waiter.may_queue(Instant::now());
     let mut subscription = may_wait.then(|| listener.subscribe_if_listening(token)).flatten();
     loop {

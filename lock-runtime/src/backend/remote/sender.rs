@@ -5,7 +5,7 @@
 //!
 //! - **A lone request goes out directly**, from the caller's task, which saves it two task switches. So does a
 //!   hand-over while nothing is queued, because a waiter is idle until it arrives. Right after a batch of several
-//!   requests, the next one does not count as lone.
+//!   requests, only a hand-over goes out directly, because more requests are likely to come.
 //! - **Any other request joins the queue.** The [`SenderTask`] sends what it finds there in batches. Only a bounded
 //!   number of them is in flight, or a renewal would wait behind a whole burst on the wire.
 //! - **Renewals go first, then releases, then the rest** (see [`Lane`]), so that a burst of acquires neither lets
@@ -114,8 +114,9 @@ struct SenderState<T: Transport> {
     /// Whether a caller awaits a direct request. That request is not counted in `in_flight`: its caller may stop
     /// polling it, and would then block the queue of a transport that allows only one batch.
     has_direct: bool,
-    /// Whether the task found several requests the last time that it sent any. Others will then probably follow the
-    /// next request, and sending it directly would cost a system call and wake the server for that one request.
+    /// Whether the queue held several requests when the task last found any in it. If so, the next request will
+    /// probably not stay alone, so it joins the queue. Sending it directly would spend a system call, and wake the
+    /// server, for just one request.
     is_loaded: bool,
     /// Direct requests whose callers have gone. The task takes them over and polls them to their end.
     orphans: Vec<PendingBatch<T>>,
@@ -369,9 +370,10 @@ impl<T: Transport> SenderTask<T> {
                 () = has_finished => {}
                 () = wake.notified() => {}
             }
-            // If all replies have come at once, the server is idle now. Waking all callers would keep it idle until
-            // the last of them has sent its next request, and then we would be idle while it works. So half of the
-            // callers wait for the next round, and run while the server works for the first half.
+            // If all replies have come at once, the server is idle now. If we woke all callers, it would stay idle
+            // until the last of them had queued its next request, and then the client would be idle while the server
+            // works. So half of the batches are delivered in the next pass of this loop. Their callers then run while
+            // the server works on the new requests of the first half.
             let held_back = if batches.is_empty() { finished.len() / 2 } else { 0 };
             for batch in finished.drain(..finished.len() - held_back) {
                 self.deliver(batch);

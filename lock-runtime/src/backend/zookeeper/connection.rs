@@ -72,8 +72,8 @@ impl Connection {
         }
         // A server before 3.6 would grant locks, but could renew none, because it lacks this request. It closes the
         // connection after its reply, which the sender would report as an outage. So the request bypasses the sender.
-        // Replies come in order, so this one has arrived when the next request has ended. Without
-        // `unconstrained`, Tokio would hide it from a task that has used up its budget.
+        // Replies come in order, so this one has arrived when the next request has ended. Without `unconstrained`,
+        // Tokio would report it as pending if the task has used up its budget for cooperative scheduling.
         let ephemerals = self.client().list_ephemerals(&self.tree.root);
         let root = self.read_acl().await;
         if let Some(Err(Error::Unimplemented)) = unconstrained(ephemerals).now_or_never() {

@@ -1,7 +1,7 @@
 //! Runs the first check of the servers on a thread with a runtime of its own.
 //!
-//! All later connections belong to the manager's thread, which does not run yet. The application's runtime cannot stand
-//! in, because it may have been built without I/O, and Tokio would then panic at the first socket.
+//! All later connections belong to the manager's thread, which does not run yet. The check cannot use the application's
+//! runtime instead, because it may have been built without I/O, and Tokio would then panic at the first socket.
 
 use std::thread;
 use std::time::Duration;

@@ -78,8 +78,9 @@ impl Transport for Pipeline {
     /// Both limits are small, because a renewal waits in the server behind the batches of all sessions. With more than
     /// 32 of the longest keys, a transaction would also come close to the 1 MB that servers accept.
     const BATCH: usize = 16;
-    /// A wider window would save a call with hundreds of keys some round trips. But on a server that is short of CPU,
-    /// a burst then costs leases of three seconds their renewal: now and then with 8 batches, and mostly with 16.
+    /// A wider window would save a call with hundreds of keys some round trips. But on a server that is short of CPU, a
+    /// burst then delays renewals so much that leases of three seconds are lost: sometimes with 8 batches in flight,
+    /// and usually with 16.
     const IN_FLIGHT: usize = 4;
 
     async fn send(&self, batch: Vec<Request>) -> Vec<()> {

@@ -1,8 +1,9 @@
 //! [`Socket`]: one TCP connection to a server, from the handshake to its end.
 //!
 //! A task writes the requests in the order in which they were submitted, without waiting for replies. The server
-//! replies in the same order, and sends the events of watches in between. The task never reconnects and never repeats
-//! a request, and it sends no pings. [`super::reconnect`] sees to that, and the sender limits the wait for each reply.
+//! replies in the same order, and sends the events of watches in between. The task never reconnects and never repeats a
+//! request, and it sends no pings. [`super::reconnect`] reconnects and pings, and the sender limits the wait for each
+//! reply.
 //!
 //! The connection ends in one of two ways, and the difference matters to holders:
 //!
@@ -29,8 +30,8 @@ use crate::backend::remote::reply_timer;
 const EVENT_XID: i32 = -1;
 const PING_XID: i32 = -2;
 const AUTH_XID: i32 = -4;
-/// The replies of a handshake have about 40 bytes. The text of another kind of server reads as a far greater length,
-/// which we would wait for in vain.
+/// The replies of a handshake have about 40 bytes. If another kind of server replies with text, its first bytes decode
+/// as a huge length, and we would wait in vain for that many bytes.
 const MAX_HANDSHAKE_REPLY: u32 = 1_024;
 
 /// What a server needs to begin or resume a session. This has no `Debug`, because of the password.
@@ -47,8 +48,8 @@ impl Ticket {
         Self { id: 0, length, password: vec![0; 16] }
     }
 
-    /// How long a server may be silent, however long the manager's timeout is. The other half of the session is left
-    /// to move it to another server before it expires.
+    /// How long a server may be silent, however long the manager's timeout is. This is half of the session's length,
+    /// which leaves the other half for moving the session to another server before it expires.
     pub(super) fn max_silence(&self) -> Duration {
         self.length / 2
     }
@@ -126,8 +127,9 @@ async fn handshake(
     ticket: &Ticket,
     logins: &[String],
 ) -> Result<Ticket, Error> {
-    // A server turns away a client that has seen a later transaction than itself, and after a loss of its data, it
-    // would do so for a very long time. So we claim to have seen none, and write before we read on a new connection.
+    // A server rejects a client that has seen a later transaction than the server has. After a loss of the server's
+    // data, that could go on for a very long time. So we claim to have seen no transaction. To avoid stale reads all
+    // the same, a new connection writes before it reads.
     let (version, last_zxid, accepts_read_only) = (0, 0, false);
     let millis = ticket.length.as_millis().try_into().unwrap_or(i32::MAX);
     let hello = Writer::default().int(version).long(last_zxid).int(millis).long(ticket.id);
@@ -175,7 +177,8 @@ async fn write_requests(
         }
         write(frames).await?;
     }
-    // Another thread may have stopped and dropped the socket since the task last looked. Holders may still be at work.
+    // Another thread may have stopped and dropped the socket since the task last checked `stop`. The session then has
+    // to stay open, because its holders may still be at work.
     if !stop.is_cancelled() {
         write(Writer::default().request(0, op::CLOSE_SESSION, &Writer::default())).await?;
         // A server may discard the requests of a closed connection, so we leave it to the server to close this one.

@@ -1,8 +1,9 @@
 //! [`Watches`]: passes the events of one connection to the waiters that watch a node or a directory.
 //!
 //! The server keeps one watch for each path and connection, however many waiters have asked for it, and an event names
-//! only the path. A waiter subscribes here *before* it asks the server, so it cannot miss an event. It may get one of
-//! an earlier watch, which is just as true.
+//! only the path. A waiter subscribes here *before* it asks the server, so it cannot miss an event. It may also get an
+//! event from an earlier watch on the same path. That is harmless, because the change that it reports has really
+//! happened.
 
 use std::collections::HashMap;
 use std::sync::Mutex;

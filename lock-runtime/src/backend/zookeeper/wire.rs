@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(reader.string().unwrap(), "next");
     }
 
-    /// A list that lost its end could make a waiter take itself for the holder.
+    /// A truncated list could make a waiter believe that it holds the lock.
     #[tokio::test]
     async fn rejects_a_list_that_is_not_whole() {
         let list = |count| Writer::default().int(count).bytes("a");
