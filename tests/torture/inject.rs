@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use harness::{Mode, Proxy, Server, run};
 use redis::aio::MultiplexedConnection;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::faults::{Direction, NetworkFault, ProcessFault, ServerFault};
 use crate::testbed::Process;
@@ -29,11 +29,21 @@ impl ProcessFault {
 pub(crate) async fn freeze(proxy: &Proxy, process: &Process, request: &str, duration: Duration) {
     let sent = proxy.until_sent(request);
     proxy.to_client(Mode::Hold);
-    let _ = timeout(millis(1_000), sent).await;
+    for_a_second(sent).await;
     process.child.pause();
     proxy.to_client(Mode::Pass);
     sleep(duration).await;
     process.child.resume();
+}
+
+/// Waits up to a second for a client to send a request. The timer is polled first, because `sent` panics after ten
+/// seconds, and this task may be polled as late as that on a machine that is short of CPU.
+async fn for_a_second(sent: impl Future<Output = ()>) {
+    tokio::select! {
+        biased;
+        () = sleep(millis(1_000)) => {}
+        () = sent => {}
+    }
 }
 
 impl NetworkFault {
@@ -43,7 +53,7 @@ impl NetworkFault {
             Self::LoseReply(duration) => {
                 let sent = proxy.until_sent(request);
                 proxy.lose_reply_to(request);
-                let _ = timeout(millis(1_000), sent).await;
+                for_a_second(sent).await;
                 sleep(duration).await;
                 proxy.to_client(Mode::Pass);
             }
