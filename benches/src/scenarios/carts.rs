@@ -160,15 +160,21 @@ impl Workload {
 }
 
 async fn time_free_carts(locks: &LockManager, calls: usize) -> Result<Vec<f64>> {
-    let mut columns = [const { Vec::new() }; FREE_CARTS.len()];
-    for call in 0..calls {
-        for (column, (way, size)) in columns.iter_mut().zip(FREE_CARTS) {
+    let mut medians = vec![0.0; FREE_CARTS.len()];
+    // The largest carts go last. ZooKeeper's manager deletes the directories of their keys a second later, and a small
+    // cart would wait behind hundreds of those requests.
+    let mut columns: Vec<_> = medians.iter_mut().zip(FREE_CARTS).collect();
+    columns.sort_by_key(|(_, (_, size))| *size);
+    for (column, (way, size)) in columns {
+        let mut seconds = Vec::new();
+        for call in 0..calls {
             let (cart, began) = (new_cart(&format!("{way:?}-{size}-{call}"), size), Instant::now());
             way.check_out(locks, &cart).await?;
-            column.push(began.elapsed().as_secs_f64());
+            seconds.push(began.elapsed().as_secs_f64());
         }
+        *column = median(&seconds);
     }
-    Ok(columns.iter().map(|column| median(column)).collect())
+    Ok(medians)
 }
 
 /// Lets all tasks check out random carts for one block, and returns the carts per second.
