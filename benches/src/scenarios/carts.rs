@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use futures_util::future::try_join_all;
 use harness::{Mode, Proxy};
 use lock_runtime::{LockGuard, LockManager};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use super::stores::Store;
+use super::stores::{Store, behind_proxy};
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::rounds::{Metric, Section};
@@ -115,11 +115,9 @@ async fn measure(bench: &Bench, url: &str, workload: Workload) -> Result<Vec<f64
 
 /// Puts a link before the one server of a URL, which delays each reply.
 fn delay(url: &str, round_trip: Duration) -> Result<(String, Proxy)> {
-    let server = url.split('/').nth(2).and_then(|authority| authority.rsplit('@').next());
-    let server = server.context("the URL has no server")?;
-    let proxy = Proxy::start(server.parse()?);
+    let (url, proxy) = behind_proxy(url)?;
     proxy.to_client(Mode::Delay(round_trip));
-    Ok((url.replace(server, &proxy.addr().to_string()), proxy))
+    Ok((url, proxy))
 }
 
 pub(super) const NAME: &str = "carts";

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::stores::Store;
+use super::stores::{Store, behind_proxy};
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::machine;
@@ -67,11 +67,9 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
 
 /// Puts a slow link before the one server of a URL.
 fn delay(url: &str) -> Result<(String, Proxy)> {
-    let server = url.split('/').nth(2).and_then(|authority| authority.rsplit('@').next());
-    let server = server.context("the URL has no server")?;
-    let proxy = Proxy::start(server.parse()?);
+    let (url, proxy) = behind_proxy(url)?;
     proxy.both_ways(Mode::Delay(ONE_WAY_DELAY));
-    Ok((url.replace(server, &proxy.addr().to_string()), proxy))
+    Ok((url, proxy))
 }
 
 pub(super) const NAME: &str = "replay";

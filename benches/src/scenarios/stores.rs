@@ -2,8 +2,8 @@
 
 use std::any::Any;
 
-use anyhow::Result;
-use harness::{Etcd, Postgres, Server, ZooKeeper};
+use anyhow::{Context as _, Result};
+use harness::{Etcd, Postgres, Proxy, Server, ZooKeeper};
 
 use crate::bench::Bench;
 use crate::contenders::Contender::{self, Attribute, Raw, Sqlx, This, ZookeeperClient};
@@ -65,4 +65,12 @@ impl Store {
         bench.servers.borrow_mut().insert(version);
         Ok((url, servers))
     }
+}
+
+/// Starts a proxy before the one server of a URL, and returns it with the URL that leads through it.
+pub(super) fn behind_proxy(url: &str) -> Result<(String, Proxy)> {
+    let server = url.split('/').nth(2).and_then(|authority| authority.rsplit('@').next());
+    let server = server.context("the URL has no server")?;
+    let proxy = Proxy::start(server.parse()?);
+    Ok((url.replace(server, &proxy.addr().to_string()), proxy))
 }
