@@ -21,7 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) async fn run(
     check: impl Future<Output = Result<(), StoreError>> + Send + 'static,
 ) -> Result<(), StoreError> {
-    current_runtime()?; // the calls that follow need its timers
+    // The check itself needs no runtime of the caller, but every lock needs its timers. Without this, `connect` would
+    // succeed outside Tokio, and only the first lock would fail.
+    current_runtime()?;
     let (check, (mut reply, replied)) = (check.with_current_subscriber(), oneshot::channel());
     let work = move || {
         let runtime = match Builder::new_current_thread().enable_all().build() {

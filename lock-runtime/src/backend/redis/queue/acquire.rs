@@ -81,6 +81,7 @@ impl QueueStore {
         claim: &Claim,
     ) -> Result<Sent<bool>, StoreError> {
         let in_flight = self.pending.in_flight(claim.token, connection);
+        // The arguments other than the key fit into 64 bytes, so the command never has to grow its buffer.
         let mut command = Cmd::with_capacity(6, 64 + claim.key.as_str().len());
         command.arg("SET").arg(claim.key.as_str()).arg(LockValue::of(claim.token).as_ref());
         command.arg("NX").arg("PX").arg(whole_millis(claim.ttl));

@@ -38,7 +38,8 @@ impl Contention {
     }
 
     fn entry(&self, key: &str) -> &AtomicU32 {
-        // Every acquire computes this, so it is as cheap as a hash can be. Collisions are harmless.
+        // Every acquire of a free lock computes this, and a collision is harmless (see `ENTRIES`). So a simple hash is
+        // enough, and a better one would only slow the fast path down.
         let hash =
             key.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         &self.last[hash % ENTRIES]
