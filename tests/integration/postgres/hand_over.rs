@@ -44,8 +44,8 @@ impl Listening {
         this.take().await;
         let waiter = spawn_waiter(this.locks.lock("k"));
         until(&this.database, REQUESTS, 2).await;
-        let interval = "SELECT poll_ms FROM lock_runtime.waiter";
-        assert_eq!(count(&this.database, interval).await, 600_000);
+        let rare = "SELECT count(*) FROM lock_runtime.waiter WHERE alive_until > now() + '10 min'";
+        assert_eq!(count(&this.database, rare).await, 1, "the waiter polls regularly");
         this.release().await;
         granted(waiter).await.release().await.unwrap();
         this

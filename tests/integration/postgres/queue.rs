@@ -36,12 +36,15 @@ async fn enqueue(database: &Client, waiters: u32, limit: &str, alive_for: i32) {
 
 /// Queues for `k` as behind a pooler. Returns the poll interval, and whether the reply says when the lease ends.
 async fn poll(database: &Client, limit: &str) -> (i64, bool) {
+    poll_with(database, limit, 60_000, 100).await
+}
+
+async fn poll_with(database: &Client, limit: &str, ttl_ms: u32, interval_ms: u32) -> (i64, bool) {
+    let request = format!("'{{k}}', '{{last}}', '{{t}}', '{{{ttl_ms}}}'");
     let function = if limit == PLAIN {
-        "acquire_all('{k}', '{last}', '{t}', '{60000}', '{f}', '{100}', 'inbox', '1s')".to_owned()
+        format!("acquire_all({request}, '{{f}}', '{{{interval_ms}}}', 'inbox', '1s')")
     } else {
-        format!(
-            "acquire_members('{{k}}', '{{last}}', '{{t}}', '{{60000}}', '{{{limit}}}', '{{100}}', 'inbox')"
-        )
+        format!("acquire_members({request}, '{{{limit}}}', '{{{interval_ms}}}', 'inbox')")
     };
     let query = format!("SELECT poll_in_ms, free_in_ms IS NOT NULL FROM lock_runtime.{function}");
     let reply = database.query_one(&query, &[]).await.unwrap();
@@ -78,6 +81,42 @@ async fn polls_as_the_first_waiter_behind_dead_ones() {
         enqueue(&database, 80, limit, -1).await;
         assert_eq!(poll(&database, limit).await, (100, true), "limit {limit}");
         assert_eq!(count(&database, WAITERS).await, 81, "a late waiter keeps its position");
+    }
+}
+
+/// The waiter last polled far back in the queue, and was told to poll again after five seconds.
+#[tokio::test]
+async fn hands_over_for_at_most_a_ttl_to_a_notified_waiter() {
+    let plain_holder = ("", "release('k', 'holder', NULL, false)");
+    let group = (
+        "INSERT INTO lock_runtime.member SELECT key, 'member', NULL, token, expires_at FROM lock_runtime.lease",
+        "release_members('{k}', '{member}', '{t}')",
+    );
+    let (_server, database) = prepare(&[postgres::SCHEMA]).await;
+    for (limit, (add_member, release)) in
+        [(PLAIN, plain_holder), (SHARED, plain_holder), ("25", group), (SHARED, group)]
+    {
+        // The last waiter gets no notifications, so the hand-over has to last beyond its next poll.
+        for (ttl_ms, interval_ms, expected_ms) in
+            [(1_000, 333, 1_000), (60_000, 1_000, 10_000), (1_000, 100, 10_000)]
+        {
+            reset(&database).await;
+            database.batch_execute(add_member).await.unwrap();
+            enqueue(&database, 100, PLAIN, 600).await;
+            assert_eq!(poll_with(&database, limit, ttl_ms, interval_ms).await.0, 5_000);
+            let others_leave = "DELETE FROM lock_runtime.waiter WHERE token <> 'last'";
+            database.batch_execute(others_leave).await.unwrap();
+
+            // The hand-over happens between the start of the transaction and the query.
+            let release = format!("BEGIN; SELECT lock_runtime.{release}");
+            database.batch_execute(&release).await.unwrap();
+            let expected = format!(
+                "SELECT count(*) FROM lock_runtime.lease \
+                 WHERE expires_at - interval '{expected_ms} ms' BETWEEN now() AND clock_timestamp()"
+            );
+            assert_eq!(count(&database, &expected).await, 1, "{limit}, {ttl_ms}, {interval_ms}");
+            database.batch_execute("COMMIT").await.unwrap();
+        }
     }
 }
 

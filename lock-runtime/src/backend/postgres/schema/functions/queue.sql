@@ -1,7 +1,8 @@
 -- The queue of a lock: how the lock passes to the first waiter, how far back a waiter is, and how it leaves. Waiters
 -- join in `contend`. The caller of these functions has locked the row of the lease.
 --
--- A notification only makes a waiter poll at once. If it is lost, the waiter's next regular poll has the same result.
+-- A notification only makes a waiter poll at once. If it is lost, the waiter's next regular poll has the same result,
+-- as long as the hand-over still lasts.
 
 -- Hands a lock over to the first live waiter, and returns its token, or null if the queue is empty.
 --
@@ -23,7 +24,7 @@ BEGIN
   DELETE FROM lock_runtime.waiter WHERE key = wanted AND place <= first.place;
   IF first.token IS DISTINCT FROM claimant THEN
     -- The waiter gets two poll intervals to confirm with a request of its own, which brings the real ttl and the fence.
-    -- If it has died, the lock is free after that time, and not after a whole ttl.
+    -- If it has died, the lock is free after that time, which is usually much less than a ttl. `contend` sets a limit.
     UPDATE lock_runtime.lease
     SET token = first.token, fence = NULL, is_released = false,
         expires_at = clock_timestamp() + 2 * first.poll_ms * interval '1 ms'
