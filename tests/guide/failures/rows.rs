@@ -137,7 +137,7 @@ pub(crate) const SECTIONS: &[Section] = &[
                 "It sends at most one renewal for each lease, and not all that it has missed."),
             row(23, Safe,
                 "The wall clock of a client jumps.",
-                "Nothing happens, because clients do not use the wall clock."),
+                "Leases do not use it. Only the times that operators see for a holder or a waiter can be wrong."),
             row(24, NeedsFences,
                 "The server's clock jumps ahead.",
                 "Locks expire early, and a holder notices that only at its next renewal."),
