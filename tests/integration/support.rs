@@ -3,6 +3,7 @@
 mod capture;
 mod commands;
 mod group;
+mod hot_key;
 mod keys;
 pub(crate) mod logged;
 mod process;
@@ -15,6 +16,7 @@ pub(crate) use commands::{
     is_script, requests, words,
 };
 pub(crate) use group::Group;
+pub(crate) use hot_key::assert_polling_waiter_is_served;
 pub(crate) use keys::{
     FENCE_KEY, FENCES, count_keys, last_poll_interval, occupy, pttl, queued_words, shorten,
     wait_for_waiters, wait_until_absent, wait_until_renewed, wait_until_renewed_early,

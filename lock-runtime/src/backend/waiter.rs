@@ -65,6 +65,8 @@ pub struct Waiter {
     poll_at: Instant,
     /// When the last poll with a reply was sent, and the position that the reply reported.
     queued: Option<(Instant, u64)>,
+    /// Whether the store has dropped the waiter from the queue, so that it had to join again.
+    has_lost_position: bool,
     /// Spreads the polls.
     jitter: Jitter,
 }
@@ -85,7 +87,7 @@ pub struct WaitTerms {
 impl Waiter {
     /// Creates a waiter that is about to send its first request.
     pub fn new(terms: WaitTerms, now: Instant, jitter: Jitter) -> Self {
-        Self { terms, poll_at: now, queued: None, jitter }
+        Self { terms, poll_at: now, queued: None, has_lost_position: false, jitter }
     }
 
     /// Returns the poll interval at the head of the queue; the store extends it for waiters further back. It is at most
@@ -106,9 +108,15 @@ impl Waiter {
 
     /// Applies the reply to the request that was sent after `sent`.
     pub fn queued(&mut self, sent: Instant, reply: Queued, now: Instant) {
-        self.queued = Some((sent, reply.position));
+        let earlier = self.queued.replace((sent, reply.position));
+        self.has_lost_position |= earlier.is_some_and(|(_, position)| position != reply.position);
+        // A hand-over lasts at most one ttl, and far back in the queue, the interval can be longer than that. A waiter
+        // that gets no messages may then sleep through its turn, and on a hot key it would do so each time. Only a
+        // waiter that has lost its position polls more often, because a whole queue that did would overload the store.
+        let limit = if self.has_lost_position { self.terms.ttl / 2 } else { Duration::MAX };
+        let interval = reply.poll_in.min(limit);
         // Up to a quarter is added at random, so that waiters that arrived together do not keep polling together.
-        let poll_in = reply.poll_in + self.jitter.up_to(reply.poll_in / 4);
+        let poll_in = interval + self.jitter.up_to(interval / 4);
         let spread = self.jitter.up_to(FREE_SPREAD);
         let free_in = reply.free_in.map(|free_in| free_in + ROUNDING + spread);
         self.poll_at = now + free_in.map_or(poll_in, |free_in| free_in.min(poll_in));
@@ -185,6 +193,17 @@ mod tests {
     fn polls_each_third_of_the_ttl_up_to_a_second() {
         assert_eq!(waiter(600, None, 0).0.poll_interval(), MS * 200);
         assert_eq!(waiter(30_000, None, 0).0.poll_interval(), MS * 1_000);
+    }
+
+    #[test]
+    fn polls_within_half_the_ttl_after_losing_its_position() {
+        let (mut waiter, start) = waiter(1_000, None, 0);
+        for (interval, position, expected) in
+            [(5_000, 7, 5_000), (5_000, 7, 5_000), (5_000, 9, 500), (5_000, 9, 500), (333, 9, 333)]
+        {
+            waiter.queued(start, reply(interval, None, position), start);
+            assert_eq!(waiter.poll_at(), start + MS * expected, "position {position}");
+        }
     }
 
     #[test]

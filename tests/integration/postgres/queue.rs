@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use tokio_postgres::Client;
 
 use super::{WAITERS, count, prepare, setup};
-use crate::support::{SOON, ms};
+use crate::support::{SOON, assert_polling_waiter_is_served, ms};
 
 /// The limits of requests, as SQL.
 const PLAIN: &str = "1";
@@ -36,15 +36,15 @@ async fn enqueue(database: &Client, waiters: u32, limit: &str, alive_for: i32) {
 
 /// Queues for `k` as behind a pooler. Returns the poll interval, and whether the reply says when the lease ends.
 async fn poll(database: &Client, limit: &str) -> (i64, bool) {
-    poll_with(database, limit, 60_000, 100).await
+    poll_with_ttl(database, limit, 60_000).await
 }
 
-async fn poll_with(database: &Client, limit: &str, ttl_ms: u32, interval_ms: u32) -> (i64, bool) {
+async fn poll_with_ttl(database: &Client, limit: &str, ttl_ms: u32) -> (i64, bool) {
     let request = format!("'{{k}}', '{{last}}', '{{t}}', '{{{ttl_ms}}}'");
     let function = if limit == PLAIN {
-        format!("acquire_all({request}, '{{f}}', '{{{interval_ms}}}', 'inbox', '1s')")
+        format!("acquire_all({request}, '{{f}}', '{{100}}', 'inbox', '1s')")
     } else {
-        format!("acquire_members({request}, '{{{limit}}}', '{{{interval_ms}}}', 'inbox')")
+        format!("acquire_members({request}, '{{{limit}}}', '{{100}}', 'inbox')")
     };
     let query = format!("SELECT poll_in_ms, free_in_ms IS NOT NULL FROM lock_runtime.{function}");
     let reply = database.query_one(&query, &[]).await.unwrap();
@@ -86,7 +86,7 @@ async fn polls_as_the_first_waiter_behind_dead_ones() {
 
 /// The waiter last polled far back in the queue, and was told to poll again after five seconds.
 #[tokio::test]
-async fn hands_over_for_at_most_a_ttl_to_a_notified_waiter() {
+async fn hands_over_for_at_most_a_ttl() {
     let plain_holder = ("", "release('k', 'holder', NULL, false)");
     let group = (
         "INSERT INTO lock_runtime.member SELECT key, 'member', NULL, token, expires_at FROM lock_runtime.lease",
@@ -96,14 +96,11 @@ async fn hands_over_for_at_most_a_ttl_to_a_notified_waiter() {
     for (limit, (add_member, release)) in
         [(PLAIN, plain_holder), (SHARED, plain_holder), ("25", group), (SHARED, group)]
     {
-        // The last waiter gets no notifications, so the hand-over has to last beyond its next poll.
-        for (ttl_ms, interval_ms, expected_ms) in
-            [(1_000, 333, 1_000), (60_000, 1_000, 10_000), (1_000, 100, 10_000)]
-        {
+        for (ttl_ms, expected_ms) in [(1_000, 1_000), (60_000, 10_000)] {
             reset(&database).await;
             database.batch_execute(add_member).await.unwrap();
             enqueue(&database, 100, PLAIN, 600).await;
-            assert_eq!(poll_with(&database, limit, ttl_ms, interval_ms).await.0, 5_000);
+            assert_eq!(poll_with_ttl(&database, limit, ttl_ms).await.0, 5_000);
             let others_leave = "DELETE FROM lock_runtime.waiter WHERE token <> 'last'";
             database.batch_execute(others_leave).await.unwrap();
 
@@ -114,10 +111,18 @@ async fn hands_over_for_at_most_a_ttl_to_a_notified_waiter() {
                 "SELECT count(*) FROM lock_runtime.lease \
                  WHERE expires_at - interval '{expected_ms} ms' BETWEEN now() AND clock_timestamp()"
             );
-            assert_eq!(count(&database, &expected).await, 1, "{limit}, {ttl_ms}, {interval_ms}");
+            assert_eq!(count(&database, &expected).await, 1, "limit {limit}, ttl {ttl_ms}");
             database.batch_execute("COMMIT").await.unwrap();
         }
     }
+}
+
+#[tokio::test]
+async fn serves_a_waiter_behind_a_pooler_on_a_hot_key() {
+    let (server, notified) = setup().await;
+    let pooler = PgBouncer::start(&server).await;
+    let polling = LockManager::connect(pooler.url()).await.unwrap();
+    assert_polling_waiter_is_served(&notified, &polling).await;
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@
 //! a poll interval takes the lock or leaves the queue.
 //!
 //! The [`Waiter`] decides when to poll. A notification from the [`Listener`] only brings the next poll forward, so a
-//! lost one costs time. It costs the position too if the hand-over ends before that poll, which takes a short ttl.
+//! lost one costs time, and at worst the position in the queue.
 
 use std::time::{Duration, Instant};
 
@@ -26,8 +26,7 @@ use crate::jitter::Jitter;
 use crate::store::{Acquired, Claim, Limit, StoreError};
 
 /// The poll interval of the first waiter while notifications do not arrive, as behind a pooler. With the usual
-/// interval, a released lock would stay unused for up to a second. The SQL function `contend` recognizes such a waiter
-/// by this value, and gives it longer to confirm a hand-over.
+/// interval, a released lock would stay unused for up to a second.
 const WITHOUT_NOTIFICATIONS: Duration = Duration::from_millis(100);
 
 /// Takes a lock, or waits for it as long as the claim allows.

@@ -8,7 +8,8 @@ use tokio::task::JoinSet;
 use tracing::Level;
 
 use crate::support::{
-    Capture, SOON, count_keys, grants_in_order, in_own_process, ms, setup, wait_for_waiters,
+    Capture, SOON, assert_polling_waiter_is_served, count_keys, grants_in_order, in_own_process,
+    ms, setup, wait_for_waiters,
 };
 
 /// Checks that eight waiters are served in order of arrival, and that one warning gives the reason
@@ -79,6 +80,13 @@ async fn serves_waiters_without_publish_permission_in_order() {
     let mut redis = server.connection().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -publish").await;
     assert_served_in_order(&server, server.url_as("app", "pass"), "publish").await;
+}
+
+#[tokio::test]
+async fn serves_a_waiter_with_resp2_on_a_hot_key() {
+    let (server, notified, _) = setup().await;
+    let polling = LockManager::connect(format!("{}/?protocol=resp2", server.url())).await.unwrap();
+    assert_polling_waiter_is_served(&notified, &polling).await;
 }
 
 /// Kvrocks, with which the nightly checks run this, still reports the expiry of a hash that has lost its last field.

@@ -104,7 +104,6 @@ DECLARE
   held lock_runtime.lease;
   is_kept boolean := false;
   ahead record;
-  stored_poll_ms bigint;
 BEGIN
   -- A request that neither joins nor leaves the queue only has to read. If it locked the row, many such requests would
   -- keep the holder from renewing. A waiter that gives up also has no interval, but has to go on to `dequeue`, or the
@@ -168,14 +167,12 @@ BEGIN
   -- poll when the lease ends, or every 100 ms while a transaction keeps the lock, whose end sends no notification.
   poll_in_ms := least(interval_ms + 60 * ahead.rounds, 5000);
   free_in_ms := CASE WHEN ahead.waiters < 8 THEN coalesce(free_in_ms, 100) END;
-  -- A hand-over lasts twice the stored interval. Without the limit, a waiter that dies far back in the queue could
-  -- block the lock for longer than its ttl. A live waiter is notified, so it confirms long before its next poll. But a
-  -- client that gets no notifications, which asks for an interval of 100 ms, would miss a shorter hand-over and lose
-  -- its position.
-  stored_poll_ms := CASE WHEN interval_ms > 100 THEN least(poll_in_ms, ttl_ms / 2) ELSE poll_in_ms END;
   -- A waiter counts as dead after three intervals without a poll, so one late poll does not cost its position.
+  --
+  -- A hand-over lasts twice `poll_ms`, which is therefore limited to half the ttl. Otherwise, a waiter that dies far
+  -- back in the queue could block the lock for longer than a holder that dies.
   INSERT INTO lock_runtime.waiter (key, token, channel, poll_ms, alive_until)
-  VALUES (wanted, claimant, inbox, stored_poll_ms, clock_timestamp() + 3 * poll_in_ms * interval '1 ms')
+  VALUES (wanted, claimant, inbox, least(poll_in_ms, ttl_ms / 2), clock_timestamp() + 3 * poll_in_ms * interval '1 ms')
   ON CONFLICT (token) DO UPDATE SET poll_ms = excluded.poll_ms, alive_until = excluded.alive_until
   RETURNING place INTO seat;
 END

@@ -24,7 +24,7 @@ BEGIN
   DELETE FROM lock_runtime.waiter WHERE key = wanted AND place <= first.place;
   IF first.token IS DISTINCT FROM claimant THEN
     -- The waiter gets two poll intervals to confirm with a request of its own, which brings the real ttl and the fence.
-    -- If it has died, the lock is free after that time, which is usually much less than a ttl. `contend` sets a limit.
+    -- If it has died, the lock is free after that time, which is at most a ttl and usually much less.
     UPDATE lock_runtime.lease
     SET token = first.token, fence = NULL, is_released = false,
         expires_at = clock_timestamp() + 2 * first.poll_ms * interval '1 ms'
