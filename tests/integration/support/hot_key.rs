@@ -32,6 +32,7 @@ pub(crate) async fn assert_polling_waiter_is_served(notified: &LockManager, poll
     sleep(ms(500)).await; // lets its manager find out that no notifications arrive, which causes a poll
 
     guard.release().await.unwrap();
-    timeout(SOON * 4, waiter).await.expect("the waiter starves").unwrap().unwrap();
+    let turn = timeout(SOON * 4, waiter).await.expect("the waiter starves").unwrap().unwrap();
+    turn.release().await.unwrap();
     assert!(rivals.try_join_next().is_none(), "a rival has failed");
 }
