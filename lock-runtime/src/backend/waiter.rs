@@ -65,8 +65,10 @@ pub struct Waiter {
     poll_at: Instant,
     /// When the last poll with a reply was sent, and the position that the reply reported.
     queued: Option<(Instant, u64)>,
-    /// Whether the store has dropped the waiter from the queue, so that it had to join again.
-    has_lost_position: bool,
+    /// See [`Waiter::rely_on_messages`].
+    relies_on_messages: bool,
+    /// Whether the waiter has lost its position, perhaps because a hand-over ended between two of its polls.
+    may_have_missed_turn: bool,
     /// Spreads the polls.
     jitter: Jitter,
 }
@@ -87,7 +89,21 @@ pub struct WaitTerms {
 impl Waiter {
     /// Creates a waiter that is about to send its first request.
     pub fn new(terms: WaitTerms, now: Instant, jitter: Jitter) -> Self {
-        Self { terms, poll_at: now, queued: None, has_lost_position: false, jitter }
+        Self {
+            terms,
+            poll_at: now,
+            queued: None,
+            relies_on_messages: false,
+            may_have_missed_turn: false,
+            jitter,
+        }
+    }
+
+    /// Sets whether each hand-over either brings a message or shows as a lost connection. Such a waiter cannot sleep
+    /// through its turn, so it keeps its poll interval when it loses its position. That matters after a reconnect, when
+    /// thousands of waiters may have lost theirs, and would overload the store if all of them polled more often.
+    pub fn rely_on_messages(&mut self, are_reliable: bool) {
+        self.relies_on_messages = are_reliable;
     }
 
     /// Returns the poll interval at the head of the queue; the store extends it for waiters further back. It is at most
@@ -109,11 +125,12 @@ impl Waiter {
     /// Applies the reply to the request that was sent after `sent`.
     pub fn queued(&mut self, sent: Instant, reply: Queued, now: Instant) {
         let earlier = self.queued.replace((sent, reply.position));
-        self.has_lost_position |= earlier.is_some_and(|(_, position)| position != reply.position);
+        let has_lost_position = earlier.is_some_and(|(_, position)| position != reply.position);
+        self.may_have_missed_turn |= has_lost_position && !self.relies_on_messages;
         // A hand-over lasts at most one ttl, and far back in the queue, the interval can be longer than that. A waiter
-        // that gets no messages may then sleep through its turn, and on a hot key it would do so each time. Only a
-        // waiter that has lost its position polls more often, because a whole queue that did would overload the store.
-        let limit = if self.has_lost_position { self.terms.ttl / 2 } else { Duration::MAX };
+        // that gets no messages may then sleep through its turn, and on a hot key it would do so each time. So after
+        // the first miss, it polls twice in a ttl. Doing that from the start would overload the store in a long queue.
+        let limit = if self.may_have_missed_turn { self.terms.ttl / 2 } else { Duration::MAX };
         let interval = reply.poll_in.min(limit);
         // Up to a quarter is added at random, so that waiters that arrived together do not keep polling together.
         let poll_in = interval + self.jitter.up_to(interval / 4);
@@ -203,6 +220,16 @@ mod tests {
         {
             waiter.queued(start, reply(interval, None, position), start);
             assert_eq!(waiter.poll_at(), start + MS * expected, "position {position}");
+        }
+    }
+
+    #[test]
+    fn keeps_its_interval_with_reliable_messages() {
+        let (mut waiter, start) = waiter(1_000, None, 0);
+        waiter.rely_on_messages(true);
+        for position in [7, 9] {
+            waiter.queued(start, reply(5_000, None, position), start);
+            assert_eq!(waiter.poll_at(), start + MS * 5_000, "position {position}");
         }
     }
 

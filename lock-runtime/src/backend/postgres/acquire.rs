@@ -4,8 +4,10 @@
 //! position there. A waiter repeats it (polls) until the lock is granted. When the wait is over, a last request without
 //! a poll interval takes the lock or leaves the queue.
 //!
-//! The [`Waiter`] decides when to poll. A notification from the [`Listener`] only brings the next poll forward, so a
-//! lost one costs time, and at worst the position in the queue.
+//! The [`Waiter`] decides when to poll. A notification from the [`Listener`] only brings the next poll forward. A
+//! lost notification delays the grant, and costs the position in the queue if the hand-over expires before that poll.
+//! The listener has a connection of its own, which may be silent while polls work, so waiters never
+//! [rely on it](Waiter::rely_on_messages).
 
 use std::time::{Duration, Instant};
 

@@ -41,6 +41,8 @@ struct Polled {
     reply: Acquisition,
     /// The connection that the reply came on. The message about a hand-over arrives there too.
     connection: Connection,
+    /// Whether the connection receives push messages.
+    has_inbox: bool,
 }
 
 /// What a waiter has learned between two polls.
@@ -123,7 +125,7 @@ impl QueueStore {
         // will probably find it free.
         let mut expects_grant = fenced || !is_plain || claim.checks_record;
         loop {
-            let Polled { sent, reply, connection } =
+            let Polled { sent, reply, connection, has_inbox } =
                 self.poll(claim, &waiter, expects_grant).await?;
             if !matches!(reply, Acquisition::Granted { contended: false, .. }) {
                 self.contention.note(claim.key.as_str());
@@ -150,6 +152,7 @@ impl QueueStore {
                 );
             }
             claim.note_reply();
+            waiter.rely_on_messages(has_inbox);
             waiter.queued(sent, queued, Instant::now());
             expects_grant = match self.wait_for_hand_over(claim, &mut waiter, &connection).await {
                 HandOver::Proved { sent, fence } => {
@@ -250,6 +253,7 @@ impl QueueStore {
             Some(interval) => (millis(interval), connection.inbox().await?),
             None => (String::new(), ""),
         };
+        let has_inbox = !inbox.is_empty();
         let (keys, ttl) = (Keys::with_limit(&claim.key, claim.limit), millis(claim.ttl));
         let [epoch, floor] = self.fence_args(&connection);
         let value = LockValue::of(claim.token);
@@ -290,7 +294,7 @@ impl QueueStore {
         if let Acquisition::Granted { epoch: Some(report), .. } = reply {
             self.record_epoch(&connection, report);
         }
-        Ok(Polled { sent, reply, connection })
+        Ok(Polled { sent, reply, connection, has_inbox })
     }
 }
 
