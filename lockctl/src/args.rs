@@ -30,7 +30,8 @@ Exit codes:
   64   invalid arguments
   69   the store cannot be used
   70   the lock was lost, or `--max-hold` was reached, before the command ended
-  75   another holder has the lock, unless `--busy-exit-code` sets another code; for `release`: a transaction keeps it
+  75   another holder has the lock, unless `--busy-exit-code` sets another code;
+       for `release`: an open PostgreSQL transaction keeps the lock
   126  the command cannot be executed
   127  the command was not found
   `run` passes any other exit code of its command on, and 128 + n if signal n has ended it.";
@@ -141,7 +142,7 @@ pub(crate) enum StoreAction {
         #[arg(long, group = "from")]
         token: Option<String>,
 
-        /// Take the lock from any holder, or from all that share it; the lock of another library is refused
+        /// Take the lock from any holder, or from all that share it; fails if another library holds the lock
         #[arg(long, group = "from")]
         force: bool,
     },

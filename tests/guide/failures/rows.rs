@@ -137,7 +137,7 @@ pub(crate) const SECTIONS: &[Section] = &[
                 "It sends at most one renewal for each lease, and not all that it has missed."),
             row(23, Safe,
                 "The wall clock of a client jumps.",
-                "Leases do not use it. Only the times that operators see for a holder or a waiter can be wrong."),
+                "Leases do not use the wall clock. Only the time of the request, which each token contains, is wrong."),
             row(24, NeedsFences,
                 "The server's clock jumps ahead.",
                 "Locks expire early, and a holder notices that only at its next renewal."),
@@ -322,7 +322,8 @@ pub(crate) const SECTIONS: &[Section] = &[
         rows: &[
             row(100, Safe,
                 "The notification to a waiter is lost.",
-                "The waiter finds out at its next poll, which is about a second later at the front of the queue."),
+                "The waiter finds out at its next poll, which is about a second later at the front of the queue. \
+                 Far back and with a short ttl, it can [miss its turn](time.md#a-waiter-that-misses-its-turn)."),
             row(101, Safe,
                 "Thousands of callers wait for one lock.",
                 "Each release wakes only one of them."),

@@ -45,7 +45,7 @@ impl Listening {
         let waiter = spawn_waiter(this.locks.lock("k"));
         until(&this.database, REQUESTS, 2).await;
         let rare = "SELECT count(*) FROM lock_runtime.waiter WHERE alive_until > now() + '10 min'";
-        assert_eq!(count(&this.database, rare).await, 1, "the waiter polls regularly");
+        assert_eq!(count(&this.database, rare).await, 1, "expected no regular polls");
         this.release().await;
         granted(waiter).await.release().await.unwrap();
         this

@@ -169,8 +169,8 @@ BEGIN
   free_in_ms := CASE WHEN ahead.waiters < 8 THEN coalesce(free_in_ms, 100) END;
   -- A waiter counts as dead after three intervals without a poll, so one late poll does not cost its position.
   --
-  -- A hand-over lasts twice `poll_ms`, which is therefore limited to half the ttl. Otherwise, a waiter that dies far
-  -- back in the queue could block the lock for longer than a holder that dies.
+  -- A hand-over lasts for twice the value of the column `poll_ms`. That value is at most half the ttl, or a dead waiter
+  -- could block the lock for longer than a dead holder. The interval in the reply, `poll_in_ms`, has no such limit.
   INSERT INTO lock_runtime.waiter (key, token, channel, poll_ms, alive_until)
   VALUES (wanted, claimant, inbox, least(poll_in_ms, ttl_ms / 2), clock_timestamp() + 3 * poll_in_ms * interval '1 ms')
   ON CONFLICT (token) DO UPDATE SET poll_ms = excluded.poll_ms, alive_until = excluded.alive_until

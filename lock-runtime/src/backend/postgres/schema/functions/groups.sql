@@ -92,7 +92,7 @@ $$;
 -- Admits the waiters in order, and then the new requests, until one does not fit. Stopping there keeps a stream of
 -- readers from starving a writer. Returns the admitted tokens among `tokens`.
 --
--- Any other admitted waiter is notified, and has two poll intervals to confirm, as after `hand_over`.
+-- Any other admitted waiter is notified, and has as long to confirm as after `hand_over`.
 CREATE OR REPLACE FUNCTION lock_runtime.admit(
   wanted text, own_group text, tokens text[], ttls_ms bigint[], limits integer[]
 ) RETURNS text[]

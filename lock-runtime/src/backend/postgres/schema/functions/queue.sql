@@ -23,8 +23,8 @@ BEGIN
   -- Dead waiters further back stay until the queue reaches them. To find them, each hand-over would read all of it.
   DELETE FROM lock_runtime.waiter WHERE key = wanted AND place <= first.place;
   IF first.token IS DISTINCT FROM claimant THEN
-    -- The waiter gets two poll intervals to confirm with a request of its own, which brings the real ttl and the fence.
-    -- If it has died, the lock is free after that time, which is at most a ttl and usually much less.
+    -- The waiter gets two poll intervals, but at most its ttl, to confirm with a request of its own. That request
+    -- brings the real ttl and the fence. If the waiter has died, the lock is usually free long before its ttl is over.
     UPDATE lock_runtime.lease
     SET token = first.token, fence = NULL, is_released = false,
         expires_at = clock_timestamp() + 2 * first.poll_ms * interval '1 ms'

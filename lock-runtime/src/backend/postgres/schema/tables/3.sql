@@ -22,7 +22,7 @@ IF installed < 3 THEN
     place bigint GENERATED ALWAYS AS IDENTITY, -- the order of arrival
     token text NOT NULL UNIQUE,
     channel text NOT NULL, -- where the waiter's manager listens for notifications
-    poll_ms bigint NOT NULL, -- the poll interval, but at most half the ttl: see `contend`
+    poll_ms bigint NOT NULL, -- half the duration of a hand-over to this waiter; see `contend`
     alive_until timestamptz NOT NULL, -- a waiter that has not polled again by then counts as dead
     PRIMARY KEY (key, place)
   );
