@@ -1,13 +1,13 @@
 //! Leases on a made-up clock, with a store that behaves in unusual but valid ways.
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::mem;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tokio::time::{advance, sleep};
+use tokio::time::sleep;
 
 use crate::key::Key;
 use crate::manager::LockManager;
@@ -16,7 +16,6 @@ use crate::store::{
     Acquired, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store,
     StoreError,
 };
-use crate::testing::TestStore;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -85,16 +84,17 @@ async fn frees_many_keys_of_a_release_that_hangs() {
     assert_eq!(locks.list("").await.unwrap().len(), 0);
 }
 
+#[cfg(feature = "test-util")]
 #[tokio::test(start_paused = true)]
 async fn writes_the_record_if_a_view_notices_the_stall_first() {
-    let store = TestStore::new();
+    let store = crate::testing::TestStore::new();
     let guard = store.manager().lock("a").ttl(SECOND).once(SECOND * 60).await.unwrap();
     guard.mark_done();
-    let write = guard.keep_while_polled(pending::<()>());
+    let write = guard.keep_while_polled(std::future::pending::<()>());
     assert!(write.now_or_never().is_none());
     sleep(SECOND * 9 / 10).await;
     // The first poll moves the clock. Awaiting the rest would let the watchdog run.
-    let _ = advance(SECOND / 10).now_or_never();
+    let _ = tokio::time::advance(SECOND / 10).now_or_never();
     assert!(guard.lease().is_lost());
     sleep(SECOND / 10).await;
     store.assert_done("a");
