@@ -91,11 +91,14 @@ async fn refuses_mistakes_with_a_cluster() {
     // The node that is down fails first, and must not hide the refusal of the other.
     let gone = Server::start().await;
     gone.kill();
+    // Redis has no numbered databases in a cluster. Valkey 9 does, so it gives another reason.
+    let mut node = not_the_owner.connection().await;
+    let no_database = redis::cmd("SELECT").arg(1).exec_async(&mut node).await.unwrap_err();
     let seeds = format!("redis-cluster://{},{}", gone.addr(), not_the_owner.addr());
     mistakes.extend([
         (with_login(&seeds, "nobody:sw0rdf1sh"), "WRONGPASS"),
         (not_the_owner.url(), "use redis-cluster://"),
-        (format!("{}/1", not_the_owner.url()), "cluster mode"),
+        (format!("{}/1", not_the_owner.url()), no_database.detail().unwrap()),
     ]);
     assert_refused(&mistakes).await;
 }
