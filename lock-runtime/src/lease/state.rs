@@ -300,6 +300,35 @@ mod tests {
         (LeaseState::granted(terms, sent, sent, 7), sent)
     }
 
+    /// Returns a renewed lease whose call was last polled outside its work, and the instant at which it stalls.
+    fn stalling_lease() -> (LeaseState, Instant) {
+        let (mut lease, granted) = lease(terms(MS * 1_000));
+        lease.note_poll(granted);
+        lease.step(Event::Renewed { sent: granted + MS * 600 }, granted + MS * 600);
+        (lease, granted + MS * 1_000)
+    }
+
+    #[test]
+    fn stalls_one_ttl_after_the_last_poll() {
+        let (mut lease, stalls_at) = stalling_lease();
+        assert_eq!(lease.deadline(), stalls_at);
+        assert!(!lease.is_lost_outside_work());
+        lease.note_poll(stalls_at); // too late
+        assert_eq!(lease.step(Event::Check, stalls_at), Action::Stop(LossCause::Stalled));
+        assert!(lease.is_lost_outside_work());
+    }
+
+    #[test]
+    fn ends_the_watch_for_a_stall_if_the_hold_begins_in_time() {
+        for (early_by, expected) in
+            [(MS, Action::Nothing), (Duration::ZERO, Action::Stop(LossCause::Stalled))]
+        {
+            let (mut lease, stalls_at) = stalling_lease();
+            lease.begin_hold(terms(MS * 1_000), stalls_at.checked_sub(early_by).unwrap());
+            assert_eq!(lease.step(Event::Check, stalls_at), expected);
+        }
+    }
+
     #[test]
     fn counts_limits_from_the_beginning_of_the_hold() {
         let ttl = MS * 1_000;
