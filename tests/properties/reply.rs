@@ -70,6 +70,9 @@ fn acquire(reply: &Value) {
         (Ok(Acquisition::NotALock { kind }), [Value::Int(3), Value::BulkString(text)]) => {
             assert_eq!(kind, String::from_utf8_lossy(text));
         }
+        (Ok(Acquisition::NotALock { kind }), [Value::Int(3), Value::SimpleString(text)]) => {
+            assert_eq!(kind, *text);
+        }
         (Ok(acquisition), _) => panic!("{acquisition:?} for {reply:?}"),
         (Err(error), parts) => {
             unexpected(&error);
@@ -82,7 +85,7 @@ fn acquire(reply: &Value) {
                     *poll_in >= 0 && *place >= 0
                 }
                 [Value::Int(2), Value::Nil | Value::BulkString(_), Value::Int(_)]
-                | [Value::Int(3), Value::BulkString(_)] => true,
+                | [Value::Int(3), Value::BulkString(_) | Value::SimpleString(_)] => true,
                 _ => false,
             };
             assert!(!is_valid, "{reply:?} is a valid reply");
