@@ -71,6 +71,9 @@ async fn check(url: &str, load: impl AsyncFn() -> (u64, u64)) {
     let held = stream::iter(0..LEASES)
         .map(async |number| locks.lock(format!("lease-{number}")).ttl(ms(10_000)).await.unwrap());
     let guards: Vec<_> = held.buffer_unordered(64).collect().await;
+    // ZooKeeper's client tries to delete the directory of each key about a second after its last use. Those requests
+    // belong to the acquires, and their number in the next seconds would depend on the speed of the machine.
+    sleep(ms(5_000)).await;
     let requests = per_second().await;
     let lost = guards.iter().filter(|guard| guard.is_lost()).count();
     println!("{LEASES} leases: {requests} requests per second, {lost} lost");
