@@ -9,8 +9,9 @@ use harness::{Mode, Proxy, ZooKeeper, eventually};
 use lock_runtime::LockManager;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
 
-use crate::support::SOON;
+use crate::support::{SOON, ms};
 
 /// The requests of a claim whose manager has not used the key before.
 const JOIN: [&str; 3] = ["createContainer", "create2", "getChildren"];
@@ -72,6 +73,37 @@ async fn removes_its_watch_on_a_directory(
     assert_eq!(log.of("group")[JOIN.len()..], expected);
 }
 
+/// With the smallest window, at most five batches are sent before the first reply: four, and one direct request. Ten
+/// show that the window has grown.
+#[tokio::test]
+async fn sends_more_keys_at_once_over_a_long_link() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let proxy = Proxy::start(zookeeper.addr(0));
+    proxy.to_client(Mode::Delay(ms(30)));
+    let log = RequestLog::start(proxy.addr()).await;
+    let url = format!("zookeeper://{}", log.addr);
+    let locks = LockManager::builder().timeout(SOON * 2).connect(url).await.unwrap();
+
+    // On a busy machine, a late reply may shrink the window just before `lock_all`, so the test tries several times.
+    let mut attempt = 0;
+    eventually("ten batches are sent before the first reply", SOON * 12, async || {
+        for _ in 0..8 {
+            locks.lock("grows the window").await.unwrap().release().await.unwrap();
+        }
+        attempt += 1;
+        let prefix = format!("cart-{attempt}-");
+        let keys = (0..200).map(|item| format!("{prefix}{item}"));
+        proxy.to_client(Mode::Hold);
+        let call = tokio::spawn(locks.lock_all(keys).wait(SOON * 4).into_future());
+        sleep(ms(200)).await; // no event shows that the client has stopped sending
+        let sent = log.batches_of(&prefix);
+        proxy.to_client(Mode::Delay(ms(30)));
+        call.await.unwrap().unwrap().release().await.unwrap();
+        sent >= 10
+    })
+    .await;
+}
+
 /// A relay that records the frames of its clients.
 struct RequestLog {
     addr: SocketAddr,
@@ -110,6 +142,16 @@ impl RequestLog {
             })
         };
         self.frames.lock().unwrap().iter().filter_map(operation).collect()
+    }
+
+    /// Counts the batches that have created entries for keys with this prefix.
+    fn batches_of(&self, prefix: &str) -> usize {
+        let is_batch = |frame: &&Vec<u8>| {
+            // A `multi`, or the `create2` of a claim that is alone in its batch.
+            matches!(i32::from_be_bytes(frame[4..8].try_into().unwrap()), 14 | 15)
+                && String::from_utf8_lossy(frame).contains(prefix)
+        };
+        self.frames.lock().unwrap().iter().filter(is_batch).count()
     }
 }
 

@@ -50,12 +50,16 @@ impl Transport for Batches {
     type Request = Job;
     type Reply = ();
 
-    /// Both limits are small, because etcd commits all batches in flight together, and a renewal waits behind them.
+    /// A batch is small, because etcd commits all batches in flight together, and a renewal waits behind them.
     const BATCH: usize = 16;
-    const IN_FLIGHT: usize = 8;
     /// Each request has a stream of its own. While the leader changes, etcd drops writes that a follower has forwarded,
     /// and the follower reports that only after seven seconds.
     const REPLIES_IN_ORDER: bool = false;
+
+    /// Allows only a few batches, because a renewal waits behind all of them.
+    fn max_in_flight(&self) -> usize {
+        8
+    }
 
     /// A batch has at most one claim for each lock. etcd evaluates all conditions before the first change, so two
     /// claims would both find the lock free.

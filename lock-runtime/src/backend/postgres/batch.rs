@@ -80,8 +80,11 @@ impl Transport for Batcher {
     type Reply = Reply;
 
     const BATCH: usize = 256;
+
     /// The server executes one statement at a time, so the next batch may as well grow meanwhile.
-    const IN_FLIGHT: usize = 1;
+    fn max_in_flight(&self) -> usize {
+        1
+    }
 
     fn joins(&self, batch: &[Request], next: &Request) -> bool {
         if next.is_fenced() && batch.iter().filter(|other| other.is_fenced()).count() == MAX_FENCED

@@ -55,12 +55,15 @@ pub(crate) trait Transport: Send + Sync + 'static {
 
     /// The most requests in one batch.
     const BATCH: usize;
-    /// The most batches in flight, apart from one direct request. Renewals have as many again.
-    const IN_FLIGHT: usize;
     /// Whether the server replies in the order of the requests. Any reply then brings a waiting request closer to its
     /// own. Otherwise, the server may have dropped one request while it serves the others, so the replies to later
     /// batches do not extend the timeout of one that was sent.
     const REPLIES_IN_ORDER: bool = true;
+
+    /// Returns the size of the window: how many batches may be in flight, which is at least one. The limit applies
+    /// separately to renewals and to all other requests, and a direct request does not count against it. The sender
+    /// reads it again before it sends more batches, so a transport may adjust it as replies arrive.
+    fn max_in_flight(&self) -> usize;
 
     /// Whether `next` may be added to `batch`. Otherwise, it begins the next batch.
     fn joins(&self, _batch: &[Self::Request], _next: &Self::Request) -> bool {
@@ -243,7 +246,7 @@ impl<T: Transport> SenderInner<T> {
         // A request that leaves with the next batch needs no timer. Releases can jump the queue, so we rely on that
         // only while the window is nearly empty: less than a tenth of it is taken.
         let batches_ahead = state.in_flight[lane.track() as usize] + state.queue.len() / T::BATCH;
-        let leaves_next = batches_ahead < T::IN_FLIGHT / 10;
+        let leaves_next = batches_ahead < self.transport.max_in_flight() / 10;
         drop(state);
         // If others are queued already, the task has been woken for them, or wakes when a batch finishes.
         if is_first {
@@ -316,7 +319,7 @@ struct QueuedRequest<'a, T: Transport> {
     lane: Lane<'a>,
     /// `None` once the request is known to have left the queue.
     entry: Option<EntryId>,
-    /// Whether there is room in flight for the request when the task runs next.
+    /// Whether the request will leave when the task runs next, unless a flood of releases takes its room in the window.
     leaves_next: bool,
 }
 
@@ -389,8 +392,9 @@ impl<T: Transport> SenderTask<T> {
                 batches.push(finish(pending, Track::Common, at, Vec::new()));
             }
             // Each track has its own window, so renewals leave even while acquires fill theirs.
+            let window = transport.max_in_flight();
             for track in [Track::Renewals, Track::Common] {
-                while state.in_flight[track as usize] < T::IN_FLIGHT && state.queue.has(track) {
+                while state.in_flight[track as usize] < window && state.queue.has(track) {
                     let joins = |batch: &[_], next: &_| transport.joins(batch, next);
                     let (batch, callers) = state.queue.take(track, T::BATCH, joins);
                     state.in_flight[track as usize] += 1;

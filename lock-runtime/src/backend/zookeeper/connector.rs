@@ -17,6 +17,7 @@ use super::diagnosis::diagnose;
 use super::error::{Error, classify};
 use super::socket::{Socket, Ticket};
 use super::tree::Tree;
+use super::window::Window;
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
@@ -48,6 +49,7 @@ pub(super) struct Connector {
     /// How long the last successful attempt to connect took.
     last_connect_time: Mutex<Duration>,
     pub(super) tree: Arc<Tree>,
+    window: Arc<Mutex<Window>>,
 }
 
 /// Omits the login.
@@ -66,6 +68,7 @@ impl Connector {
             preferred: AtomicUsize::new(random as usize),
             latest_lost: Mutex::default(),
             tree: Arc::new(Tree::new(root, login.is_some() || credentials.is_some())),
+            window: Arc::new(Mutex::new(Window::new())),
             login,
             credentials,
             timeout: options.timeout,
@@ -199,6 +202,7 @@ impl Connector {
         *lock(&self.last_connect_time) = now() - began;
         self.preferred.store(host, Ordering::Relaxed);
         *lock(&self.latest_lost) = Some(socket.stop.clone());
-        Ok(Connection::new(socket, host, logins.to_vec(), Arc::clone(&self.tree), self.timeout))
+        let (tree, window) = (Arc::clone(&self.tree), Arc::clone(&self.window));
+        Ok(Connection::new(socket, host, logins.to_vec(), tree, window, self.timeout))
     }
 }

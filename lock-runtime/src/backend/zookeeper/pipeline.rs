@@ -9,7 +9,7 @@
 //! so each request is sent again by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::oneshot;
@@ -19,9 +19,12 @@ use super::client::{Client, Mode, Write, Written};
 use super::error::{Error, Found, classify, found};
 use super::node::{self, Content, Queue};
 use super::tree::{SIGNATURE, Tree};
+use super::window::Window;
 use crate::backend::remote::sender::Transport;
 use crate::backend::sessions::creation::{Creation, SentCreation};
+use crate::clock::now;
 use crate::store::{BoxFuture, StoreError};
+use crate::sync::lock;
 
 /// Receives a reply. It is dropped if the connection is lost.
 pub(super) type Caller<T> = oneshot::Sender<Result<T, StoreError>>;
@@ -59,6 +62,7 @@ pub(super) struct Pipeline {
     /// The path of the session's heartbeat node.
     pub(super) heartbeat: String,
     pub(super) stop: CancellationToken,
+    pub(super) window: Arc<Mutex<Window>>,
 }
 
 /// A node to create.
@@ -75,13 +79,13 @@ impl Transport for Pipeline {
     type Request = Request;
     type Reply = ();
 
-    /// Both limits are small, because a renewal waits in the server behind the batches of all sessions. With more than
-    /// 32 of the longest keys, a transaction would also come close to the 1 MB that servers accept.
+    /// A batch is small, because a renewal waits in the server behind the batches of all sessions. With more than 32 of
+    /// the longest keys, a transaction would also come close to the 1 MB that servers accept.
     const BATCH: usize = 16;
-    /// A wider window would save a call with hundreds of keys some round trips. But on a server that is short of CPU, a
-    /// burst then delays renewals so much that leases of three seconds are lost: sometimes with 8 batches in flight,
-    /// and usually with 16.
-    const IN_FLIGHT: usize = 4;
+
+    fn max_in_flight(&self) -> usize {
+        lock(&self.window).batches()
+    }
 
     async fn send(&self, batch: Vec<Request>) -> Vec<()> {
         let replies = vec![(); batch.len()];
@@ -117,6 +121,7 @@ impl Pipeline {
                 Request::Call(call) => calls.push(call),
             }
         }
+        let sent = now();
         // Deletions are sent first, so that a claim in the same batch finds the released lock free.
         tokio::join!(
             self.delete(deletions),
@@ -124,6 +129,7 @@ impl Pipeline {
             self.list(lists),
             join_all(calls)
         );
+        lock(&self.window).record_reply(now() - sent);
     }
 
     async fn delete(&self, deletions: Vec<(String, Caller<bool>)>) {

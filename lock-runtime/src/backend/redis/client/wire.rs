@@ -81,8 +81,11 @@ impl Transport for Wire {
 
     /// Small enough that the server works on one batch while the client prepares the next.
     const BATCH: usize = 32;
+
     /// Enough for a distant server, and a few milliseconds of work for a near one.
-    const IN_FLIGHT: usize = 64;
+    fn max_in_flight(&self) -> usize {
+        64
+    }
 
     async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
         let mut multiplexed = self.multiplexed.clone();

@@ -23,7 +23,10 @@ impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
     type Reply = usize;
 
     const BATCH: usize = 3;
-    const IN_FLIGHT: usize = IN_FLIGHT;
+
+    fn max_in_flight(&self) -> usize {
+        IN_FLIGHT
+    }
 
     async fn send(&self, batch: Vec<usize>) -> Vec<usize> {
         lock(&self.batches).push(batch.clone());
@@ -201,8 +204,11 @@ impl Transport for Unordered {
     type Reply = ();
 
     const BATCH: usize = 1;
-    const IN_FLIGHT: usize = 2;
     const REPLIES_IN_ORDER: bool = false;
+
+    fn max_in_flight(&self) -> usize {
+        2
+    }
 
     async fn send(&self, batch: Vec<Duration>) -> Vec<()> {
         sleep(batch[0]).await;
