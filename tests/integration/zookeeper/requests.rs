@@ -73,8 +73,8 @@ async fn removes_its_watch_on_a_directory(
     assert_eq!(log.of("group")[JOIN.len()..], expected);
 }
 
-/// With the smallest window, at most five batches are sent before the first reply: four, and one direct request. Ten
-/// show that the window has grown.
+/// The smallest window allows five batches before the first reply: four from the queue, and one direct request. So if
+/// ten are sent, the window has grown.
 #[tokio::test]
 async fn sends_more_keys_at_once_over_a_long_link() {
     let zookeeper = ZooKeeper::start(1).await;

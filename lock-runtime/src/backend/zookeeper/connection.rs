@@ -115,7 +115,8 @@ impl Connection {
         }))
     }
 
-    /// Reads the heartbeat node. This keeps the session active, but does not prove that it is alive.
+    /// Reads the heartbeat node. This keeps the session active, but does not prove that it is alive. The time that
+    /// it takes is the window's only measurement of the round trip.
     pub(super) async fn ping(&self) -> Found<()> {
         let sent = now();
         let node = self.read(Lane::Renewal, self.heartbeat.clone()).await?;

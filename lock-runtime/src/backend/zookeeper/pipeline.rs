@@ -83,8 +83,8 @@ impl Transport for Pipeline {
     /// the longest keys, a transaction would also come close to the 1 MB that servers accept.
     const BATCH: usize = 16;
 
-    fn max_in_flight(&self) -> usize {
-        lock(&self.window).batches()
+    fn max_in_flight(&self, queued: usize) -> usize {
+        lock(&self.window).batches(queued)
     }
 
     async fn send(&self, batch: Vec<Request>) -> Vec<()> {
@@ -101,6 +101,8 @@ impl Transport for Pipeline {
     /// Gives up a silent connection, so that the session can move to another server before it expires.
     fn stalled(&self) {
         self.stop.cancel();
+        // The batches in flight end without a reply, so their burst would be repeated with the window unchanged.
+        lock(&self.window).reset();
     }
 }
 
