@@ -87,6 +87,7 @@ async fn sends_more_keys_at_once_over_a_long_link() {
     // On a busy machine, a late reply may shrink the window just before `lock_all`, so the test tries several times.
     let mut attempt = 0;
     eventually("ten batches are sent before the first reply", SOON * 12, async || {
+        // The window grows by one batch with each reply, and needs twelve replies to reach its maximum.
         for _ in 0..8 {
             locks.lock("grows the window").await.unwrap().release().await.unwrap();
         }
@@ -129,7 +130,7 @@ impl RequestLog {
             let text = String::from_utf8_lossy(frame);
             let is_on_an_entry =
                 text.split_once(&format!("/lock-runtime/{key}"))?.1.starts_with('/');
-            Some(match i32::from_be_bytes(frame[4..8].try_into().unwrap()) {
+            Some(match op_code(frame) {
                 2 | 4 if !is_on_an_entry => return None,
                 2 => "delete",
                 4 => "getData",
@@ -148,11 +149,15 @@ impl RequestLog {
     fn batches_of(&self, prefix: &str) -> usize {
         let is_batch = |frame: &&Vec<u8>| {
             // A `multi`, or the `create2` of a claim that is alone in its batch.
-            matches!(i32::from_be_bytes(frame[4..8].try_into().unwrap()), 14 | 15)
-                && String::from_utf8_lossy(frame).contains(prefix)
+            matches!(op_code(frame), 14 | 15) && String::from_utf8_lossy(frame).contains(prefix)
         };
         self.frames.lock().unwrap().iter().filter(is_batch).count()
     }
+}
+
+/// Returns the number of a request's operation, which follows its `xid`.
+fn op_code(frame: &[u8]) -> i32 {
+    i32::from_be_bytes(frame[4..8].try_into().unwrap())
 }
 
 async fn relay(
