@@ -59,8 +59,10 @@ impl Window {
         self.round_trip = Some(self.round_trip.map_or(took, |fastest| fastest.min(took)));
     }
 
-    /// Resizes the window according to how long a batch has waited for its replies.
+    /// Resizes the window according to how long a batch has waited for its replies. It grows in steps, because a
+    /// small window's prompt replies do not show that the server could take four times as much.
     pub(super) fn record_reply(&mut self, waited: Duration) {
+        // Before the first ping, the server may be near, where a larger window would only delay renewals.
         let Some(round_trip) = self.round_trip else { return };
         if waited > LATE_AFTER {
             return self.reset();
