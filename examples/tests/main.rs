@@ -5,7 +5,6 @@ mod inventory;
 mod leader;
 mod nightly;
 mod orders;
-mod race;
 mod replay;
 mod schedule;
 mod shop;

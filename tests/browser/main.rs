@@ -3,12 +3,13 @@
 //! The test also takes the picture in the README. To renew it, run this in the root of the repository:
 //!
 //! ```text
-//! SCREENSHOT="$PWD/docs/race.png" cargo test -p examples --test examples race::page
+//! SCREENSHOT="$PWD/docs/race.png" cargo test -p browser
 //! ```
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use fantoccini::key::Key;
 use fantoccini::{Client, ClientBuilder, Locator};
@@ -16,7 +17,10 @@ use harness::{Child, Server, free_address};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::{LIMIT, start};
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// Cargo may have to build the shop first.
+const BUILD_LIMIT: Duration = Duration::from_secs(1_800);
 
 /// A script that returns the elements whose content is cut off, has to be scrolled, or sticks out at the side.
 const FIND_CLIPPED: &str = r#"
@@ -140,11 +144,14 @@ impl Drop for Browser {
 #[tokio::test]
 async fn page_shows_that_only_the_lock_prevents_overselling() {
     let (redis, folder) = (Server::start().await, TempDir::new().unwrap());
-    let mut command = Command::new(env!("CARGO_BIN_EXE_shop"));
+    let mut command = Command::new(env!("CARGO"));
     command
+        .args(["run", "--quiet", "--package", "examples", "--bin", "shop", "--"])
         .args(["--port", "0", "--redis-url", &redis.url(), "--database"])
         .arg(folder.path().join("shop.db"));
-    let (_shop, url) = start(&command).await;
+    let shop = Child::spawn(&command);
+    let line = shop.line_matching("listening on ", BUILD_LIMIT).await;
+    let url = line.rsplit(' ').next().unwrap().to_owned();
     let browser = Browser::open(json!({})).await;
     browser.client.goto(&url).await.unwrap();
 
@@ -155,7 +162,7 @@ async fn page_shows_that_only_the_lock_prevents_overselling() {
     assert!(browser.text("h1").await.contains("a distributed lock for async Rust"));
     let handler = browser.text("[data-code=race]").await;
     assert!(handler.contains("async fn sell("), "{handler}");
-    assert!(include_str!("../shop/race.rs").contains(&handler), "{handler}");
+    assert!(include_str!("../../examples/shop/race.rs").contains(&handler), "{handler}");
 
     browser.press(Key::Tab).await; // The link to the guide comes before the button.
     browser.press(Key::Tab).await;
