@@ -1,8 +1,12 @@
 #!/usr/bin/env bash
-# Runs all tests of the workspace, also after a failure, and ends with their totals. Programs that are missing are
-# listed, or installed with --install (Debian). All other arguments are passed to cargo test.
+# Runs the tests, also after a failure, and ends with their totals.
+#
+#   tests/run.sh              all tests but those of `.ci/nightly`; or lists the programs that are missing
+#   tests/run.sh --install    installs the missing programs first (Debian)
+#   tests/run.sh ARGUMENTS    passes them to `cargo nextest run`, such as a part of a test's name
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source tests/tools.sh
 
 install=
 if [[ ${1-} == --install ]]; then
@@ -21,20 +25,18 @@ needs faketime faketime
 needs ip iproute2
 needs pgrep procps
 needs openssl openssl
-needs python3 python3 python3-pip
-needs npm nodejs npm
-needs chromedriver chromium chromium-driver
 PATH="$PATH:/usr/sbin" needs pgbouncer pgbouncer
 needs etcd etcd-server
 needs etcdctl etcd-client
 PATH="$PATH:/usr/share/zookeeper/bin" needs zkServer.sh zookeeper
 PATH="$PATH:$(printf '%s:' /usr/lib/postgresql/*/bin)" needs initdb postgresql
 
-if [[ ${#missing[@]} != 0 && ! $install ]]; then
+# With arguments, only some tests may run. A test whose program is missing fails, and names the package.
+if [[ ${#missing[@]} != 0 && ! $install && $# == 0 ]]; then
     echo "missing programs: ${missing[*]} (Debian packages: ${packages[*]})"
     echo "bash tests/run.sh --install installs them"
     exit 1
-elif [[ ${#missing[@]} != 0 ]]; then
+elif [[ ${#missing[@]} != 0 && $install ]]; then
     if ! command -v apt-get >/dev/null; then
         echo "--install needs apt-get; missing programs: ${missing[*]}"
         exit 1
@@ -50,35 +52,40 @@ elif [[ ${#missing[@]} != 0 ]]; then
     $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "${packages[@]}"
 fi >&2
 
+cargo_plugin cargo-nextest
+[[ " $* " != *" --no-run "* ]] || exec cargo nextest run "${quick_suite[@]}" "$@"
+
 # Most tests wait more than they compute.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((3 * $(getconf _NPROCESSORS_ONLN)))}
-[[ " $* " != *" --no-run "* && " $* " != *" --list "* ]] || exec cargo test --workspace --all-features "$@"
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((4 * $(getconf _NPROCESSORS_ONLN)))}
 
-descendants() { # process id
-    local child
-    for child in $(pgrep -P "$1"); do
-        echo "$child"
-        descendants "$child"
-    done
-}
-
-# Rust sets no time limit for a test, so one that hangs would keep the run from ever ending. This kills a test program
-# that has printed nothing for too long. Cargo then reports it as failed, and goes on with the next one.
-end_hanging_tests() { # the log of the run
-    local minutes=${TEST_SILENCE_MINUTES:-5} cargo hanging
-    while sleep 5 >/dev/null 2>&1 && kill -0 $$; do
-        grep -q '^running [0-9]' "$1" || continue # the build may be silent for longer
-        [[ $(find "$1" -mmin "+$minutes") ]] || continue
-        cargo=$(pgrep -x cargo -P $$) && hanging=$(descendants "$cargo" | paste -sd, -) || continue
-        echo "No output for $minutes min. Killing these processes:"
-        ps -o pid,ppid,stat,etime,args -p "$hanging" || true
-        kill -KILL ${hanging//,/ } || true
-    done
-}
+# In CI, a skipped test would hide that nothing checks its subject. So these tests run there anyway, and fail.
+if [[ ${CI-} != true ]] && ! unshare --net --pid --fork --mount-proc ip link add type veth 2>/dev/null; then
+    echo "Skipping the tests that create namespaces, which needs Linux, \`ip\` and root."
+    export NEXTEST_PROFILE=${NEXTEST_PROFILE:-unprivileged}
+fi
 
 log=$(mktemp)
-end_hanging_tests "$log" &
-trap 'kill $!; rm -f "$log"' EXIT
+trap 'rm -f "$log"' EXIT
+export CARGO_TERM_COLOR=never
 status=0
-CARGO_TERM_COLOR=never cargo test --workspace --all-features --no-fail-fast "$@" 2>&1 | tee "$log" || status=$?
-awk -v status="$status" -f tests/totals.awk "$log"
+# Nextest cannot run doc tests. They come first, so that the output ends with nextest's list of failed tests.
+if [[ $# == 0 ]]; then
+    cargo test "${quick_suite[@]}" --doc --no-fail-fast 2>&1 | tee "$log" || status=$?
+fi
+cargo nextest run "${quick_suite[@]}" "$@" 2>&1 | tee -a "$log" || status=$?
+
+awk -v status="$status" '
+    function count(word) { return match($0, "[0-9]+ " word) ? substr($0, RSTART) + 0 : 0 }
+    # A test under nextest prints a `test result` of its own, which must not be counted twice.
+    /^test result: / && !in_nextest { passed += count("passed"); failed += count("failed"); skipped += count("ignored") }
+    /^ Nextest run ID / { in_nextest = 1 }
+    /^     Summary \[/ { passed += count("passed"); failed += count("tests? run") - count("passed"); skipped += count("skipped") }
+    END {
+        if (status != 0 && !failed) {
+            print "The build has failed, or no test matches; see above."
+            failed = 1
+        }
+        printf "%d passed, %d failed, %d skipped\n", passed, failed, skipped
+    }
+' "$log"
+exit "$status"

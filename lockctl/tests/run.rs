@@ -306,16 +306,10 @@ async fn kills_the_command_before_the_lease_ends() {
 /// The process group has no number there.
 #[tokio::test]
 async fn runs_in_a_pid_namespace() {
-    let unshare = || {
-        let mut command = std::process::Command::new("unshare");
-        command.args(["--pid", "--fork", "--mount-proc"]);
-        command
-    };
-    if !unshare().arg("true").output().is_ok_and(|output| output.status.success()) {
-        return harness::skip("this user may not create a PID namespace");
-    }
+    let mut unshare = std::process::Command::new("unshare");
+    unshare.args(["--pid", "--fork", "--mount-proc"]);
     let redis = Server::start().await;
     let args = [env!("CARGO_BIN_EXE_lockctl"), "run", "--key", "k", "--", "sh", "-c", "exit 3"];
-    let process = harness::Child::spawn(unshare().env("LOCK_URL", redis.url()).args(args));
+    let process = harness::Child::spawn(unshare.env("LOCK_URL", redis.url()).args(args));
     assert_eq!(process.exited(LIMIT).await.code(), Some(3), "{:?}", process.lines());
 }

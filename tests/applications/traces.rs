@@ -1,8 +1,6 @@
 //! Spans, as an exporter of OpenTelemetry receives them.
 
-use std::env;
-
-use harness::{Child, eventually, tick};
+use harness::{eventually, tick};
 use lock_runtime::{LockError, LockManager, hide_keys, redis_lock};
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
@@ -10,8 +8,6 @@ use tracing::Instrument as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 
 use crate::support::{SOON, ms};
-
-const NAME: &str = "traces::exports_spans_without_keys";
 
 #[redis_lock(key = "customer:<name>", ttl = "30s")]
 async fn charge(name: &str) -> Result<(), LockError> {
@@ -22,9 +18,7 @@ async fn charge(name: &str) -> Result<(), LockError> {
 #[tokio::test]
 async fn exports_spans_without_keys() {
     // `hide_keys` and the subscriber are for a whole process.
-    if env::var_os("TEST_TRACES").is_none() {
-        let child = Child::test(NAME, &[("TEST_TRACES", "1")]);
-        child.line_matching("test result: ok. 1 passed", SOON).await;
+    if !harness::in_own_process().await {
         return;
     }
     let exporter = InMemorySpanExporter::default();

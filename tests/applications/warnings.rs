@@ -1,21 +1,18 @@
 //! Warnings about mistakes that compile.
 
 use std::fmt::{Debug, Write as _};
+use std::mem;
 use std::sync::Mutex;
-use std::{env, mem};
 
 use actix_web::http::StatusCode as ActixStatus;
 use actix_web::{HttpResponse, Responder, web};
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
-use harness::Child;
 use lock_runtime::{LockError, LockManager, redis_lock};
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
-
-use crate::support::SOON;
 
 /// The fields of each warning, as text.
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -35,10 +32,8 @@ impl<S: Subscriber> Layer<S> for Recorder {
 }
 
 /// Returns whether this is the process that records warnings. Otherwise, it runs the test in such a process.
-async fn records_warnings(test: &str) -> bool {
-    if env::var_os("TEST_WARNINGS").is_none() {
-        let child = Child::test(test, &[("TEST_WARNINGS", "1")]);
-        child.line_matching("test result: ok. 1 passed", SOON * 4).await;
+async fn records_warnings() -> bool {
+    if !harness::in_own_process().await {
         return false;
     }
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Recorder)).unwrap();
@@ -51,7 +46,7 @@ fn take_warnings() -> Vec<String> {
 
 #[tokio::test]
 async fn names_the_held_keys_for_a_fence_of_another_key() {
-    if !records_warnings("warnings::names_the_held_keys_for_a_fence_of_another_key").await {
+    if !records_warnings().await {
         return;
     }
     let locks = LockManager::in_memory();
@@ -95,7 +90,7 @@ async fn warns_once_about_a_status_that_it_cannot_read() {
         ("text", ActixStatus::BAD_GATEWAY)
     }
 
-    if !records_warnings("warnings::warns_once_about_a_status_that_it_cannot_read").await {
+    if !records_warnings().await {
         return;
     }
     for (warnings, name) in [
@@ -131,7 +126,7 @@ async fn warns_about_a_response_of_a_generic_function() {
         take_warnings().iter().filter(|it| it.contains("cannot read the status")).count()
     }
 
-    if !records_warnings("warnings::warns_about_a_response_of_a_generic_function").await {
+    if !records_warnings().await {
         return;
     }
     assert_eq!(warnings(StatusCode::BAD_GATEWAY.into_response()).await, 1);
@@ -149,7 +144,7 @@ async fn names_current_when_only_the_attribute_has_a_manager() {
     }
 
     // In that process, no other test has installed a manager.
-    if !records_warnings("warnings::names_current_when_only_the_attribute_has_a_manager").await {
+    if !records_warnings().await {
         return;
     }
     let error = change(&LockManager::in_memory()).await.unwrap_err().to_string();

@@ -22,7 +22,7 @@ pub(crate) use keys::{
     FENCE_KEY, FENCES, count_keys, last_poll_interval, occupy, pttl, queued_words, shorten,
     wait_for_waiters, wait_until_absent, wait_until_renewed, wait_until_renewed_early,
 };
-pub(crate) use process::{in_own_process, spawn_holder};
+pub(crate) use process::spawn_holder;
 pub(crate) use rewriting::{rewriting, rewriting_both};
 pub(crate) use setup::{
     acquire_after_failover, clients, connect_restricted, connect_with_timeout, is_refused,

@@ -10,8 +10,6 @@ use tempfile::TempDir;
 use super::postgres::{client, create, state, update};
 use crate::support::{SOON, ms};
 
-const NAME: &str = "fence::late::f19_f21_rejects_a_write_after_the_lease";
-
 /// Runs the holder, in a process of its own.
 async fn write_late(redis: &str) {
     let db = client(&env::var("TEST_POSTGRES").unwrap()).await;
@@ -41,7 +39,7 @@ async fn f19_f21_rejects_a_write_after_the_lease() {
     let go = dir.path().join("go");
     let (url, params, path) = (redis.url(), postgres.url(), go.display().to_string());
     let first =
-        Child::test(NAME, &[("TEST_REDIS", &url), ("TEST_POSTGRES", &params), ("TEST_GO", &path)]);
+        Child::this_test(&[("TEST_REDIS", &url), ("TEST_POSTGRES", &params), ("TEST_GO", &path)]);
     first.line_matching("about to write", SOON).await;
     first.pause();
 

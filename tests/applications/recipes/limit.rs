@@ -53,8 +53,7 @@ async fn serve_endless_exports(url: &str) {
 
 /// Starts an instance, and returns it with its address.
 async fn start(redis: &Server) -> (Child, String) {
-    let test = "recipes::limit::responds_429_to_the_fourth_export_of_a_tenant";
-    let instance = Child::test(test, &[("EXPORT_STORE", &redis.url())]);
+    let instance = Child::this_test(&[("EXPORT_STORE", &redis.url())]);
     let line = instance.line_matching("listening on ", LIMIT).await;
     (instance, line.rsplit(' ').next().unwrap().to_owned())
 }

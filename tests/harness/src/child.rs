@@ -45,17 +45,19 @@ impl Child {
         Self { process: Mutex::new(process), output }
     }
 
-    /// Starts the test `name` of this test binary in a process of its own, with the environment
-    /// variables `vars`.
+    /// Starts the current test again in a process of its own, with the environment variables `vars`.
     ///
     /// # Panics
     ///
-    /// If it cannot be started.
+    /// If it cannot be started, or if this is not the thread on which the test began.
     #[must_use]
-    pub fn test(name: &str, vars: &[(&str, &str)]) -> Self {
+    pub fn this_test(vars: &[(&str, &str)]) -> Self {
+        // Rust names the thread of a test after the test's path.
+        let thread = thread::current();
+        let name = thread.name().expect("this is the thread of a test");
         let mut command = Command::new(env::current_exe().expect("the test binary has a path"));
-        command.args([name, "--exact", "--nocapture"]).envs(vars.iter().copied());
-        Self::spawn(&command)
+        command.args([name, "--exact", "--include-ignored", "--nocapture"]);
+        Self::spawn(command.envs(vars.iter().copied()))
     }
 
     /// Returns the id of the process.
@@ -143,12 +145,10 @@ impl Child {
         end(&mut self.process()).expect("a child can be killed");
     }
 
-    /// Sends `SIGQUIT`, which shuts down at once but cleanly, and waits for the end. A process that ignores the signal
+    /// Sends `SIGQUIT` to the running process, which shuts down at once but cleanly, and waits for the end. A process that ignores the signal
     /// is killed, so that it cannot hang the test.
     pub(crate) fn quit(&self) {
-        if self.is_running() {
-            self.send(Signal::QUIT);
-        }
+        self.send(Signal::QUIT);
         let deadline = Instant::now() + QUIT_LIMIT;
         while self.is_running() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(2));

@@ -15,7 +15,7 @@
 //! - [`locking()`] and [`holding()`] check that a call locks exactly one key.
 //! - [`run()`] runs a Redis command given as one line.
 //! - [`free_address()`] returns an address for another program to listen on.
-//! - [`skip()`] reports that a test cannot run on this machine.
+//! - [`in_own_process()`] keeps a test apart from the others of its program.
 //! - [`eventually()`] polls a condition.
 //! - [`without_runtime()`] runs a future outside Tokio.
 //!
@@ -37,13 +37,13 @@ mod journal;
 mod locking;
 mod network;
 mod no_runtime;
+mod own_process;
 mod pgbouncer;
 mod port;
 mod postgres;
 mod proxy;
 mod sentinels;
 mod server;
-mod skip;
 mod spawn;
 mod twemproxy;
 mod url;
@@ -62,6 +62,7 @@ pub use install::{npm, pip};
 pub use locking::{holding, locking, tick};
 pub use network::{Network, Node};
 pub use no_runtime::without_runtime;
+pub use own_process::in_own_process;
 pub use pgbouncer::PgBouncer;
 pub use port::free as free_address;
 pub use postgres::Postgres;
@@ -69,7 +70,6 @@ pub use proxy::{Mode, Proxy};
 pub use rustix::process::Signal;
 pub use sentinels::Sentinels;
 pub use server::{Server, ServerBuilder};
-pub use skip::skip;
 pub use twemproxy::Twemproxy;
 pub use url::redlock_url;
 pub use zookeeper::ZooKeeper;

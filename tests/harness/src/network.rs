@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use crate::port::random;
-use crate::skip;
 use namespace::{Namespace, retry_discovery, try_ip};
 
 pub use node::Node;
@@ -37,16 +36,16 @@ struct Hub {
 }
 
 impl Network {
-    /// Creates a network without nodes. Where this process lacks the permission, it returns
-    /// `None` and reports the test as [skipped](skip()).
+    /// Creates a network without nodes.
+    ///
+    /// That needs root, so the test has to be in a module named `network`, which `tests/run.sh` skips for other users.
     ///
     /// # Panics
     ///
     /// If the network cannot be created.
-    pub async fn start() -> Option<Self> {
+    pub async fn start() -> Self {
         if let Err(why) = allowed() {
-            skip(&format!("cannot create a network (this needs Linux, `ip` and root): {why}"));
-            return None;
+            panic!("cannot create a network (this needs Linux, `ip` and root): {why}");
         }
         let bridges = Namespace::new().await;
         bridges.ip("link add name inside type bridge\nlink set dev inside up");
@@ -74,7 +73,7 @@ impl Network {
         let script =
             format!("addr add {addr}/24 dev {test}\nlink set dev {test} up\n{retry_discovery}");
         try_ip(None, &script).expect("the test can be linked");
-        Some(Self { hub: Arc::new(hub), nodes: AtomicU8::new(0) })
+        Self { hub: Arc::new(hub), nodes: AtomicU8::new(0) }
     }
 
     /// Adds a node, on which nothing runs yet.

@@ -66,7 +66,6 @@ mod tests {
 
     #[tokio::test]
     async fn gives_each_process_other_ports() {
-        const NAME: &str = "port::tests::gives_each_process_other_ports";
         const EACH: usize = 3_000;
         if env::var_os("TEST_TAKES_PORTS").is_some() {
             return (0..EACH).for_each(|_| println!("\nport {}", any()));
@@ -75,7 +74,7 @@ mod tests {
         let folder = TempDir::new().unwrap();
         let vars = [("TEST_TAKES_PORTS", "1"), ("TMPDIR", folder.path().to_str().unwrap())];
         let mut ports = BTreeSet::new();
-        for child in [(); 3].map(|()| Child::test(NAME, &vars)) {
+        for child in [(); 3].map(|()| Child::this_test(&vars)) {
             assert!(child.exited(Duration::from_secs(60)).await.success());
             ports.extend(child.lines().into_iter().filter(|line| line.starts_with("port ")));
         }

@@ -9,7 +9,7 @@ use std::process::Command;
 use harness::{Certificates, Child, Postgres, Proxy, eventually};
 use tokio_postgres::{Client, NoTls};
 
-use crate::support::{Capture, SOON, in_own_process};
+use crate::support::{Capture, SOON};
 
 /// Server, database, user, encryption and client certificate of connections.
 const CONNECTIONS: &str = "SELECT DISTINCT concat_ws(' ', current_setting('port'), datname, usename, \
@@ -314,7 +314,7 @@ async fn reads_renewed_certificates_for_each_connection() {
 /// In the default mode `prefer`, a new manager would go without these files.
 #[tokio::test]
 async fn keeps_certificates_whose_files_have_vanished() {
-    if !in_own_process("connecting::libpq::keeps_certificates_whose_files_have_vanished").await {
+    if !harness::in_own_process().await {
         return;
     }
     let events = Capture::install();

@@ -11,8 +11,8 @@ use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use crate::support::{
-    Capture, SOON, in_own_process, ms, occupy, queued_words, rewriting_both, setup,
-    wait_for_waiters, wait_until_absent, warm_up,
+    Capture, SOON, ms, occupy, queued_words, rewriting_both, setup, wait_for_waiters,
+    wait_until_absent, warm_up,
 };
 
 /// Checks that servers that are announced by address are accepted with a certificate for `localhost`, but only if the
@@ -162,8 +162,7 @@ fn word(name: &str) -> String {
 /// The client's commands for channels become their sharded forms. Those inside scripts stay as they are.
 #[tokio::test]
 async fn queues_in_order_and_warns_if_channels_are_sharded() {
-    const NAME: &str = "connecting::managed::queues_in_order_and_warns_if_channels_are_sharded";
-    if !in_own_process(NAME).await {
+    if !harness::in_own_process().await {
         return;
     }
     let shard = |requests: &str| {

@@ -6,11 +6,11 @@ use harness::Etcd;
 use lock_runtime::LockManager;
 use tracing::Level;
 
-use crate::support::{Capture, SOON, in_own_process};
+use crate::support::{Capture, SOON};
 
 #[tokio::test]
 async fn warns_about_or_refuses_an_old_version() {
-    if !in_own_process("etcd::versions::warns_about_or_refuses_an_old_version").await {
+    if !harness::in_own_process().await {
         return;
     }
     let output = Command::new("etcd").arg("--version").output().unwrap().stdout;

@@ -14,7 +14,7 @@ const TTL: Duration = ms(8_000);
 /// expires.
 #[tokio::test]
 async fn f82_orders_holders_on_both_sides_of_a_cut_by_fence() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let settings = |server: ServerBuilder| server.config("cluster-node-timeout 2000");
     let cluster = Cluster::start_in(&network, settings).await;
     let owner = cluster.owner("k").await;
@@ -66,7 +66,7 @@ async fn f82_orders_holders_on_both_sides_of_a_cut_by_fence() {
 /// The next master has no replica to acknowledge anything.
 #[tokio::test]
 async fn f82_grants_one_holder_over_a_cut_with_replicas() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let cluster = Cluster::start_in(&network, |server| server).await;
     let owner = cluster.owner("k").await;
     let node = cluster.nodes()[owner].node();

@@ -26,7 +26,7 @@ async fn start(network: &Network) -> (Node, Vec<Server>, String) {
 #[tokio::test]
 async fn f89_stops_a_holder_without_majority_before_the_next_grant() {
     const TTL: Duration = ms(3_000);
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let (site, servers, url) = start(&network).await;
     let inside = connect(&site, LockManager::builder(), url.clone()).await;
     let outside = LockManager::connect(url).await.unwrap();
@@ -67,7 +67,7 @@ async fn f89_stops_a_holder_without_majority_before_the_next_grant() {
 #[tokio::test]
 async fn f88_stays_fast_with_a_cut_off_server() {
     const TTL: Duration = ms(2_000);
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let (_, servers, url) = start(&network).await;
     let locks = LockManager::connect(url).await.unwrap();
     warm_up(&locks).await;
@@ -96,7 +96,7 @@ async fn f88_stays_fast_with_a_cut_off_server() {
 #[tokio::test]
 async fn f89_keeps_a_lease_for_half_its_ttl_without_majority() {
     const TTL: Duration = ms(12_000);
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let (_, servers, url) = start(&network).await;
     // Connection attempts from just before the end of the cut end within this time.
     let builder = LockManager::builder().timeout(ms(500));

@@ -39,7 +39,7 @@ async fn acquire_during_cut(node: &Node, url: String) -> (LockManager, LockGuard
 /// off.
 #[tokio::test]
 async fn f79_orders_holders_on_both_sides_of_a_cut_by_fence() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
@@ -80,7 +80,7 @@ async fn f79_orders_holders_on_both_sides_of_a_cut_by_fence() {
 /// replicas has to wait until the old master has become one of them.
 #[tokio::test]
 async fn f79_grants_one_holder_over_a_cut_with_replicas() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
     let all = LockManager::builder().replicas(2);
@@ -113,7 +113,7 @@ async fn f79_grants_one_holder_over_a_cut_with_replicas() {
 /// Without its replicas, the old master accepts no writes, so the older holder stops.
 #[tokio::test]
 async fn f44_f79_renews_nothing_on_a_master_that_requires_replicas() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     for server in sentinels.servers() {
         let mut redis = server.connection().await;
@@ -132,7 +132,7 @@ async fn f44_f79_renews_nothing_on_a_master_that_requires_replicas() {
 /// Checks that a holder on the side of the next master keeps its lock there.
 async fn assert_follows(cut: impl Fn(&Node)) {
     const TTL: Duration = ms(10_000);
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();

@@ -8,7 +8,7 @@ use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, postgres};
 
 use super::{APP, LEASES, WAITERS, client, count, end_backends, prepare, until, url_as};
-use crate::support::{Capture, SOON, in_own_process, ms};
+use crate::support::{Capture, SOON, ms};
 
 /// Returns a description of the error unless it is a refusal with this advice, and without a password.
 fn complaint(case: &str, error: Option<LockError>, advice: &str) -> Option<String> {
@@ -189,7 +189,7 @@ async fn retries_a_server_that_has_become_read_only() {
 
 #[tokio::test]
 async fn logs_why_notifications_fail() {
-    if !in_own_process("postgres::mistakes::logs_why_notifications_fail").await {
+    if !harness::in_own_process().await {
         return;
     }
     let events = Capture::install();

@@ -11,7 +11,7 @@ use super::{
     APP, VERSION_3, VERSION_5, WAITERS, client, count, prepare, release_all, run_once, take_all,
     until, url_as, version_4,
 };
-use crate::support::{Capture, SOON, in_own_process, ms};
+use crate::support::{Capture, SOON, ms};
 
 const VERSION: &str = "SELECT lock_runtime.version()::bigint";
 const CURRENT: i64 = 6;
@@ -246,7 +246,7 @@ async fn keeps_the_owner_and_the_privileges_of_functions() {
 
 #[tokio::test]
 async fn goes_on_with_version_3_and_warns_once() {
-    if !in_own_process("postgres::upgrades::goes_on_with_version_3_and_warns_once").await {
+    if !harness::in_own_process().await {
         return;
     }
     let events = Capture::install();
@@ -270,7 +270,7 @@ async fn goes_on_with_version_3_and_warns_once() {
 
 #[tokio::test]
 async fn goes_on_with_all_features_of_version_5() {
-    if !in_own_process("postgres::upgrades::goes_on_with_all_features_of_version_5").await {
+    if !harness::in_own_process().await {
         return;
     }
     let events = Capture::install();
@@ -293,8 +293,7 @@ async fn goes_on_with_all_features_of_version_5() {
 
 #[tokio::test]
 async fn warns_when_a_publication_includes_the_new_tables() {
-    if !in_own_process("postgres::upgrades::warns_when_a_publication_includes_the_new_tables").await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let events = Capture::install();

@@ -9,8 +9,7 @@ use redis::{AsyncTypedCommands, Client, TlsCertificates};
 use tokio::net::TcpListener;
 
 use crate::support::{
-    SOON, in_own_process, ms, shorten, wait_for_waiters, wait_until_renewed,
-    wait_until_renewed_early,
+    SOON, ms, shorten, wait_for_waiters, wait_until_renewed, wait_until_renewed_early,
 };
 
 /// Starts a server that requires a password of its clients, but no certificate.
@@ -84,7 +83,7 @@ async fn uses_the_certificates_of_the_system() {
         ("SSL_CERT_DIR", String::new()),
     ];
     let environment = environment.each_ref().map(|(name, value)| (*name, value.as_str()));
-    let child = Child::test("topologies::tls::uses_the_certificates_of_the_system", &environment);
+    let child = Child::this_test(&environment);
     child.line_matching("test result: ok. 1 passed", SOON * 4).await;
 }
 
@@ -143,8 +142,7 @@ async fn f55_reports_plain_and_tls_servers_mixed_up() {
 
 #[tokio::test]
 async fn leaves_the_crypto_provider_to_the_application() {
-    const NAME: &str = "topologies::tls::leaves_the_crypto_provider_to_the_application";
-    if !in_own_process(NAME).await {
+    if !harness::in_own_process().await {
         return;
     }
     let server = Server::start().await;

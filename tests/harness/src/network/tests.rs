@@ -27,7 +27,7 @@ async fn set_on_its_node(server: &Server) -> Result<(), Option<String>> {
 
 #[tokio::test]
 async fn deletes_links_and_namespaces_on_drop() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let link = Path::new("/sys/class/net").join(link_name(network.hub.number));
     assert!(link.exists());
     let server = Server::builder().node(&network.node().await).start().await;
@@ -43,7 +43,7 @@ async fn deletes_links_and_namespaces_on_drop() {
 async fn gives_each_network_its_own_addresses() {
     let mut networks = Vec::new();
     for _ in 0..10 {
-        let Some(network) = Network::start().await else { return };
+        let network = Network::start().await;
         let server = Server::builder().node(&network.node().await).start().await;
         networks.push((network, server));
     }
@@ -59,7 +59,7 @@ async fn gives_each_network_its_own_addresses() {
 
 #[tokio::test]
 async fn isolates_a_cut_node_from_other_nodes_and_the_test() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let server = Server::builder().node(&network.node().await).start().await;
     let (other, stranger) = (network.node().await, network.node().await);
     let addr = server.addr();
@@ -84,7 +84,7 @@ async fn isolates_a_cut_node_from_other_nodes_and_the_test() {
 
 #[tokio::test]
 async fn keeps_open_connections_during_a_cut() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let server = Server::builder().node(&network.node().await).start().await;
     let mut redis = server.connection().await;
     server.node().cut();
@@ -98,14 +98,13 @@ async fn keeps_open_connections_during_a_cut() {
 #[tokio::test]
 #[should_panic(expected = "in there")]
 async fn propagates_a_panic_on_a_node() {
-    // Where networks are not permitted, this message matches as well.
-    let Some(network) = Network::start().await else { panic!("not in there") };
+    let network = Network::start().await;
     network.node().await.run(|| async { panic!("in there") }).await;
 }
 
 #[tokio::test]
 async fn lets_a_cut_off_master_of_sentinels_take_local_writes() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let all = Sentinels::start_in(&network, "lock").await;
     let old = all.master().await;
     old.node().cut();
@@ -128,7 +127,7 @@ async fn lets_a_cut_off_master_of_sentinels_take_local_writes() {
 
 #[tokio::test]
 async fn stops_a_cut_off_master_of_a_cluster_after_the_timeout() {
-    let Some(network) = Network::start().await else { return };
+    let network = Network::start().await;
     let settings = |server: ServerBuilder| server.config("cluster-node-timeout 2000");
     let cluster = Cluster::start_in(&network, settings).await;
     let owner = cluster.owner("k").await;

@@ -9,7 +9,7 @@ use lock_runtime::{LockError, LockManager, LockRequest, redis_lock};
 use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
 
-use crate::support::{SOON, in_own_process, is_script, ms, occupy, pttl, setup, wait_until_absent};
+use crate::support::{SOON, is_script, ms, occupy, pttl, setup, wait_until_absent};
 
 #[redis_lock(key = "order:<id>", ttl = "5s")]
 async fn pay(id: u32, runs: &Cell<u32>) -> Result<(), LockError> {
@@ -19,11 +19,7 @@ async fn pay(id: u32, runs: &Cell<u32>) -> Result<(), LockError> {
 
 #[tokio::test]
 async fn explains_how_to_install_a_missing_manager() {
-    if !in_own_process(
-        "single::acquiring::invalid_input::explains_how_to_install_a_missing_manager",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let runs = Cell::new(0);

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Subscriber;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
-use crate::support::{AT_ONCE, Capture, SOON, in_own_process, ms, setup, wait_until_absent};
+use crate::support::{AT_ONCE, Capture, SOON, ms, setup, wait_until_absent};
 
 /// A store that fails on release.
 #[derive(Debug, Clone, Copy)]
@@ -58,11 +58,7 @@ impl Store for Failing {
 /// A second panic during unwinding would abort the process.
 #[tokio::test]
 async fn f14_ignores_a_failed_release_during_unwinding() {
-    if !in_own_process(
-        "single::cancellation::panics::f14_ignores_a_failed_release_during_unwinding",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     for failing in [Failing::Error, Failing::Panic, Failing::PanicLater] {
@@ -88,11 +84,7 @@ thread_local! {
 /// A panic would abort the process there, too, and most thread-local state is already destroyed.
 #[tokio::test]
 async fn f14_releases_a_guard_at_the_end_of_its_thread() {
-    if !in_own_process(
-        "single::cancellation::panics::f14_releases_a_guard_at_the_end_of_its_thread",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -120,11 +112,7 @@ impl<S: Subscriber> Layer<S> for Fragile {
 
 #[tokio::test]
 async fn leaves_no_lock_behind_when_a_subscriber_panics() {
-    if !in_own_process(
-        "single::cancellation::panics::leaves_no_lock_behind_when_a_subscriber_panics",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let (_server, locks, mut redis) = setup().await;

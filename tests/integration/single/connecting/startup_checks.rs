@@ -3,15 +3,11 @@
 use harness::{Server, run};
 use lock_runtime::LockManager;
 
-use crate::support::{Capture, SOON, in_own_process, is_refused, setup};
+use crate::support::{Capture, SOON, is_refused, setup};
 
 #[tokio::test]
 async fn f41_warns_about_a_server_that_may_evict_locks() {
-    if !in_own_process(
-        "single::connecting::startup_checks::f41_warns_about_a_server_that_may_evict_locks",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -61,11 +57,7 @@ async fn names_a_missing_permission_at_start() {
 
 #[tokio::test]
 async fn names_a_command_that_scripts_may_not_run() {
-    if !in_own_process(
-        "single::connecting::startup_checks::names_a_command_that_scripts_may_not_run",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();

@@ -11,7 +11,7 @@ use redis::AsyncTypedCommands;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::support::{SOON, in_own_process, ms, pttl};
+use crate::support::{SOON, ms, pttl};
 
 /// How many bodies have begun.
 static RUNS: AtomicU32 = AtomicU32::new(0);
@@ -55,7 +55,7 @@ async fn is_free(server: &Server) -> bool {
 
 #[tokio::test]
 async fn reports_a_busy_lock() {
-    if !in_own_process("single::faults::readme_example::reports_a_busy_lock").await {
+    if !harness::in_own_process().await {
         return;
     }
     let server = start().await;
@@ -76,7 +76,7 @@ async fn reports_a_busy_lock() {
 
 #[tokio::test]
 async fn reports_redis_down_before_the_body() {
-    if !in_own_process("single::faults::readme_example::reports_redis_down_before_the_body").await {
+    if !harness::in_own_process().await {
         return;
     }
     let mut server = start().await;
@@ -94,8 +94,7 @@ async fn reports_redis_down_before_the_body() {
 
 #[tokio::test]
 async fn reports_a_late_reply_before_the_body() {
-    if !in_own_process("single::faults::readme_example::reports_a_late_reply_before_the_body").await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let server = start().await;
@@ -111,11 +110,7 @@ async fn reports_a_late_reply_before_the_body() {
 
 #[tokio::test]
 async fn keeps_the_lock_over_an_outage_during_the_body() {
-    if !in_own_process(
-        "single::faults::readme_example::keeps_the_lock_over_an_outage_during_the_body",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let mut server = start().await;
@@ -138,11 +133,7 @@ async fn keeps_the_lock_over_an_outage_during_the_body() {
 
 #[tokio::test]
 async fn returns_the_result_when_redis_is_down_after_the_body() {
-    if !in_own_process(
-        "single::faults::readme_example::returns_the_result_when_redis_is_down_after_the_body",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let mut server = start().await;
@@ -161,9 +152,7 @@ async fn returns_the_result_when_redis_is_down_after_the_body() {
 
 #[tokio::test]
 async fn stops_the_body_when_the_lease_is_lost() {
-    if !in_own_process("single::faults::readme_example::stops_the_body_when_the_lease_is_lost")
-        .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let mut server = start().await;
@@ -182,11 +171,7 @@ async fn stops_the_body_when_the_lease_is_lost() {
 
 #[tokio::test]
 async fn releases_for_a_caller_gone_while_redis_is_down() {
-    if !in_own_process(
-        "single::faults::readme_example::releases_for_a_caller_gone_while_redis_is_down",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let mut server = start().await;
@@ -204,9 +189,7 @@ async fn releases_for_a_caller_gone_while_redis_is_down() {
 
 #[tokio::test]
 async fn loses_the_lock_when_redis_loses_its_data() {
-    if !in_own_process("single::faults::readme_example::loses_the_lock_when_redis_loses_its_data")
-        .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let mut server = Server::start().await;

@@ -104,10 +104,8 @@ async fn keeps_the_first_lease_after_lost_bytes() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it reads `/proc`")]
 async fn turns_tcp_keep_alive_on() {
-    if !cfg!(target_os = "linux") {
-        return harness::skip("it reads `/proc`, which needs Linux");
-    }
     let server = Server::start().await;
     let _locks = LockManager::connect(server.url()).await.unwrap();
     let port = format!(":{:04X}", server.port());

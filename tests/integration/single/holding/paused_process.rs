@@ -10,8 +10,6 @@ use tokio::time::sleep;
 
 use crate::support::{SOON, is_renewal, ms, setup, spawn_holder, warm_up};
 
-const F19: &str = "single::holding::paused_process::f19_stops_a_body_paused_beyond_its_lease";
-
 #[redis_lock(key = "f19", ttl = "1s", manager = locks)]
 async fn walk(locks: &LockManager) -> Result<(), LockError> {
     loop {
@@ -29,7 +27,7 @@ async fn f19_stops_a_body_paused_beyond_its_lease() {
         return;
     }
     let (server, locks, mut redis) = setup().await;
-    let child = Child::test(F19, &[("TEST_REDIS", &server.url())]);
+    let child = Child::this_test(&[("TEST_REDIS", &server.url())]);
     child.line_matching("step", SOON).await;
     child.pause();
     let next = locks.lock("f19").ttl(ms(5_000)).wait(SOON).await.unwrap();

@@ -13,7 +13,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::time::{sleep, timeout};
 
 use super::size::Size;
-use crate::support::{FENCES, SOON, count_keys, in_own_process, is_renewal, ms, occupy, setup};
+use crate::support::{FENCES, SOON, count_keys, is_renewal, ms, occupy, setup};
 
 /// The bytes by which tables and buffers may grow when more calls than before happen to overlap.
 pub(super) const SLACK: usize = 100_000;
@@ -38,7 +38,7 @@ pub(crate) async fn pay_many(locks: &LockManager, ids: std::ops::Range<usize>) {
 
 #[tokio::test]
 async fn leaks_nothing_per_key() {
-    if !in_own_process("single::load::leaks::leaks_nothing_per_key").await {
+    if !harness::in_own_process().await {
         return;
     }
     let (server, _, mut redis) = setup().await;
@@ -52,7 +52,7 @@ async fn leaks_nothing_per_key() {
 
 #[tokio::test]
 async fn leaks_nothing_per_key_in_memory() {
-    if !in_own_process("single::load::leaks::leaks_nothing_per_key_in_memory").await {
+    if !harness::in_own_process().await {
         return;
     }
     let locks = LockManager::in_memory();
@@ -75,7 +75,7 @@ async fn leaks_nothing_per_key_in_memory() {
 /// The tests of this file would find the smallest leak that occurs with each key.
 #[tokio::test]
 async fn notices_a_leak_of_eight_bytes_per_key() {
-    if !in_own_process("single::load::leaks::notices_a_leak_of_eight_bytes_per_key").await {
+    if !harness::in_own_process().await {
         return;
     }
     let before = Size::now();
@@ -106,7 +106,7 @@ async fn acquires_again_after_a_failed_release() {
 #[tokio::test]
 async fn leaks_nothing_after_waits_and_expired_leases() {
     const WAITS: usize = 4_000;
-    if !in_own_process("single::load::leaks::leaks_nothing_after_waits_and_expired_leases").await {
+    if !harness::in_own_process().await {
         return;
     }
     let server = Server::start().await;
@@ -149,7 +149,7 @@ async fn leaks_nothing_after_waits_and_expired_leases() {
 #[tokio::test]
 async fn leaves_no_keys_after_calls_that_fail() {
     const CALLS: usize = 2_000;
-    if !in_own_process("single::load::leaks::leaves_no_keys_after_calls_that_fail").await {
+    if !harness::in_own_process().await {
         return;
     }
     let (server, _, mut redis) = setup().await;

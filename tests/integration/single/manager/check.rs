@@ -7,7 +7,7 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::support::{Capture, SOON, connect_restricted, in_own_process, ms, setup};
+use crate::support::{Capture, SOON, connect_restricted, ms, setup};
 
 #[tokio::test]
 async fn fails_while_the_server_refuses_writes() {
@@ -83,7 +83,7 @@ async fn releases_the_lock_of_a_dropped_check() {
 
 #[tokio::test]
 async fn counts_and_logs_nothing_even_in_an_outage() {
-    if !in_own_process("single::manager::check::counts_and_logs_nothing_even_in_an_outage").await {
+    if !harness::in_own_process().await {
         return;
     }
     let server = Server::start().await;

@@ -8,7 +8,7 @@ use fork::{Fork, fork, waitpid};
 use lock_runtime::{LockError, LockGuard, LockManager};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::support::{in_own_process, setup};
+use crate::support::setup;
 
 /// What the child does with the manager and the lock of its parent.
 async fn inherit(locks: LockManager, guard: LockGuard, url: String) {
@@ -29,8 +29,7 @@ async fn inherit(locks: LockManager, guard: LockGuard, url: String) {
 #[test]
 fn forked_child_leaves_the_locks_of_its_parent_alone() {
     let runtime = Runtime::new().unwrap();
-    let name = "single::manager::fork::forked_child_leaves_the_locks_of_its_parent_alone";
-    if !runtime.block_on(in_own_process(name)) {
+    if !runtime.block_on(harness::in_own_process()) {
         return;
     }
     let (server, locks, _redis) = runtime.block_on(setup());

@@ -5,7 +5,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::time::{Instant, pause, resume, sleep};
 
-use crate::support::{SOON, in_own_process, ms, setup};
+use crate::support::{SOON, ms, setup};
 
 #[redis_lock(key = "order:<id>", ttl = "30s")]
 async fn pay(id: u64) -> Result<u64, LockError> {
@@ -15,7 +15,7 @@ async fn pay(id: u64) -> Result<u64, LockError> {
 
 #[tokio::test]
 async fn scoped_managers_do_not_share_locks() {
-    if !in_own_process("single::manager::options::scoped_managers_do_not_share_locks").await {
+    if !harness::in_own_process().await {
         return;
     }
     let (one, other) = (LockManager::in_memory(), LockManager::in_memory());

@@ -21,8 +21,7 @@ use tracing::span::Id;
 use tracing_subscriber::layer::{Context as LayerContext, Layer, SubscriberExt as _};
 
 use crate::support::{
-    AT_ONCE, SOON, in_own_process, ms, next_renewal, setup, wait_for_waiters, wait_until_absent,
-    warm_up,
+    AT_ONCE, SOON, ms, next_renewal, setup, wait_for_waiters, wait_until_absent, warm_up,
 };
 
 #[tokio::test]
@@ -210,9 +209,7 @@ impl<S: Subscriber> Layer<S> for Fragile {
 
 #[tokio::test]
 async fn renews_every_lock_although_a_subscriber_panics() {
-    if !in_own_process("single::manager::shutdown::renews_every_lock_although_a_subscriber_panics")
-        .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let (_server, locks, _) = setup().await;
@@ -232,9 +229,7 @@ async fn renews_every_lock_although_a_subscriber_panics() {
 #[tokio::test]
 #[expect(deprecated, reason = "this tests `shutdown` itself")]
 async fn stops_every_holder_although_a_subscriber_panics() {
-    if !in_own_process("single::manager::shutdown::stops_every_holder_although_a_subscriber_panics")
-        .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let (_server, locks, mut redis) = setup().await;

@@ -6,7 +6,7 @@ use redis::AsyncTypedCommands;
 use tokio::time::{sleep, timeout};
 use tracing::{Instrument as _, Level};
 
-use crate::support::{Capture, Event, SOON, in_own_process, ms, occupy, setup};
+use crate::support::{Capture, Event, SOON, ms, occupy, setup};
 
 #[redis_lock(key = "order:<id>", ttl = "1s", wait = "100ms", manager = locks)]
 async fn pay(locks: &LockManager, id: u64, takes: u64) -> Result<(), LockError> {
@@ -35,8 +35,7 @@ async fn expect(capture: &Capture, key: &str, message: &str) -> Event {
 
 #[tokio::test]
 async fn logs_acquire_renewal_and_release() {
-    if !in_own_process("single::observability::log_events::logs_acquire_renewal_and_release").await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -55,7 +54,7 @@ async fn logs_acquire_renewal_and_release() {
 
 #[tokio::test]
 async fn logs_a_busy_lock() {
-    if !in_own_process("single::observability::log_events::logs_a_busy_lock").await {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -69,7 +68,7 @@ async fn logs_a_busy_lock() {
 
 #[tokio::test]
 async fn logs_the_time_of_a_wait() {
-    if !in_own_process("single::observability::log_events::logs_the_time_of_a_wait").await {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -85,7 +84,7 @@ async fn logs_the_time_of_a_wait() {
 
 #[tokio::test]
 async fn logs_a_loss() {
-    if !in_own_process("single::observability::log_events::logs_a_loss").await {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -105,8 +104,7 @@ async fn logs_a_loss() {
 
 #[tokio::test]
 async fn logs_a_release_in_the_background() {
-    if !in_own_process("single::observability::log_events::logs_a_release_in_the_background").await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -117,7 +115,7 @@ async fn logs_a_release_in_the_background() {
 
 #[tokio::test]
 async fn logs_an_abandoned_acquire() {
-    if !in_own_process("single::observability::log_events::logs_an_abandoned_acquire").await {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -133,7 +131,7 @@ async fn logs_an_abandoned_acquire() {
 
 #[tokio::test]
 async fn logs_failures() {
-    if !in_own_process("single::observability::log_events::logs_failures").await {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -163,11 +161,7 @@ async fn logs_failures() {
 
 #[tokio::test]
 async fn omits_the_template_without_the_attribute() {
-    if !in_own_process(
-        "single::observability::log_events::omits_the_template_without_the_attribute",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();
@@ -182,9 +176,7 @@ async fn omits_the_template_without_the_attribute() {
 
 #[tokio::test]
 async fn spans_of_the_body_belong_to_the_hold() {
-    if !in_own_process("single::observability::log_events::spans_of_the_body_belong_to_the_hold")
-        .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();

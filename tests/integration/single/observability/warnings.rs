@@ -5,7 +5,7 @@ use lock_runtime::{Fence, LockManager};
 use redis::AsyncTypedCommands as _;
 use tracing::Level;
 
-use crate::support::{Capture, in_own_process, ms, setup};
+use crate::support::{Capture, ms, setup};
 
 fn assert_plain(text: &str) {
     assert!(text.len() < 1_000, "{} bytes", text.len());
@@ -14,7 +14,7 @@ fn assert_plain(text: &str) {
 
 #[tokio::test]
 async fn escapes_and_cuts_keys_and_values() {
-    if !in_own_process("single::observability::warnings::escapes_and_cuts_keys_and_values").await {
+    if !harness::in_own_process().await {
         return;
     }
     let (_server, locks, mut redis) = setup().await;
@@ -35,9 +35,7 @@ async fn escapes_and_cuts_keys_and_values() {
 
 #[tokio::test]
 async fn reports_a_fence_that_was_not_requested() {
-    if !in_own_process("single::observability::warnings::reports_a_fence_that_was_not_requested")
-        .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let (capture, locks) = (Capture::install(), LockManager::in_memory());
@@ -49,7 +47,7 @@ async fn reports_a_fence_that_was_not_requested() {
 
 #[tokio::test]
 async fn warns_about_ignored_options() {
-    if !in_own_process("single::observability::warnings::warns_about_ignored_options").await {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();

@@ -8,8 +8,7 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use crate::support::{
-    Capture, SOON, clients, in_own_process, is_script, ms, plain_permissions, setup,
-    wait_for_waiters, warm_up,
+    Capture, SOON, clients, is_script, ms, plain_permissions, setup, wait_for_waiters, warm_up,
 };
 
 fn is_renewal(entry: &Entry) -> bool {
@@ -26,8 +25,7 @@ async fn round(locks: &LockManager, key: &str, log: &CommandLog) {
 
 #[tokio::test]
 async fn resends_scripts_that_the_server_has_lost() {
-    if !in_own_process("single::protocol::commands::resends_scripts_that_the_server_has_lost").await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let capture = Capture::install();

@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 use tracing::Level;
 
 use crate::support::{
-    Capture, SOON, assert_polling_waiter_is_served, count_keys, grants_in_order, in_own_process,
-    ms, setup, wait_for_waiters,
+    Capture, SOON, assert_polling_waiter_is_served, count_keys, grants_in_order, ms, setup,
+    wait_for_waiters,
 };
 
 /// Checks that eight waiters are served in order of arrival, and that one warning gives the reason
@@ -44,7 +44,7 @@ async fn assert_served_in_order(server: &Server, url: String, why: &str) {
 
 #[tokio::test]
 async fn serves_waiters_with_resp2_in_order() {
-    if !in_own_process("single::waiting::polling::serves_waiters_with_resp2_in_order").await {
+    if !harness::in_own_process().await {
         return;
     }
     let server = Server::start().await;
@@ -54,11 +54,7 @@ async fn serves_waiters_with_resp2_in_order() {
 
 #[tokio::test]
 async fn serves_waiters_without_subscribe_permission_in_order() {
-    if !in_own_process(
-        "single::waiting::polling::serves_waiters_without_subscribe_permission_in_order",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let server = Server::start().await;
@@ -69,11 +65,7 @@ async fn serves_waiters_without_subscribe_permission_in_order() {
 
 #[tokio::test]
 async fn serves_waiters_without_publish_permission_in_order() {
-    if !in_own_process(
-        "single::waiting::polling::serves_waiters_without_publish_permission_in_order",
-    )
-    .await
-    {
+    if !harness::in_own_process().await {
         return;
     }
     let server = Server::start().await;

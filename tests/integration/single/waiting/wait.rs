@@ -8,8 +8,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands;
 
 use crate::support::{
-    SOON, clients, count_keys, in_own_process, is_acquire, is_grant, is_release, ms, occupy, pttl,
-    setup,
+    SOON, clients, count_keys, is_acquire, is_grant, is_release, ms, occupy, pttl, setup,
 };
 
 #[tokio::test]
@@ -91,11 +90,9 @@ async fn starts_the_lease_at_the_end_of_the_wait() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it reads `/proc`")]
 async fn uses_little_processor_time_while_waiting() {
-    if !cfg!(target_os = "linux") {
-        return harness::skip("it reads `/proc`, which needs Linux");
-    }
-    if !in_own_process("single::waiting::wait::uses_little_processor_time_while_waiting").await {
+    if !harness::in_own_process().await {
         return;
     }
     let (server, locks, mut redis) = setup().await;
@@ -165,7 +162,6 @@ async fn leaves_nothing_after_waits() {
     assert_eq!(count_keys(&mut redis).await, WAITS / 2, "only the held keys are left");
 }
 
-const TEST: &str = "single::waiting::wait::serves_every_waiter_of_two_processes";
 const SERVER_URL: &str = "TEST_SERVER_URL";
 
 #[tokio::test]
@@ -174,7 +170,7 @@ async fn serves_every_waiter_of_two_processes() {
         return take_turns(&url).await;
     }
     let server = Server::start().await;
-    let other = Child::test(TEST, &[(SERVER_URL, &server.url())]);
+    let other = Child::this_test(&[(SERVER_URL, &server.url())]);
     take_turns(&server.url()).await;
     other.line_matching("test result: ok. 1 passed", ms(60_000)).await;
     let mut redis = server.connection().await;
