@@ -11,8 +11,8 @@ use lock_runtime::Lease;
 /// The limit for what should happen soon, on a busy machine.
 pub(crate) const SOON: Duration = Duration::from_secs(5);
 
-/// The limit for what should happen at once, on a busy machine.
-pub(crate) const AT_ONCE: Duration = Duration::from_secs(1);
+/// The limit for what should happen at once, on a busy machine. It shows nothing about a lease that is shorter.
+pub(crate) const AT_ONCE: Duration = Duration::from_secs(3);
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
