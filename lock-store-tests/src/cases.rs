@@ -38,8 +38,8 @@ pub use self::waiting::*;
 #[doc(hidden)]
 #[macro_export]
 macro_rules! list_cases {
-    (plain => $define:path { $($arguments:tt)* }) => {
-        $define! { $($arguments)*
+    (plain => $($define:ident)::+ { $($arguments:tt)* }) => {
+        $($define)::+! { $($arguments)*
             excludes_other_holders
             names_the_holder_of_a_busy_lock
             lists_held_locks
@@ -72,8 +72,8 @@ macro_rules! list_cases {
             survives_a_storm_of_dropped_calls
         }
     };
-    (queue => $define:path { $($arguments:tt)* }) => {
-        $define! { $($arguments)*
+    (queue => $($define:ident)::+ { $($arguments:tt)* }) => {
+        $($define)::+! { $($arguments)*
             serves_waiters_alike
             serves_waiters_in_order
             serves_a_plain_call_during_a_rush
@@ -81,8 +81,8 @@ macro_rules! list_cases {
             hands_over_a_kept_lock_by_force
         }
     };
-    (records => $define:path { $($arguments:tt)* }) => {
-        $define! { $($arguments)*
+    (records => $($define:ident)::+ { $($arguments:tt)* }) => {
+        $($define)::+! { $($arguments)*
             runs_one_of_many_deliveries
             shows_and_forgets_a_record
             records_a_success_after_a_loss
@@ -92,21 +92,21 @@ macro_rules! list_cases {
             answers_a_duplicate_without_the_lock
         }
     };
-    (records_with_queue => $define:path { $($arguments:tt)* }) => {
-        $define! { $($arguments)*
+    (records_with_queue => $($define:ident)::+ { $($arguments:tt)* }) => {
+        $($define)::+! { $($arguments)*
             records_only_a_success
         }
     };
-    (values => $define:path { $($arguments:tt)* }) => {
-        $define! { $($arguments)*
+    (values => $($define:ident)::+ { $($arguments:tt)* }) => {
+        $($define)::+! { $($arguments)*
             replays_one_result_to_many_waiters
             replays_any_value_up_to_the_limit
             never_replays_the_value_of_an_earlier_record
             records_the_value_of_a_dropped_guard
         }
     };
-    (groups => $define:path { $($arguments:tt)* }) => {
-        $define! { $($arguments)*
+    (groups => $($define:ident)::+ { $($arguments:tt)* }) => {
+        $($define)::+! { $($arguments)*
             gives_no_holder_more_company_than_allowed
             gives_each_member_a_lease_of_its_own
             admits_readers_after_min_hold
@@ -114,8 +114,8 @@ macro_rules! list_cases {
             frees_the_permit_of_a_member_that_hangs
         }
     };
-    (groups_with_queue => $define:path { $($arguments:tt)* }) => {
-        $define! { $($arguments)*
+    (groups_with_queue => $($define:ident)::+ { $($arguments:tt)* }) => {
+        $($define)::+! { $($arguments)*
             hands_over_the_permit_of_any_holder
             obeys_the_smallest_limit
             alternates_readers_and_writers

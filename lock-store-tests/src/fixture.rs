@@ -39,7 +39,7 @@ struct CustomStore<F> {
 impl<S: Store, F: AsyncFn() -> S> Fixture for CustomStore<F> {
     fn connect(&self) -> LocalBoxFuture<'_, LockManager> {
         Box::pin(async {
-            let builder = LockManager::builder().key_prefix(&*self.key_prefix);
+            let builder = crate::steps::builder().key_prefix(&*self.key_prefix);
             builder.connect_store((self.create)().await).await.expect("`verify` has failed")
         })
     }

@@ -5,7 +5,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use lock_runtime::{LockError, LockGuard, LockManager, LockRequest};
+use lock_runtime::{Builder, LockError, LockGuard, LockManager, LockRequest};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -13,6 +13,12 @@ use crate::fixture::Fixture;
 
 /// The limit for what should happen soon, on a busy machine.
 pub const SOON: Duration = Duration::from_secs(10);
+/// The timeout of a request. With the default of one second, a busy machine would fail calls.
+pub const TIMEOUT: Duration = Duration::from_secs(3);
+/// The ttl of a lease that has to be renewed during a test. A renewal may be late by 28 % of it, which is 1.7 seconds.
+pub const SHORT: Duration = Duration::from_secs(6);
+/// How long a lease or a `min_hold` lasts that a test sees first in force, and then ended.
+pub const BRIEF: Duration = Duration::from_secs(3);
 /// Longer than any test.
 pub const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -21,6 +27,11 @@ type Waiter = JoinHandle<Result<LockGuard, LockError>>;
 #[must_use]
 pub const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
+}
+
+/// Returns the settings of the managers in a test.
+pub fn builder() -> Builder {
+    LockManager::builder().timeout(TIMEOUT)
 }
 
 /// Returns the token of a holder, as look-ups show it.
@@ -53,7 +64,7 @@ pub async fn pair(store: &dyn Fixture) -> (LockManager, LockManager) {
 /// Counts the holders and the waiters of a lock.
 pub async fn census(locks: &LockManager, key: &str) -> (usize, usize) {
     let lock = locks.inspect(key).await.unwrap();
-    lock.map_or((0, 0), |lock| (lock.members.unwrap().len().max(1), lock.waiters.len()))
+    lock.map_or((0, 0), |lock| (lock.members.map_or(1, |all| all.len().max(1)), lock.waiters.len()))
 }
 
 /// Waits until a lock has this many holders and waiters.

@@ -1,19 +1,21 @@
 //! The suite fails for a broken store. Each test runs one case twice: a sound store passes it, and the same store
-//! with one defect does not.
+//! with one defect does not. The clock is paused.
 
 use std::collections::HashMap;
 use std::future::ready;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use lock_runtime::store::{
     Acquired, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store, StoreError,
 };
-use lock_runtime::{Fence, Key, Token};
+use lock_runtime::{Fence, Key, LockManager, Token};
 use lock_store_tests::cases;
-use lock_store_tests::fixture::{Fixture, block_on, run};
-use tokio::time::sleep;
+use lock_store_tests::fixture::Fixture;
+use tokio::runtime::Builder;
+use tokio::time::{Instant, sleep};
 
 #[test]
 fn catches_a_grant_of_a_held_lock() {
@@ -65,7 +67,11 @@ fn catches_a_wrong_declaration() {
 }
 
 fn assert_caught(defect: Defect, case: impl AsyncFn(&dyn Fixture)) {
-    assert_fails_only_with(defect, move |store| run(async || store.clone(), &case));
+    assert_fails_only_with(defect, move |store| block_on(case(&store)));
+}
+
+fn block_on(test: impl Future<Output = ()>) {
+    Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(test);
 }
 
 fn assert_fails_only_with(defect: Defect, test: impl Fn(TableStore)) {
@@ -121,7 +127,8 @@ impl TableStore {
         let ttl = if self.has(Defect::ExpiresEarly) { claim.ttl / 2 } else { claim.ttl };
         table.leases.insert(claim.key.clone(), (claim.token, sent + ttl));
         table.last_fence = if self.has(Defect::RepeatsFence) { 1 } else { table.last_fence + 1 };
-        Acquired::Granted { sent, fence: Some(Fence::new(table.last_fence)), contended: false }
+        let fence = Some(Fence::new(table.last_fence));
+        Acquired::Granted { sent: sent.into_std(), fence, contended: false }
     }
 
     /// Lets the lease of `token` end in `left`. With the defect `ignores_token`, any token will do.
@@ -140,6 +147,12 @@ impl TableStore {
     }
 }
 
+impl Fixture for TableStore {
+    fn connect(&self) -> LocalBoxFuture<'_, LockManager> {
+        Box::pin(ready(LockManager::builder().store(self.clone())))
+    }
+}
+
 impl Store for TableStore {
     fn name(&self) -> &'static str {
         "table://"
@@ -152,7 +165,7 @@ impl Store for TableStore {
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(async {
             loop {
-                let may_wait = claim.wait_until.is_none_or(|until| Instant::now() < until);
+                let may_wait = claim.wait_until.is_none_or(|until| Instant::now() < until.into());
                 match self.try_acquire(claim) {
                     Acquired::Busy { .. } if may_wait => sleep(Duration::from_millis(10)).await,
                     acquired => return Ok(acquired),

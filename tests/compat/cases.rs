@@ -1,4 +1,4 @@
-//! Current processes with several keys, `once`, permits and shared holds: in crowds, and killed.
+//! Current processes with several keys and `once`: in crowds, and killed. The package `stores` kills members of groups.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +9,6 @@ use tempfile::NamedTempFile;
 use tokio::time::sleep;
 
 use crate::process::Version::Shapes;
-use crate::shapes::{has_groups, has_records};
 
 macro_rules! stores {
     ($($module:ident: $backend:ident,)*) => {$(
@@ -46,7 +45,7 @@ stores! {
 
 async fn crowds<B: Backend>(store: &B, transfers: i32, redelivery: Duration) {
     let deliveries = async {
-        if has_records::<B>() {
+        if B::offers("once") {
             handle_an_event_once(&store.url(), redelivery).await;
         }
     };
@@ -56,20 +55,11 @@ async fn crowds<B: Backend>(store: &B, transfers: i32, redelivery: Duration) {
 async fn kills<B: Backend>(store: &B) {
     let url = store.url();
     let records = async {
-        if has_records::<B>() {
+        if B::offers("once") {
             run_again_after_a_failure_or_a_kill(&url).await;
         }
     };
-    let groups = async {
-        if has_groups::<B>() {
-            tokio::join!(
-                wait_for_the_live_reader(&url),
-                pass_a_killed_writer(&url),
-                reuse_a_killed_permit(&url)
-            );
-        }
-    };
-    tokio::join!(free_the_keys_of_a_killed_waiter(&url), records, groups);
+    tokio::join!(free_the_keys_of_a_killed_waiter(&url), records);
 }
 
 async fn run_opposite_transfers(store: &impl Backend, transfers: i32) {
@@ -136,50 +126,4 @@ async fn run_again_after_a_failure_or_a_kill(url: &str) {
     next.check("succeed", "released").await;
     next.kill().await;
     failing.expect("done").await;
-}
-
-async fn wait_for_the_live_reader(url: &str) {
-    let [mut live, mut killed, mut writer] = Shapes.connect_many(url).await;
-    live.check("try cache shared ttl=30", "granted").await;
-    killed.check("wait cache shared ttl=1", "granted").await;
-    writer.send("wait cache").await;
-    live.until_queued("cache", 1).await;
-    killed.kill().await;
-    live.check("outlast-ttl", "held").await;
-    live.until("members cache", "1").await;
-    writer.expect_waiting().await;
-    live.check("release", "released").await;
-    writer.limit = Duration::from_secs(15); // sooner than the live reader's lease would end
-    writer.expect("granted").await;
-}
-
-async fn pass_a_killed_writer(url: &str) {
-    let [mut first, mut writer, mut second] = Shapes.connect_many(url).await;
-    first.check("try page shared", "granted").await;
-    writer.send("wait page").await;
-    first.until_queued("page", 1).await;
-    second.send("wait page shared").await;
-    first.until_queued("page", 2).await;
-    writer.kill().await;
-    second.expect("granted").await;
-    first.check("release", "released").await;
-}
-
-async fn reuse_a_killed_permit(url: &str) {
-    let [mut a, mut b, mut killed, mut fourth, mut fifth] = Shapes.connect_many(url).await;
-    a.check("try export permits=3 ttl=30", "granted").await;
-    b.check("try export permits=3 ttl=30", "granted").await;
-    killed.check("try export permits=3", "granted").await;
-    for (place, waiter) in [&mut fourth, &mut fifth].into_iter().enumerate() {
-        waiter.send("wait export permits=3").await;
-        a.until_queued("export", place + 1).await;
-    }
-    killed.kill().await;
-    fourth.limit = Duration::from_secs(15); // sooner than the live holders renew
-    fourth.expect("granted").await;
-    a.check("members export", "3").await;
-    fifth.expect_waiting().await;
-    a.check("release", "released").await;
-    fifth.expect("granted").await;
-    b.check("release", "released").await;
 }

@@ -47,7 +47,7 @@ impl Version {
             Self::Released => env::var("RELEASED_PEER").expect("`.ci/compat` names the program"),
             Self::ReleasedShapes => env::var("RELEASED_SHAPES_PEER").unwrap(),
             Self::Current => env!("CARGO_BIN_EXE_peer").to_owned(),
-            Self::Shapes => env!("CARGO_BIN_EXE_shapes-peer").to_owned(),
+            Self::Shapes => env!("CARGO_BIN_EXE_shapes_peer").to_owned(),
         });
         command.arg(url).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().unwrap();
@@ -95,10 +95,7 @@ impl Peer {
 
     /// Waits until a lock has this many waiters.
     pub(crate) async fn until_queued(&mut self, key: &str, waiters: usize) {
-        harness::eventually("the waiter is queued", LIMIT, async || {
-            self.query(&format!("waiters {key}")).await == waiters.to_string()
-        })
-        .await;
+        self.until(&format!("waiters {key}"), &waiters.to_string()).await;
     }
 
     /// Repeats a command until it has this reply.

@@ -8,34 +8,26 @@ use stores::Backend;
 use crate::process::Version::{Released, ReleasedShapes, Shapes};
 use crate::process::{Peer, release_has_replay, release_has_shapes};
 
-pub(crate) fn has_groups<B: Backend>() -> bool {
-    B::SCHEME != "redlock"
-}
-
-pub(crate) fn has_records<B: Backend>() -> bool {
-    !matches!(B::SCHEME, "redlock" | "zookeeper")
-}
-
 /// Checks all that the store can do.
 pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
     let mut old = Released.connect(old_url).await;
     let mut new = Shapes.connect_many(new_url).await;
     exclude_on_each_key(&mut old, &mut new[0]).await;
     take_turns_with_a_run(&mut old, new_url).await;
-    if has_records::<B>() {
+    if B::offers("once") {
         ignore_a_record(&mut old, &mut new[0]).await;
     }
-    if has_groups::<B>() {
+    if B::offers("permits") {
         take_turns_with_a_group(&mut old, &mut new, "shared").await;
         take_turns_with_a_group(&mut old, &mut new, "permits=3").await;
     }
     if release_has_shapes() {
         let [mut new, ..] = new;
         share_shapes::<B>(&mut ReleasedShapes.connect(new_url).await, &mut new).await;
-        if has_records::<B>() {
+        if B::offers("once") {
             share_records_with_values(&mut ReleasedShapes.connect(new_url).await, new_url).await;
         }
-        if has_records::<B>() && release_has_replay() {
+        if B::offers("once") && release_has_replay() {
             replay_each_other(&mut ReleasedShapes.connect(new_url).await, &mut new).await;
         }
     }
@@ -94,13 +86,13 @@ async fn share_records_with_values(old: &mut Peer, url: &str) {
 pub(crate) async fn share_shapes<B: Backend>(old: &mut Peer, new: &mut Peer) {
     let (mut first, mut second) = (old, new);
     for round in ["old-first", "new-first"] {
-        if has_records::<B>() {
+        if B::offers("once") {
             first.check(&format!("try job-{round} once"), "granted").await;
             second.check(&format!("try job-{round} once"), "busy").await;
             first.check("succeed", "released").await;
             second.check(&format!("try job-{round} once"), "done").await;
         }
-        if has_groups::<B>() {
+        if B::offers("permits") {
             first.check(&format!("try {round} permits=2"), "granted").await;
             second.check(&format!("try {round}"), "busy").await;
             second.check(&format!("try {round} shared"), "granted").await;

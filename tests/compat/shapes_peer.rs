@@ -16,7 +16,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<()> {
-    let url = env::args().nth(1).ok_or("usage: shapes-peer URL")?;
+    let url = env::args().nth(1).ok_or("usage: shapes_peer URL")?;
     let locks = LockManager::builder().timeout(TTL).key_prefix("order:").connect(url).await?;
     locks.clone().install();
     println!("connected");
@@ -82,7 +82,6 @@ fn request(locks: &LockManager, keys: &str, options: &[&str]) -> Result<LockRequ
             ("once", _) => request.once(PERIOD),
             ("shared", _) => request.shared(),
             ("permits", count) => request.permits(count.parse()?),
-            ("ttl", seconds) => request.ttl(Duration::from_secs(seconds.parse()?)),
             _ => return Err("unknown option".into()),
         })
     })

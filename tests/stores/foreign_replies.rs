@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use lock_runtime::{LockError, LockManager};
-use lock_store_tests::steps::{DAY, token};
+use lock_store_tests::steps::{DAY, builder, token};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -31,7 +31,7 @@ impl Swap {
                 tokio::spawn(Arc::clone(&shared).relay(client, server));
             }
         });
-        (LockManager::connect(url).await.unwrap(), swap)
+        (builder().connect(url).await.unwrap(), swap)
     }
 
     async fn relay(self: Arc<Self>, mut client: TcpStream, server: SocketAddr) {

@@ -1,52 +1,111 @@
 //! The stores of `lock-runtime`, each with the whole [suite](stores), and their servers in both profiles.
+//!
+//! Each test is a process of its own, and servers take seconds to start. So the test `passes_the_cases` of a set-up
+//! starts them once, and [runs](runner) all [`cases`] on them. Sweeps, floods and large sizes are tests of their own.
 
+#[macro_use]
+mod cases;
 mod foreign_replies;
+mod runner;
 mod table;
 
+/// Defines tests that each run one case, on servers of their own.
+macro_rules! alone {
+    ($backend:ty: $($(#[$attribute:meta])* $case:ident)*) => {$(
+        $(#[$attribute])*
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn $case() {
+            crate::runner::run_alone::<$backend>(cases![$case][0]).await;
+        }
+    )*};
+}
+
+/// Defines the tests that need no servers.
+macro_rules! any_store {
+    ($backend:ty) => {
+        #[tokio::test]
+        async fn passes_the_cases() {
+            crate::runner::run_all::<$backend>(crate::cases::standard::<$backend>()).await;
+        }
+
+        alone! { $backend:
+            #[ignore = "nightly: 10,000 calls"]
+            nightly_serves_a_large_burst
+            #[ignore = "nightly: 10,000 calls"]
+            nightly_transfers_in_a_large_burst
+            #[ignore = "nightly: 40,000 calls"]
+            nightly_survives_a_long_storm
+        }
+    };
+}
+
+/// Defines the tests that only a store with `once` has.
+macro_rules! with_records {
+    ($backend:ty) => {
+        alone! { $backend:
+            #[ignore = "nightly: 100 calls"]
+            nightly_runs_one_of_a_hundred_deliveries
+        }
+    };
+}
+
+/// Defines the tests of a store with servers, in both profiles.
+macro_rules! with_servers {
+    ($backend:ty) => {
+        any_store!($backend);
+        alone! { $backend:
+            outlasts_an_outage_at_each_request
+            serves_all_calls_in_a_flood
+            #[ignore = "nightly: 20,000 tasks"]
+            nightly_serves_all_calls_in_a_large_flood
+        }
+
+        mod restricted {
+            type Restricted = stores::Restricted<$backend>;
+
+            #[tokio::test]
+            async fn passes_the_cases() {
+                crate::runner::run_all::<Restricted>(crate::cases::restricted::<Restricted>())
+                    .await;
+            }
+
+            alone! { Restricted:
+                #[ignore = "nightly: 10,000 calls"]
+                nightly_serves_a_large_burst
+            }
+        }
+    };
+}
+
 mod memory {
-    stores::suite!(stores::backends::Memory; once groups);
+    any_store!(stores::backends::Memory);
+    with_records!(stores::backends::Memory);
 }
 mod redis {
-    stores::suite!(stores::backends::Redis; once groups);
-    mod restricted {
-        stores::suite!(restricted: stores::backends::Redis; once groups);
-    }
+    with_servers!(stores::backends::Redis);
+    with_records!(stores::backends::Redis);
 }
 mod sentinel {
-    stores::suite!(stores::backends::Sentinel; once groups);
-    mod restricted {
-        stores::suite!(restricted: stores::backends::Sentinel; once groups);
-    }
+    with_servers!(stores::backends::Sentinel);
+    with_records!(stores::backends::Sentinel);
 }
 mod cluster {
-    stores::suite!(stores::backends::Cluster; once groups);
-    mod restricted {
-        stores::suite!(restricted: stores::backends::Cluster; once groups);
-    }
+    with_servers!(stores::backends::Cluster);
+    with_records!(stores::backends::Cluster);
 }
 mod etcd {
-    stores::suite!(stores::backends::Etcd; once groups);
-    mod restricted {
-        stores::suite!(restricted: stores::backends::Etcd; once groups);
-    }
+    with_servers!(stores::backends::Etcd);
+    with_records!(stores::backends::Etcd);
 }
 mod postgres {
-    stores::suite!(stores::backends::Postgres; once groups);
-    mod restricted {
-        stores::suite!(restricted: stores::backends::Postgres; once groups);
-    }
+    with_servers!(stores::backends::Postgres);
+    with_records!(stores::backends::Postgres);
 }
 mod redlock {
-    stores::suite!(stores::backends::Redlock);
-    mod restricted {
-        stores::suite!(restricted: stores::backends::Redlock);
-    }
+    with_servers!(stores::backends::Redlock);
 }
 mod zookeeper {
     mod look_ups;
 
-    stores::suite!(stores::backends::ZooKeeper; groups);
-    mod restricted {
-        stores::suite!(restricted: stores::backends::ZooKeeper; groups);
-    }
+    with_servers!(stores::backends::ZooKeeper);
 }

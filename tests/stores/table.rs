@@ -8,11 +8,18 @@ use stores::backends::{Cluster, Etcd, Memory, Postgres, Redis, Redlock, Sentinel
 
 const BEGIN: &str = "<!-- written by `UPDATE=1 cargo test -p stores table` -->\n";
 const END: &str = "<!-- end -->";
+const NO_SERVER: &str = "there is no server, and other processes do not see the locks";
 
 /// The row of a store, if it differs from the others.
 fn row<B: Backend>() -> Option<String> {
+    let cases = crate::cases::standard::<B>();
+    for (name, _) in B::EXCEPTIONS {
+        let mut all = cases.side_by_side.iter().chain(&cases.last);
+        assert!(all.any(|case| case.name == *name), "the exception {name} is not a case");
+    }
     let mut differences: Vec<_> = B::EXCEPTIONS.iter().map(|(_, instead)| *instead).collect();
     differences.dedup();
+    differences.extend((!B::HAS_SERVERS).then_some(NO_SERVER));
     let refusal = format!("refuses `{}`", B::REFUSED.join("`, `"));
     differences.extend((!B::REFUSED.is_empty()).then_some(&*refusal));
     (!differences.is_empty())

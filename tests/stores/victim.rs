@@ -4,14 +4,15 @@ use std::env;
 use std::future::pending;
 use std::time::Duration;
 
-use lock_runtime::LockManager;
+use lock_store_tests::steps::builder;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let locks = LockManager::connect(env::args().nth(1).unwrap()).await.unwrap();
+    let locks = builder().connect(env::args().nth(1).unwrap()).await.unwrap();
     for argument in env::args().skip(2) {
         let (kind, key) = argument.split_once('=').unwrap();
-        let request = locks.lock(key).ttl(Duration::from_secs(2)).wait_forever();
+        // A renewal may be a second late, and ZooKeeper frees the lock within seven seconds of the kill.
+        let request = locks.lock(key).ttl(Duration::from_secs(4)).wait_forever();
         let request = match kind {
             "plain" => request,
             "once" => request.once(Duration::from_secs(3_600)),

@@ -1,28 +1,15 @@
 //! What calls leave behind.
 
-use std::future::{Future, IntoFuture as _, poll_fn};
-use std::pin::Pin;
-use std::task::Poll;
-
+use futures_util::future::BoxFuture;
 use lock_runtime::{LockError, LockManager, LockRequest};
 use tokio::time::sleep;
 
 use crate::fixture::Fixture;
-use crate::steps::{DAY, SOON, ms, pair};
-
-type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+use crate::steps::{DAY, Polled, SOON, ms, pair, park_after};
 
 /// Polls `work` a number of times, drops it, and returns whether it was done before.
-pub(super) async fn drop_after(mut work: Work, polls: usize) -> bool {
-    let mut left = polls;
-    poll_fn(|cx| {
-        if left == 0 {
-            return Poll::Ready(false);
-        }
-        left -= 1;
-        work.as_mut().poll(cx).map(|()| true)
-    })
-    .await
+pub(super) async fn drop_after(work: BoxFuture<'static, ()>, polls: usize) -> bool {
+    polls > 0 && matches!(park_after(work, polls).await, Polled::Ended(()))
 }
 
 /// Drops calls that take, wait for or release a lock, at every poll.

@@ -2,13 +2,13 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Instant;
 
+use lock_runtime::Token;
 use lock_runtime::store::{Acquired, Claim, Store};
-use lock_runtime::{LockManager, Token};
+use tokio::time::Instant;
 
 use crate::fixture::random_prefix;
-use crate::steps::{SOON, ms};
+use crate::steps::{SOON, builder, ms};
 
 /// The arguments of `suite!` select the tests. With a wrong one, something that the store offers would go untested.
 #[expect(clippy::fn_params_excessive_bools, reason = "only the macro calls it")]
@@ -29,11 +29,16 @@ pub async fn offers_what_is_declared<S: Store>(
 /// A client takes a lock and disappears. A manager cannot play that part, because it releases the locks that it loses.
 pub async fn frees_the_lock_of_a_dead_client<S: Store>(create: impl AsyncFn() -> S) {
     let (key, ttl) = (format!("{}dead", random_prefix()), ms(1_000));
-    let others = LockManager::builder().connect_store(create().await).await.unwrap();
+    let others = builder().connect_store(create().await).await.unwrap();
     let store = create().await;
     store.verify().await.unwrap();
-    let claim =
-        Claim::new((&*key).into(), Token::random().unwrap(), ttl, Some(Instant::now()), SOON);
+    let claim = Claim::new(
+        (&*key).into(),
+        Token::random().unwrap(),
+        ttl,
+        Some(Instant::now().into_std()),
+        SOON,
+    );
     let background = async {
         store.start(Arc::new(|| {})).await;
         pending().await
@@ -44,6 +49,7 @@ pub async fn frees_the_lock_of_a_dead_client<S: Store>(create: impl AsyncFn() ->
         acquired = store.acquire(&claim) => acquired.unwrap(),
     };
     let Acquired::Granted { sent, .. } = acquired else { panic!("a free lock: {acquired:?}") };
+    let sent = Instant::from_std(sent);
     drop(store);
 
     let next = others.lock(&key).wait(SOON).await.expect("the lock does not expire");

@@ -7,7 +7,7 @@ use lock_runtime::{Fence, LockError};
 use tokio::task::{JoinSet, yield_now};
 
 use crate::fixture::Fixture;
-use crate::steps::{SOON, ms};
+use crate::steps::{BRIEF, SOON, assert_lost, token};
 
 /// Tasks of three managers compete for one lock.
 pub async fn excludes_other_holders(store: &dyn Fixture) {
@@ -55,7 +55,7 @@ pub async fn lists_held_locks(store: &dyn Fixture) {
     let keys = ["list*:a/b", "list*:%2F", "list*:é"];
     let mut guards = Vec::new();
     for key in keys.into_iter().chain(["list:other"]) {
-        guards.push(locks.lock(key).ttl(SOON).await.unwrap());
+        guards.push(locks.lock(key).await.unwrap());
     }
     locks.lock("list*:free").await.unwrap().release().await.unwrap();
     let listed = others.list("list*:").await.unwrap();
@@ -67,7 +67,7 @@ pub async fn lists_held_locks(store: &dyn Fixture) {
             .iter()
             .find(|guard| guard.key().as_str().ends_with(key.as_str()))
             .expect("it is held");
-        assert_eq!(*holder.token, *guard.lease().token().expect("it has begun").to_string());
+        assert_eq!(*holder.token, token(guard));
     }
     for guard in guards {
         guard.release().await.unwrap();
@@ -77,12 +77,12 @@ pub async fn lists_held_locks(store: &dyn Fixture) {
 /// A holder that has lost its lock cannot release that of the next one.
 pub async fn gives_each_grant_a_token_of_its_own(store: &dyn Fixture) {
     let locks = store.connect().await;
-    let first = locks.lock("token").ttl(ms(400)).renew(false).await.unwrap();
-    let token = locks.holder("token").await.unwrap().expect("the lock is held").token;
+    let first = locks.lock("token").ttl(BRIEF).renew(false).await.unwrap();
+    let earlier = locks.holder("token").await.unwrap().expect("the lock is held").token;
     let second = locks.lock("token").wait(SOON).await.unwrap();
-    assert!(first.release().await.unwrap_err().is_lost());
+    assert_lost(&locks, first).await;
     let holder = locks.holder("token").await.unwrap().expect("the lock of the second was released");
-    assert_ne!(holder.token, token);
+    assert_ne!(holder.token, earlier);
     second.release().await.unwrap();
 }
 

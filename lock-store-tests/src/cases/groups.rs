@@ -3,16 +3,15 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::identity;
-use std::time::Instant;
 
 use futures_util::future::join_all;
 use lock_runtime::{LockError, LockRequest, LossCause};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::load::wait_until_gone;
 use crate::fixture::Fixture;
 use crate::steps::{
-    SOON, assert_busy, assert_lost, await_census, census, enqueue, granted, ms, pair, token,
+    SHORT, SOON, assert_busy, assert_lost, await_census, census, enqueue, granted, ms, pair, token,
 };
 
 /// The oldest, a middle and the newest holder leave, and each admits one waiter.
@@ -121,8 +120,8 @@ pub async fn gives_no_holder_more_company_than_allowed(store: &dyn Fixture) {
 /// One member is renewed, and another expires. A renewal then notices that its member was revoked.
 pub async fn gives_each_member_a_lease_of_its_own(store: &dyn Fixture) {
     let (key, (locks, others)) = ("members", pair(store).await);
-    let renewed = locks.lock(key).permits(2).ttl(ms(5_000)).await.unwrap();
-    let expiring = locks.lock(key).permits(2).ttl(ms(5_200)).renew(false).await.unwrap();
+    let renewed = locks.lock(key).permits(2).ttl(SHORT).await.unwrap();
+    let expiring = locks.lock(key).permits(2).ttl(SHORT + ms(200)).renew(false).await.unwrap();
     let next = others.lock(key).permits(2).wait(SOON * 2).await.unwrap();
     assert!(!renewed.is_lost(), "the member that is renewed has lost its lease");
     assert!(expiring.is_lost(), "a third member was admitted beside two live ones");

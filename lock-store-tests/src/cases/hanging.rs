@@ -19,7 +19,7 @@ use crate::fixture::Fixture;
 use crate::steps::{DAY, Polled, SOON, await_census, eventually, ms, pair, park_after};
 
 /// The ttl of the calls that hang. They wait for a day, so it is not their `wait` that frees a lock.
-const TTL: Duration = ms(1_000);
+const TTL: Duration = ms(2_000);
 
 /// Parks calls for one key and for several, and a stream.
 pub async fn frees_the_locks_of_a_call_that_hangs(store: &dyn Fixture) {
@@ -90,7 +90,7 @@ enum Hang {
 struct Case {
     shape: Shape,
     keys: Vec<String>,
-    has_worked: AtomicBool,
+    is_done: AtomicBool,
     /// The lease with which another manager has taken the keys over.
     successor: OnceLock<Lease>,
 }
@@ -109,7 +109,6 @@ impl Case {
         let guard = request.ttl(TTL).wait(DAY).await?;
         let work = || {
             assert!(self.successor.get().is_none_or(Lease::is_lost), "two holders: {self:?}");
-            self.has_worked.store(true, Ordering::SeqCst);
         };
         if self.shape == Shape::Stream {
             let items = stream::iter(0..2).then(|_| yield_now()).map(|()| work());
@@ -118,6 +117,7 @@ impl Case {
         guard.run(async { work() }).await?;
         if self.shape == Shape::Once {
             guard.mark_done();
+            self.is_done.store(true, Ordering::SeqCst);
         }
         guard.release().await
     }
@@ -165,7 +165,7 @@ async fn hang_and_resume(
         let own = async { release(take(locks, case.keys.clone()).await).await };
         let other = async { release(take(others, case.keys.clone()).await).await };
         tokio::join!(own, other);
-        if case.shape == Shape::Once && case.has_worked.load(Ordering::SeqCst) {
+        if case.is_done.load(Ordering::SeqCst) {
             let is_recorded = async || others.record(&case.keys[0]).await.unwrap().is_some();
             eventually(&format!("{case:?} is recorded"), SOON, is_recorded).await;
         }
@@ -194,9 +194,9 @@ async fn park_at_each_poll(
     for polls in 1..100 {
         let count = if shape == Shape::SeveralKeys { 2 } else { 1 };
         let key = |number| format!("hanging:{hang:?}:{shape:?}:{has_rival}:{polls}:{number}");
-        let (has_worked, successor) = Default::default();
+        let (is_done, successor) = Default::default();
         let case =
-            Arc::new(Case { shape, keys: (0..count).map(key).collect(), has_worked, successor });
+            Arc::new(Case { shape, keys: (0..count).map(key).collect(), is_done, successor });
         let rival = if has_rival { Some(take(others, vec![key(count - 1)]).await) } else { None };
         // A task of its own, so that only its own progress counts as a poll.
         let call = tokio::spawn(park_after(Arc::clone(&case).call(locks.clone()).boxed(), polls));

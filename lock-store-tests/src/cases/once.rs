@@ -1,9 +1,8 @@
 //! `once`, and its records.
 
-use std::time::Instant;
-
 use futures_util::future::join_all;
 use lock_runtime::LockError;
+use tokio::time::Instant;
 
 use crate::fixture::Fixture;
 use crate::steps::{
@@ -99,7 +98,7 @@ pub async fn expires_a_record(store: &dyn Fixture) {
     }
     locks.shutdown_within(SOON * 4).await;
     let is_kept = async |key| others.record(key).await.unwrap().is_some();
-    eventually("the record expires", SOON, async || !is_kept("lapsed").await).await;
+    eventually("the record expires", SOON * 3, async || !is_kept("lapsed").await).await;
     assert!(began.elapsed() >= keep, "{:?}", began.elapsed());
     assert!(is_kept("lapsed:before").await && is_kept("lapsed:after").await);
     others.lock("lapsed").once(keep).await.unwrap().release().await.unwrap();

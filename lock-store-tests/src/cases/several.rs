@@ -9,7 +9,7 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use crate::fixture::Fixture;
-use crate::steps::{SOON, assert_busy, await_census, granted, ms};
+use crate::steps::{SHORT, SOON, assert_busy, await_census, granted, ms};
 
 /// Transfers in both directions, and to the same account.
 pub async fn transfers_without_a_deadlock(store: &dyn Fixture) {
@@ -87,7 +87,7 @@ pub async fn holds_no_later_key_while_it_waits(store: &dyn Fixture) {
 /// An earlier key outlasts its ttl during the wait. Then another one is taken away during the body.
 pub async fn keeps_and_loses_keys_together(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
-    let (keys, ttl) = (["together:a", "together:b", "together:c"], ms(2_000));
+    let (keys, ttl) = (["together:a", "together:b", "together:c"], SHORT);
     let holder = async |key| others.holder(key).await.unwrap().expect("it is held").token;
     let held = others.lock(keys[2]).await.unwrap();
     let waiter = tokio::spawn(locks.lock_all(keys).ttl(ttl).wait_forever().into_future());

@@ -1,14 +1,13 @@
 //! Waiting for a busy lock.
 
-use std::future::IntoFuture as _;
-use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::cell::RefCell;
+use std::convert::identity;
 
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
 
 use crate::fixture::Fixture;
-use crate::steps::{SOON, eventually, ms};
+use crate::steps::{await_census, enqueue, granted, ms, token};
 
 /// Requests a held lock without a wait, with a limit, and without a limit.
 pub async fn waits_as_long_as_requested(store: &dyn Fixture) {
@@ -22,54 +21,45 @@ pub async fn waits_as_long_as_requested(store: &dyn Fixture) {
     sleep(ms(300)).await;
     assert!(!waiting.is_finished());
     guard.release().await.unwrap();
-    let next = timeout(SOON, waiting).await.unwrap().unwrap().unwrap();
-    next.release().await.unwrap();
+    granted(waiting).await.release().await.unwrap();
 }
 
-/// No task has more than a few turns before the others have theirs.
+/// A task that asks again right after its release does not overtake the others.
 pub async fn serves_waiters_alike(store: &dyn Fixture) {
     const TASKS: usize = 6;
-    let turns = Arc::new(Mutex::new(vec![0; TASKS]));
-    let mut managers = Vec::new();
-    for _ in 0..TASKS {
-        managers.push(store.connect().await);
-    }
-    let mut tasks = JoinSet::new();
-    for (task, locks) in managers.into_iter().enumerate() {
-        let turns = Arc::clone(&turns);
-        tasks.spawn(async move {
-            while turns.lock().unwrap().iter().min() < Some(&10) {
-                let guard = locks.lock("turns").wait(SOON * 3).await.unwrap();
-                turns.lock().unwrap()[task] += 1;
-                guard.run(sleep(ms(1))).await.unwrap();
-                guard.release().await.unwrap();
-            }
-        });
-    }
-    tasks.join_all().await;
-    let turns = turns.lock().unwrap();
-    assert!(turns.iter().max() <= Some(&20), "{turns:?}");
+    const ROUNDS: usize = 4;
+    let turns = RefCell::new(Vec::new());
+    let managers = join_all((0..TASKS).map(|_| store.connect())).await;
+    let task = async |task: usize| {
+        let locks = &managers[task];
+        for _ in 0..ROUNDS {
+            let guard = locks.lock("turns").wait_forever().await.unwrap();
+            turns.borrow_mut().push(task);
+            // Otherwise, a task would miss turns while a busy machine delays its request.
+            let waiters = (TASKS * ROUNDS - turns.borrow().len()).min(TASKS - 1);
+            await_census(locks, "turns", (1, waiters)).await;
+            guard.release().await.unwrap();
+        }
+    };
+    join_all((0..TASKS).map(task)).await;
+    let turns = turns.into_inner();
+    assert_eq!(turns, turns[..TASKS].repeat(ROUNDS));
 }
 
-/// Waiters that arrive apart are served in this order.
+/// Waiters that arrive apart are served in this order, which is also the one that `inspect` shows.
 pub async fn serves_waiters_in_order(store: &dyn Fixture) {
-    let (locks, served) = (store.connect().await, Arc::new(Mutex::new(Vec::new())));
-    let guard = locks.lock("order").await.unwrap();
-    let mut tasks = JoinSet::new();
-    for number in 0..5 {
-        let (others, served) = (store.connect().await, Arc::clone(&served));
-        tasks.spawn(async move {
-            let guard = others.lock("order").wait(SOON * 3).await.unwrap();
-            let token = guard.lease().token().expect("it has begun").to_string();
-            served.lock().unwrap().push((number, token.into()));
-            guard.release().await.unwrap();
-        });
-        let queued = async || locks.inspect("order").await.unwrap().unwrap().waiters.len();
-        eventually("the waiter is queued", SOON * 2, async || queued().await == number + 1).await;
+    let (locks, mut waiters) = (store.connect().await, Vec::new());
+    let mut guard = locks.lock("order").await.unwrap();
+    for _ in 0..5 {
+        waiters.push(enqueue(&store.connect().await, "order", identity).await);
     }
-    let waiters = locks.inspect("order").await.unwrap().expect("it is held").waiters;
+    let shown = locks.inspect("order").await.unwrap().expect("it is held").waiters;
+    assert_eq!(shown.len(), waiters.len());
+    // A waiter that is served out of turn keeps the lock, so that the one before it gets no grant.
+    for (waiter, shown) in waiters.into_iter().zip(shown) {
+        guard.release().await.unwrap();
+        guard = granted(waiter).await;
+        assert_eq!(token(&guard), *shown);
+    }
     guard.release().await.unwrap();
-    tasks.join_all().await;
-    let served: Vec<_> = served.lock().unwrap().drain(..).collect();
-    assert_eq!(served, (0..5).zip(waiters).collect::<Vec<(usize, Box<str>)>>());
 }

@@ -11,9 +11,7 @@ pub use self::etcd::Etcd;
 pub use self::postgres::Postgres;
 pub use self::redis::{Cluster, Redis, Redlock, Sentinel};
 pub use self::zookeeper::ZooKeeper;
-use crate::Backend;
-
-const NO_SERVER: &str = "there is no server, and other processes do not see the locks";
+use crate::{Backend, builder};
 
 /// Locks of this process.
 #[derive(Debug)]
@@ -21,17 +19,7 @@ pub struct Memory(String);
 
 impl Backend for Memory {
     const SCHEME: &'static str = "memory";
-    const EXCEPTIONS: &'static [(&'static str, &'static str)] = &[
-        ("survives_an_outage", NO_SERVER),
-        ("outlasts_an_outage_at_each_request", NO_SERVER),
-        ("serves_all_calls_in_a_flood", NO_SERVER),
-        ("nightly_serves_all_calls_in_a_large_flood", NO_SERVER),
-        ("replaces_a_forgotten_connection", NO_SERVER),
-        ("renews_the_first_lease_after_a_black_hole", NO_SERVER),
-        ("reports_a_loss_over_a_broken_connection", NO_SERVER),
-        ("runs_again_after_a_killed_delivery", NO_SERVER),
-        ("serves_a_group_after_a_kill", NO_SERVER),
-    ];
+    const HAS_SERVERS: bool = false;
 
     async fn start() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -43,7 +31,7 @@ impl Backend for Memory {
     }
 
     async fn stored(&self) -> Vec<String> {
-        let held = self.connect().await.list("").await.unwrap();
+        let held = builder().connect(&self.0).await.unwrap().list("").await.unwrap();
         held.iter().map(|(key, _)| key.as_str().to_owned()).collect()
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lock_runtime::{LockError, LockManager, LockRequest};
 
-use crate::{DAY, SOON};
+use crate::{DAY, SOON, Store};
 
 /// A lock that a call leaves behind outlasts the test.
 const TTL: Duration = SOON.saturating_mul(3);
@@ -41,14 +41,14 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    /// Returns the kinds that a store offers. `refused` is [`Backend::REFUSED`](crate::Backend::REFUSED).
-    pub(crate) fn offered(refused: &[&str]) -> Vec<Self> {
+    /// Returns the kinds that a store offers.
+    pub(crate) fn offered(store: &dyn Store) -> Vec<Self> {
         let mut all = vec![Self::Free, Self::Fenced, Self::Contended, Self::Hot, Self::SeveralKeys];
         all.extend([Self::Check, Self::Holder, Self::List, Self::ForcedRelease]);
-        if !refused.contains(&"permits") {
+        if store.offers("permits") {
             all.push(Self::Permit);
         }
-        if !refused.contains(&"once") {
+        if store.offers("once") {
             all.extend([Self::Delivery, Self::Payment, Self::Duplicate, Self::LargeReplay]);
         }
         all

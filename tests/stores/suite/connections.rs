@@ -7,29 +7,30 @@ use harness::{Mode, Proxy};
 use lock_runtime::{LockError, LockManager};
 use tokio::time::sleep;
 
-use crate::{SOON, Store, ms, token};
+use crate::{SHORT, SOON, Store, TIMEOUT, ms, token};
 
 /// A balancer forgets idle connections. Each kind of call is the first of its manager after that.
 pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
     let relay = store.relay().await;
-    let mut prepared = Vec::new();
+    // The last quarter of the lease has room for a renewal that times out, and for the next one.
+    let (mut prepared, ttl) = (Vec::new(), TIMEOUT * 6);
     for kind in ["acquire", "fenced", "renew", "release", "holder", "inspect", "list", "force"] {
         let (locks, key) = (relay.connect().await, format!("forgotten:{kind}"));
         locks.lock(&key).await.unwrap().release().await.unwrap();
         let guard = match kind {
             "acquire" | "fenced" => None,
-            "renew" => Some(locks.lock(&key).ttl(ms(6_000)).await.unwrap()),
+            "renew" => Some(locks.lock(&key).ttl(ttl).await.unwrap()),
             _ => Some(locks.lock(&key).await.unwrap()),
         };
         prepared.push((kind, locks, key, guard));
     }
     relay.proxies().for_each(Proxy::forget_connections);
-    sleep(ms(1_300)).await; // longer than the timeout of a manager
+    sleep(TIMEOUT + ms(300)).await;
     let calls = prepared.into_iter().map(async |(kind, locks, key, guard)| {
         match (kind, guard) {
             ("acquire", _) => locks.lock(key).await?.release().await?,
             ("fenced", _) => locks.lock(key).fenced().await?.release().await?,
-            ("renew", Some(guard)) => guard.run(sleep(ms(5_000))).await?,
+            ("renew", Some(guard)) => guard.run(sleep(guard.remaining() + ms(500))).await?,
             ("release", Some(guard)) => {
                 guard.release().await?;
                 assert_eq!(locks.holder(key).await?, None);
@@ -47,9 +48,7 @@ pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
 
 /// The network loses all bytes for two ttls. That costs the lease of that time, and not the next one.
 pub async fn renews_the_first_lease_after_a_black_hole(store: &dyn Store) {
-    // After the outage, the renewal has to reconnect within the last third of the ttl. With Sentinel that takes many
-    // round trips, so a ttl of one second is too short on a busy machine.
-    let (relay, ttl) = (store.relay().await, ms(3_000));
+    let (relay, ttl) = (store.relay().await, SHORT);
     // The timeout is as long as the ttl on purpose: a renewal that waited for a timeout would lose the lease.
     let locks = LockManager::builder().timeout(ttl).connect(&relay.url).await.unwrap();
     let guard = locks.lock("black-hole").ttl(ttl).wait(SOON).await.unwrap();

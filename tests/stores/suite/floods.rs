@@ -22,21 +22,21 @@ const MAX_ROUNDS: u64 = 20;
 const MARGIN: u64 = 20_000;
 
 /// Floods a manager with each kind of call in turn, and with calls that are dropped.
-pub async fn serves_all_calls_in_a_flood(store: &dyn Store, refused: &[&str]) {
+pub async fn serves_all_calls_in_a_flood(store: &dyn Store) {
     // 300 is more than etcd and ZooKeeper have requests in flight. Calls that write would take too long with so many.
-    flood_with_each(store, refused, |kind| if kind.takes_a_lock() { 40 } else { 300 }).await;
+    flood_with_each(store, |kind| if kind.takes_a_lock() { 40 } else { 300 }).await;
 }
 
 /// The same with larger floods. 20,000 is more than Redis has requests in flight.
-pub async fn nightly_serves_all_calls_in_a_large_flood(store: &dyn Store, refused: &[&str]) {
+pub async fn nightly_serves_all_calls_in_a_large_flood(store: &dyn Store) {
     let tasks = |kind| if matches!(kind, Call::Duplicate | Call::Holder) { 20_000 } else { 500 };
-    flood_with_each(store, refused, tasks).await;
+    flood_with_each(store, tasks).await;
 }
 
-async fn flood_with_each(store: &dyn Store, refused: &[&str], tasks: impl Fn(Call) -> u64) {
+async fn flood_with_each(store: &dyn Store, tasks: impl Fn(Call) -> u64) {
     // With the default timeout, a busy machine could fail a call that no other has passed.
     let locks = LockManager::builder().timeout(SOON).connect(store.url()).await.unwrap();
-    let kinds = Call::offered(refused);
+    let kinds = Call::offered(store);
     for &kind in &kinds {
         let flood = Flood { kind, tasks: tasks(kind), drops_calls: false };
         flood.check(&locks, &kinds, &format!("flood:{kind:?}")).await;

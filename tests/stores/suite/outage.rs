@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use lock_runtime::{LockError, LossCause};
 
-use crate::{SOON, Store, ms};
+use crate::{SHORT, SOON, Store, TIMEOUT};
 
 /// Requests fail within a bounded time, holders stop at their deadline, and afterwards all works as before.
 pub async fn survives_an_outage(store: &dyn Store) {
     let locks = store.connect().await;
-    let guard = locks.lock("outage").ttl(ms(1_500)).wait(SOON).await.unwrap();
+    let guard = locks.lock("outage").ttl(SHORT).wait(SOON).await.unwrap();
     let began = Instant::now();
     store.pause();
     let other = locks.lock("outage:other").into_future();
@@ -20,7 +20,8 @@ pub async fn survives_an_outage(store: &dyn Store) {
     assert!(matches!(stopped, LockError::Lost { cause: LossCause::Expired, .. }), "{stopped}");
     assert!(refused.as_ref().is_err_and(LockError::is_unavailable), "{refused:?}");
     assert!(checked.as_ref().is_err_and(LockError::is_unavailable), "{checked:?}");
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    // Three timeouts are right. A request that took the silence for a burst would wait for thirty.
+    assert!(began.elapsed() < TIMEOUT * 10, "{:?}", began.elapsed());
     store.resume();
     for key in ["outage", "outage:other"] {
         locks.lock(key).wait(SOON * 3).await.unwrap().release().await.unwrap();

@@ -47,6 +47,6 @@ impl Relay {
     }
 
     pub(crate) async fn connect(&self) -> LockManager {
-        LockManager::connect(&self.url).await.unwrap()
+        crate::builder().connect(&self.url).await.unwrap()
     }
 }

@@ -1,7 +1,5 @@
 //! The second profile of a server: least privileges, unfriendly defaults, and the application's data next door.
 
-use lock_runtime::LockManager;
-
 use crate::Backend;
 
 /// A store whose servers have users and settings.
@@ -33,6 +31,8 @@ pub struct Restricted<B> {
 impl<B: Restrict> Backend for Restricted<B> {
     const SCHEME: &'static str = B::SCHEME;
     const EXCEPTIONS: &'static [(&'static str, &'static str)] = B::EXCEPTIONS;
+    const REFUSED: &'static [&'static str] = B::REFUSED;
+    const KEY_PREFIX: &'static str = "order:";
 
     async fn start() -> Self {
         let servers = B::start_unfriendly().await;
@@ -45,13 +45,8 @@ impl<B: Restrict> Backend for Restricted<B> {
         self.url.clone()
     }
 
-    async fn connect(&self) -> LockManager {
-        LockManager::builder().key_prefix("order:").connect(&self.url).await.unwrap()
-    }
-
-    async fn connect_extended(&self) -> LockManager {
-        let url = self.url.replacen("://app", &format!("://{}", B::EXTENDED_USER), 1);
-        LockManager::builder().key_prefix("order:").connect(url).await.unwrap()
+    fn extended_url(&self) -> String {
+        self.url.replacen("://app", &format!("://{}", B::EXTENDED_USER), 1)
     }
 
     async fn stored(&self) -> Vec<String> {

@@ -1,8 +1,8 @@
 //! Servers that the lock shares with an application, in the [second profile](crate::Restricted).
 
-use lock_runtime::{LockError, LockManager};
+use lock_runtime::LockError;
 
-use crate::{Store, ms};
+use crate::{Store, builder, ms};
 
 /// Takes every path for locks whose derived names the application uses. A store may refuse them, and say why.
 pub async fn leaves_neighbouring_data_alone(store: &dyn Store) {
@@ -26,7 +26,7 @@ pub async fn leaves_neighbouring_data_alone(store: &dyn Store) {
 
 /// Lists the locks of the user, and all locks.
 pub async fn lists_no_neighbouring_data(store: &dyn Store) {
-    let locks = LockManager::connect(store.url()).await.unwrap();
+    let locks = builder().connect(store.url()).await.unwrap();
     let guard = locks.lock("order:beside").await.unwrap();
     for prefix in ["order:", ""] {
         let listed = format!("{:?}", locks.list(prefix).await.unwrap());

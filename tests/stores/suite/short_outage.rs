@@ -34,11 +34,11 @@ enum Rival {
 }
 
 /// Each call with a `wait` succeeds, its work is recorded, and its keys become free long before their ttl.
-pub async fn outlasts_an_outage_at_each_request(store: &dyn Store, refused: &[&str]) {
+pub async fn outlasts_an_outage_at_each_request(store: &dyn Store) {
     let relay = store.relay().await;
     let (locks, others) = (relay.connect().await, relay.connect().await);
     let mut number = 0;
-    for kind in Call::offered(refused).into_iter().filter(|kind| kind.can_wait()) {
+    for kind in Call::offered(store).into_iter().filter(|kind| kind.can_wait()) {
         kind.prepare(&locks, "short-outage").await;
         // A waiter gets its lock in another way, and may have to read the record of `once` in a request of its own.
         let rivals: &[Rival] = match kind {

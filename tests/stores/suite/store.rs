@@ -1,7 +1,7 @@
 //! A [`Backend`] as a trait object, so that each test is compiled once for all stores.
 
 use futures_util::future::LocalBoxFuture;
-use lock_runtime::LockManager;
+use lock_runtime::{Builder, LockManager};
 use lock_store_tests::fixture::Fixture;
 
 use crate::{Backend, Relay};
@@ -9,6 +9,7 @@ use crate::{Backend, Relay};
 /// What the tests of this package use of a [`Backend`], beyond what the portable ones do.
 #[expect(missing_docs, reason = "these are the methods of `Backend`")]
 pub trait Store: Fixture {
+    fn offers(&self, option: &str) -> bool;
     fn url(&self) -> String;
     fn relay(&self) -> LocalBoxFuture<'_, Relay>;
     fn check(&self) -> LocalBoxFuture<'_, ()>;
@@ -18,40 +19,55 @@ pub trait Store: Fixture {
 
 /// A backend as the tests receive it. `Fixture` belongs to another crate, so it cannot be implemented for every `B`.
 #[derive(Debug)]
-pub struct UnderTest<'a, B>(pub &'a B);
+pub struct UnderTest<B> {
+    /// The servers.
+    pub backend: B,
+    /// The settings of the managers.
+    pub builder: Builder,
+}
 
-impl<B: Backend> Fixture for UnderTest<'_, B> {
-    fn connect(&self) -> LocalBoxFuture<'_, LockManager> {
-        Box::pin(self.0.connect())
-    }
-
-    fn connect_extended(&self) -> LocalBoxFuture<'_, LockManager> {
-        Box::pin(self.0.connect_extended())
-    }
-
-    fn stored(&self) -> LocalBoxFuture<'_, Vec<String>> {
-        Box::pin(self.0.stored())
+impl<B: Backend> UnderTest<B> {
+    async fn connect_to(&self, url: String) -> LockManager {
+        self.builder.clone().key_prefix(B::KEY_PREFIX).connect(url).await.unwrap()
     }
 }
 
-impl<B: Backend> Store for UnderTest<'_, B> {
+impl<B: Backend> Fixture for UnderTest<B> {
+    fn connect(&self) -> LocalBoxFuture<'_, LockManager> {
+        Box::pin(self.connect_to(self.url()))
+    }
+
+    fn connect_extended(&self) -> LocalBoxFuture<'_, LockManager> {
+        Box::pin(self.connect_to(self.backend.extended_url()))
+    }
+
+    fn stored(&self) -> LocalBoxFuture<'_, Vec<String>> {
+        Box::pin(self.backend.stored())
+    }
+}
+
+impl<B: Backend> Store for UnderTest<B> {
+    fn offers(&self, option: &str) -> bool {
+        B::offers(option)
+    }
+
     fn url(&self) -> String {
-        self.0.url()
+        self.backend.url()
     }
 
     fn relay(&self) -> LocalBoxFuture<'_, Relay> {
-        Box::pin(self.0.relay())
+        Box::pin(self.backend.relay())
     }
 
     fn check(&self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(self.0.check())
+        Box::pin(self.backend.check())
     }
 
     fn pause(&self) {
-        self.0.pause();
+        self.backend.pause();
     }
 
     fn resume(&self) {
-        self.0.resume();
+        self.backend.resume();
     }
 }

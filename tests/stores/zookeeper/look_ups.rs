@@ -1,31 +1,29 @@
 //! The first look-up that meets the node of another library asks the servers how long a session may last.
 
 use futures_util::FutureExt as _;
-use lock_store_tests::steps::{Polled, SOON, park_after};
-use stores::Backend as _;
+use lock_store_tests::steps::{Polled, SOON, builder, park_after};
 use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-#[test]
-fn describes_a_foreign_node_beside_a_look_up_that_hangs() {
-    stores::block_on(Box::pin(async {
-        let backend = super::shared().await;
-        let (locks, url) = (backend.connect().await, backend.url());
-        let library = Client::connect(url.trim_start_matches("zookeeper://")).await.unwrap();
-        let mode = |mode: CreateMode| mode.with_acls(Acls::anyone_all());
-        library.mkdir("/lock-runtime/foreign", &mode(CreateMode::Persistent)).await.unwrap();
-        let node = mode(CreateMode::EphemeralSequential);
-        library.create("/lock-runtime/foreign/lock-", b"", &node).await.unwrap();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn describes_a_foreign_node_beside_a_look_up_that_hangs() {
+    let server = harness::ZooKeeper::start(1).await;
+    let url = server.url();
+    let locks = builder().connect(&url).await.unwrap();
+    let library = Client::connect(url.trim_start_matches("zookeeper://")).await.unwrap();
+    let mode = |mode: CreateMode| mode.with_acls(Acls::anyone_all());
+    library.mkdir("/lock-runtime/foreign", &mode(CreateMode::Persistent)).await.unwrap();
+    let node = mode(CreateMode::EphemeralSequential);
+    library.create("/lock-runtime/foreign/lock-", b"", &node).await.unwrap();
 
-        let mut parked = Vec::new();
-        for polls in 1.. {
-            let look_up = park_after(locks.holder("foreign").boxed(), polls);
-            match timeout(SOON, look_up).await.expect("a parked look-up holds up the next") {
-                Polled::Parked(look_up) => parked.push(look_up),
-                Polled::Ended(holder) => {
-                    return assert!(holder.unwrap().unwrap().expires_in.is_some());
-                }
+    let mut parked = Vec::new();
+    for polls in 1.. {
+        let look_up = park_after(locks.holder("foreign").boxed(), polls);
+        match timeout(SOON, look_up).await.expect("a parked look-up holds up the next") {
+            Polled::Parked(look_up) => parked.push(look_up),
+            Polled::Ended(holder) => {
+                return assert!(holder.unwrap().unwrap().expires_in.is_some());
             }
         }
-    }));
+    }
 }

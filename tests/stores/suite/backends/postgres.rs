@@ -1,10 +1,8 @@
 //! PostgreSQL.
 
-use std::time::Duration;
-
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
-use crate::{Backend, Restrict};
+use crate::{Backend, Restrict, SOON, builder};
 
 const UNFRIENDLY: &[&str] = &[
     "fsync=on",
@@ -92,7 +90,8 @@ impl Restrict for Postgres {
     }
 
     async fn restrict(&self) -> String {
-        self.connect().await.shutdown_within(Duration::from_secs(20)).await; // the owner creates the schema
+        // The owner creates the schema.
+        builder().connect(self.url()).await.unwrap().shutdown_within(SOON * 2).await;
         self.add_user().await
     }
 

@@ -36,6 +36,9 @@ const NEIGHBOURS: [(&str, &str, &str); 6] = [
     ("SET", "app-session", "private EX 86400"),
 ];
 
+/// No test of the suite wants a failover, and a busy machine can keep a node silent for a second.
+const NO_FAILOVER: &str = "CONFIG SET cluster-node-timeout 30000";
+
 const SERVICE: &str = "orders";
 
 /// One server.
@@ -159,7 +162,9 @@ impl Backend for Cluster {
     const SCHEME: &'static str = "redis-cluster";
 
     async fn start() -> Self {
-        Self(harness::Cluster::start().await)
+        let cluster = harness::Cluster::start().await;
+        run_on_all(cluster.nodes(), NO_FAILOVER).await;
+        Self(cluster)
     }
 
     fn url(&self) -> String {
@@ -185,6 +190,8 @@ impl Backend for Cluster {
             })
             .await;
         }
+        // Only now, because the nodes then spread news more slowly.
+        run_on_all(cluster.nodes(), NO_FAILOVER).await;
         relay.with_servers(cluster)
     }
 
