@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use tempfile::TempDir;
+
+use crate::program;
 
 const KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -batch";
 
@@ -32,7 +34,7 @@ impl Certificates {
         let made = certificates.run(&format!("{authority} {KEY}"))
             && certificates.sign("server", "-days 2")
             && certificates.sign("client", "-days 2");
-        assert!(made, "cannot generate certificates: is `openssl` installed?");
+        assert!(made, "cannot generate certificates");
         certificates
     }
 
@@ -78,7 +80,7 @@ impl Certificates {
     }
 
     fn run(&self, line: &str) -> bool {
-        let mut openssl = Command::new("openssl");
+        let mut openssl = program("openssl", "openssl");
         openssl.args(line.split_whitespace()).current_dir(self.0.path());
         let status = openssl.stdout(Stdio::null()).stderr(Stdio::null()).status();
         status.is_ok_and(|status| status.success())

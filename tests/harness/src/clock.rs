@@ -11,6 +11,8 @@ use std::time::{Duration, SystemTime};
 
 use tempfile::TempDir;
 
+use crate::program;
+
 const SETTING: &str = "ahead";
 
 /// The wall clock of some processes, which jumps when the test sets it.
@@ -49,6 +51,12 @@ impl Clock {
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     }
 
+    /// Like [`apply_to`](Self::apply_to), and loads the C library ahead of any other allocator.
+    pub(crate) fn apply_with_system_allocator(&self, command: &mut Command) {
+        self.apply_to(command);
+        command.env("LD_PRELOAD", format!("{} libc.so.6", LIBRARY.display()));
+    }
+
     /// Sets the clock this many seconds ahead of the real time, or behind it if negative.
     ///
     /// # Panics
@@ -69,10 +77,9 @@ impl Clock {
 
 /// The library that `faketime` preloads to change the time that a process sees.
 static LIBRARY: LazyLock<OsString> = LazyLock::new(|| {
-    let mut faketime = Command::new("faketime");
+    let mut faketime = program("faketime", "faketime");
     faketime.args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]);
-    let run =
-        |_| faketime.output().expect("cannot run `faketime` (Debian: `apt install faketime`)");
+    let run = |_| faketime.output().expect("`faketime` can be run");
     // `faketime` names a semaphore after its process id, and fails if a killed process has left one of that name.
     // Each try gets a new process id.
     let output = (0..10).map(run).find(|output| output.status.success());
@@ -84,9 +91,9 @@ static LIBRARY: LazyLock<OsString> = LazyLock::new(|| {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Child;
+    use crate::{Child, eventually};
 
-    const LIMIT: Duration = Duration::from_secs(5);
+    const LIMIT: Duration = Duration::from_secs(30);
 
     #[tokio::test]
     async fn changes_the_time_of_a_running_process() {
@@ -99,10 +106,13 @@ mod tests {
         for ahead in [0, 3_600, -7_200] {
             clock.set(ahead);
             let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-            // All times of the next 100 s begin with these digits.
-            let shown = (i64::try_from(now.as_secs()).unwrap() + ahead + 3) / 100;
-            let line = child.line_matching(&shown.to_string(), LIMIT).await;
-            assert!(line.starts_with(&shown.to_string()), "{line}");
+            let expected = i64::try_from(now.as_secs()).unwrap() + ahead;
+            let is_near =
+                |line: &String| line.parse().is_ok_and(|shown: i64| shown.abs_diff(expected) < 60);
+            eventually("it shows the time", LIMIT, async || {
+                child.lines().last().is_some_and(is_near)
+            })
+            .await;
         }
     }
 }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use redis::FromRedisValue;
 use tokio::time::timeout;
 
+use crate::eventually::{SERVER_LIMIT, settle};
 use crate::{Network, Server, ServerBuilder, eventually};
 
-const LIMIT: Duration = Duration::from_secs(30);
 /// The timeout for a reply of a node that may be paused or cut off.
 const REPLY_LIMIT: Duration = Duration::from_millis(250);
 /// A replica gives up a planned failover after five seconds, for example when the masters have
@@ -29,7 +29,7 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// If it is not healthy within 30 seconds.
+    /// If it is not healthy within two minutes.
     pub async fn start() -> Self {
         Self::start_with(|server| server).await
     }
@@ -82,7 +82,7 @@ impl Cluster {
         }
         for replica in MASTERS..cluster.nodes.len() {
             let master = cluster.ids[replica - MASTERS].clone();
-            eventually("the replica accepts its master", LIMIT, async || {
+            settle("the replica accepts its master", async || {
                 let replicate = format!("CLUSTER REPLICATE {master}");
                 cluster.nodes[replica].try_query::<redis::Value>(&replicate).await.is_ok()
             })
@@ -97,9 +97,9 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// If that takes longer than 30 seconds.
+    /// If that takes longer than two minutes.
     pub async fn wait_until_healthy(&self) {
-        eventually("the cluster is healthy", LIMIT, async || {
+        settle("the cluster is healthy", async || {
             let mut views = BTreeSet::new();
             for node in 0..self.nodes.len() {
                 views.insert(self.ranges_seen_by(node).await);
@@ -148,10 +148,10 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// If no node reports an owner within 30 seconds.
+    /// If no node reports an owner within two minutes.
     pub async fn owner(&self, key: &str) -> usize {
         let mut owners = BTreeMap::<usize, usize>::new();
-        eventually("a node reports the owner of the key", LIMIT, async || {
+        eventually("a node reports the owner of the key", SERVER_LIMIT, async || {
             for node in 0..self.nodes.len() {
                 if let Ok(Some(owner)) = timeout(REPLY_LIMIT, self.owner_seen_by(node, key)).await {
                     *owners.entry(owner).or_default() += 1;
@@ -195,11 +195,11 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// If that takes longer than 30 seconds.
+    /// If that takes longer than two minutes.
     pub async fn fail_over(&self, replica: usize, how: &str) {
         let command = format!("CLUSTER FAILOVER {how}");
         let mut ordered = None::<Instant>;
-        eventually("the replica is promoted", LIMIT, async || {
+        eventually("the replica is promoted", SERVER_LIMIT, async || {
             if ordered.is_none_or(|ordered| ordered.elapsed() > FAILOVER_LIMIT) {
                 // Refused while it has lost its master, and if it has been promoted meanwhile.
                 let reply = self.nodes[replica].try_query::<redis::Value>(&command).await;

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use rustix::process::Signal;
@@ -10,10 +9,10 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::{Certificates, Child, eventually, port};
+use crate::eventually::{SERVER_LIMIT, settle};
+use crate::{Certificates, Child, eventually, port, program};
 
 const READY: &str = "ready to serve client requests";
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The members of a running cluster.
 ///
@@ -57,13 +56,13 @@ impl Etcd {
         Self::create(3, None, settings).await
     }
 
-    /// Starts three members whose clients have to use TLS.
+    /// Starts one member whose clients have to use TLS.
     ///
     /// # Panics
     ///
     /// If etcd is not installed or does not start.
     pub async fn start_with_tls(certificates: &Certificates) -> Self {
-        Self::create(3, Some(certificates.clone()), &[]).await
+        Self::create(1, Some(certificates.clone()), &[]).await
     }
 
     /// Starts one member whose clients have to present a certificate.
@@ -95,7 +94,8 @@ impl Etcd {
             let child = cluster.run(number, &addresses);
             cluster.members.push(Member { child, clients, peers });
         }
-        let ready = cluster.members.iter().map(|member| member.child.line_matching(READY, LIMIT));
+        let ready =
+            cluster.members.iter().map(|member| member.child.line_matching(READY, SERVER_LIMIT));
         join_all(ready).await;
         cluster
     }
@@ -104,7 +104,7 @@ impl Etcd {
         let (clients, peers) = addresses[number];
         let all = addresses.iter().enumerate();
         let all: Vec<_> = all.map(|(n, (_, peers))| format!("m{n}=http://{peers}")).collect();
-        let mut command = Command::new("etcd");
+        let mut command = program("etcd", "etcd-server");
         command.current_dir(self.dir.path());
         command.args(["--name", &format!("m{number}"), "--data-dir", &format!("m{number}")]);
         // By default, each login takes a tenth of a second of a core. Versions before 3.4 would reject this as a flag.
@@ -152,12 +152,14 @@ impl Etcd {
 
     /// Starts `etcd grpc-proxy` in front of the first member, and returns its process and its URL.
     pub async fn grpc_proxy(&self) -> (Child, String) {
-        let (addr, mut command) = (port::free(), Command::new("etcd"));
+        let (addr, mut command) = (port::free(), program("etcd", "etcd-server"));
         command.current_dir(self.dir.path()).args(["grpc-proxy", "start"]);
         command.arg(format!("--endpoints={}", self.addr(0))).arg(format!("--listen-addr={addr}"));
         let child = Child::spawn(command.arg(format!("--advertise-client-url={addr}")));
-        eventually("the proxy listens", LIMIT, async || TcpStream::connect(addr).await.is_ok())
-            .await;
+        eventually("the proxy listens", SERVER_LIMIT, async || {
+            TcpStream::connect(addr).await.is_ok()
+        })
+        .await;
         (child, format!("etcd://{addr}"))
     }
 
@@ -175,6 +177,14 @@ impl Etcd {
         format!("{scheme}://{}", hosts.collect::<Vec<_>>().join(","))
     }
 
+    /// Returns an `etcdctl` command for all members, with limits that a busy machine keeps.
+    #[must_use]
+    pub fn ctl_command(&self) -> Command {
+        let mut ctl = etcdctl(&self.url().replace("etcd://", ""));
+        ctl.args(["--dial-timeout=30s", "--command-timeout=30s"]);
+        ctl
+    }
+
     /// Runs `etcdctl` on all members, and returns its output.
     ///
     /// # Panics
@@ -182,10 +192,7 @@ impl Etcd {
     /// If the command fails.
     #[expect(clippy::must_use_candidate, reason = "some commands have no output")]
     pub fn ctl(&self, args: &[&str]) -> String {
-        let hosts = self.url().replace("etcd://", "");
-        let mut ctl = Command::new("etcdctl");
-        let output = ctl.env("ETCDCTL_API", "3").args(["--endpoints", &hosts]).args(args).output();
-        let output = output.expect("`etcdctl` is installed");
+        let output = self.ctl_command().args(args).output().expect("`etcdctl` can be run");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(output.status.success(), "{args:?}: {text}{output:?}");
         text
@@ -201,7 +208,8 @@ impl Etcd {
         let mut connections = 0;
         for member in &self.members {
             let port = format!("sport = :{}", member.clients.port());
-            let sockets = Command::new("ss").args(["-Htn", "state", "established", &port]).output();
+            let sockets =
+                program("ss", "iproute2").args(["-Htn", "state", "established", &port]).output();
             let sockets = sockets.expect("`ss` is installed");
             assert!(sockets.status.success(), "{sockets:?}");
             connections += String::from_utf8_lossy(&sockets.stdout).lines().count() as u64;
@@ -248,7 +256,7 @@ impl Etcd {
     /// If there is none for a while.
     pub async fn leader(&self) -> usize {
         let mut leader = None;
-        eventually("there is a leader", LIMIT, async || {
+        settle("there is a leader", async || {
             leader = (0..self.members.len()).find(|member| self.is_leader(*member));
             leader.is_some()
         })
@@ -257,10 +265,11 @@ impl Etcd {
     }
 
     fn is_leader(&self, member: usize) -> bool {
-        let host = self.members[member].clients.to_string();
-        let mut ctl = Command::new("etcdctl");
-        ctl.env("ETCDCTL_API", "3").args(["--command-timeout", "1s", "--endpoints", &host]);
-        let output = ctl.args(["endpoint", "status"]).output().expect("`etcdctl` is installed");
+        let mut ctl = etcdctl(&self.members[member].clients.to_string());
+        let output = ctl
+            .args(["--command-timeout=1s", "endpoint", "status"])
+            .output()
+            .expect("`etcdctl` can be run");
         // Endpoint, id, version, size, whether it is the leader, …
         String::from_utf8_lossy(&output.stdout).split(", ").nth(4) == Some("true")
     }
@@ -284,10 +293,10 @@ impl Etcd {
     ///
     /// # Panics
     ///
-    /// If it is not running, or does not end within a minute.
+    /// If it is not running, or does not end within two minutes.
     pub async fn shut_down(&self, member: usize) {
         self.members[member].child.send(Signal::TERM);
-        self.members[member].child.exited(LIMIT).await;
+        self.members[member].child.exited(SERVER_LIMIT).await;
     }
 
     /// Starts a killed member again, with its data.
@@ -299,6 +308,12 @@ impl Etcd {
         let addresses: Vec<_> =
             self.members.iter().map(|member| (member.clients, member.peers)).collect();
         self.members[member].child = self.run(member, &addresses);
-        self.members[member].child.line_matching(READY, LIMIT).await;
+        self.members[member].child.line_matching(READY, SERVER_LIMIT).await;
     }
+}
+
+fn etcdctl(hosts: &str) -> Command {
+    let mut ctl = program("etcdctl", "etcd-client");
+    ctl.env("ETCDCTL_API", "3").args(["--endpoints", hosts]);
+    ctl
 }

@@ -7,6 +7,9 @@ use tokio::time::{sleep, timeout};
 /// Most conditions connect to a server, which costs time on a busy machine, above all with TLS.
 const LONGEST_DELAY: Duration = Duration::from_millis(32);
 
+/// How long servers may take to start, to stop or to agree. It only guards against a hang.
+pub(crate) const SERVER_LIMIT: Duration = Duration::from_secs(120);
+
 /// Polls `condition` until it is true, at first every few milliseconds.
 ///
 /// ```ignore
@@ -28,6 +31,16 @@ pub async fn eventually(what: &str, limit: Duration, mut condition: impl AsyncFn
         }
     };
     assert!(timeout(limit, wait).await.is_ok(), "not within {limit:?}: {what}");
+}
+
+/// Polls servers that need seconds to reach a state. Each poll opens connections to all of them, so it is rare.
+pub(crate) async fn settle(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !condition().await {
+            sleep(Duration::from_millis(150)).await;
+        }
+    };
+    assert!(timeout(SERVER_LIMIT, wait).await.is_ok(), "not within {SERVER_LIMIT:?}: {what}");
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 //! - [`pip()`] and [`npm()`] install packages of `PyPI` and npm.
 //! - [`locking()`] and [`holding()`] check that a call locks exactly one key.
 //! - [`run()`] runs a Redis command given as one line.
+//! - [`program()`] finds an installed program, or names the package that has it.
 //! - [`free_address()`] returns an address for another program to listen on.
 //! - [`in_own_process()`] keeps a test apart from the others of its program.
 //! - [`eventually()`] polls a condition.
@@ -41,6 +42,7 @@ mod own_process;
 mod pgbouncer;
 mod port;
 mod postgres;
+mod program;
 mod proxy;
 mod sentinels;
 mod server;
@@ -66,6 +68,7 @@ pub use own_process::in_own_process;
 pub use pgbouncer::PgBouncer;
 pub use port::free as free_address;
 pub use postgres::Postgres;
+pub use program::program;
 pub use proxy::{Mode, Proxy};
 pub use rustix::process::Signal;
 pub use sentinels::Sentinels;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use crate::port::random;
+use crate::program::find;
 use namespace::{Namespace, retry_discovery, try_ip};
 
 pub use node::Node;
@@ -110,7 +111,7 @@ fn link_name(number: u16) -> String {
 /// Checks whether this process may create namespaces and links.
 fn allowed() -> Result<(), String> {
     let mut trial = Command::new("unshare");
-    trial.args(["--net", "ip", "link", "add", "type", "veth"]);
+    trial.arg("--net").arg(find("ip", "iproute2")).args(["link", "add", "type", "veth"]);
     let output = trial.output().map_err(|error| format!("unshare: {error}"))?;
     if output.status.success() {
         return Ok(());

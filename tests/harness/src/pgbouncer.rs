@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
+use crate::eventually::SERVER_LIMIT;
 use crate::postgres::{command, give_to_postgres};
 use crate::{Child, Postgres, port};
 
@@ -76,7 +76,7 @@ impl PgBouncer {
         give_to_postgres(dir.path());
         let mut pgbouncer = command("pgbouncer", dir.path());
         let child = Child::spawn(pgbouncer.arg(&file));
-        child.line_matching("process up", Duration::from_secs(20)).await;
+        child.line_matching("process up", SERVER_LIMIT).await;
         Self { _child: child, addr, _dir: dir }
     }
 

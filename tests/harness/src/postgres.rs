@@ -6,20 +6,18 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use rustix::process::{Signal, geteuid};
 use tempfile::TempDir;
 
-use crate::{Child, Clock, port};
+use crate::eventually::SERVER_LIMIT;
+use crate::program::find;
+use crate::{Child, Clock, port, program};
 
 /// A standby says "read-only connections".
 const READY: &str = "database system is ready to accept";
-const LIMIT: Duration = Duration::from_secs(60);
 const INITDB: &[&str] =
     &["--no-sync", "--auth=trust", "--encoding=UTF8", "--locale=C", "--username=postgres"];
-/// The folder in which Debian keeps the programs, by version.
-const VERSIONS: &str = "/usr/lib/postgresql";
 
 /// A running PostgreSQL server with its own folder, stopped and deleted on drop.
 #[derive(Debug)]
@@ -66,8 +64,9 @@ impl Postgres {
     ///
     /// As [`start`](Self::start).
     pub async fn start_standby(&self) -> Self {
-        let port = self.addr.port().to_string();
-        let options = ["-h", "127.0.0.1", "-p", &port, "-U", "postgres", "--write-recovery-conf"];
+        // By default, the backup would spread its checkpoint over many seconds, and then wait for the disk.
+        let options =
+            ["-d", &self.url(), "--write-recovery-conf", "--checkpoint=fast", "--no-sync"];
         Self::start_in(create("pg_basebackup", &options).await, self.settings.clone(), None).await
     }
 
@@ -75,11 +74,11 @@ impl Postgres {
     ///
     /// # Panics
     ///
-    /// If it does not accept writes within a minute.
+    /// If it does not accept writes within two minutes.
     pub async fn promote(&self) {
         let mut promote = command("pg_ctl", self.dir.path());
         let child = Child::spawn(promote.args(["promote", "-w", "-D"]).arg(self.data()));
-        let promoted = child.exited(LIMIT).await.success();
+        let promoted = child.exited(SERVER_LIMIT).await.success();
         assert!(promoted, "cannot promote the standby:\n{}", child.lines().join("\n"));
     }
 
@@ -108,17 +107,17 @@ impl Postgres {
     ///
     /// # Panics
     ///
-    /// If it is not running, or does not end within a minute.
+    /// If it is not running, or does not end within two minutes.
     pub async fn shut_down(&self) {
         self.child.send(Signal::INT);
-        self.child.exited(LIMIT).await;
+        self.child.exited(SERVER_LIMIT).await;
     }
 
     /// Starts a server that was [shut down](Self::shut_down) again, as a standby of its successor.
     ///
     /// # Panics
     ///
-    /// If it does not start within a minute.
+    /// If it does not start within two minutes.
     pub async fn restart_as_standby_of(&mut self, primary: &Self) {
         fs::write(self.data().join("standby.signal"), []).expect("the folder is writable");
         let follow = format!("primary_conninfo = '{}'\n", primary.url());
@@ -130,7 +129,7 @@ impl Postgres {
     ///
     /// # Panics
     ///
-    /// If it does not start within a minute.
+    /// If it does not start within two minutes.
     pub async fn restart(&mut self) {
         self.kill();
         self.child = run(self.dir.path(), self.addr, &self.settings, self.clock.as_ref()).await;
@@ -177,7 +176,7 @@ impl Postgres {
     /// Sends a signal to the children of the server, and returns whether it has reached any.
     fn signal_backends(&self, signal: &str) -> bool {
         let pkill =
-            Command::new("pkill").args([signal, "-P", &self.child.id().to_string()]).status();
+            program("pkill", "procps").args([signal, "-P", &self.child.id().to_string()]).status();
         pkill.expect("`pkill` is installed").success()
     }
 }
@@ -198,14 +197,14 @@ async fn run(dir: &Path, addr: SocketAddr, settings: &[String], clock: Option<&C
     // A test can compile a locale into the folder, and need not install it.
     postgres.env("LOCPATH", dir);
     let child = Child::spawn(&postgres);
-    child.line_matching(READY, LIMIT).await;
+    child.line_matching(READY, SERVER_LIMIT).await;
     child
 }
 
 /// Returns the command of the server with a clock, which starts to apply after the change of user.
 fn with_clock(clock: &Clock, dir: &Path) -> Command {
     give_to_postgres(clock.dir());
-    let mut postgres = Command::new(program("postgres").expect("the database was created"));
+    let mut postgres = program("postgres", "postgresql");
     clock.apply_to(&mut postgres);
     let mut env = command("env", dir);
     for (name, value) in postgres.get_envs() {
@@ -228,8 +227,8 @@ impl Drop for Postgres {
 /// `initdb` takes ten times as long as a copy, and the tests need more than a hundred databases. So the first one is
 /// kept beside the test programs, as a template for this build of `initdb`.
 async fn new_database() -> TempDir {
-    let initdb =
-        program("initdb").map(|path| (fs::metadata(&path).and_then(|it| it.modified()).ok(), path));
+    let initdb = find("initdb", "postgresql");
+    let initdb = (fs::metadata(&initdb).and_then(|it| it.modified()).ok(), initdb);
     let build = BuildHasherDefault::<DefaultHasher>::default().hash_one((
         initdb,
         INITDB,
@@ -256,7 +255,7 @@ async fn create(program: &str, options: &[&str]) -> TempDir {
     let dir = new_folder();
     let mut create = command(program, dir.path());
     let child = Child::spawn(create.args(options).arg("-D").arg(dir.path().join("data")));
-    let created = child.exited(LIMIT).await.success();
+    let created = child.exited(SERVER_LIMIT).await.success();
     assert!(created, "cannot create a database:\n{}", child.lines().join("\n"));
     dir
 }
@@ -284,12 +283,7 @@ pub(crate) fn give_to_postgres(dir: &Path) {
 /// Returns a command for a PostgreSQL program in `dir`; as PostgreSQL refuses root, root runs it as
 /// the user `postgres`.
 pub(crate) fn command(name: &str, dir: &Path) -> Command {
-    let program = program(name).unwrap_or_else(|| {
-        panic!(
-            "cannot find `{name}`: install it (Debian: `apt install postgresql pgbouncer`, macOS: \
-             `brew install postgresql pgbouncer`)"
-        )
-    });
+    let program = find(name, if name == "pgbouncer" { name } else { "postgresql" });
     let mut command = if geteuid().is_root() {
         let mut setpriv = Command::new("setpriv");
         setpriv.args(["--reuid=postgres", "--regid=postgres", "--clear-groups", "--"]);
@@ -301,17 +295,4 @@ pub(crate) fn command(name: &str, dir: &Path) -> Command {
     };
     command.current_dir(dir);
     command
-}
-
-/// Finds a program on the `PATH`, or else in the folder of the newest version.
-fn program(name: &str) -> Option<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let versions = fs::read_dir(VERSIONS).into_iter().flatten().flatten();
-    let mut versions: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
-    versions.sort_by_key(|bin| bin.parent()?.file_name()?.to_str()?.parse::<u32>().ok());
-    env::split_paths(&path)
-        .chain(versions.into_iter().rev())
-        .chain([PathBuf::from("/usr/sbin")])
-        .map(|folder| folder.join(name))
-        .find(|program| program.is_file())
 }

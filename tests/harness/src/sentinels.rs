@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::eventually::{SERVER_LIMIT, settle};
 use crate::{Network, Server, ServerBuilder, eventually};
 
-const LIMIT: Duration = Duration::from_secs(30);
 /// How long a failover may take before another one is ordered.
 const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
 const SENTINELS: usize = 3;
@@ -24,7 +24,7 @@ impl Sentinels {
     ///
     /// # Panics
     ///
-    /// If they have not all discovered each other within 30 seconds.
+    /// If they have not all discovered each other within two minutes.
     pub async fn start(service: &str) -> Self {
         Self::start_with(service, |server| server).await
     }
@@ -65,6 +65,12 @@ impl Sentinels {
             let replica = server().await.config(&format!("replicaof {host} {port}"));
             servers.push(replica.start().await);
         }
+        // A sentinel asks the master for its replicas at once, and then only after ten seconds.
+        eventually("the replicas are connected", SERVER_LIMIT, async || {
+            let info: String = servers[0].try_query("INFO replication").await.unwrap_or_default();
+            info.contains(&format!("connected_slaves:{REPLICAS}"))
+        })
+        .await;
         let mut sentinels = Vec::new();
         for _ in 0..SENTINELS {
             let sentinel = Server::builder().within(network).await;
@@ -84,9 +90,9 @@ impl Sentinels {
     ///
     /// # Panics
     ///
-    /// If that takes longer than 30 seconds.
+    /// If that takes longer than two minutes.
     pub async fn wait_until_healthy(&self) {
-        eventually("the sentinels are healthy", LIMIT, async || {
+        settle("the sentinels are healthy", async || {
             let master = self.master().await;
             let known = format!("status=ok,address={}", master.addr());
             let known = format!("{known},slaves={REPLICAS},sentinels={SENTINELS}");
@@ -171,11 +177,11 @@ impl Sentinels {
     ///
     /// # Panics
     ///
-    /// If that takes longer than 30 seconds.
+    /// If that takes longer than two minutes.
     pub async fn fail_over(&self) {
         let before = self.master().await.port();
         let (command, mut ordered) = (format!("SENTINEL FAILOVER {}", self.service), None);
-        eventually("a sentinel completes a failover", LIMIT, async || {
+        eventually("a sentinel completes a failover", SERVER_LIMIT, async || {
             // A failover is refused soon after another one, and given up if no replica can be promoted.
             if ordered.is_none_or(|ordered: Instant| ordered.elapsed() > FAILOVER_LIMIT) {
                 let accepted = self.watchers[0].try_query::<redis::Value>(&command).await.is_ok();
@@ -191,9 +197,9 @@ impl Sentinels {
     ///
     /// # Panics
     ///
-    /// If that takes longer than 30 seconds.
+    /// If that takes longer than two minutes.
     pub async fn wait_until_replaced(&self, before: u16) {
-        eventually("the sentinels report another master", LIMIT, async || {
+        eventually("the sentinels report another master", SERVER_LIMIT, async || {
             for sentinel in &self.watchers {
                 if self.master_port_of(sentinel).await == Some(before) {
                     return false;

@@ -1,12 +1,10 @@
 //! A Redis server for one test.
 
 use std::env;
-use std::ffi::OsString;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::LazyLock;
+use std::process::Command;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
@@ -17,14 +15,14 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::command::command;
+use crate::eventually::SERVER_LIMIT;
 use crate::url::url;
-use crate::{Certificates, Child, CommandLog, Network, Node, eventually, port};
+use crate::{Certificates, Child, Clock, CommandLog, Network, Node, eventually, port, program};
 
 const CONFIG: &str = "redis.conf";
 const READY: &str = "Ready to accept connections";
 const SENTINEL_READY: &str = "Sentinel ID is";
 const TAKEN: &str = "Address already in use";
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// A running `redis-server` with its own port and folder, stopped and deleted on drop.
 ///
@@ -154,9 +152,9 @@ impl Server {
     ///
     /// # Panics
     ///
-    /// If that takes longer than 30 seconds.
+    /// If that takes longer than two minutes.
     pub async fn wait_for_replicas(&self, replicas: usize) {
-        eventually("the replicas are up to date", LIMIT, async || {
+        eventually("the replicas are up to date", SERVER_LIMIT, async || {
             self.is_replicated(replicas).await
         })
         .await;
@@ -218,10 +216,10 @@ impl Server {
     ///
     /// # Panics
     ///
-    /// If it is not running, or does not end within 30 seconds.
+    /// If it is not running, or does not end within two minutes.
     pub async fn shut_down(&self) {
         self.child.send(Signal::TERM);
-        self.child.exited(LIMIT).await;
+        self.child.exited(SERVER_LIMIT).await;
     }
 
     /// Starts the server again with the same port, folder and settings, killing it first if needed.
@@ -244,6 +242,16 @@ impl ServerBuilder {
     pub fn command(mut self, command: Command) -> Self {
         self.command = Some(command);
         self
+    }
+
+    /// Runs a server that reads this clock.
+    ///
+    /// The program is Debian's, whatever `REDIS_SERVER` says. Redis' allocator reads the time before `faketime` is
+    /// ready, and only a build that links it dynamically can be made to use that of the C library.
+    pub fn clock(self, clock: &Clock) -> Self {
+        let mut command = program("/usr/bin/redis-server", "redis-server");
+        clock.apply_with_system_allocator(&mut command);
+        self.command(command)
     }
 
     /// Accepts TLS connections only, from clients with a certificate.
@@ -349,31 +357,15 @@ impl ServerBuilder {
 /// it.
 async fn launch(command: &Command, ready: &str) -> Result<Child, String> {
     let child = Child::spawn(command);
-    match child.find_line(ready, LIMIT).await {
+    match child.find_line(ready, SERVER_LIMIT).await {
         Some(_) => Ok(child),
         None => Err(child.lines().join("\n")),
     }
 }
 
 fn redis_server() -> Command {
-    assert!(
-        *INSTALLED,
-        "cannot run `{}`: install Redis 7 or later (Debian: `apt install redis-server`, macOS: \
-         `brew install redis`), or name the program in REDIS_SERVER",
-        program().display(),
-    );
-    Command::new(program())
+    program(env::var("REDIS_SERVER").as_deref().unwrap_or("redis-server"), "redis-server")
 }
-
-fn program() -> OsString {
-    env::var_os("REDIS_SERVER").unwrap_or_else(|| "redis-server".into())
-}
-
-static INSTALLED: LazyLock<bool> = LazyLock::new(|| {
-    let mut version = Command::new(program());
-    version.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
-    version.status().is_ok()
-});
 
 #[cfg(test)]
 mod tests;

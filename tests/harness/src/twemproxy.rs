@@ -2,16 +2,11 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::{Child, Server, eventually, port};
-
-/// Where Debian installs the program, which is not on the `PATH` of ordinary users.
-const DEBIAN: &str = "/usr/sbin/nutcracker";
+use crate::eventually::SERVER_LIMIT;
+use crate::{Child, Server, eventually, port, program};
 
 /// A running twemproxy. It closes a connection at the first command that it does not know.
 #[derive(Debug)]
@@ -32,12 +27,11 @@ impl Twemproxy {
         let (addr, file, server) = (port::free(), dir.path().join("pool.yml"), server.addr());
         let pool = format!("pool:\n  listen: {addr}\n  redis: true\n  servers:\n   - {server}:1\n");
         fs::write(&file, pool).expect("the folder is writable");
-        let mut command =
-            Command::new(if Path::new(DEBIAN).exists() { DEBIAN } else { "nutcracker" });
+        let mut command = program("nutcracker", "nutcracker");
         command.arg("--stats-addr=127.0.0.1").arg(format!("--stats-port={}", port::free().port()));
         let child = Child::spawn(command.arg("--conf-file").arg(&file));
         let listens = async || TcpStream::connect(addr).is_ok();
-        eventually("twemproxy listens", Duration::from_secs(20), listens).await;
+        eventually("twemproxy listens", SERVER_LIMIT, listens).await;
         Self { _child: child, addr, _dir: dir }
     }
 

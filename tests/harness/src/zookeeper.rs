@@ -14,9 +14,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::{Child, eventually, port};
+use crate::eventually::{SERVER_LIMIT, settle};
+use crate::program::find;
+use crate::{Child, eventually, port, program};
 
-const LIMIT: Duration = Duration::from_secs(90);
 /// Where Debian keeps the libraries of the server.
 const LIBRARIES: &str = "/usr/share/java";
 const JARS: [&str; 7] = [
@@ -27,6 +28,18 @@ const JARS: [&str; 7] = [
     "snappy-java",
     "slf4j-api",
     "slf4j-simple",
+];
+
+/// Most servers live for a second or two, so the start of Java is most of their cost. These options save a third of it.
+const JAVA_OPTIONS: [&str; 8] = [
+    "-Xmx256m",
+    "-XX:TieredStopAtLevel=1",
+    "-XX:+UseSerialGC",
+    "-XX:-UsePerfData",
+    "-XX:+UnlockDiagnosticVMOptions",
+    "-XX:-BytecodeVerificationRemote",
+    "-Dzookeeper.jmx.log4j.disable=true",
+    "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 ];
 
 /// A running ensemble, whose sessions last from 400 ms to two minutes.
@@ -65,6 +78,7 @@ impl ZooKeeper {
     ///
     /// If ZooKeeper is not installed or does not start.
     pub async fn start_with(count: usize, settings: &str) -> Self {
+        find(&format!("{LIBRARIES}/zookeeper.jar"), "zookeeper");
         let dir = TempDir::with_prefix("zookeeper-").expect("a folder can be created");
         let mut members = String::new();
         for number in 1..=count {
@@ -89,8 +103,8 @@ impl ZooKeeper {
             let installed = JARS.iter().map(|jar| format!("{LIBRARIES}/{jar}.jar"));
             // `ZOOKEEPER_JARS` names the files of another version, which then take precedence.
             let jars: Vec<_> = env::var("ZOOKEEPER_JARS").into_iter().chain(installed).collect();
-            let mut java = Command::new("java");
-            java.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", &jars.join(":")]);
+            let mut java = program("java", "zookeeper");
+            java.args(JAVA_OPTIONS).args(["-cp", &jars.join(":")]);
             java.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(file);
             let child = Child::spawn(&java);
             servers.push(Member { command: java, child, addr });
@@ -108,7 +122,7 @@ impl ZooKeeper {
             self.mode(server).await.is_some()
                 && self.reconnect_and_close(server, 0).await.is_some_and(|granted| granted > 0)
         };
-        eventually("the server is ready", LIMIT, is_ready).await;
+        settle("the server is ready", is_ready).await;
     }
 
     /// Returns the address of a server for clients.
@@ -137,7 +151,7 @@ impl ZooKeeper {
     /// If there is none for a while.
     pub async fn leader(&self) -> usize {
         let mut leader = None;
-        eventually("there is a leader", LIMIT, async || {
+        settle("there is a leader", async || {
             for server in 0..self.servers.len() {
                 if self.mode(server).await.as_deref() == Some("leader") {
                     leader = Some(server);
@@ -191,7 +205,7 @@ impl ZooKeeper {
     pub async fn close_session(&self, id: i64) {
         // The client may connect again and take its session back before it is closed.
         let is_closed = async || self.reconnect_and_close(0, id).await == Some(0);
-        eventually("the session is closed", LIMIT, is_closed).await;
+        eventually("the session is closed", SERVER_LIMIT, is_closed).await;
     }
 
     /// Connects to a session, or to a new one with the id 0, and closes it. Returns its timeout, which is 0
@@ -249,7 +263,7 @@ impl ZooKeeper {
     /// If it is not running, or does not end.
     pub async fn shut_down(&self, server: usize) {
         self.servers[server].child.send(Signal::TERM);
-        self.servers[server].child.exited(LIMIT).await;
+        self.servers[server].child.exited(SERVER_LIMIT).await;
     }
 
     /// Overrides a line of `zoo.cfg` for the next start of a server.
