@@ -8,6 +8,7 @@ mod connecting;
 mod etcd;
 mod groups;
 mod network;
+mod patience;
 mod postgres;
 mod records;
 mod redlock;

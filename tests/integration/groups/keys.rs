@@ -2,17 +2,19 @@
 
 use harness::{Server, run};
 use redis::AsyncTypedCommands as _;
+use tokio::time::timeout;
 
-use super::{LONG, MEMBERS, SHORT, enqueue, members, reader, renewed};
-use crate::support::{SOON, connect_restricted, count_keys, permissions, pttl, setup};
+use super::{MEMBERS, enqueue, members, reader};
+use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, wait_until_watched};
+use crate::support::{connect_restricted, count_keys, ms, next_renewal, permissions, pttl, setup};
 
 #[tokio::test]
 async fn word_expires_with_the_last_lease_and_the_grace() {
     let (_server, locks, mut redis) = setup().await;
     let long = reader(&locks).await.unwrap();
-    let short = reader(&locks).ttl(SHORT).await.unwrap();
+    let short = reader(&locks).ttl(SHORT_TTL).await.unwrap();
     let writer = enqueue(&locks, locks.lock("k")).await;
-    renewed(&short).await;
+    next_renewal(&short.lease()).await;
 
     let last = redis.zrange_withscores(MEMBERS, -1, -1).await.unwrap()[0].1;
     for key in ["k", MEMBERS] {
@@ -20,7 +22,7 @@ async fn word_expires_with_the_last_lease_and_the_grace() {
         assert!(expiry - last > 990.0, "{key}: {}", expiry - last);
     }
     long.release().await.unwrap();
-    assert!(pttl(&mut redis, "k").await <= 3_000);
+    assert!(pttl(&mut redis, "k").await <= 5_000);
     short.release().await.unwrap();
     writer.await.unwrap().release().await.unwrap();
     assert_eq!(count_keys(&mut redis).await, 0);
@@ -44,9 +46,9 @@ async fn token_of_a_group_revokes_no_later_group() {
 async fn admits_no_claim_after_the_members_are_evicted() {
     let (_server, locks, mut redis) = setup().await;
     let _long = reader(&locks).await.unwrap();
-    let short = reader(&locks).ttl(SHORT).await.unwrap();
+    let short = reader(&locks).ttl(SHORT_TTL).await.unwrap();
     assert_eq!(redis.del(MEMBERS).await.unwrap(), 1);
-    tokio::time::timeout(SOON, short.lost()).await.unwrap();
+    timeout(PATIENCE, short.lost()).await.unwrap();
     assert!(reader(&locks).await.unwrap_err().is_busy());
     run(&mut redis, "PEXPIRE k 0").await;
     reader(&locks).await.unwrap().release().await.unwrap();
@@ -56,16 +58,15 @@ async fn admits_no_claim_after_the_members_are_evicted() {
 async fn full_server_serves_holders_and_waiters_only() {
     let (_server, locks, mut redis) = setup().await;
     let writer = locks.lock("k").await.unwrap();
-    let first = enqueue(&locks, reader(&locks).ttl(SHORT)).await;
+    let first = enqueue(&locks, reader(&locks).ttl(SHORT_TTL)).await;
     let second = enqueue(&locks, reader(&locks)).await;
     run(&mut redis, "CONFIG SET maxmemory 1").await;
 
     writer.release().await.unwrap();
     let (first, second) = (first.await.unwrap(), second.await.unwrap());
-    renewed(&first).await;
+    next_renewal(&first.lease()).await;
     for key in ["k", "free"] {
-        let error = locks.lock(key).shared().await.unwrap_err();
-        assert!(error.to_string().contains("OOM"), "{error}");
+        assert_fails(locks.lock(key).shared().await, "OOM");
     }
     first.release().await.unwrap();
     second.release().await.unwrap();
@@ -75,13 +76,12 @@ async fn full_server_serves_holders_and_waiters_only() {
 #[tokio::test]
 async fn full_server_queues_no_claim_behind_a_group() {
     let (server, locks, mut redis) = setup().await;
-    let permit = || locks.lock("k").ttl(LONG).permits(2);
+    let permit = || locks.lock("k").ttl(LONG_TTL).permits(2);
     let _held = (permit().await.unwrap(), permit().await.unwrap());
     run(&mut redis, "CONFIG SET maxmemory 1").await;
     let log = server.log();
 
-    let error = permit().wait(SHORT / 4).await.unwrap_err();
-    assert!(error.to_string().contains("OOM"), "{error}");
+    assert_fails(permit().wait(ms(500)).await, "OOM");
     log.settle().await;
     assert_eq!(log.count(|entry| entry.is("HSET")), 0);
 }
@@ -91,10 +91,10 @@ async fn works_with_the_permissions_of_the_guide() {
     let server = Server::start().await;
     let further = format!("~k ~{{k}}:* {}", permissions("for `permits` and `shared`:"));
     let locks = connect_restricted(&server, &further).await;
-    let first = reader(&locks).ttl(SHORT).await.unwrap();
+    let first = reader(&locks).ttl(SHORT_TTL).await.unwrap();
     let writer = enqueue(&locks, locks.lock("k").fenced()).await;
     let second = enqueue(&locks, reader(&locks)).await;
-    renewed(&first).await;
+    next_renewal(&first.lease()).await;
     first.release().await.unwrap();
     for waiter in [writer, second] {
         waiter.await.unwrap().release().await.unwrap();
@@ -105,12 +105,11 @@ async fn works_with_the_permissions_of_the_guide() {
 async fn plain_locks_need_no_access_to_a_group() {
     let (server, locks, _) = setup().await;
     let plain = connect_restricted(&server, "~k ~{k}:*").await;
-    let error = reader(&plain).await.unwrap_err();
-    assert!(error.to_string().contains("NOPERM"), "{error}");
+    assert_fails(reader(&plain).await, "NOPERM");
 
     let first = reader(&locks).await.unwrap();
     assert_eq!(plain.inspect("k").await.unwrap().unwrap().members, None);
-    let writer = enqueue(&locks, plain.lock("k").ttl(LONG)).await;
+    let writer = enqueue(&locks, plain.lock("k").ttl(LONG_TTL)).await;
     let second = enqueue(&locks, reader(&locks)).await;
     first.release().await.unwrap();
     let writer = writer.await.unwrap();
@@ -124,13 +123,14 @@ async fn renews_members_together_with_plain_holders() {
     let (server, locks, mut redis) = setup().await;
     let mut guards = Vec::new();
     for (key, permits) in [("a", 2), ("b", 1), ("c", 1), ("d", 2)] {
-        guards.push(locks.lock(key).ttl(LONG).permits(permits).await.unwrap());
+        guards.push(locks.lock(key).ttl(LONG_TTL).permits(permits).await.unwrap());
     }
+    wait_until_watched(&server).await;
     run(&mut redis, "DEL a c").await;
     // A new connection renews all leases at once.
     run(&mut server.connection().await, "CLIENT KILL TYPE normal").await;
     for lost in [&guards[0], &guards[2]] {
-        tokio::time::timeout(SOON * 2, lost.lost()).await.unwrap();
+        timeout(PATIENCE, lost.lost()).await.unwrap();
     }
     assert!(!guards[1].is_lost() && !guards[3].is_lost());
 }

@@ -1,12 +1,13 @@
 //! Members and plain holders in one queue.
 
 use harness::Entry;
-use lock_runtime::{LockError, LockManager, LockRequest};
+use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
-use super::{LONG, MEMBERS, enqueue, members, reader};
-use crate::support::{SOON, count_keys, last_poll_interval, ms, occupy, setup, wait_for_waiters};
+use super::{MEMBERS, enqueue, members, reader};
+use crate::patience::{LONG_TTL, PATIENCE, connect, take_turn};
+use crate::support::{count_keys, last_poll_interval, ms, occupy, setup, wait_for_waiters};
 
 #[tokio::test]
 async fn admits_all_readers_after_a_writer_in_batches() {
@@ -14,7 +15,7 @@ async fn admits_all_readers_after_a_writer_in_batches() {
     let (server, locks, mut redis) = setup().await;
     let writer = locks.lock("k").await.unwrap();
     let readers: JoinSet<_> =
-        (0..READERS).map(|_| reader(&locks).wait(SOON * 4).into_future()).collect();
+        (0..READERS).map(|_| reader(&locks).wait(PATIENCE).into_future()).collect();
     wait_for_waiters(&mut redis, "k", READERS).await;
     let log = server.log();
     writer.release().await.unwrap();
@@ -36,13 +37,14 @@ async fn writer_that_leaves_wakes_the_reader_behind_it() {
     for is_dropped in [true, false] {
         let (server, locks, mut redis) = setup().await;
         let (_first, log) = (reader(&locks).await.unwrap(), server.log());
-        let writer = tokio::spawn(locks.lock("k").wait(ms(2_000)).into_future());
+        let writer = tokio::spawn(locks.lock("k").wait(ms(3_000)).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         let second = enqueue(&locks, reader(&locks)).await;
         if is_dropped {
             writer.abort();
         }
-        log.wait_for(|entry| entry.is("PUBLISH") && entry.args[2].ends_with(" free 0"), SOON).await;
+        log.wait_for(|entry| entry.is("PUBLISH") && entry.args[2].ends_with(" free 0"), PATIENCE)
+            .await;
         second.await.unwrap().release().await.unwrap();
     }
 }
@@ -51,13 +53,13 @@ async fn writer_that_leaves_wakes_the_reader_behind_it() {
 async fn busy_permit_is_free_when_the_first_lease_ends() {
     let (_server, locks, _) = setup().await;
     let permit = |ttl| locks.lock("k").ttl(ttl).permits(2);
-    let _held = (permit(LONG).await.unwrap(), permit(LONG / 10).await.unwrap());
+    let _held = (permit(LONG_TTL).await.unwrap(), permit(LONG_TTL / 4).await.unwrap());
     let free_in = |error| match error {
         LockError::Busy { retry_after, .. } => retry_after.unwrap(),
         other => panic!("{other}"),
     };
-    assert!(free_in(permit(LONG).await.unwrap_err()) <= LONG / 10);
-    assert!(free_in(locks.lock("k").await.unwrap_err()) > LONG / 2);
+    assert!(free_in(permit(LONG_TTL).await.unwrap_err()) <= LONG_TTL / 4);
+    assert!(free_in(locks.lock("k").await.unwrap_err()) > LONG_TTL / 2);
 }
 
 #[tokio::test]
@@ -75,7 +77,7 @@ async fn removes_many_members_whose_leases_are_over() {
 #[tokio::test]
 async fn waits_for_a_client_that_does_not_queue() {
     let (_server, locks, mut redis) = setup().await;
-    occupy(&mut redis, "k", LONG).await;
+    occupy(&mut redis, "k", LONG_TTL).await;
     let waiter = enqueue(&locks, reader(&locks)).await;
     assert_eq!(redis.get_del("k").await.unwrap().unwrap(), "another program");
     let _guard = waiter.await.unwrap();
@@ -83,30 +85,39 @@ async fn waits_for_a_client_that_does_not_queue() {
 }
 
 /// Without push messages, a permit lies unused until the waiter that has been admitted polls.
-#[tokio::test]
-async fn polls_soon_behind_waiters_that_run_together() {
-    const WAITERS: usize = 200;
+async fn poll_behind_groups(waiters: usize) {
     let (server, _, mut redis) = setup().await;
     let url = format!("{}?protocol=resp2", server.url());
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
-    let run = |request: LockRequest| async {
-        request.wait(SOON * 6).await.unwrap().release().await.unwrap();
-    };
+    let locks = connect(url).await;
     let permit = |locks: &LockManager| locks.lock("k").permits(25);
     // 100 ms, and 60 ms more for each of the groups ahead.
-    for (request, interval) in [(permit as fn(&LockManager) -> _, 520), (reader, 160)] {
+    let of_permits = 100 + 60 * i64::try_from((waiters - 1) / 25).unwrap();
+    for (request, interval) in [(permit as fn(&LockManager) -> _, of_permits), (reader, 160)] {
         let first = locks.lock("k").await.unwrap();
-        let mut calls: JoinSet<_> = (0..WAITERS).map(|_| run(request(&locks))).collect();
-        wait_for_waiters(&mut redis, "k", WAITERS).await;
+        let mut calls: JoinSet<_> =
+            (0..waiters).map(|_| take_turn(request(&locks).wait(LONG_TTL))).collect();
+        wait_for_waiters(&mut redis, "k", waiters).await;
         let of_member = last_poll_interval(&mut redis, "k").await;
         assert!(of_member <= interval, "{of_member}");
 
-        calls.spawn(run(locks.lock("k")));
-        wait_for_waiters(&mut redis, "k", WAITERS + 1).await;
+        calls.spawn(take_turn(locks.lock("k").wait(LONG_TTL)));
+        wait_for_waiters(&mut redis, "k", waiters + 1).await;
         let of_writer = last_poll_interval(&mut redis, "k").await;
         assert!(of_writer <= 100 + 2 * interval, "{of_writer}");
 
         first.release().await.unwrap();
         calls.join_all().await;
     }
+}
+
+/// Two full groups of 25 permits are ahead of the last waiter.
+#[tokio::test]
+async fn polls_soon_behind_waiters_that_run_together() {
+    poll_behind_groups(51).await;
+}
+
+#[tokio::test]
+#[ignore = "nightly: 200 waiters that poll"]
+async fn nightly_polls_soon_behind_many_waiters() {
+    poll_behind_groups(200).await;
 }

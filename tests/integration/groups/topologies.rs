@@ -1,13 +1,14 @@
 //! Groups and records in a cluster, over a failover, and with Redlock.
 
-use harness::{Cluster, Sentinels, eventually};
+use harness::{Cluster, Sentinels};
 use lock_runtime::{LockError, LockManager};
 
-use super::{LONG, SHORT, enqueue, members, reader, renewed};
-use crate::support::{Group, SOON};
+use super::{enqueue, members, reader};
+use crate::patience::{LONG_TTL, SHORT_TTL, take_turn, wait_until};
+use crate::support::{Group, next_renewal};
 
 async fn record(locks: &LockManager, key: &str) {
-    let guard = locks.lock(key).once(LONG).await.unwrap();
+    let guard = locks.lock(key).once(LONG_TTL).await.unwrap();
     guard.mark_done();
     guard.release().await.unwrap();
 }
@@ -18,14 +19,14 @@ async fn follows_a_slot_to_another_node() {
     let locks = LockManager::connect(cluster.url()).await.unwrap();
     for key in ["k", "{a}", "a}b", "x:{y}:z"] {
         record(&locks, key).await;
-        locks.lock(key).shared().await.unwrap().release().await.unwrap();
+        take_turn(locks.lock(key).shared()).await;
     }
-    let first = reader(&locks).ttl(SHORT * 2).await.unwrap();
+    let first = reader(&locks).ttl(SHORT_TTL).await.unwrap();
     let from = cluster.owner("k").await;
     let to = (from + 1) % 3;
     cluster.begin_move("k", from, to).await;
     cluster.move_keys("k", from, to).await;
-    renewed(&first).await;
+    next_renewal(&first.lease()).await;
     assert!(locks.record("k").await.unwrap().is_some());
     cluster.end_move("k", from, to).await;
 
@@ -44,7 +45,7 @@ async fn releases_and_forgets_while_the_slot_moves() {
     let mut groups = Vec::new();
     for key in ["{k}:at-source", "{k}:at-target"] {
         record(&locks, key).await;
-        let member = || locks.lock(key).ttl(LONG).shared();
+        let member = || locks.lock(key).ttl(LONG_TTL).shared();
         groups.push((key, [member().await.unwrap(), member().await.unwrap()]));
     }
     let from = cluster.owner("k").await;
@@ -68,15 +69,15 @@ async fn keeps_members_and_records_over_a_failover() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::builder().replicas(2).connect(sentinels.url()).await.unwrap();
     record(&locks, "k").await;
-    let permit = || locks.lock("k").ttl(LONG).permits(2);
+    let permit = || locks.lock("k").ttl(LONG_TTL).permits(2);
     let (first, second) = (permit().await.unwrap(), permit().await.unwrap());
 
     sentinels.fail_over().await;
     sentinels.wait_until_healthy().await;
-    eventually("the new master grants", SOON * 4, async || locks.lock("other").await.is_ok()).await;
+    wait_until("the new master grants", async || locks.lock("other").await.is_ok()).await;
 
     assert_eq!(members(&locks).await, 2);
-    assert!(locks.lock("k").once(LONG).await.unwrap_err().is_done());
+    assert!(locks.lock("k").once(LONG_TTL).await.unwrap_err().is_done());
     let third = enqueue(&locks, permit()).await;
     first.release().await.unwrap();
     third.await.unwrap().release().await.unwrap();
@@ -87,7 +88,7 @@ async fn keeps_members_and_records_over_a_failover() {
 async fn redlock_refuses_groups_and_records() {
     let servers = Group::start(3).await;
     let locks = servers.connect().await;
-    for request in [reader(&locks), locks.lock("k").permits(2), locks.lock("k").once(LONG)] {
+    for request in [reader(&locks), locks.lock("k").permits(2), locks.lock("k").once(LONG_TTL)] {
         let error = request.await.unwrap_err();
         assert!(matches!(error, LockError::InvalidOption { .. }), "{error}");
         assert!(error.to_string().contains("redlock://"), "{error}");

@@ -6,7 +6,8 @@ use harness::{Cluster, Network, ServerBuilder, eventually};
 use lock_runtime::{LockManager, LossCause};
 
 use super::{Data, LIMIT, acquire_on, connect, wait_until_due, wait_until_empty};
-use crate::support::{SOON, acquire_after_failover, ms, wait_for_waiters};
+use crate::patience::PATIENCE;
+use crate::support::{AT_ONCE, acquire_after_failover, ms, wait_for_waiters};
 
 const TTL: Duration = ms(8_000);
 
@@ -36,7 +37,6 @@ async fn f82_orders_holders_on_both_sides_of_a_cut_by_fence() {
         .await;
         let locks = LockManager::connect(cluster.url()).await.unwrap();
         let younger = acquire_after_failover(&locks, "k", TTL).await;
-        println!("both hold the lock for {:?}", older.remaining());
         assert!(
             data.write(younger.fence().unwrap()),
             "{} after {}",
@@ -47,7 +47,8 @@ async fn f82_orders_holders_on_both_sides_of_a_cut_by_fence() {
     };
     let ((stopped, held), younger) = tokio::join!(first, second);
     assert!(stopped.unwrap_err().is_lost());
-    assert!(held < TTL, "a master without replicas renewed it: {held:?}");
+    // With a renewal, the lease would last for more than twelve seconds.
+    assert!(held < TTL + AT_ONCE, "a master without replicas renewed it: {held:?}");
     assert!(!data.write(older.fence().unwrap()), "a late write was accepted");
     assert!(data.write(younger.fence().unwrap()));
 
@@ -56,7 +57,7 @@ async fn f82_orders_holders_on_both_sides_of_a_cut_by_fence() {
     let fence = younger.fence().unwrap();
     younger.release().await.unwrap();
     wait_until_empty(cluster.nodes()).await;
-    let next = acquire_on(node, beside.lock("k").fenced().ttl(TTL).wait(SOON)).await;
+    let next = acquire_on(node, beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     assert!(next.fence().unwrap() > fence, "{} after {fence}", next.fence().unwrap());
     drop(next);
     wait_until_empty(cluster.nodes()).await;
@@ -73,7 +74,7 @@ async fn f82_grants_one_holder_over_a_cut_with_replicas() {
     let beside = connect(node, LockManager::builder().replicas(1), cluster.url()).await;
     let locks = LockManager::connect(cluster.url()).await.unwrap();
 
-    let older = acquire_on(node, beside.lock("k").fenced().ttl(TTL).wait(SOON)).await;
+    let older = acquire_on(node, beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     let second = async {
         let younger = acquire_after_failover(&locks, "k", TTL).await;
         assert!(older.is_lost(), "two holders, one of them for {:?} more", older.remaining());
@@ -93,7 +94,7 @@ async fn f82_grants_one_holder_over_a_cut_with_replicas() {
     let fence = younger.fence().unwrap();
     younger.release().await.unwrap();
     cluster.wait_until_healthy().await;
-    let next = acquire_on(node, beside.lock("k").fenced().ttl(TTL).wait(SOON)).await;
+    let next = acquire_on(node, beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     assert!(next.fence().unwrap() > fence, "{} after {fence}", next.fence().unwrap());
     drop(next);
     wait_until_empty(cluster.nodes()).await;

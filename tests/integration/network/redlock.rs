@@ -1,13 +1,18 @@
 //! Independent servers of which some are cut off.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::{Network, Node, Server, redlock_url};
-use lock_runtime::{LockManager, LossCause};
+use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use super::{acquire_on, connect, wait_until_due, wait_until_empty};
-use crate::support::{SOON, ms, warm_up};
+use crate::patience::{
+    PATIENCE, SHORT_TTL, assert_expires, assert_fails, succeed_holder, take_turn, wait_until,
+    warmed,
+};
+use crate::redlock::assert_stays_fast;
+use crate::support::{ms, next_renewal};
 
 /// Starts five servers: two on one node, and three on nodes of their own.
 async fn start(network: &Network) -> (Node, Vec<Server>, String) {
@@ -25,40 +30,26 @@ async fn start(network: &Network) -> (Node, Vec<Server>, String) {
 
 #[tokio::test]
 async fn f89_stops_a_holder_without_majority_before_the_next_grant() {
-    const TTL: Duration = ms(3_000);
     let network = Network::start().await;
     let (site, servers, url) = start(&network).await;
     let inside = connect(&site, LockManager::builder(), url.clone()).await;
-    let outside = LockManager::connect(url).await.unwrap();
-    warm_up(&outside).await;
+    let outside = warmed(url).await;
 
-    let older = acquire_on(&site, inside.lock("k").fenced().ttl(TTL)).await;
-    wait_until_due(&older, TTL).await;
+    let older = acquire_on(&site, inside.lock("k").fenced().ttl(SHORT_TTL)).await;
+    wait_until_due(&older, SHORT_TTL).await;
     site.cut();
-    let (cut, left) = (Instant::now(), older.remaining());
-    let first = async {
-        let cause = older.lost().await;
-        (cause, cut.elapsed())
-    };
-    let second = async {
-        let younger = outside.lock("k").fenced().ttl(TTL).wait(SOON * 2).await.unwrap();
-        assert!(older.is_lost(), "two holders, one of them for {:?} more", older.remaining());
-        println!("lost in {left:?}, granted to another one after {:?}", cut.elapsed());
-        younger
-    };
-    let ((cause, held), younger) = tokio::join!(first, second);
-    assert_eq!(cause, LossCause::Expired);
-    assert!(held >= left && held < left + ms(500), "{held:?}, and not {left:?}");
+    let request = outside.lock("k").fenced();
+    let ((), younger) =
+        tokio::join!(assert_expires(&older, SHORT_TTL), succeed_holder(&older, request));
     assert!(younger.fence().unwrap() > older.fence().unwrap());
-    let minority = inside.lock("other").fenced().ttl(TTL).into_future();
-    let error = site.run(move || minority).await.unwrap_err();
-    assert!(error.to_string().contains("2 of 5 servers granted it"), "{error}");
+    let minority = inside.lock("other").fenced().ttl(SHORT_TTL).into_future();
+    assert_fails(site.run(move || minority).await, "2 of 5 servers granted it");
 
     site.heal();
     drop(older);
     let fence = younger.fence().unwrap();
     younger.release().await.unwrap();
-    let next = acquire_on(&site, inside.lock("k").fenced().ttl(TTL).wait(SOON)).await;
+    let next = acquire_on(&site, inside.lock("k").fenced().ttl(SHORT_TTL).wait(PATIENCE)).await;
     assert!(next.fence().unwrap() > fence, "{} after {fence}", next.fence().unwrap());
     drop(next);
     wait_until_empty(&servers).await;
@@ -66,29 +57,9 @@ async fn f89_stops_a_holder_without_majority_before_the_next_grant() {
 
 #[tokio::test]
 async fn f88_stays_fast_with_a_cut_off_server() {
-    const TTL: Duration = ms(2_000);
     let network = Network::start().await;
     let (_, servers, url) = start(&network).await;
-    let locks = LockManager::connect(url).await.unwrap();
-    warm_up(&locks).await;
-    let held = locks.lock("held").fenced().ttl(TTL).await.unwrap();
-    servers[4].node().cut();
-    let mut times = Vec::new();
-    let turns = async {
-        let began = Instant::now();
-        while began.elapsed() < TTL * 2 {
-            let turn = Instant::now();
-            let guard = locks.lock("k").fenced().ttl(TTL).wait(SOON).await.unwrap();
-            guard.release().await.unwrap();
-            times.push(turn.elapsed());
-            sleep(ms(20)).await;
-        }
-    };
-    held.run(turns).await.unwrap();
-    held.release().await.unwrap();
-    times.sort_unstable();
-    // A call that waits for the server would take a second.
-    assert!(times[times.len() / 2] < ms(100), "{times:?}");
+    assert_stays_fast(&url, || servers[4].node().cut()).await;
     servers[4].node().heal();
     wait_until_empty(&servers).await;
 }
@@ -98,25 +69,17 @@ async fn f89_keeps_a_lease_for_half_its_ttl_without_majority() {
     const TTL: Duration = ms(12_000);
     let network = Network::start().await;
     let (_, servers, url) = start(&network).await;
-    // Connection attempts from just before the end of the cut end within this time.
-    let builder = LockManager::builder().timeout(ms(500));
-    let locks = builder.connect(&*url).await.unwrap();
+    let locks = LockManager::connect(&*url).await.unwrap();
     let other = LockManager::connect(url).await.unwrap();
     let guard = locks.lock("k").fenced().ttl(TTL).await.unwrap();
-    let cut = async {
-        // Renewals begin in this time, which would distort the count.
-        sleep(TTL / 4).await;
-        servers[2..].iter().for_each(|server| server.node().cut());
-        sleep(TTL / 2).await;
-        let left = guard.remaining();
-        servers[2..].iter().for_each(|server| server.node().heal());
-        sleep(TTL).await;
-        left
-    };
-    let left = guard.run(cut).await.unwrap();
-    assert!(left < TTL / 4, "renewed without a majority: {left:?} left");
+    sleep(TTL / 6).await;
+    servers[2..].iter().for_each(|server| server.node().cut());
+    // The renewal is due before that, so this would never be true if a minority could confirm it.
+    wait_until("the lease is not renewed", async || guard.remaining() < TTL / 4).await;
+    servers[2..].iter().for_each(|server| server.node().heal());
+    next_renewal(&guard.lease()).await;
     assert!(other.lock("k").fenced().ttl(TTL).wait(ms(300)).await.unwrap_err().is_busy());
     guard.release().await.unwrap();
-    other.lock("k").fenced().ttl(TTL).wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(other.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     wait_until_empty(&servers).await;
 }

@@ -1,6 +1,6 @@
 //! A master of sentinels that is cut off and replaced.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::{Network, Node, Sentinels, eventually, run};
 use lock_runtime::{LockGuard, LockManager, LossCause};
@@ -9,8 +9,9 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{Data, LIMIT, acquire_on, connect, wait_until_due, wait_until_empty};
+use crate::patience::{LONG_TTL, PATIENCE, assert_fails, draw_fence, wait_until};
 use crate::support::{
-    SOON, acquire_after_failover, ms, wait_until_absent, wait_until_renewed, warm_up,
+    acquire_after_failover, ms, shorten, wait_until_absent, wait_until_renewed_early, warm_up,
 };
 
 const TTL: Duration = ms(5_000);
@@ -56,12 +57,11 @@ async fn f79_orders_holders_on_both_sides_of_a_cut_by_fence() {
             older.fence().unwrap()
         );
         let went_on = async || data.refused(older.fence().unwrap()) > 10;
-        younger.run(eventually("the older holder still writes", SOON, went_on)).await.unwrap();
+        younger.run(wait_until("the older holder still writes", went_on)).await.unwrap();
         old.node().heal();
-        (younger, Instant::now())
+        younger
     };
-    let (stopped, (younger, healed)) = tokio::join!(first, second);
-    println!("the older holder stopped {:?} after the end of the cut", healed.elapsed());
+    let (stopped, younger) = tokio::join!(first, second);
     assert!(stopped.unwrap_err().is_lost());
     assert!(data.write(younger.fence().unwrap()) && !data.write(older.fence().unwrap()));
 
@@ -70,7 +70,7 @@ async fn f79_orders_holders_on_both_sides_of_a_cut_by_fence() {
     younger.release().await.unwrap();
     sentinels.wait_until_healthy().await;
     wait_until_empty(sentinels.servers()).await;
-    let next = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(SOON)).await;
+    let next = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     assert!(next.fence().unwrap() > fence, "{} after {fence}", next.fence().unwrap());
     drop(next);
     wait_until_empty(sentinels.servers()).await;
@@ -86,18 +86,20 @@ async fn f79_grants_one_holder_over_a_cut_with_replicas() {
     let all = LockManager::builder().replicas(2);
     let beside = connect(old.node(), all.clone(), sentinels.url()).await;
     let careful = all.connect(sentinels.url()).await.unwrap();
-    drop(careful.lock("warm").fenced().wait(SOON).await.unwrap());
+    drop(careful.lock("warm").fenced().wait(PATIENCE).await.unwrap());
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
 
-    let older = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(SOON)).await;
+    let older = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     wait_until_due(&older, TTL).await;
     old.node().cut();
     let younger = acquire_after_failover(&locks, "k", TTL).await;
     assert!(older.is_lost(), "two holders, one of them for {:?} more", older.remaining());
     assert_eq!(older.lost().await, LossCause::Expired);
     assert!(younger.fence().unwrap() > older.fence().unwrap());
-    let error = careful.lock("other").fenced().wait(ms(2_000)).await.unwrap_err();
-    assert!(error.to_string().contains("of 2 replicas have acknowledged it"), "{error}");
+    assert_fails(
+        careful.lock("other").fenced().wait(ms(2_000)).await,
+        "of 2 replicas have acknowledged it",
+    );
 
     old.node().heal();
     drop(older);
@@ -122,45 +124,41 @@ async fn f44_f79_renews_nothing_on_a_master_that_requires_replicas() {
     }
     let old = sentinels.master().await;
     let beside = connect(old.node(), LockManager::builder(), sentinels.url()).await;
-    let guard = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(SOON)).await;
+    let guard = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     old.node().cut();
-    let cause =
-        timeout(TTL * 2, guard.lost()).await.expect("the holder stops while the master is cut off");
+    let cause = timeout(PATIENCE, guard.lost())
+        .await
+        .expect("the holder stops while the master is cut off");
     assert_eq!(cause, LossCause::Expired);
 }
 
 /// Checks that a holder on the side of the next master keeps its lock there.
 async fn assert_follows(cut: impl Fn(&Node)) {
-    const TTL: Duration = ms(10_000);
     let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let idle = LockManager::connect(sentinels.url()).await.unwrap();
-    let guard = locks.lock("k").fenced().ttl(TTL).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
+    shorten(&mut old.connection().await, "k").await;
     old.wait_for_replicas(2).await;
 
     cut(old.node());
-    let began = Instant::now();
     sentinels.wait_until_replaced(old.port()).await;
-    let switched = Instant::now();
     let mut master = sentinels.master().await.connection().await;
-    eventually("the next master gets requests", SOON, async || {
-        let _other = locks.lock("other").fenced().ttl(TTL).wait(SOON).await.unwrap();
+    eventually("the next master gets requests", ms(6_000), async || {
+        let _other = locks.lock("other").fenced().wait(PATIENCE).await.unwrap();
         master.exists("other").await.unwrap()
     })
     .await;
-    println!("followed {:?} after the failover of {:?}", switched.elapsed(), switched - began);
-    let first = idle.lock("first").fenced().ttl(TTL).wait(SOON).await.unwrap();
+    let first = idle.lock("first").fenced().wait(PATIENCE).await.unwrap();
     assert!(master.exists("first").await.unwrap(), "the old master got the request");
     first.release().await.unwrap();
-    wait_until_renewed(&mut master, "k", 9_000).await;
+    wait_until_renewed_early(&mut master, "k").await;
     assert!(!guard.is_lost());
     let fence = guard.fence().unwrap();
     guard.release().await.unwrap();
-    let next = locks.lock("k").fenced().ttl(TTL).await.unwrap();
-    assert!(next.fence().unwrap() > fence, "{} after {fence}", next.fence().unwrap());
-    next.release().await.unwrap();
+    assert!(draw_fence(locks.lock("k")).await > fence);
 
     old.node().heal();
     sentinels.wait_until_healthy().await;

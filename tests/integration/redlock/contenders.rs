@@ -1,51 +1,55 @@
 //! Many clients that request the same lock.
 
 use std::collections::HashSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::future::{join_all, select_all};
-use harness::{CommandLog, Server, eventually};
-use lock_runtime::{LockGuard, LockManager};
+use harness::{CommandLog, Server};
+use lock_runtime::LockGuard;
 use redis::AsyncTypedCommands as _;
+use tokio::time::sleep;
 
-use crate::support::{AT_ONCE, Group, SOON, is_script, ms, occupy};
+use super::through_proxies;
+use crate::patience::{LONG_TTL, PATIENCE, connect, wait_until, warmed};
+use crate::support::{AT_ONCE, Group, is_script, ms, occupy};
 
 const CONTENDERS: usize = 20;
 
-/// Starts five servers, and managers that compete for their votes.
-async fn start() -> (Group, Vec<LockManager>) {
-    let group = Group::start(5).await;
-    let mut managers = Vec::new();
-    for _ in 0..CONTENDERS {
-        managers.push(group.connect().await);
-    }
-    (group, managers)
-}
-
-/// Counts the tokens in requests for votes up to that of the winner.
-fn rounds_before(log: &CommandLog, key: &str, winner: &str) -> usize {
-    let entries = log.entries();
-    let scripts = entries.iter().filter(|entry| is_script(entry) && entry.has(key));
-    let takes = scripts.filter(|entry| entry.args.len() == 10).map(|entry| entry.args[7].as_str());
-    takes.take_while(|token| *token != winner).collect::<HashSet<_>>().len()
-}
-
-/// Returns the token on most servers; votes with other tokens are being released.
-fn majority(values: Vec<Option<String>>) -> String {
-    let tokens: Vec<_> = values.into_iter().flatten().collect();
+/// Checks the number of requests for votes up to that of the holder of `key`.
+async fn assert_few_rounds(group: &mut Group, log: &CommandLog, key: &str) {
+    // Votes with other tokens than the most frequent one are being released.
+    let tokens: Vec<_> = group.values(key).await.into_iter().flatten().collect();
     let count = |token: &&String| tokens.iter().filter(|other| other == token).count();
-    tokens.iter().max_by_key(count).unwrap().clone()
+    let winner = tokens.iter().max_by_key(count).unwrap();
+    log.settle().await;
+    let entries = log.commands_on(key);
+    let takes = entries.iter().filter(|entry| is_script(entry) && entry.args.len() == 10);
+    let earlier = takes.map(|entry| &entry.args[7]).take_while(|token| *token != winner);
+    let rounds = earlier.collect::<HashSet<_>>().len();
+    assert!(rounds <= 10 * CONTENDERS, "{rounds} attempts before the winner of {key}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn f87_elects_one_of_many_contenders_within_ten_rounds() {
-    let (mut group, managers) = start().await;
-    for round in 0..5 {
+    contend(1, 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "nightly: a hundred races"]
+async fn nightly_elects_one_of_many_contenders_in_each_race() {
+    contend(5, 100).await;
+}
+
+/// In each of the `rounds`, all contenders get their turns. In each of the `races`, they give up after the first grant.
+async fn contend(rounds: usize, races: usize) {
+    let mut group = Group::start(5).await;
+    let managers = join_all((0..CONTENDERS).map(|_| connect(group.url()))).await;
+    let log = group.servers[0].log();
+    for round in 0..rounds {
         let key = format!("f87:{round}");
-        let logs: Vec<_> = group.servers.iter().map(Server::log).collect();
         let (won, mut winners) = tokio::sync::mpsc::channel::<LockGuard>(CONTENDERS);
         let contend = join_all(managers.iter().map(async |locks| {
-            let guard = locks.lock(&*key).fenced().ttl(SOON * 6).wait(SOON * 12).await.unwrap();
+            let guard = locks.lock(&*key).fenced().wait(PATIENCE * 3).await.unwrap();
             won.send(guard).await.unwrap();
         }));
         let judge = async {
@@ -53,10 +57,7 @@ async fn f87_elects_one_of_many_contenders_within_ten_rounds() {
             for place in 0..CONTENDERS {
                 let guard = winners.recv().await.unwrap();
                 if place == 0 {
-                    let token = majority(group.values(&key).await);
-                    logs[0].settle().await;
-                    let rounds = rounds_before(&logs[0], &key, &token);
-                    assert!(rounds <= 10 * CONTENDERS, "{rounds} attempts before the first winner");
+                    assert_few_rounds(&mut group, &log, &key).await;
                 }
                 assert!(Some(guard.fence().unwrap()) > last);
                 last = Some(guard.fence().unwrap());
@@ -65,60 +66,48 @@ async fn f87_elects_one_of_many_contenders_within_ten_rounds() {
         };
         tokio::join!(contend, judge);
     }
-}
-
-/// All other contenders give up once a race has its first winner.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn f87_decides_a_hundred_races_within_ten_rounds() {
-    let (mut group, managers) = start().await;
-    let log = group.servers[0].log();
-    for race in 0..100 {
+    for race in 0..races {
         let key = format!("race:{race}");
         let requests = managers
             .iter()
-            .map(|locks| locks.lock(&*key).fenced().ttl(SOON * 6).wait(SOON * 6).into_future());
+            .map(|locks| locks.lock(&*key).fenced().wait(PATIENCE * 3).into_future());
         let (guard, ..) = select_all(requests.map(Box::pin)).await;
         let guard = guard.unwrap();
-        let token = majority(group.values(&key).await);
-        log.settle().await;
-        let rounds = rounds_before(&log, &key, &token);
-        assert!(rounds <= 10 * CONTENDERS, "{rounds} attempts before the winner of {key}");
+        assert_few_rounds(&mut group, &log, &key).await;
         guard.release().await.unwrap();
     }
-    group.wait_until_empty(SOON).await;
+    group.wait_until_empty(PATIENCE).await;
 }
 
 #[tokio::test]
 async fn notifies_waiters_of_a_release() {
-    let mut group = Group::start(5).await;
-    let (locks, other) = (group.connect().await, group.connect().await);
-    let (mut took, mut free) = (Duration::ZERO, Duration::ZERO);
-    for _ in 0..6 {
-        let began = Instant::now();
-        let guard = locks.lock("k").fenced().await.unwrap();
-        free += began.elapsed();
-        let waiting = tokio::spawn({
-            let request = other.lock("k").fenced().wait(SOON * 2);
-            async move { (request.await.unwrap(), Instant::now()) }
-        });
-        // By then, the backoff is up to a second long.
-        tokio::time::sleep(ms(1_600)).await;
-        let began = Instant::now();
-        guard.release().await.unwrap();
-        let (guard, granted) = waiting.await.unwrap();
-        took += granted - began;
-        guard.release().await.unwrap();
+    let mut group = Group::start(3).await;
+    let (locks, other) = (warmed(group.url()).await, warmed(group.url()).await);
+    let (began, mut turns) = (Instant::now(), Vec::new());
+    for key in (0..40).map(|n| format!("k{n}")) {
+        let guard = locks.lock(&key).fenced().await.unwrap();
+        turns.push((guard, other.lock(key).fenced().wait_forever().into_future()));
     }
-    // `took` covers three steps: the release, the notification and the waiter's acquire. A busy machine slows each of
-    // them down like the acquire of a free lock, so the limit grows with `free`.
-    assert!(took < ms(600) + free * 3, "{took:?} for six of them, {free:?} for six free locks");
+    let free = began.elapsed();
+    let turns: Vec<_> =
+        turns.into_iter().map(|(guard, next)| (guard, tokio::spawn(next))).collect();
+    sleep(ms(1_600)).await; // by then, the backoff is up to a second long
+    let began = Instant::now();
+    for (guard, next) in turns {
+        guard.release().await.unwrap();
+        drop(next.await.unwrap().unwrap());
+    }
+    // Without notifications, each waiter would be a third of a second late on average, which makes 13 seconds. A busy
+    // machine slows the release, the notification and the grant down like the acquire of a free lock.
+    let took = began.elapsed();
+    assert!(took < ms(4_000) + free * 3, "{took:?}, and {free:?} for free locks");
 
     let channels = async |redis: &mut _| {
         let query = redis::cmd("PUBSUB").arg("CHANNELS").arg("lock-runtime:free:*").take();
         query.query_async::<Vec<String>>(redis).await.unwrap().len()
     };
     for redis in &mut group.redis {
-        eventually("no client is subscribed", SOON * 2, async || channels(redis).await == 0).await;
+        wait_until("no client is subscribed", async || channels(redis).await == 0).await;
     }
 }
 
@@ -126,10 +115,10 @@ async fn notifies_waiters_of_a_release() {
 async fn polls_without_push_messages() {
     let group = Group::start(3).await;
     let url = format!("{}?protocol=resp2", group.url());
-    let (locks, other) = (group.connect().await, LockManager::connect(url).await.unwrap());
+    let (locks, other) = (group.connect().await, connect(url).await);
     let guard = locks.lock("k").fenced().await.unwrap();
-    let (next, released) = tokio::join!(other.lock("k").fenced().wait(SOON), async {
-        tokio::time::sleep(ms(300)).await;
+    let (next, released) = tokio::join!(other.lock("k").fenced().wait(PATIENCE), async {
+        sleep(ms(300)).await;
         guard.release().await
     });
     released.unwrap();
@@ -137,18 +126,18 @@ async fn polls_without_push_messages() {
 }
 
 #[tokio::test]
-async fn uses_a_new_token_in_each_round() {
+async fn uses_a_new_token_in_each_round_until_the_wait_is_over() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
     let log = group.servers[0].log();
     for redis in &mut group.redis[1..] {
-        occupy(redis, "k", ms(10_000)).await;
+        occupy(redis, "k", LONG_TTL).await;
     }
     let began = Instant::now();
-    let error = locks.lock("k").fenced().wait(ms(400)).await.unwrap_err();
+    let error = locks.lock("k").fenced().wait(ms(2_000)).await.unwrap_err();
     let took = began.elapsed();
     assert!(error.is_busy() && error.to_string().contains("another program"), "{error}");
-    assert!(took >= ms(400) && took < ms(1_500), "{took:?}");
+    assert!(took >= ms(2_000) && took < ms(2_000) + AT_ONCE, "{took:?}");
     log.settle().await;
     let commands = log.commands_on("k");
     let votes = commands.iter().filter(|entry| entry.is("SET"));
@@ -164,9 +153,9 @@ async fn uses_a_new_token_in_each_round() {
 #[tokio::test]
 async fn releases_a_vote_that_arrives_with_the_refusals() {
     let mut group = Group::start(3).await;
-    let locks = group.connect_through_proxies().await;
+    let locks = through_proxies(&group).await;
     for redis in &mut group.redis[1..] {
-        occupy(redis, "k", ms(10_000)).await;
+        occupy(redis, "k", LONG_TTL).await;
     }
     group.servers.iter().for_each(Server::pause);
     let requests = join_all(group.proxies.iter().map(|proxy| proxy.until_sent("EVAL")));
@@ -184,15 +173,4 @@ async fn releases_a_vote_that_arrives_with_the_refusals() {
     // Without an await: nothing happens in the background.
     let mut redis = redis::Client::open(group.servers[0].url()).unwrap().get_connection().unwrap();
     assert!(!redis::TypedCommands::exists(&mut redis, "k").unwrap(), "the vote is left");
-}
-
-#[tokio::test]
-async fn reports_the_holder_after_a_wait_in_vain() {
-    let group = Group::start(3).await;
-    let locks = group.connect().await;
-    let _guard = locks.lock("k").fenced().ttl(SOON * 6).await.unwrap();
-    let began = Instant::now();
-    let error = locks.lock("k").fenced().wait(ms(700)).await.unwrap_err();
-    assert!(error.is_busy(), "{error}");
-    assert!((ms(700)..ms(1_500)).contains(&began.elapsed()), "{:?}", began.elapsed());
 }

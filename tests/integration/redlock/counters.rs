@@ -4,13 +4,11 @@ use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::support::{FENCE_KEY, Group, SOON, ms};
+use crate::patience::{PATIENCE, connect, draw_fence};
+use crate::support::{FENCE_KEY, Group, ms};
 
 async fn fence(locks: &LockManager) -> u64 {
-    let guard = locks.lock("k").fenced().wait(SOON).await.unwrap();
-    let fence = guard.fence().unwrap().get();
-    guard.release().await.unwrap();
-    fence
+    draw_fence(locks.lock("k").wait(PATIENCE)).await.get()
 }
 
 /// As behind proxies whose servers restart from snapshots.
@@ -39,7 +37,7 @@ async fn continues_above_the_legacy_counter_of_a_majority() {
 #[tokio::test]
 async fn uses_one_counter_for_all_checks() {
     let mut group = Group::start(3).await;
-    let locks = LockManager::connect(group.url()).await.unwrap();
+    let locks = connect(group.url()).await;
     for _ in 0..20 {
         locks.check().await.unwrap();
     }

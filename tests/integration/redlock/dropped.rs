@@ -1,6 +1,7 @@
 //! Calls that are dropped while their requests wait to be sent.
 
-use crate::support::{Group, SOON, poll_once};
+use crate::patience::PATIENCE;
+use crate::support::{Group, poll_once};
 
 #[tokio::test]
 async fn sends_no_release_for_a_call_that_sent_nothing() {
@@ -14,9 +15,9 @@ async fn sends_no_release_for_a_call_that_sent_nothing() {
         poll_once(call.as_mut()).await;
     }
     drop(calls);
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(PATIENCE).await;
 
-    group.wait_until_empty(SOON).await;
+    group.wait_until_empty(PATIENCE).await;
     log.settle().await;
     assert_eq!(log.count(|entry| entry.has("unsent")), 0, "{:#?}", log.commands_on("unsent"));
 }

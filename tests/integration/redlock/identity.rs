@@ -1,11 +1,14 @@
 //! Servers that were restarted, replaced or listed twice.
 
-use harness::{Proxy, Server, eventually, redlock_url, run};
+use harness::{Proxy, Server, redlock_url, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::support::{Group, SOON, ms};
+use crate::patience::{
+    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, take_turn, wait_until,
+};
+use crate::support::{Group, ms};
 
 #[tokio::test]
 async fn f85_grants_no_lease_from_a_server_that_lost_its_data() {
@@ -20,28 +23,25 @@ async fn f85_grants_no_lease_from_a_server_that_lost_its_data() {
     for proxy in &group.proxies {
         proxy.refuse();
     }
-    let builder = LockManager::builder().timeout(ms(500));
-    let (a, b) = (builder.clone().connect(a).await.unwrap(), builder.connect(b).await.unwrap());
-    let request = || a.lock("f85").ttl(ms(1_500)).into_future();
-    eventually("the servers are old enough", SOON, async || request().await.is_ok()).await;
-    let guard = a.lock("f85").ttl(ms(1_500)).wait(SOON).await.unwrap();
+    let (a, b) = (connect(a).await, connect(b).await);
+    let guard = a.lock("f85").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
     let token = group.values("f85").await[0].clone();
 
     group.servers[2].restart().await;
     let young = format!("redis://{}/0: started", group.servers[2].addr());
-    eventually("the error names the server", SOON, async || {
-        let error = b.lock("f85").ttl(ms(1_500)).await.expect_err("no majority").to_string();
+    wait_until("the error names the server", async || {
+        let error = b.lock("f85").ttl(SHORT_TTL).await.expect_err("no majority").to_string();
         error.contains("2 of 5 servers granted it") && error.contains(&young)
     })
     .await;
     let lease = guard.lease();
     let next = async || {
-        let Ok(guard) = b.lock("f85").ttl(ms(1_500)).await else { return false };
+        let Ok(guard) = b.lock("f85").ttl(SHORT_TTL).await else { return false };
         assert!(lease.is_lost(), "two holders");
         std::mem::forget(guard);
         true
     };
-    eventually("the next acquire succeeds", SOON * 2, next).await;
+    wait_until("the next acquire succeeds", next).await;
     let next = group.redis[3].get("f85").await.unwrap();
     assert!(next.is_some() && next != token, "{next:?}");
 }
@@ -50,13 +50,13 @@ async fn f85_grants_no_lease_from_a_server_that_lost_its_data() {
 async fn f85_counts_the_vote_of_a_restarted_persistent_server() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
-    let guard = locks.lock("f85").ttl(ms(1_500)).await.unwrap();
+    let guard = locks.lock("f85").ttl(SHORT_TTL).await.unwrap();
     group.wait_until_held_on("f85", 3).await;
     group.servers[2].kill();
     group.servers[1].restart().await;
-    guard.run(sleep(ms(3_000))).await.unwrap();
+    outlast_ttl(&guard).await;
     guard.release().await.unwrap();
-    let guard = locks.lock("f85").ttl(SOON * 12).await.unwrap();
+    let guard = locks.lock("f85").ttl(LONG_TTL).await.unwrap();
     guard.release().await.unwrap();
 }
 
@@ -64,18 +64,16 @@ async fn f85_counts_the_vote_of_a_restarted_persistent_server() {
 #[tokio::test]
 async fn f85_ignores_the_vote_of_a_server_that_persists_since_its_restart() {
     let mut group = Group::start_with((0..3).map(|_| Server::builder())).await;
-    let locks = LockManager::connect(group.url()).await.unwrap();
-    let request = || locks.lock("f85").ttl(ms(4_000)).wait(SOON * 2).into_future();
-    let guard = request().await.unwrap();
+    let locks = connect(group.url()).await;
+    let guard = locks.lock("f85").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
     for server in &mut group.servers {
         server.restart().await;
         let mut redis = server.connection().await;
         run(&mut redis, "CONFIG SET appendonly yes appendfsync always").await;
     }
-    let others = LockManager::connect(group.url()).await.unwrap();
-    let error = others.lock("f85").ttl(ms(4_000)).await.unwrap_err();
-    assert!(error.to_string().contains("may have lost locks"), "{error}");
-    let next = others.lock("f85").ttl(ms(4_000)).wait(SOON * 2).await.unwrap();
+    let others = connect(group.url()).await;
+    assert_fails(others.lock("f85").ttl(SHORT_TTL).await, "may have lost locks");
+    let next = others.lock("f85").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
     assert!(guard.is_lost());
     next.release().await.unwrap();
 }
@@ -84,35 +82,33 @@ async fn f85_ignores_the_vote_of_a_server_that_persists_since_its_restart() {
 #[tokio::test]
 async fn f85_ignores_the_vote_of_a_new_server_behind_a_name() {
     let mut group = Group::start(4).await;
-    eventually("the new server is older than any pause", SOON, async || {
+    wait_until("the new server is older than any pause", async || {
         let info: String = redis::cmd("INFO").query_async(&mut group.redis[3]).await.unwrap();
-        (3..10).any(|seconds| info.contains(&format!("uptime_in_seconds:{seconds}\r\n")))
+        (3..30).any(|seconds| info.contains(&format!("uptime_in_seconds:{seconds}\r\n")))
     })
     .await;
     let [one, two, other] = [0, 1, 3].map(|server| group.servers[server].addr());
     let name = &group.proxies[2];
     let locks = LockManager::connect(redlock_url([one, two, name.addr()])).await.unwrap();
-    locks.lock("f85").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("f85")).await;
     name.redirect_to(other);
     name.cut();
     group.servers[1].kill();
-    eventually("the error names the reason", SOON, async || {
-        let error = locks.lock("f85").ttl(SOON * 12).await.expect_err("one vote of three");
+    wait_until("the error names the reason", async || {
+        let error = locks.lock("f85").ttl(LONG_TTL).await.expect_err("one vote of three");
         error.to_string().contains("replaced another server")
     })
     .await;
-    locks.lock("f85").ttl(ms(1_000)).wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("f85").ttl(ms(2_000)).wait(PATIENCE)).await;
 }
 
 #[tokio::test]
 async fn f85_reports_when_votes_of_new_servers_count() {
     let group = Group::start_with((0..3).map(|_| Server::builder())).await;
-    let locks =
-        LockManager::connect(redlock_url(group.servers.iter().map(Server::addr))).await.unwrap();
-    let error = locks.lock("k").ttl(SOON * 12).await.unwrap_err();
+    let locks = connect(group.url()).await;
+    let error = locks.lock("k").ttl(ms(68_000)).await.unwrap_err();
     assert!(error.is_unavailable() && error.to_string().contains("it can vote in 6"), "{error}");
-    let wait = locks.lock("k").ttl(ms(1_000)).wait(SOON);
-    timeout(SOON, wait).await.unwrap().unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").ttl(ms(2_000)).wait(PATIENCE)).await;
 }
 
 #[tokio::test]
@@ -132,13 +128,12 @@ async fn f86_gives_no_second_vote_to_a_server_behind_two_names() {
     let [one, other] = [&group.servers[0], &group.servers[1]].map(Server::addr);
     let locks =
         LockManager::connect(redlock_url([one, group.proxies[0].addr(), other])).await.unwrap();
-    locks.lock("f86").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("f86")).await;
     group.proxies[0].accept();
-    locks.lock("f86").await.unwrap().release().await.unwrap();
-    let guard = locks.lock("f86").ttl(ms(1_000)).await.unwrap();
+    take_turn(locks.lock("f86")).await;
+    let guard = locks.lock("f86").ttl(SHORT_TTL).await.unwrap();
     group.servers[1].kill();
-    timeout(SOON, guard.lost()).await.expect("one server is no majority");
-    let error = locks.lock("f86").await.unwrap_err();
-    assert!(error.to_string().contains("is the same server as"), "{error}");
+    timeout(PATIENCE, guard.lost()).await.expect("one server is no majority");
+    assert_fails(locks.lock("f86").await, "is the same server as");
     assert!(group.proxies[0].connections() > 0);
 }

@@ -6,7 +6,8 @@ use harness::Server;
 use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{Group, SOON, ms};
+use crate::patience::{PATIENCE, SHORT_TTL, connect};
+use crate::support::{Group, SOON};
 
 #[tokio::test]
 async fn rejects_lists_without_a_clear_majority() {
@@ -36,9 +37,9 @@ async fn uses_the_password_and_database_for_all_servers() {
         Group::start_with((0..3).map(|_| Server::builder().durable().password("sesame"))).await;
     let hosts: Vec<_> = group.servers.iter().map(|server| server.addr().to_string()).collect();
     let hosts = hosts.join(",");
-    let locks = LockManager::connect(format!("redlock://:sesame@{hosts}/3")).await.unwrap();
+    let locks = connect(format!("redlock://:sesame@{hosts}/3")).await;
     // In this database, the servers have to be older than the ttl.
-    let _guard = locks.lock("k").ttl(ms(1_000)).wait(SOON).await.unwrap();
+    let _guard = locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
     // A majority grants the lock, so one server may not have voted.
     let mut votes = 0;
     for server in &group.servers {

@@ -1,9 +1,10 @@
 //! Many waiters for one lock: only one waiter of a process at a time sends requests.
 
-use harness::eventually;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use crate::support::{Group, SOON, is_script, ms};
+use crate::patience::wait_until;
+use crate::support::{Group, is_script, ms};
 
 async fn wait_for_redlock(count: usize) {
     let group = Group::start(3).await;
@@ -15,9 +16,9 @@ async fn wait_for_redlock(count: usize) {
         let request = locks.lock("hot").wait_forever();
         waiters.spawn(async { request.await?.release().await });
     }
-    eventually("all wait", SOON, async || locks.stats().waiting == count as u64).await;
+    wait_until("all wait", async || locks.stats().waiting == count as u64).await;
     // Longer than a turn that is not polled lasts.
-    assert!(tokio::time::timeout(ms(3_000), holder.lost()).await.is_err());
+    assert!(timeout(ms(3_000), holder.lost()).await.is_err());
     log.settle().await;
     let requests = log.count(is_script);
     assert!(requests < 200, "{requests} requests");

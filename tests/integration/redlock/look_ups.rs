@@ -4,17 +4,18 @@ use harness::run;
 use lock_runtime::LockManager;
 use tokio::time::timeout;
 
-use crate::support::{Group, SOON};
+use crate::patience::PATIENCE;
+use crate::support::Group;
 
 #[tokio::test]
 async fn lists_locks_without_waiting_for_a_silent_server() {
     let mut group = Group::start(3).await;
-    let locks = LockManager::builder().timeout(SOON * 4).connect(group.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(PATIENCE * 3).connect(group.url()).await.unwrap();
     let _guard = locks.lock("k").await.unwrap();
     group.wait_until_held_on("k", 3).await;
     group.servers[0].pause();
-    assert_eq!(timeout(SOON, locks.list("")).await.unwrap().unwrap().len(), 1);
-    assert_eq!(timeout(SOON, locks.holder("free")).await.unwrap().unwrap(), None);
+    assert_eq!(timeout(PATIENCE, locks.list("")).await.unwrap().unwrap().len(), 1);
+    assert_eq!(timeout(PATIENCE, locks.holder("free")).await.unwrap().unwrap(), None);
 }
 
 #[tokio::test]

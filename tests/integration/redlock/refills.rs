@@ -1,28 +1,16 @@
 //! Held locks that lack the vote of a server.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
-use harness::{Mode, Proxy, Server, eventually, redlock_url};
+use harness::{Mode, Server};
 use lock_runtime::{LockGuard, LockManager, LossCause};
 use redis::AsyncTypedCommands as _;
 use tokio::runtime::Runtime;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::support::{Group, SOON, ms, occupy, warm_up};
-
-const TTL: Duration = ms(3_000);
-/// No renewal is due during a test.
-const LONG_TTL: Duration = ms(60_000);
-
-/// Returns a manager that uses the proxies, and waits patiently for what they hold back.
-async fn connect_patiently(group: &Group) -> LockManager {
-    let url = redlock_url(group.proxies.iter().map(Proxy::addr));
-    let locks = LockManager::builder().timeout(SOON * 2).connect(url).await.unwrap();
-    warm_up(&locks).await;
-    locks
-}
+use super::through_proxies;
+use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, connect, wait_until};
+use crate::support::{Group, ms, next_renewal, occupy};
 
 /// Takes `k` while the last server has another client's vote, which is then given back. The proxy still holds the
 /// refusal of that server back.
@@ -31,27 +19,17 @@ async fn win_two_to_one(group: &mut Group, locks: &LockManager) -> LockGuard {
     let log = group.servers[2].log();
     group.proxies[2].to_client(Mode::Hold);
     let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
-    log.wait_for(|entry| entry.is("PTTL") && entry.has("k"), SOON).await;
+    log.wait_for(|entry| entry.is("PTTL") && entry.has("k"), PATIENCE).await;
     group.redis[2].del("k").await.unwrap();
     guard
 }
 
 /// Waits until a renewal that is sent from now on has been confirmed for each lock.
 async fn assert_renewed(guards: &[LockGuard]) {
-    let renewals = guards.iter().map(async |guard| {
-        let mut last = guard.remaining();
-        let mut renewals = 0;
-        // The first one may have been on its way.
-        eventually("the lock is renewed twice", TTL * 3, async || {
-            assert!(!guard.is_lost(), "{} is lost", guard.key());
-            let remaining = guard.remaining();
-            renewals += u32::from(remaining > last);
-            last = remaining;
-            renewals == 2
-        })
-        .await;
-    });
-    join_all(renewals).await;
+    // The first one may have been on its way.
+    for _ in 0..2 {
+        join_all(guards.iter().map(async |guard| next_renewal(&guard.lease()).await)).await;
+    }
 }
 
 #[tokio::test]
@@ -63,11 +41,11 @@ async fn keeps_contended_locks_when_a_server_dies() {
         let key = format!("k{n}");
         // Each third of the locks lacks the vote of another server.
         occupy(&mut group.redis[n % 3], &key, LONG_TTL).await;
-        let rivals = managers.iter().map(|locks| locks.lock(&*key).ttl(TTL).into_future());
+        let rivals = managers.iter().map(|locks| locks.lock(&*key).ttl(SHORT_TTL).into_future());
         let winner = join_all(rivals).await.into_iter().find_map(Result::ok);
         guards.push(match winner {
             Some(guard) => guard,
-            None => managers[0].lock(&*key).ttl(TTL).wait(SOON).await.unwrap(),
+            None => managers[0].lock(&*key).ttl(SHORT_TTL).wait(PATIENCE).await.unwrap(),
         });
         group.redis[n % 3].del(&key).await.unwrap();
     }
@@ -84,7 +62,7 @@ async fn keeps_contended_locks_when_a_server_dies() {
 #[tokio::test]
 async fn refills_a_vote_before_the_first_renewal() {
     let mut group = Group::start(3).await;
-    let locks = connect_patiently(&group).await;
+    let locks = through_proxies(&group).await;
     let guard = win_two_to_one(&mut group, &locks).await;
     let fence = guard.fence().unwrap();
     group.proxies[2].to_client(Mode::Pass);
@@ -102,28 +80,29 @@ async fn loses_a_lock_if_a_server_dies_before_the_refill() {
     let locks = group.connect().await;
     occupy(&mut group.redis[2], "k", LONG_TTL).await;
     let log = group.servers[2].log();
-    let guard = locks.lock("k").ttl(TTL).wait(SOON).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
     group.servers[0].kill();
     let has_given_up = async || log.count(|entry| entry.is("EXISTS")) == 10 || guard.is_lost();
-    eventually("the refills after the grant are over", SOON, has_given_up).await;
+    wait_until("the refills after the grant are over", has_given_up).await;
     group.redis[2].del("k").await.unwrap();
-    assert_eq!(timeout(TTL * 2, guard.lost()).await.unwrap(), LossCause::Expired);
+    assert_eq!(timeout(PATIENCE, guard.lost()).await.unwrap(), LossCause::Expired);
 }
 
 /// The servers forget all locks, and each may vote again a second after the ttl.
 #[tokio::test]
 async fn keeps_locks_over_a_rolling_restart_without_persistence() {
     let mut group = Group::start_with((0..3).map(|_| Server::builder())).await;
-    let locks = LockManager::connect(group.url()).await.unwrap();
-    let guard = locks.lock("k").ttl(TTL).wait(SOON * 2).await.unwrap();
-    let guards = [guard];
+    let locks = connect(group.url()).await;
+    let guards = [locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap()];
+    next_renewal(&guards[0].lease()).await;
+    group.wait_until_held_on("k", 3).await;
     for server in &mut group.servers {
-        // Four renewals take longer than that.
-        assert_renewed(&guards).await;
-        assert_renewed(&guards).await;
+        // This is right after a renewal, so the server may vote again at the third one from now.
         server.restart().await;
+        assert_renewed(&guards).await;
+        let mut redis = server.connection().await;
+        wait_until("the vote is refilled", async || redis.exists("k").await.unwrap()).await;
     }
-    assert_renewed(&guards).await;
 }
 
 #[tokio::test]
@@ -133,7 +112,7 @@ async fn leaves_the_vote_of_another_client_alone() {
     occupy(&mut group.redis[2], "k", LONG_TTL).await;
     let log = group.servers[2].log();
     let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
-    log.wait_for(|entry| entry.is("EXISTS") && entry.from_script(), SOON).await;
+    log.wait_for(|entry| entry.is("EXISTS") && entry.from_script(), PATIENCE).await;
     guard.release().await.unwrap();
     assert_eq!(group.values("k").await[2].as_deref(), Some("another program"));
 }
@@ -142,7 +121,7 @@ async fn leaves_the_vote_of_another_client_alone() {
 #[tokio::test]
 async fn releases_a_refill_that_arrives_after_the_release() {
     let mut group = Group::start(3).await;
-    let locks = connect_patiently(&group).await;
+    let locks = through_proxies(&group).await;
     let guard = win_two_to_one(&mut group, &locks).await;
     let refill = group.proxies[2].until_sent("lock-runtime:fence:revoked:");
     group.proxies[2].to_server(Mode::Hold);
@@ -154,8 +133,8 @@ async fn releases_a_refill_that_arrives_after_the_release() {
     spawn_blocking(release).await.unwrap().unwrap();
     let log = group.servers[2].log();
     group.proxies[2].to_server(Mode::Pass);
-    log.wait_for(|entry| entry.is("SET") && entry.has("k"), SOON).await;
-    group.wait_until_empty(SOON).await;
+    log.wait_for(|entry| entry.is("SET") && entry.has("k"), PATIENCE).await;
+    group.wait_until_empty(PATIENCE).await;
 }
 
 /// The release reaches one server before a renewal, one after it, and the third never.
@@ -163,8 +142,8 @@ async fn releases_a_refill_that_arrives_after_the_release() {
 async fn forced_release_ends_a_lock_that_is_being_refilled() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
-    let operator = connect_patiently(&group).await;
-    let guard = locks.lock("k").ttl(TTL).await.unwrap();
+    let operator = through_proxies(&group).await;
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     group.wait_until_held_on("k", 3).await;
     let token = locks.holder("k").await.unwrap().unwrap().token;
     let log = group.servers[0].log();
@@ -172,11 +151,11 @@ async fn forced_release_ends_a_lock_that_is_being_refilled() {
     group.proxies[1].to_server(Mode::Hold);
     group.proxies[2].to_server(Mode::Lose);
     let (released, ()) = tokio::join!(operator.force_release("k", &token), async {
-        log.wait_for(|entry| entry.is("EXISTS") && entry.from_script(), SOON).await;
+        log.wait_for(|entry| entry.is("EXISTS") && entry.from_script(), PATIENCE).await;
         group.proxies[1].to_server(Mode::Pass);
     });
     assert!(released.unwrap());
-    assert_eq!(timeout(TTL * 2, guard.lost()).await.unwrap(), LossCause::Taken);
+    assert_eq!(timeout(PATIENCE, guard.lost()).await.unwrap(), LossCause::Taken);
 }
 
 /// Older versions leave no mark, and neither does `DEL`.
@@ -184,14 +163,14 @@ async fn forced_release_ends_a_lock_that_is_being_refilled() {
 async fn does_not_refill_a_lock_that_a_majority_has_lost() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
-    let guard = locks.lock("k").ttl(TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     group.wait_until_held_on("k", 3).await;
     for redis in &mut group.redis[..2] {
         redis.del("k").await.unwrap();
     }
     let log = group.servers[0].log();
-    assert_eq!(timeout(TTL * 2, guard.lost()).await.unwrap(), LossCause::Taken);
-    group.wait_until_empty(SOON).await;
+    assert_eq!(timeout(PATIENCE, guard.lost()).await.unwrap(), LossCause::Taken);
+    group.wait_until_empty(PATIENCE).await;
     log.settle().await;
     assert_eq!(log.count(|entry| entry.is("SET")), 0);
 }
@@ -199,10 +178,10 @@ async fn does_not_refill_a_lock_that_a_majority_has_lost() {
 #[tokio::test]
 async fn repeats_a_release_for_a_server_that_was_away() {
     let mut group = Group::start(3).await;
-    let locks = connect_patiently(&group).await;
+    let locks = through_proxies(&group).await;
     let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     let has_vote = async |group: &mut Group| group.redis[2].exists("k").await.unwrap();
-    eventually("the server has the vote", SOON, async || has_vote(&mut group).await).await;
+    wait_until("the server has the vote", async || has_vote(&mut group).await).await;
     let away = &group.proxies[2];
     away.refuse();
     away.cut();
@@ -214,5 +193,5 @@ async fn repeats_a_release_for_a_server_that_was_away() {
 
     group.proxies[2].accept();
 
-    eventually("the vote is released", SOON, async || !has_vote(&mut group).await).await;
+    wait_until("the vote is released", async || !has_vote(&mut group).await).await;
 }

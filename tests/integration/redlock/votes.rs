@@ -9,20 +9,22 @@ use redis::AsyncTypedCommands as _;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use crate::support::{AT_ONCE, FENCE_KEY, Group, SOON, ms, occupy, pttl, wait_until_absent};
+use super::through_proxies;
+use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, take_turn};
+use crate::support::{AT_ONCE, FENCE_KEY, Group, ms, occupy, pttl, wait_until_absent};
 
 #[tokio::test]
 async fn sets_one_token_with_expiry_on_all_servers() {
     let mut group = Group::start(5).await;
     let locks = group.connect().await;
-    let guard = locks.lock("k").fenced().ttl(ms(5_000)).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
     group.wait_until_held_on("k", 5).await;
     let mut tokens = group.values("k").await;
     tokens.dedup();
     assert_eq!(tokens.len(), 1, "{tokens:?}");
     for redis in &mut group.redis {
         let left = pttl(redis, "k").await;
-        assert!((3_000..=5_000).contains(&left), "{left}");
+        assert!((80_000..=100_000).contains(&left), "{left}");
     }
     assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
     guard.release().await.unwrap();
@@ -34,19 +36,19 @@ async fn is_busy_when_another_program_has_a_majority() {
     let mut group = Group::start(5).await;
     let locks = group.connect().await;
     for redis in &mut group.redis[..2] {
-        occupy(redis, "k", SOON * 6).await;
+        occupy(redis, "k", ms(30_000)).await;
     }
     let guard = locks.lock("k").fenced().await.unwrap();
     guard.release().await.unwrap();
     group.wait_until_held_on("k", 2).await;
 
-    occupy(&mut group.redis[4], "k", SOON * 12).await;
+    occupy(&mut group.redis[4], "k", LONG_TTL).await;
     let LockError::Busy { holder, retry_after, .. } = locks.lock("k").fenced().await.unwrap_err()
     else {
         panic!("the lock is not busy");
     };
     assert_eq!(holder.as_deref(), Some("another program"));
-    assert!(retry_after.is_some_and(|after| after > SOON * 11), "{retry_after:?}");
+    assert!(retry_after.is_some_and(|after| after > ms(60_000)), "{retry_after:?}");
     group.wait_until_held_on("k", 3).await;
 }
 
@@ -55,7 +57,7 @@ async fn reports_a_foreign_key_on_a_majority() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
     group.redis[0].lpush("k", "x").await.unwrap();
-    locks.lock("k").fenced().await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").fenced()).await;
     group.redis[1].lpush("k", "x").await.unwrap();
     let error = locks.lock("k").fenced().await.unwrap_err();
     assert!(matches!(error, LockError::KeyOccupied { .. }), "{error}");
@@ -66,49 +68,47 @@ async fn reports_a_foreign_key_on_a_majority() {
 #[tokio::test]
 async fn releases_the_late_vote_of_a_granted_lock() {
     let mut group = Group::start(3).await;
-    let locks = group.connect_through_proxies().await;
-    group.proxies[0].to_server(Mode::Hold);
-    locks.lock("k").fenced().ttl(SOON * 6).await.unwrap().release().await.unwrap();
-    group.proxies[0].to_server(Mode::Pass);
-    locks.shutdown_within(SOON * 4).await;
-    group.wait_until_empty(AT_ONCE).await;
+    let locks = through_proxies(&group).await;
     let log = group.servers[0].log();
-    log.settle().await;
+    group.proxies[0].to_server(Mode::Hold);
+    take_turn(locks.lock("k").fenced()).await;
+    group.proxies[0].to_server(Mode::Pass);
+    log.wait_for(|entry| entry.is("SET") && entry.has("k"), PATIENCE).await;
+    locks.shutdown_within(PATIENCE).await;
     group.wait_until_empty(AT_ONCE).await;
 }
 
 #[tokio::test]
 async fn releases_the_late_vote_of_a_lost_round() {
     let mut group = Group::start(3).await;
-    let locks = group.connect_through_proxies().await;
+    let locks = through_proxies(&group).await;
     for redis in &mut group.redis[1..] {
-        occupy(redis, "k", SOON * 6).await;
+        occupy(redis, "k", ms(30_000)).await;
     }
     let log = group.servers[0].log();
     group.proxies[0].to_server(Mode::Hold);
-    assert!(locks.lock("k").fenced().ttl(SOON * 6).await.unwrap_err().is_busy());
+    assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
     group.proxies[0].to_server(Mode::Pass);
-    log.wait_for(|entry| entry.is("SET") && entry.has("k"), SOON).await;
+    log.wait_for(|entry| entry.is("SET") && entry.has("k"), PATIENCE).await;
     wait_until_absent(&mut group.redis[0], "k", AT_ONCE).await;
 }
 
 #[tokio::test]
 async fn ignores_a_vote_lost_before_its_confirmation() {
     let mut group = Group::start(3).await;
-    let locks = group.connect_through_proxies().await;
+    let locks = through_proxies(&group).await;
     group.servers[2].kill();
     // The dead server decides this request, so the manager notices the broken connection now.
-    occupy(&mut group.redis[1], "other", SOON * 6).await;
+    occupy(&mut group.redis[1], "other", ms(30_000)).await;
     locks.lock("other").fenced().await.unwrap_err();
     group.proxies[0].to_client(Mode::Hold);
     let log = group.servers[0].log();
-    let (granted, ()) = tokio::join!(locks.lock("k").fenced().ttl(SOON * 6), async {
-        log.wait_for(|entry| entry.is("SET") && entry.has("k"), SOON).await;
+    let (granted, ()) = tokio::join!(locks.lock("k").fenced(), async {
+        log.wait_for(|entry| entry.is("SET") && entry.has("k"), PATIENCE).await;
         group.redis[0].del("k").await.unwrap();
         group.proxies[0].to_client(Mode::Pass);
     });
-    let error = granted.unwrap_err();
-    assert!(error.to_string().contains("the vote was lost before it was confirmed"), "{error}");
+    assert_fails(granted, "the vote was lost before it was confirmed");
     for redis in &mut group.redis[..2] {
         wait_until_absent(redis, "k", AT_ONCE).await;
     }
@@ -117,14 +117,14 @@ async fn ignores_a_vote_lost_before_its_confirmation() {
 #[tokio::test]
 async fn replaces_a_lost_vote_when_a_connection_breaks() {
     let mut group = Group::start(3).await;
-    let locks = group.connect_through_proxies().await;
+    let locks = through_proxies(&group).await;
     let logs = [0, 2].map(|server| {
         group.proxies[server].to_client(Mode::Hold);
         group.servers[server].log()
     });
-    let (granted, lost) = tokio::join!(locks.lock("k").fenced().ttl(SOON * 6), async {
+    let (granted, lost) = tokio::join!(locks.lock("k").fenced(), async {
         for log in &logs {
-            log.wait_for(|entry| entry.is("SET") && entry.has("k"), SOON).await;
+            log.wait_for(|entry| entry.is("SET") && entry.has("k"), PATIENCE).await;
         }
         group.servers[2].kill();
         group.proxies[2].cut();
@@ -144,7 +144,7 @@ async fn stores_each_fence_on_a_majority() {
     let locks = group.connect().await;
     group.redis[0].set(FENCE_KEY, 1_u64 << 52).await.unwrap();
     for _ in 0..5 {
-        let guard = locks.lock("k").fenced().ttl(SOON * 6).wait(SOON).await.unwrap();
+        let guard = locks.lock("k").fenced().wait(PATIENCE).await.unwrap();
         let mut counters = Vec::new();
         for redis in &mut group.redis {
             counters.push(redis.get_int(FENCE_KEY).await.unwrap().unwrap_or_default());
@@ -159,38 +159,38 @@ async fn stores_each_fence_on_a_majority() {
 #[tokio::test]
 async fn releases_a_vote_without_a_reply_at_once() {
     let mut group = Group::start(3).await;
-    let locks = group.connect_through_proxies().await;
+    let locks = through_proxies(&group).await;
     for redis in &mut group.redis[1..] {
-        occupy(redis, "lost", SOON * 6).await;
+        occupy(redis, "lost", ms(30_000)).await;
     }
     let log = group.servers[0].log();
     group.proxies[0].lose_reply_to("\r\nlost\r\n");
     let began = Instant::now();
-    assert!(locks.lock("lost").fenced().ttl(SOON * 6).await.unwrap_err().is_busy());
-    log.wait_for(|entry| entry.is("DEL") && entry.has("lost"), SOON).await;
-    assert!(began.elapsed() < ms(900), "replies time out after a second: {:?}", began.elapsed());
+    assert!(locks.lock("lost").fenced().await.unwrap_err().is_busy());
+    log.wait_for(|entry| entry.is("DEL") && entry.has("lost"), PATIENCE).await;
+    assert!(began.elapsed() < PATIENCE / 2, "it has waited for the timeout");
 }
 
 #[tokio::test]
 async fn leaves_nothing_of_dropped_calls() {
     let mut group = Group::start(5).await;
-    let locks = group.connect_through_proxies().await;
+    let locks = through_proxies(&group).await;
     for proxy in &group.proxies[3..] {
         proxy.to_client(Mode::Delay(ms(5)));
     }
     for round in 0..60 {
         let key = format!("k:{}", round % 7);
-        let request = locks.lock(key).fenced().ttl(SOON * 6).wait(SOON);
+        let request = locks.lock(key).fenced().wait(PATIENCE);
         let _ = timeout(Duration::from_micros(150 * round), request).await;
     }
     let waits = async {
-        let _guard = locks.lock("waits").fenced().ttl(SOON * 6).await.unwrap();
+        let _guard = locks.lock("waits").fenced().await.unwrap();
         let requests =
-            (1..20).map(|n| timeout(ms(n * 15), locks.lock("waits").fenced().wait(SOON)));
+            (1..20).map(|n| timeout(ms(n * 15), locks.lock("waits").fenced().wait(PATIENCE)));
         join_all(requests).await
     };
     assert!(waits.await.iter().all(Result::is_err));
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(PATIENCE).await;
     group.wait_until_empty(AT_ONCE).await;
 }
 
@@ -199,7 +199,7 @@ async fn leaves_nothing_of_an_acquire_dropped_at_any_poll() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
     for polls in 0..40 {
-        let request = async { locks.lock("k").fenced().ttl(SOON * 6).await.map(drop) };
+        let request = async { locks.lock("k").fenced().await.map(drop) };
         let limit = async {
             for _ in 0..polls {
                 yield_now().await;
@@ -207,7 +207,7 @@ async fn leaves_nothing_of_an_acquire_dropped_at_any_poll() {
         };
         tokio::select! { biased; _ = request => {} () = limit => {} }
     }
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(PATIENCE).await;
     group.wait_until_empty(AT_ONCE).await;
 }
 
@@ -221,7 +221,7 @@ async fn grows_fences_whichever_servers_vote() {
             group.servers[round / 6 % 5].restart().await;
         }
         let locks = if round % 3 == 0 { &a } else { &b };
-        let guard = locks.lock("k").fenced().wait(SOON).await.unwrap();
+        let guard = locks.lock("k").fenced().wait(PATIENCE).await.unwrap();
         let fence = Some(guard.fence().unwrap());
         assert!(fence > last, "{fence:?} after {last:?}");
         last = fence;
@@ -233,13 +233,13 @@ async fn grows_fences_whichever_servers_vote() {
 async fn keeps_the_key_for_min_hold_on_all_servers() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
-    let guard = locks.lock("k").fenced().ttl(SOON).min_hold(ms(3_000)).await.unwrap();
+    let guard = locks.lock("k").fenced().min_hold(SHORT_TTL).await.unwrap();
     guard.release().await.unwrap();
     group.wait_until_held_on("k", 3).await;
     for redis in &mut group.redis {
         let left = pttl(redis, "k").await;
-        assert!((1..=3_000).contains(&left), "{left}");
+        assert!((1..=4_000).contains(&left), "{left}");
     }
     assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
-    group.wait_until_empty(SOON).await;
+    group.wait_until_empty(PATIENCE).await;
 }

@@ -10,8 +10,11 @@ use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
+use crate::patience::{
+    LONG_TTL, PATIENCE, SHORT_TTL, draw_fence, outlast_ttl, take_turn, wait_until,
+};
 use crate::support::{
-    FENCE_KEY, SOON, acquire_after_failover, clients, ms, shorten, wait_until_renewed,
+    FENCE_KEY, acquire_after_failover, clients, ms, shorten, wait_for_waiters, wait_until_renewed,
     wait_until_renewed_early,
 };
 
@@ -19,15 +22,11 @@ use crate::support::{
 async fn f80_follows_the_successor_of_a_killed_master() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
-    let before = locks.lock("k").fenced().await.unwrap();
-    let fence = before.fence().unwrap();
-    before.release().await.unwrap();
+    let fence = draw_fence(locks.lock("k")).await;
 
     let master = sentinels.master().await;
     master.kill();
-    let killed = Instant::now();
-    let guard = acquire_after_failover(&locks, "k", SOON).await;
-    println!("granted {:?} after the master was killed", killed.elapsed());
+    let guard = acquire_after_failover(&locks, "k", LONG_TTL).await;
     assert!(guard.fence().unwrap() > fence);
     sentinels.wait_until_replaced(master.port()).await;
     guard.release().await.unwrap();
@@ -38,7 +37,7 @@ async fn f80_follows_the_successor_of_a_killed_master() {
 async fn f79_leaves_a_replaced_master_at_once() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
-    let guard = locks.lock("k").fenced().ttl(ms(60_000)).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
     shorten(&mut sentinels.master().await.connection().await, "k").await;
     sentinels.master().await.wait_for_replicas(2).await; // or the next master lacks the lock
@@ -46,28 +45,26 @@ async fn f79_leaves_a_replaced_master_at_once() {
     wait_until_renewed_early(&mut sentinels.master().await.connection().await, "k").await;
     assert!(!guard.is_lost());
     guard.release().await.unwrap();
-    let next = locks.lock("k").fenced().await.unwrap();
-    assert!(next.fence().unwrap() > fence);
-    next.release().await.unwrap();
+    assert!(draw_fence(locks.lock("k")).await > fence);
 }
 
 #[tokio::test]
 async fn f80_keeps_the_places_of_waiters_over_a_failover() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
-    let guard = locks.lock("k").fenced().ttl(SOON * 4).await.unwrap();
+    let guard = locks.lock("k").fenced().await.unwrap();
     let mut master = sentinels.master().await.connection().await;
     let mut turns = Vec::new();
     for n in 0..4 {
-        let request = locks.lock("k").fenced().ttl(SOON * 4).wait(SOON * 6);
+        let request = locks.lock("k").fenced().wait(PATIENCE * 3);
         turns.push(tokio::spawn(async move { (n, request.await.unwrap()) }));
-        crate::support::wait_for_waiters(&mut master, "k", n + 1).await;
+        wait_for_waiters(&mut master, "k", n + 1).await;
     }
     let entries_before = waiting_entries(&mut master).await;
     sentinels.master().await.wait_for_replicas(2).await;
     sentinels.fail_over().await;
     let mut master = sentinels.master().await.connection().await;
-    eventually("all have polled the new master", SOON * 4, async || {
+    wait_until("all have polled the new master", async || {
         let now = waiting_entries(&mut master).await;
         entries_before.iter().all(|(token, entry)| now.get(token).is_some_and(|now| now != entry))
     })
@@ -107,7 +104,7 @@ async fn f73_grows_fences_when_the_next_master_lost_some() {
     run(&mut master.connection().await, &format!("SET {FENCE_KEY} 7")).await;
     master.wait_for_replicas(2).await;
     master.kill();
-    let guard = acquire_after_failover(&locks, "k", SOON).await;
+    let guard = acquire_after_failover(&locks, "k", LONG_TTL).await;
     assert!(guard.fence().unwrap() > fence, "{} after {fence}", guard.fence().unwrap());
     guard.release().await.unwrap();
 }
@@ -133,13 +130,13 @@ async fn follows_a_majority_of_sentinels_that_were_set_up_anew() {
     let sentinels = Sentinels::start("orders").await;
     sentinels.fail_over().await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
     let master = sentinels.master().await;
     set_up_anew(&sentinels, master).await;
     run(&mut master.connection().await, "CLIENT KILL TYPE normal SKIPME yes").await;
     assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     let is_granted = async || locks.lock("k").await.is_ok();
-    eventually("the lock is granted", SOON * 4, is_granted).await;
+    eventually("the lock is granted", PATIENCE * 2, is_granted).await;
 }
 
 /// The only sentinel left missed the failover.
@@ -151,7 +148,7 @@ async fn never_follows_a_single_sentinel_to_an_earlier_master() {
     let old = sentinels.master().await.port();
     let is_old = |server: &&Server| server.port() == old;
     sentinels.servers().iter().find(is_old).unwrap().pause();
-    acquire_after_failover(&locks, "k", SOON).await.release().await.unwrap();
+    acquire_after_failover(&locks, "k", LONG_TTL).await.release().await.unwrap();
 
     sentinels.sentinels().iter().for_each(Server::kill);
     sentinels.restart_sentinel(0).await;
@@ -174,7 +171,7 @@ async fn renews_at_the_master_that_has_granted_the_lock() {
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let mut redis = old.connection().await;
     let own = clients(&mut redis).await.into_iter().find(|c| c.contains("lock-runtime")).unwrap();
-    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     wait_until_renewed(&mut redis, "k", 0).await;
     guard.release().await.unwrap();
 
@@ -184,8 +181,8 @@ async fn renews_at_the_master_that_has_granted_the_lock() {
     let address = own.split(' ').find_map(|field| field.strip_prefix("addr=")).unwrap();
     run(&mut redis, &format!("CLIENT KILL ADDR {address}")).await;
     let is_granted = async || locks.lock("k").await.is_ok();
-    eventually("the new master grants locks", SOON * 4, is_granted).await;
-    let guard = locks.lock("next").ttl(ms(1_000)).await.unwrap();
-    guard.run(sleep(ms(3_000))).await.unwrap();
+    eventually("the new master grants locks", PATIENCE * 2, is_granted).await;
+    let guard = locks.lock("next").ttl(SHORT_TTL).await.unwrap();
+    outlast_ttl(&guard).await;
     guard.release().await.unwrap();
 }

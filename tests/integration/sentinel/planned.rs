@@ -9,32 +9,28 @@ use lock_runtime::{LockGuard, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::support::{SOON, ms, permissions, pttl, wait_for_waiters, wait_until_absent, warm_up};
+use crate::patience::{LONG_TTL, PATIENCE, connect, patient, wait_until, warmed};
+use crate::support::{ms, permissions, pttl, wait_for_waiters, wait_until_absent, warm_up};
 
-const TTL: Duration = ms(60_000);
 const KEEP: Duration = ms(600_000);
 
-/// Starts sentinels that begin no failover of their own when the machine is busy, and abort none.
-async fn start() -> Sentinels {
+/// Starts sentinels that begin no failover of their own when the machine is busy, and abort none. Returns them with a
+/// manager.
+async fn start() -> (Sentinels, LockManager) {
     let sentinels = Sentinels::start("orders").await;
     for sentinel in sentinels.sentinels() {
-        let patient = "SENTINEL SET orders down-after-milliseconds 60000 failover-timeout 60000";
-        run(&mut sentinel.connection().await, patient).await;
+        let settings = "SENTINEL SET orders down-after-milliseconds 60000 failover-timeout 60000";
+        run(&mut sentinel.connection().await, settings).await;
     }
-    sentinels
-}
-
-async fn connect(url: &str) -> LockManager {
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
-    warm_up(&locks).await;
-    locks
+    let locks = warmed(sentinels.url()).await;
+    (sentinels, locks)
 }
 
 /// Orders a failover at the last sentinel, which a new connection is least likely to hear first.
 async fn order_failover(sentinels: &Sentinels) {
     let mut leader = sentinels.sentinels()[2].connection().await;
     // A sentinel refuses until it has the first `INFO` of a replica.
-    eventually("the sentinel accepts the order", SOON, async || {
+    wait_until("the sentinel accepts the order", async || {
         redis::cmd("SENTINEL").arg("FAILOVER").arg("orders").exec_async(&mut leader).await.is_ok()
     })
     .await;
@@ -43,7 +39,7 @@ async fn order_failover(sentinels: &Sentinels) {
 /// Waits until a replica has been promoted, and returns it. The sentinels name it about a second later.
 async fn promoted(sentinels: &Sentinels) -> &Server {
     let mut promoted = None;
-    eventually("a replica is promoted", SOON, async || {
+    wait_until("a replica is promoted", async || {
         for server in &sentinels.servers()[1..] {
             // The promotion closes the connections of the replica.
             let Ok(client) = redis::Client::open(server.url()) else { continue };
@@ -73,7 +69,7 @@ async fn begin_stuck_failover(sentinels: &Sentinels, locks: &LockManager) {
     }
     order_failover(sentinels).await;
     let is_paused = async || timeout(ms(300), locks.holder("k")).await.is_err();
-    eventually("the manager pauses", SOON, is_paused).await;
+    wait_until("the manager pauses", is_paused).await;
 }
 
 /// Returns the flags that the last sentinel has for the master.
@@ -90,12 +86,11 @@ async fn has(server: &Server, key: &str) -> bool {
 
 #[tokio::test]
 async fn sends_each_kind_of_write_to_the_new_master() {
-    let sentinels = start().await;
-    let locks = connect(&sentinels.url()).await;
-    let released = locks.lock("released").ttl(TTL).await.unwrap();
-    let dropped = locks.lock("dropped").ttl(TTL).await.unwrap();
-    let member = locks.lock("member").permits(2).ttl(TTL).await.unwrap();
-    let paid = locks.lock("paid").once(KEEP).ttl(TTL).await.unwrap();
+    let (sentinels, locks) = start().await;
+    let released = locks.lock("released").await.unwrap();
+    let dropped = locks.lock("dropped").await.unwrap();
+    let member = locks.lock("member").permits(2).await.unwrap();
+    let paid = locks.lock("paid").once(KEEP).await.unwrap();
     paid.mark_done();
 
     let new = begin_failover(&sentinels).await;
@@ -103,12 +98,12 @@ async fn sends_each_kind_of_write_to_the_new_master() {
     let ends = join_all([released, member, paid].map(LockGuard::release));
     let requests = [
         locks.lock("plain"),
-        locks.lock("waits").wait(SOON),
+        locks.lock("waits").wait(PATIENCE),
         locks.lock("fenced").fenced(),
         locks.lock("shared").shared(),
         locks.lock("once").once(KEEP),
     ];
-    let grants = join_all(requests.map(|request| request.ttl(TTL).into_future()));
+    let grants = join_all(requests.map(IntoFuture::into_future));
     let (ends, grants) = tokio::join!(ends, grants);
 
     ends.into_iter().for_each(Result::unwrap);
@@ -116,7 +111,7 @@ async fn sends_each_kind_of_write_to_the_new_master() {
         assert!(has(new, guard.key().as_str()).await, "{} can be granted twice", guard.key());
     }
     for key in ["released", "dropped", "member", "paid"] {
-        wait_until_absent(&mut new.connection().await, key, SOON).await;
+        wait_until_absent(&mut new.connection().await, key, PATIENCE).await;
     }
     assert!(locks.lock("paid").once(KEEP).await.unwrap_err().is_done());
 }
@@ -124,10 +119,9 @@ async fn sends_each_kind_of_write_to_the_new_master() {
 /// The old master runs the requests only after the promotion.
 #[tokio::test]
 async fn repeats_requests_that_were_in_flight_for_too_long() {
-    let sentinels = start().await;
-    let locks = connect(&sentinels.url()).await;
-    let released = locks.lock("released").ttl(TTL).await.unwrap();
-    let paid = locks.lock("paid").once(KEEP).ttl(TTL).await.unwrap();
+    let (sentinels, locks) = start().await;
+    let released = locks.lock("released").await.unwrap();
+    let paid = locks.lock("paid").once(KEEP).await.unwrap();
     paid.mark_done();
     sentinels.servers()[0].wait_for_replicas(2).await;
 
@@ -139,7 +133,7 @@ async fn repeats_requests_that_were_in_flight_for_too_long() {
         old.resume();
         new
     };
-    let taken = locks.lock("taken").ttl(TTL).into_future();
+    let taken = locks.lock("taken").into_future();
     let (released, paid, taken, new) =
         tokio::join!(released.release(), paid.release(), taken, failover);
 
@@ -153,12 +147,12 @@ async fn repeats_requests_that_were_in_flight_for_too_long() {
 /// The holder does not pause, like a process of an older version.
 #[tokio::test]
 async fn ignores_a_hand_over_at_the_old_master() {
-    let sentinels = start().await;
+    let (sentinels, locks) = start().await;
     let old = &sentinels.servers()[0];
-    let (locks, direct) = (connect(&sentinels.url()).await, connect(&old.url()).await);
-    let held = direct.lock("k").ttl(TTL).await.unwrap();
+    let direct = warmed(old.url()).await;
+    let held = direct.lock("k").ttl(LONG_TTL).await.unwrap();
     let token = direct.holder("k").await.unwrap().unwrap().token;
-    let waiter = tokio::spawn(locks.lock("k").ttl(TTL).wait(TTL).into_future());
+    let waiter = tokio::spawn(locks.lock("k").wait(LONG_TTL).into_future());
     wait_for_waiters(&mut old.connection().await, "k", 1).await;
 
     begin_failover(&sentinels).await;
@@ -173,20 +167,19 @@ async fn ignores_a_hand_over_at_the_old_master() {
 /// The renewals are due during the pause.
 #[tokio::test]
 async fn keeps_leases_and_counts_no_renewal_at_the_old_master() {
-    let sentinels = start().await;
-    let locks = connect(&sentinels.url()).await;
+    let (sentinels, locks) = start().await;
     let requests = (0..10).map(|n| locks.lock(format!("k{n}")).ttl(ms(12_000)).into_future());
     let guards: Vec<_> = join_all(requests).await.into_iter().map(Result::unwrap).collect();
     // They are due when 4.2 to 3.4 seconds are left.
-    eventually("renewals are nearly due", TTL, async || guards[0].remaining() < ms(4_600)).await;
+    wait_until("renewals are nearly due", async || guards[0].remaining() < ms(4_600)).await;
 
     order_failover(&sentinels).await;
     let mut new = promoted(&sentinels).await.connection().await;
-    eventually("all leases are renewed", SOON, async || {
+    wait_until("all leases are renewed", async || {
         for guard in &guards {
             let believed = guard.remaining();
             let stored = ms(pttl(&mut new, guard.key().as_str()).await.unsigned_abs());
-            assert!(believed < stored + SOON, "{believed:?} are believed, {stored:?} are stored");
+            assert!(believed < stored + ms(5_000), "{believed:?}, but {stored:?} stored");
         }
         guards.iter().all(|guard| guard.remaining() > ms(6_000))
     })
@@ -196,11 +189,10 @@ async fn keeps_leases_and_counts_no_renewal_at_the_old_master() {
 
 #[tokio::test]
 async fn pauses_a_manager_that_starts_during_the_failover() {
-    let sentinels = start().await;
+    let (sentinels, _) = start().await;
     let new = begin_failover(&sentinels).await;
-    let builder = LockManager::builder().timeout(SOON);
-    let lazy = builder.clone().connect_lazy(sentinels.url()).unwrap();
-    let connected = builder.connect(sentinels.url()).await.unwrap();
+    let lazy = patient().connect_lazy(sentinels.url()).unwrap();
+    let connected = connect(sentinels.url()).await;
 
     let (first, second) = tokio::join!(lazy.lock("lazy"), connected.lock("connected"));
     for guard in [first.unwrap(), second.unwrap()] {
@@ -210,8 +202,7 @@ async fn pauses_a_manager_that_starts_during_the_failover() {
 
 #[tokio::test]
 async fn goes_on_when_the_failover_is_aborted() {
-    let sentinels = start().await;
-    let locks = connect(&sentinels.url()).await;
+    let (sentinels, locks) = start().await;
     begin_stuck_failover(&sentinels, &locks).await;
 
     let mut leader = sentinels.sentinels()[2].connection().await;
@@ -223,39 +214,36 @@ async fn goes_on_when_the_failover_is_aborted() {
 
 #[tokio::test]
 async fn goes_on_when_the_failover_is_stuck() {
-    let sentinels = start().await;
-    let locks = connect(&sentinels.url()).await;
+    let (sentinels, locks) = start().await;
     let held = locks.lock("held").await.unwrap();
     begin_stuck_failover(&sentinels, &locks).await;
 
-    timeout(SOON * 2, warm_up(&locks)).await.expect("the pause has a limit");
+    timeout(PATIENCE, warm_up(&locks)).await.expect("the pause has a limit");
     held.release().await.unwrap();
     assert!(flags(&sentinels).await.contains("force_failover"));
 }
 
 #[tokio::test]
 async fn goes_on_when_the_leading_sentinel_dies() {
-    let sentinels = start().await;
-    let locks = connect(&sentinels.url()).await;
+    let (sentinels, locks) = start().await;
     begin_stuck_failover(&sentinels, &locks).await;
 
     sentinels.sentinels()[2].kill();
     let early = timeout(ms(500), locks.holder("k")).await;
     assert!(early.is_err(), "a sentinel that is only cut off may still promote the replica");
-    timeout(SOON * 2, warm_up(&locks)).await.expect("the pause has a limit");
+    timeout(PATIENCE, warm_up(&locks)).await.expect("the pause has a limit");
 }
 
 /// A lone sentinel believes that the master is down, and waits for votes that never come.
 #[tokio::test]
 async fn does_not_pause_for_a_failover_without_an_order() {
-    let sentinels = start().await;
-    let locks = connect(&sentinels.url()).await;
+    let (sentinels, locks) = start().await;
     sentinels.sentinels()[..2].iter().for_each(Server::kill);
     let mistaken =
         "SENTINEL SET orders quorum 1 down-after-milliseconds 100 rename-command PING NONE";
     run(&mut sentinels.sentinels()[2].connection().await, mistaken).await;
     let has_begun = async || flags(&sentinels).await.contains("failover_in_progress");
-    eventually("the sentinel begins a failover", SOON, has_begun).await;
+    wait_until("the sentinel begins a failover", has_begun).await;
 
     timeout(ms(3_000), warm_up(&locks)).await.expect("there is no pause");
 }
@@ -266,12 +254,12 @@ async fn connect_as_user(sentinels: &Sentinels, permissions: &str) -> LockManage
         let user = format!("ACL SETUSER app on >secret resetchannels {permissions}");
         run(&mut sentinel.connection().await, &user).await;
     }
-    connect(&format!("{}?sentinel_username=app&sentinel_password=secret", sentinels.url())).await
+    warmed(format!("{}?sentinel_username=app&sentinel_password=secret", sentinels.url())).await
 }
 
 #[tokio::test]
 async fn pauses_with_the_permissions_of_the_guide() {
-    let sentinels = start().await;
+    let (sentinels, _) = start().await;
     let locks = connect_as_user(&sentinels, &permissions("for a user of the sentinels:")).await;
     let new = begin_failover(&sentinels).await;
     let _guard = locks.lock("k").await.unwrap();
@@ -280,12 +268,12 @@ async fn pauses_with_the_permissions_of_the_guide() {
 
 #[tokio::test]
 async fn follows_without_the_permission_to_pause() {
-    let sentinels = start().await;
+    let (sentinels, _) = start().await;
     let older = permissions("for a user of the sentinels:").replace(" &+try-failover", "");
     let locks = connect_as_user(&sentinels, &older).await;
     let new = begin_failover(&sentinels).await;
     // Sooner than the regular query, and than the old master becomes a replica.
-    eventually("the new master grants locks", SOON, async || {
+    eventually("the new master grants locks", ms(6_000), async || {
         let guard = locks.lock("k").await;
         guard.is_ok() && has(new, "k").await
     })

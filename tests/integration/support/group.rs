@@ -41,14 +41,6 @@ impl Group {
         locks
     }
 
-    /// Returns a manager that has used the servers through the proxies.
-    pub(crate) async fn connect_through_proxies(&self) -> LockManager {
-        let locks =
-            LockManager::connect(redlock_url(self.proxies.iter().map(Proxy::addr))).await.unwrap();
-        warm_up(&locks).await;
-        locks
-    }
-
     /// Returns the value of `key` on each server.
     pub(crate) async fn values(&mut self, key: &str) -> Vec<Option<String>> {
         join_all(self.redis.iter_mut().map(async |redis| redis.get(key).await.unwrap())).await

@@ -52,6 +52,7 @@ async fn wrong_logins(url: &str, servers: &[Server]) -> Vec<(String, &'static st
 async fn refuses_mistakes_with_one_server() {
     let servers = [Server::start().await];
     let (url, addr) = (servers[0].url(), servers[0].addr());
+    let without_slots = Server::builder().config("cluster-enabled yes").start().await;
     let protected = Server::builder().password("sw0rdf1sh").start().await;
     let encrypted = Server::builder().tls(&Certificates::generate()).start().await;
     let mut mistakes = wrong_logins(&url, &servers).await;
@@ -60,7 +61,9 @@ async fn refuses_mistakes_with_one_server() {
         (format!("{url}/99"), "DB index is out of range"),
         (format!("{url}/99?protocol=resp2"), "DB index is out of range"),
         (format!("redis-cluster://{addr}"), "use redis://"),
-        (format!("redis-sentinel://{addr}/orders"), "not sentinels"),
+        (format!("redis-cluster://{addr}"), "cluster support disabled"),
+        (without_slots.url(), "use redis-cluster://"),
+        (format!("redis-sentinel://{addr}/orders"), "are not sentinels"),
         (format!("rediss://{addr}#insecure"), "use redis://"),
         (format!("redis://{}", encrypted.addr()), "use rediss://"),
         (format!("redis-cluster://{}", encrypted.addr()), "use rediss://"),
@@ -76,7 +79,7 @@ async fn refuses_mistakes_with_sentinels() {
     let mut mistakes = wrong_logins(&url, sentinels.servers()).await;
     mistakes.extend([
         (format!("{url}/99"), "DB index is out of range"),
-        (url.replace("orders", "other"), "know no service"),
+        (url.replace("orders", "other"), "know no service `other`"),
         (format!("{url}?sentinel_username=nobody&sentinel_password=sw0rdf1sh"), "WRONGPASS"),
         (sentinels.sentinels()[0].url(), "use redis-sentinel://"),
     ]);

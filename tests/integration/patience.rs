@@ -1,0 +1,93 @@
+//! Times and managers with which a busy machine fails no test, and steps that the tests of several stores share.
+
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
+
+use harness::{Server, eventually};
+use lock_runtime::{Builder, Fence, LockError, LockGuard, LockManager, LockRequest, LossCause};
+use tokio::time::{sleep, timeout};
+
+use crate::support::{clients, warm_up};
+
+/// A limit that only guards against a hang. It is shorter than the default ttl, so that the expiry of a lock does not
+/// pass for its release.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// A ttl that a test outlasts. Its renewal is due after about 2.5 seconds, and may be more than a second late.
+pub(crate) const SHORT_TTL: Duration = Duration::from_secs(4);
+/// A ttl that is not renewed during a test.
+pub(crate) const LONG_TTL: Duration = Duration::from_secs(100);
+
+/// Returns a builder whose timeout a busy server keeps.
+pub(crate) fn patient() -> Builder {
+    LockManager::builder().timeout(Duration::from_secs(5))
+}
+
+/// Connects a [`patient`] manager.
+pub(crate) async fn connect(url: impl AsRef<str>) -> LockManager {
+    patient().connect(url.as_ref()).await.unwrap()
+}
+
+/// Connects a [`patient`] manager, and lets the server learn its scripts.
+pub(crate) async fn warmed(url: impl AsRef<str>) -> LockManager {
+    let locks = connect(url).await;
+    warm_up(&locks).await;
+    locks
+}
+
+pub(crate) async fn wait_until(what: &str, condition: impl AsyncFnMut() -> bool) {
+    eventually(what, PATIENCE, condition).await;
+}
+
+/// Waits until the watchdog of the only manager has connected. Only a later loss of that connection makes it renew all
+/// leases at once.
+pub(crate) async fn wait_until_watched(server: &Server) {
+    let mut redis = server.connection().await;
+    wait_until("the watchdog has connected", async || {
+        let mut own = clients(&mut redis).await;
+        own.retain(|client| client.contains("lock-runtime"));
+        own.len() >= 2
+    })
+    .await;
+}
+
+/// Takes a lock and releases it.
+pub(crate) async fn take_turn(request: LockRequest) {
+    request.await.unwrap().release().await.unwrap();
+}
+
+/// Takes a lock with a fence, releases it, and returns the fence.
+pub(crate) async fn draw_fence(request: LockRequest) -> Fence {
+    let guard = request.fenced().await.unwrap();
+    let fence = guard.fence().unwrap();
+    guard.release().await.unwrap();
+    fence
+}
+
+/// Checks that a call has failed, with `text` in its message.
+#[track_caller]
+pub(crate) fn assert_fails(result: Result<impl Debug, LockError>, text: &str) {
+    let error = result.unwrap_err();
+    assert!(error.to_string().contains(text), "{error}");
+}
+
+/// Holds a lock with [`SHORT_TTL`] for so long that it has to be renewed.
+pub(crate) async fn outlast_ttl(guard: &LockGuard) {
+    guard.run(sleep(SHORT_TTL)).await.unwrap();
+}
+
+/// Checks that a lease which can no longer be renewed lasts until its deadline, and ends within `ttl`.
+pub(crate) async fn assert_expires(guard: &LockGuard, ttl: Duration) {
+    let (began, left) = (Instant::now(), guard.remaining());
+    let _ = timeout(ttl, guard.lost()).await;
+    assert!(guard.is_lost(), "the lease has outlasted its ttl");
+    assert!(began.elapsed() >= left, "lost after {:?} of {left:?}", began.elapsed());
+    assert_eq!(guard.lost().await, LossCause::Expired);
+}
+
+/// Waits for a lock whose holder cannot renew it, and checks that the holder has stopped by the time of the grant.
+pub(crate) async fn succeed_holder(holder: &LockGuard, request: LockRequest) -> LockGuard {
+    let next = request.wait(PATIENCE * 2).await.unwrap();
+    assert!(holder.is_lost(), "two holders, one of them for {:?} more", holder.remaining());
+    assert_eq!(holder.lost().await, LossCause::Expired);
+    next
+}
