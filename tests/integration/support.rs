@@ -1,16 +1,17 @@
 //! Helpers of the tests of this package.
 
+mod calls;
 mod capture;
 mod commands;
 mod group;
 mod hot_key;
 mod keys;
-pub(crate) mod logged;
 mod process;
 mod rewriting;
 mod setup;
 mod time;
 
+pub(crate) use calls::{assert_stopped_at_deadline, drop_at, fails_at_once, locked};
 pub(crate) use capture::{Capture, Event};
 pub(crate) use commands::{
     grants_in_order, hold_times, is_acquire, is_grant, is_native_release, is_release, is_renewal,
@@ -26,6 +27,8 @@ pub(crate) use process::spawn_holder;
 pub(crate) use rewriting::{rewriting, rewriting_both};
 pub(crate) use setup::{
     acquire_after_failover, clients, connect_restricted, connect_with_timeout, is_refused,
-    permissions, plain_permissions, setup, warm_up,
+    permissions, plain_permissions, setup, setup_with_proxy, warm_up,
 };
-pub(crate) use time::{AT_ONCE, SOON, millis, ms, next_renewal, poll_once};
+pub(crate) use time::{
+    AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, millis, ms, next_renewal, poll_once,
+};

@@ -13,14 +13,11 @@ mod valid_urls;
 
 use std::error::Error;
 use std::fmt::Write as _;
-use std::time::{Duration, Instant};
 
 use lock_runtime::{LockError, LockManager};
 use tokio::time::timeout;
 
-use crate::support::{SOON, ms};
-
-const TIMEOUT: Duration = ms(200);
+use crate::support::{SOON, TIMEOUT};
 
 /// Returns all texts of an error in one string.
 fn all_texts(error: &LockError) -> String {
@@ -33,12 +30,11 @@ fn all_texts(error: &LockError) -> String {
     texts
 }
 
-/// Returns the error of connecting, which comes within three timeouts and contains no `secrets`.
+/// Returns the error of connecting, which comes before the default limit of ten seconds and contains no `secrets`.
 async fn refused(url: &str, secrets: &[&str]) -> LockError {
-    let began = Instant::now();
-    let connecting = LockManager::builder().timeout(TIMEOUT).connect_timeout(TIMEOUT).connect(url);
+    let connecting = LockManager::builder().connect_timeout(TIMEOUT).connect(url);
     let error = timeout(SOON, connecting).await.expect("connecting ends").expect_err(url);
-    assert!(began.elapsed() < TIMEOUT * 3 + ms(500), "{url}: {:?}", began.elapsed());
+
     let texts = all_texts(&error);
     for secret in secrets {
         assert!(!texts.contains(secret), "{url}: {texts}");

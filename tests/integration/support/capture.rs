@@ -38,6 +38,16 @@ impl Capture {
         capture
     }
 
+    /// Starts to record if this test has a process to itself. Otherwise, it has just passed in one, and can return.
+    pub(crate) async fn in_own_process() -> Option<Self> {
+        harness::in_own_process().await.then(Self::install)
+    }
+
+    /// Returns whether an event with `key` has this message.
+    pub(crate) fn has(&self, key: &str, message: &str) -> bool {
+        self.with_key(key).iter().any(|event| event.message() == message)
+    }
+
     /// Returns the events whose message contains `text`.
     pub(crate) fn containing(&self, text: &str) -> Vec<Event> {
         let mut events = self.0.lock().unwrap().clone();

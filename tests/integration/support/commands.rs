@@ -3,7 +3,7 @@
 //! A *word* is the value of a lock's key, `w1<token>`; a `!` follows while clients wait, and a `~` while `min_hold`
 //! keeps the key.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use harness::{CommandLog, Entry};
@@ -93,20 +93,32 @@ pub(crate) fn words(log: &CommandLog, key: &str) -> Vec<String> {
 
 /// Returns the grants of `key`, after checking that each went to the first waiter, or to a client
 /// that does not wait while the queue was empty.
+///
+/// A waiter that has missed three polls may lose its place. If it gets no push messages, a stall of 300 ms is enough.
 pub(crate) fn grants_in_order(log: &CommandLog, key: &str) -> Vec<Entry> {
     let entries = log.entries();
     // After a `SET NX` that found the lock held, the client runs the script with the same word.
     let has_failed = |word: &String| entries.iter().any(|e| is_acquire(e, key) && e.has(word));
     let mut waiting: VecDeque<String> = VecDeque::new();
     let mut grants: Vec<Entry> = Vec::new();
+    let (mut caller, mut alive_until) = ("", HashMap::new());
     for entry in &entries {
         if is_acquire(entry, key) {
             let [word, _, pause, ..] = &entry.args[7..] else { unreachable!() };
+            caller = word;
             let holds = grants.last().is_some_and(|grant| has_word(grant, word));
             if !(pause.is_empty() || holds || waiting.contains(word)) {
                 waiting.push_back(word.clone());
             }
+        } else if entry.is("HSET") && waiting.contains(&entry.args[2]) {
+            let millis = entry.args[3].split(' ').next().unwrap().parse().unwrap();
+            alive_until.insert(&entry.args[2], Duration::from_millis(millis));
+        } else if entry.is("ZREM") {
+            let is_late =
+                |word: &String| alive_until.get(word).is_some_and(|until| *until <= entry.at);
+            waiting.retain(|word| word == caller || !entry.has(word) || !is_late(word));
         } else if is_release(entry, key) {
+            caller = "";
             waiting.retain(|word| !entry.has(word));
         } else if is_grant(entry, key)
             && !(is_try(entry, key) && has_failed(&entry.args[2]))

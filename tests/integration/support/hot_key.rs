@@ -5,12 +5,12 @@ use lock_runtime::LockManager;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{SOON, ms};
+use super::{EXPIRING_TTL, LONG, SOON, ms};
 
 /// With this many waiters ahead, the store asks for a poll every 2.5 seconds.
 const RIVALS: usize = 40;
 
-/// Checks that a waiter of `polling` does not starve. Its ttl is one second, and the queue moves so fast that its first
+/// Checks that a waiter of `polling` does not starve. Its ttl is short, and the queue moves so fast that its first
 /// hand-over ends before its next poll.
 pub(crate) async fn assert_polling_waiter_is_served(notified: &LockManager, polling: &LockManager) {
     let queued = async || notified.waiters("k").await.unwrap().unwrap().len();
@@ -20,14 +20,14 @@ pub(crate) async fn assert_polling_waiter_is_served(notified: &LockManager, poll
         let locks = notified.clone();
         rivals.spawn(async move {
             loop {
-                let turn = locks.lock("k").wait(SOON * 12).await.unwrap();
+                let turn = locks.lock("k").wait(LONG).await.unwrap();
                 sleep(ms(2)).await;
                 turn.release().await.unwrap();
             }
         });
     }
     eventually("the rivals wait", SOON, async || queued().await == RIVALS).await;
-    let waiter = tokio::spawn(polling.lock("k").ttl(ms(1_000)).wait(SOON * 12).into_future());
+    let waiter = tokio::spawn(polling.lock("k").ttl(EXPIRING_TTL).wait(LONG).into_future());
     eventually("the waiter is last", SOON, async || queued().await == RIVALS + 1).await;
     sleep(ms(500)).await; // lets its manager find out that no notifications arrive, which causes a poll
 

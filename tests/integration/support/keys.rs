@@ -7,7 +7,7 @@ use harness::{eventually, run};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncTypedCommands as _, Script};
 
-use super::{SOON, millis};
+use super::{LONG, SOON, millis};
 
 /// The beginning of the names of the fence counters, which stay; there is at most one for each slot.
 pub(crate) const FENCES: &str = "lock-runtime:fence:";
@@ -81,7 +81,7 @@ pub(crate) async fn count_keys(redis: &mut MultiplexedConnection) -> usize {
 /// Waits until this many waiters are queued for `key`.
 pub(crate) async fn wait_for_waiters(redis: &mut MultiplexedConnection, key: &str, count: usize) {
     let (what, queue) = (format!("{count} wait for {key}"), format!("{{{key}}}:queue"));
-    eventually(&what, SOON * 4, async || redis.zcard(&queue).await.unwrap() == count).await;
+    eventually(&what, LONG, async || redis.zcard(&queue).await.unwrap() == count).await;
 }
 
 /// Returns the poll interval of the last waiter for `key` in milliseconds, or a little less. Its entry says until when

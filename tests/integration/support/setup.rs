@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use harness::{Server, eventually, run};
+use harness::{Proxy, Server, run};
 use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockGuard, LockManager};
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
-use super::{SOON, ms};
+use super::ms;
 
 /// Starts a server and returns it with a manager that has used it and a connection to inspect it.
 pub(crate) async fn setup() -> (Server, LockManager, MultiplexedConnection) {
@@ -19,26 +19,26 @@ pub(crate) async fn setup() -> (Server, LockManager, MultiplexedConnection) {
     (server, locks, redis)
 }
 
+/// Like [`setup`], with a manager that has this timeout and reaches the server through a proxy.
+pub(crate) async fn setup_with_proxy(
+    timeout: Duration,
+) -> (Server, Proxy, LockManager, MultiplexedConnection) {
+    let server = Server::start().await;
+    let (proxy, redis) = (Proxy::start(server.addr()), server.connection().await);
+    let locks = connect_with_timeout(&proxy.url(), timeout).await;
+    (server, proxy, locks, redis)
+}
+
 /// Takes and releases a lock, so that the server knows the scripts of both.
 pub(crate) async fn warm_up(locks: &LockManager) {
     locks.lock("warm").fenced().await.unwrap().release().await.unwrap();
 }
 
-/// Returns a warmed-up manager with the given timeout. On a busy machine, connecting or taking the first lock can
-/// exceed a short timeout. That is only the test's setup, so this retries with a new manager for up to 20 seconds.
+/// Returns a manager with this timeout that has used its server.
 pub(crate) async fn connect_with_timeout(url: &str, timeout: Duration) -> LockManager {
-    let attempt = async || {
-        let locks = LockManager::builder().timeout(timeout).connect(url).await?;
-        locks.lock("warm").fenced().await?.release().await?;
-        Ok::<_, LockError>(locks)
-    };
-    let mut connected = None;
-    eventually("a manager has taken its first lock", SOON * 4, async || {
-        connected = attempt().await.inspect_err(|error| eprintln!("{error}")).ok();
-        connected.is_some()
-    })
-    .await;
-    connected.unwrap()
+    let locks = LockManager::builder().timeout(timeout).connect(url).await.unwrap();
+    warm_up(&locks).await;
+    locks
 }
 
 /// Acquires a lock after its master has failed. An election without a winner is repeated after seconds, which can

@@ -5,14 +5,27 @@ use std::mem;
 use std::pin::Pin;
 use std::time::Duration;
 
-use harness::eventually;
 use lock_runtime::Lease;
+use tokio::time::sleep;
 
 /// The limit for what should happen soon, on a busy machine.
 pub(crate) const SOON: Duration = Duration::from_secs(5);
 
 /// The limit for what should happen at once, on a busy machine. It shows nothing about a lease that is shorter.
 pub(crate) const AT_ONCE: Duration = Duration::from_secs(3);
+
+/// A ttl, a wait or a timeout that is not the subject of the test, or a limit that only guards against a hang.
+pub(crate) const LONG: Duration = Duration::from_secs(60);
+
+/// The ttl of a lock whose renewal a test awaits. That is due after 2.4 to 2.6 seconds, and the lease ends after 3.8.
+/// With a shorter ttl, a process that stalls for a second could lose the lock.
+pub(crate) const RENEWED_TTL: Duration = Duration::from_secs(4);
+
+/// The ttl of a lock whose expiry a test awaits. With a shorter one, a stall could make the grant itself come too late.
+pub(crate) const EXPIRING_TTL: Duration = Duration::from_millis(1_500);
+
+/// The default of `Builder::timeout`. On a busy machine, a shorter one also fails requests that should succeed.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -34,10 +47,12 @@ pub(crate) async fn poll_once<F: Future>(future: Pin<&mut F>) {
 /// Waits until the holder has the reply to its next renewal, which is when the remaining time grows.
 pub(crate) async fn next_renewal(lease: &Lease) {
     let mut before = lease.remaining();
-    eventually("the lease is renewed", SOON * 2, async || {
+    loop {
+        sleep(ms(20)).await;
         assert!(!lease.is_lost(), "the lease is lost before its renewal");
         let left = lease.remaining();
-        left > mem::replace(&mut before, left)
-    })
-    .await;
+        if left > mem::replace(&mut before, left) {
+            return;
+        }
+    }
 }

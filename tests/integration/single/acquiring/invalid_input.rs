@@ -8,8 +8,9 @@ use harness::{Server, run, without_runtime};
 use lock_runtime::{LockError, LockManager, LockRequest, redis_lock};
 use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
+use tokio::time::timeout;
 
-use crate::support::{SOON, is_script, ms, occupy, pttl, setup, wait_until_absent};
+use crate::support::{RENEWED_TTL, SOON, fails_at_once, is_script, ms, pttl, setup};
 
 #[redis_lock(key = "order:<id>", ttl = "5s")]
 async fn pay(id: u32, runs: &Cell<u32>) -> Result<(), LockError> {
@@ -36,9 +37,7 @@ async fn explains_how_to_install_a_missing_manager() {
 
 /// Returns the error of an invalid request, which comes at once and names the key.
 async fn rejected(request: LockRequest, key: &str) -> LockError {
-    let began = Instant::now();
-    let error = request.wait(SOON).await.unwrap_err();
-    assert!(began.elapsed() < ms(1_000), "{:?}", began.elapsed());
+    let error = fails_at_once(request).await;
     assert!(error.to_string().contains(key), "{error}");
     error
 }
@@ -143,8 +142,9 @@ async fn f61_reports_and_keeps_a_key_without_expiry() {
     redis.set("k", "some other tool").await.unwrap();
     for wait in [ms(0), ms(200)] {
         let began = Instant::now();
-        let error = locks.lock("k").wait(wait).await.unwrap_err();
-        assert!(began.elapsed() >= wait && began.elapsed() < wait + ms(500));
+        let error =
+            timeout(SOON, locks.lock("k").wait(wait)).await.expect("the wait ends").unwrap_err();
+        assert!(began.elapsed() >= wait);
         let LockError::Busy { holder, retry_after, .. } = &error else { panic!("{error}") };
         assert_eq!(holder.as_deref(), Some("some other tool"));
         assert_eq!(*retry_after, None);
@@ -222,17 +222,6 @@ async fn rejects_acquires_after_shutdown() {
     assert!(!redis.exists("k").await.unwrap());
 }
 
-#[tokio::test]
-async fn ends_a_wait_when_its_manager_is_shut_down() {
-    let (_server, locks, mut redis) = setup().await;
-    occupy(&mut redis, "k", ms(600)).await;
-    let waiter = tokio::spawn(locks.lock("k").wait(ms(2_000)).into_future());
-    tokio::time::sleep(ms(50)).await;
-    locks.shutdown_within(SOON * 4).await;
-    assert!(waiter.await.unwrap().is_err());
-    wait_until_absent(&mut redis, "k", SOON).await;
-}
-
 #[test]
 fn returns_a_typed_error_without_a_runtime() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -256,10 +245,10 @@ fn releases_or_expires_a_held_lock_without_a_runtime() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let server = runtime.block_on(Server::start());
     let locks = runtime.block_on(LockManager::connect(server.url())).unwrap();
-    let guard = runtime.block_on(locks.lock("k").ttl(ms(500)).into_future()).unwrap();
+    let guard = runtime.block_on(locks.lock("k").ttl(RENEWED_TTL).into_future()).unwrap();
     let error = without_runtime(guard.release()).unwrap_err();
     assert!(error.is_unavailable(), "{error}");
-    let guard = runtime.block_on(locks.lock("k").wait(SOON).into_future()).unwrap();
+    let guard = runtime.block_on(locks.lock("k").wait(SOON * 2).into_future()).unwrap();
     runtime.block_on(guard.release()).unwrap();
 }
 

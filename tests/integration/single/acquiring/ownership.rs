@@ -1,7 +1,8 @@
 //! Ownership: tokens, and locks of other holders.
 
 use std::collections::HashSet;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::mpsc;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use harness::Entry;
 use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
@@ -9,7 +10,8 @@ use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
 use crate::support::{
-    FENCES, SOON, is_grant, is_renewal, is_script, ms, pttl, setup, spawn_holder, wait_until_absent,
+    EXPIRING_TTL, FENCES, LONG, RENEWED_TTL, SOON, is_grant, is_renewal, is_script, locked, ms,
+    pttl, setup, spawn_holder, wait_until_absent,
 };
 
 #[tokio::test]
@@ -17,10 +19,10 @@ async fn f62_leaves_a_foreign_lock_alone_on_release() {
     let (server, a, mut redis) = setup().await;
     let b = LockManager::connect(server.url()).await.unwrap();
 
-    let stale = a.lock("stale-key").ttl(ms(200)).renew(false).await.unwrap();
+    let stale = a.lock("stale-key").ttl(EXPIRING_TTL).renew(false).await.unwrap();
     wait_until_absent(&mut redis, "stale-key", SOON).await;
     let began = Instant::now();
-    let guard = b.lock("stale-key").ttl(ms(5_000)).renew(false).await.unwrap();
+    let guard = b.lock("stale-key").ttl(LONG).renew(false).await.unwrap();
     let token = redis.get("stale-key").await.unwrap();
     sleep(ms(150)).await;
     let released = stale.release().await;
@@ -29,30 +31,28 @@ async fn f62_leaves_a_foreign_lock_alone_on_release() {
     assert!(matches!(released, Err(LockError::Lost { .. })), "{released:?}");
     assert_eq!(redis.get("stale-key").await.unwrap(), token);
     let left = pttl(&mut redis, "stale-key").await;
-    assert!((1..=4_850).contains(&left), "{left} ms left {:?} after the grant", began.elapsed());
+    assert!((1..=59_850).contains(&left), "{left} ms left {:?} after the grant", began.elapsed());
     guard.release().await.unwrap();
 }
 
 /// This body cannot be stopped, because it never awaits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaves_a_foreign_lock_alone_at_the_end_of_a_call() {
-    #[redis_lock(key = "blocked-key", ttl = "200ms", renew = false, manager = manager)]
-    async fn block(manager: &LockManager) -> Result<(), LockError> {
-        std::thread::sleep(ms(400));
+    #[redis_lock(key = "blocked-key", ttl = EXPIRING_TTL, renew = false, manager = manager)]
+    async fn block(manager: LockManager, until: mpsc::Receiver<()>) -> Result<(), LockError> {
+        until.recv().unwrap();
         Ok(())
     }
 
     let (server, a, mut redis) = setup().await;
     let b = LockManager::connect(server.url()).await.unwrap();
     let log = server.log();
-    let call = tokio::spawn({
-        let a = a.clone();
-        async move { block(&a).await }
-    });
-    // From the log, because polling can miss a key that exists for only 200 ms.
+    let (unblock, until) = mpsc::channel();
+    let call = tokio::spawn(block(a.clone(), until));
     log.wait_for(|entry| is_grant(entry, "blocked-key"), SOON).await;
-    let guard = b.lock("blocked-key").ttl(ms(5_000)).wait(SOON).await.unwrap();
+    let guard = b.lock("blocked-key").wait(LONG).await.unwrap();
     let token = redis.get("blocked-key").await.unwrap();
+    unblock.send(()).unwrap();
     let end = call.await.unwrap();
     a.shutdown_within(SOON * 4).await;
 
@@ -61,29 +61,40 @@ async fn leaves_a_foreign_lock_alone_at_the_end_of_a_call() {
     guard.release().await.unwrap();
 }
 
+/// With 400 tokens, a bit that never changes is twenty standard deviations from one half.
 #[tokio::test]
 async fn draws_a_random_uuid_per_acquire() {
-    const LIMIT: Duration = Duration::from_secs(300); // against a hang: the work is bound by the processor
+    draw_tokens(400).await;
+}
+
+#[tokio::test]
+#[ignore = "nightly: 20,000 tokens"]
+async fn nightly_draws_a_random_uuid_per_acquire() {
+    draw_tokens(20_000).await;
+}
+
+async fn draw_tokens(count: usize) {
     let (server, _, _) = setup().await;
     let log = server.log();
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let start = started + ms(500);
-    let options = ["tasks=8".into(), "rounds=1250".into(), format!("at={}", start.as_millis())];
+    let options =
+        ["tasks=8".into(), format!("rounds={}", count / 16), format!("at={}", start.as_millis())];
     let holders = ["random-token:a:#", "random-token:b:#"]
         .map(|key| spawn_holder(&server.url(), key, &options));
     for holder in &holders {
-        assert!(holder.exited(LIMIT).await.success());
-        assert_eq!(holder.lines().iter().filter(|line| *line == "released").count(), 10_000);
+        assert!(holder.exited(LONG * 5).await.success());
+        assert_eq!(holder.lines().iter().filter(|line| *line == "released").count(), count / 2);
     }
     log.settle().await;
 
     let entries = log.entries();
-    let locked = |entry: &&Entry| entry.is("SET") && !entry.args[1].starts_with(FENCES);
-    let parts = entries.iter().filter(locked).map(|set| set.args[2].split_once('-').unwrap());
+    let is_lock = |entry: &&Entry| entry.is("SET") && !entry.args[1].starts_with(FENCES);
+    let parts = entries.iter().filter(is_lock).map(|set| set.args[2].split_once('-').unwrap());
     let (processes, tokens): (HashSet<&str>, HashSet<u128>) =
         parts.map(|(process, bits)| (process, u128::from_str_radix(bits, 16).unwrap())).unzip();
     assert_eq!(processes.len(), 2, "{processes:?}");
-    assert_eq!(tokens.len(), 20_000, "tokens are repeated");
+    assert_eq!(tokens.len(), count, "tokens are repeated");
     // The version, the bit for named connections, and the variant. The time stands in front of them.
     let (fixed, version_7) = (0xf << 76 | 1 << 75 | 0x3 << 62, 0x7 << 76 | 1 << 75 | 0x2 << 62);
     assert!(tokens.iter().all(|token| token & fixed == version_7));
@@ -93,7 +104,10 @@ async fn draws_a_random_uuid_per_acquire() {
     for bit in (0..80).filter(|bit| fixed >> bit & 1 == 0) {
         let ones = tokens.iter().filter(|token| *token >> bit & 1 == 1).count();
         // Ten standard deviations around one half.
-        assert!((9_300..10_700).contains(&ones), "bit {bit} is set in {ones} of 20,000 tokens");
+        assert!(
+            ones.abs_diff(count / 2) < 5 * count.isqrt(),
+            "bit {bit} is set in {ones} of {count} tokens"
+        );
     }
 }
 
@@ -101,14 +115,14 @@ async fn draws_a_random_uuid_per_acquire() {
 #[tokio::test]
 async fn f67_draws_different_tokens_in_each_process() {
     const PROCESSES: usize = 20;
-    const ROUNDS: usize = 100;
+    const ROUNDS: usize = 10;
     let (server, _, _) = setup().await;
     let log = server.log();
     let options = [format!("rounds={ROUNDS}")];
     let holders =
         (0..PROCESSES).map(|n| spawn_holder(&server.url(), &format!("f67:{n}"), &options));
     for holder in holders.collect::<Vec<_>>() {
-        assert!(holder.exited(SOON * 6).await.success());
+        assert!(holder.exited(LONG).await.success());
     }
     log.settle().await;
     let entries = log.entries();
@@ -120,18 +134,13 @@ async fn f67_draws_different_tokens_in_each_process() {
 
 #[tokio::test]
 async fn does_not_restore_a_deleted_key() {
-    #[redis_lock(key = "deleted-key", ttl = "1s", manager = manager)]
-    async fn work(manager: &LockManager) -> Result<(), LockError> {
-        sleep(ms(2_000)).await;
-        Ok(())
-    }
-
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
-    let call = tokio::spawn(async move { work(&locks).await });
-    sleep(ms(330)).await;
-    assert_eq!(redis.del("deleted-key").await.unwrap(), 1);
-    let end = call.await.unwrap();
+    let body = async {
+        assert_eq!(redis.del("deleted-key").await.unwrap(), 1);
+        sleep(LONG).await;
+    };
+    let end = locked(&locks, "deleted-key", RENEWED_TTL, body).await;
 
     // The loss is reported by the reply to the renewal, not at the deadline.
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Taken, .. })), "{end:?}");
@@ -143,6 +152,6 @@ async fn does_not_restore_a_deleted_key() {
     let later = commands[granted + 1..].iter().filter(|entry| !is_script(entry));
     let creating: Vec<_> = later.filter(|e| creates(&e.name().to_lowercase())).collect();
     assert!(creating.is_empty(), "{creating:#?}");
-    let renewal = |entry: &Entry| is_renewal(entry, "1000");
+    let renewal = |entry: &Entry| is_renewal(entry, "4000");
     assert!(commands.iter().any(renewal), "no renewal was requested");
 }

@@ -1,34 +1,34 @@
 //! Calls that request a lock that they already hold.
 
 use std::pin::Pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use harness::Server;
+use futures_util::future::join_all;
 use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
 use tokio::sync::Barrier;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{SOON, is_grant, ms, setup};
+use crate::support::{LONG, SOON, is_grant, ms, setup, wait_until_absent};
 
-#[redis_lock(key = "order:<id>", ttl = "2s", wait = "500ms", manager = locks)]
+#[redis_lock(key = "order:<id>", ttl = "30s", wait = "500ms", manager = locks)]
 async fn inner(locks: &LockManager, id: u64) -> Result<u64, LockError> {
     Ok(id)
 }
 
-#[redis_lock(key = "order:<id>", ttl = "2s", wait = "forever", manager = locks)]
+#[redis_lock(key = "order:<id>", ttl = "30s", wait = "forever", manager = locks)]
 async fn patient_inner(locks: &LockManager, id: u64) -> Result<u64, LockError> {
     Ok(id)
 }
 
-#[redis_lock(key = "order:<id>", ttl = "2s", manager = locks)]
+#[redis_lock(key = "order:<id>", ttl = "30s", manager = locks)]
 async fn outer(locks: &LockManager, id: u64) -> Result<u64, LockError> {
     tokio::task::yield_now().await;
     inner(locks, id).await
 }
 
-#[redis_lock(key = "order:<id>", ttl = "2s", manager = locks)]
+#[redis_lock(key = "order:<id>", ttl = "30s", manager = locks)]
 async fn outer_patient(locks: &LockManager, id: u64) -> Result<u64, LockError> {
     tokio::join!(async {}, patient_inner(locks, id)).1
 }
@@ -41,12 +41,11 @@ async fn f69_reports_reentry_at_once() {
         Box::pin(outer(&locks, 1)) as Pin<Box<dyn Future<Output = _>>>,
         Box::pin(outer_patient(&locks, 1)),
     ] {
-        let began = Instant::now();
         let error =
             timeout(SOON, nested).await.expect("the call waits for its own lock").unwrap_err();
         assert!(matches!(error, LockError::AlreadyHeld { .. }), "{error}");
         assert!(error.to_string().contains(r#""order:1""#), "{error}");
-        assert!(began.elapsed() < ms(450), "{:?}", began.elapsed());
+
         assert!(!redis.exists("order:1").await.unwrap());
     }
     log.settle().await;
@@ -74,7 +73,7 @@ async fn f69_allows_other_keys_and_other_tasks() {
     guard.release().await.unwrap();
 }
 
-#[redis_lock(key = "slow", ttl = "2s", wait = "5s", manager = locks)]
+#[redis_lock(key = "slow", ttl = "30s", wait = "60s", manager = locks)]
 async fn slow(locks: &LockManager) -> Result<(), LockError> {
     sleep(ms(50)).await;
     Ok(())
@@ -91,9 +90,9 @@ async fn f69_lets_sibling_calls_in_one_task_wait() {
 async fn f69_forgets_a_dropped_body() {
     let (_server, locks, _) = setup().await;
     let guard = locks.lock("order:1").await.unwrap();
-    timeout(ms(20), guard.run(sleep(SOON))).await.unwrap_err();
+    timeout(ms(20), guard.run(sleep(LONG))).await.unwrap_err();
     drop(guard);
-    assert_eq!(inner(&locks, 1).await.unwrap(), 1);
+    assert_eq!(timeout(SOON, patient_inner(&locks, 1)).await.unwrap().unwrap(), 1);
 }
 
 struct Shop {
@@ -145,10 +144,10 @@ async fn both(
     gate: &Barrier,
 ) -> Result<(), LockError> {
     // Not `?`, because the other task would then wait at the gate for ever.
-    let outer = locks.lock(first).ttl(SOON).await.unwrap();
+    let outer = locks.lock(first).await.unwrap();
     let inside = async {
         gate.wait().await; // until the other task has its first lock
-        locks.lock(second).ttl(SOON).wait(ms(700)).await?.release().await
+        locks.lock(second).wait(ms(700)).await?.release().await
     };
     outer.run(inside).await??;
     outer.release().await
@@ -156,17 +155,13 @@ async fn both(
 
 #[tokio::test]
 async fn f70_ends_a_deadlock_with_the_wait() {
-    let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
-    let began = Instant::now();
+    let (_server, locks, mut redis) = setup().await;
     let gate = Barrier::new(2);
-    let (ab, ba) = tokio::join!(both(&locks, ["a", "b"], &gate), both(&locks, ["b", "a"], &gate));
-    assert!(began.elapsed() < ms(2_500), "{:?}", began.elapsed());
-    let failures = [ab, ba].into_iter().filter_map(Result::err).collect::<Vec<_>>();
+    let calls = join_all([["a", "b"], ["b", "a"]].map(|keys| both(&locks, keys, &gate)));
+    let ends = timeout(SOON, calls).await.expect("the deadlock ends");
+    let failures = ends.into_iter().filter_map(Result::err).collect::<Vec<_>>();
     assert!(!failures.is_empty() && failures.iter().all(LockError::is_busy), "{failures:?}");
-    let mut redis = server.connection().await;
     for key in ["a", "b"] {
-        harness::eventually("the lock is free", SOON, async || !redis.exists(key).await.unwrap())
-            .await;
+        wait_until_absent(&mut redis, key, SOON).await;
     }
 }

@@ -12,7 +12,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use crate::support::{AT_ONCE, SOON, count_keys, ms, setup, wait_for_waiters, wait_until_absent};
+use crate::support::{SOON, count_keys, ms, setup, wait_for_waiters, wait_until_absent};
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -105,7 +105,7 @@ async fn pay(locks: LockManager, key: String) -> Result<(), LockError> {
 
 /// Returns the work, and other work that has to happen at the same time.
 async fn begin(kind: Kind, locks: &LockManager, key: &str) -> (Work, Option<Work>) {
-    let request = locks.lock(key).ttl(SOON * 3);
+    let request = locks.lock(key);
     match kind {
         Kind::Acquire => (Box::pin(async { drop(request.await.unwrap()) }), None),
         Kind::Release => {
@@ -118,7 +118,7 @@ async fn begin(kind: Kind, locks: &LockManager, key: &str) -> (Work, Option<Work
         }
         Kind::Wait => {
             let guard = request.await.unwrap();
-            let waiting = locks.lock(key).ttl(SOON * 3).wait(SOON).into_future();
+            let waiting = locks.lock(key).wait(SOON).into_future();
             let release = async { guard.release().await.unwrap() };
             (Box::pin(async { drop(waiting.await.unwrap()) }), Some(Box::pin(release)))
         }
@@ -138,7 +138,7 @@ async fn sweep(kind: Kind, how: End) {
             None => ended.await,
             Some(release) => tokio::join!(ended, when_queued(&mut redis, &key, release)).0,
         };
-        wait_until_absent(&mut redis, &key, AT_ONCE).await;
+        wait_until_absent(&mut redis, &key, SOON).await;
         if done {
             break;
         }

@@ -15,13 +15,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    AT_ONCE, SOON, connect_with_timeout, count_keys, is_acquire, is_grant, is_release, is_renewal,
-    ms, wait_for_waiters, wait_until_absent, warm_up, words,
+    LONG, RENEWED_TTL, SOON, TIMEOUT, count_keys, drop_at, is_acquire, is_grant, is_release,
+    is_renewal, ms, setup_with_proxy, wait_for_waiters, wait_until_absent, warm_up, words,
 };
 
-const TIMEOUT: Duration = Duration::from_millis(200);
-/// A call that does not wait ends after three timeouts.
-const CALL_LIMIT: Duration = Duration::from_millis(600 + 300);
+/// A call without a wait ends after three timeouts at most, and one that wrongly retries after five.
+const CALL_LIMIT: Duration = TIMEOUT.saturating_mul(5);
 
 #[redis_lock(key = "orphan:<id>", ttl = "30s", manager = manager)]
 async fn run(manager: &LockManager, id: u64, runs: &AtomicU32) -> Result<(), LockError> {
@@ -29,43 +28,35 @@ async fn run(manager: &LockManager, id: u64, runs: &AtomicU32) -> Result<(), Loc
     Ok(())
 }
 
-async fn setup() -> (Server, Proxy, LockManager, MultiplexedConnection) {
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = connect_with_timeout(&proxy.url(), TIMEOUT).await;
-    let redis = server.connection().await;
-    (server, proxy, locks, redis)
-}
-
 #[tokio::test]
 async fn releases_a_lock_whose_reply_was_lost() {
-    let (server, proxy, locks, mut redis) = setup().await;
+    let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     proxy.to_client(Mode::Lose);
     let cut_off = async {
         log.wait_for(|entry| is_grant(entry, "orphan:64"), SOON).await;
         proxy.to_server(Mode::Lose);
     };
-    let start = Instant::now();
-    let (end, ()) = tokio::join!(run(&locks, 64, &runs), cut_off);
 
-    assert!(matches!(end, Err(LockError::Unavailable { .. })), "{end:?}");
-    assert!(start.elapsed() < CALL_LIMIT, "{:?}", start.elapsed());
+    let (end, ()) = tokio::join!(timeout(CALL_LIMIT, run(&locks, 64, &runs)), cut_off);
+
+    assert!(end.expect("the call ends").unwrap_err().is_unavailable());
+
     assert_eq!(runs.load(Ordering::Relaxed), 0);
     assert!(redis.exists("orphan:64").await.unwrap(), "it cannot be released yet");
     proxy.both_ways(Mode::Pass);
-    wait_until_absent(&mut redis, "orphan:64", AT_ONCE).await;
+    wait_until_absent(&mut redis, "orphan:64", SOON).await;
     run(&locks, 64, &runs).await.unwrap();
 }
 
 #[tokio::test]
 async fn leaves_nothing_of_a_call_dropped_during_its_request() {
-    #[redis_lock(key = "dropped-call:<round>", ttl = "5s", manager = manager)]
+    #[redis_lock(key = "dropped-call:<round>", ttl = "30s", manager = manager)]
     async fn hold(manager: &LockManager, round: u64) -> Result<(), LockError> {
         std::future::pending().await
     }
 
-    let (server, proxy, locks, mut redis) = setup().await;
+    let (server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
     let log = server.log();
     proxy.to_client(Mode::Delay(ms(3))); // some are dropped before the reply, some after it
     for round in 0..100 {
@@ -74,38 +65,36 @@ async fn leaves_nothing_of_a_call_dropped_during_its_request() {
             sent.await;
             sleep(ms(round % 6)).await;
         };
-        tokio::select! {
-            () = dropped => {}
-            _ = hold(&locks, round) => unreachable!("the body never ends"),
-        }
+        drop_at(hold(&locks, round), dropped).await;
     }
 
     for round in 0..100 {
-        wait_until_absent(&mut redis, &format!("dropped-call:{round}"), AT_ONCE).await;
+        wait_until_absent(&mut redis, &format!("dropped-call:{round}"), SOON).await;
     }
     log.settle().await;
     let locked = |entry: &Entry| entry.is("SET") && entry.args[1].starts_with("dropped-call:");
     assert_eq!(log.count(locked), 100);
-    assert_eq!(log.count(|entry| is_renewal(entry, "5000")), 0);
+    assert_eq!(log.count(|entry| is_renewal(entry, "30000")), 0);
 }
 
 /// The request reaches a busy server, and the caller is gone when its turn comes.
 #[tokio::test]
 async fn f01_leaves_nothing_of_a_call_dropped_before_its_turn() {
-    let (server, _proxy, locks, mut redis) = setup().await;
+    let (server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
-    harness::run(&mut redis, "CLIENT PAUSE 400 WRITE").await;
-    timeout(ms(100), run(&locks, 1, &runs)).await.unwrap_err();
+    harness::run(&mut redis, "CLIENT PAUSE 60000 WRITE").await;
+    drop_at(run(&locks, 1, &runs), proxy.until_sent("orphan:1")).await;
+    harness::run(&mut redis, "CLIENT UNPAUSE").await;
 
     log.wait_for(|entry| is_grant(entry, "orphan:1"), SOON).await;
-    wait_until_absent(&mut redis, "orphan:1", AT_ONCE).await;
+    wait_until_absent(&mut redis, "orphan:1", SOON).await;
     assert_eq!(runs.load(Ordering::Relaxed), 0);
 }
 
 /// The caller does not know whether the request was sent, so the clean-up follows anyway.
 #[tokio::test(flavor = "current_thread")]
 async fn f02_leaves_nothing_of_a_call_dropped_before_sending() {
-    let (server, _proxy, locks, mut redis) = setup().await;
+    let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     for id in 200..250 {
         let end = run(&locks, id, &runs).now_or_never(); // polled once, and dropped
@@ -113,7 +102,7 @@ async fn f02_leaves_nothing_of_a_call_dropped_before_sending() {
     }
     // The first request found the connection idle, and went out at once.
     log.wait_for(|entry| is_release(entry, "orphan:200"), SOON).await;
-    wait_until_absent(&mut redis, "orphan:200", AT_ONCE).await;
+    wait_until_absent(&mut redis, "orphan:200", SOON).await;
     locks.shutdown_within(SOON * 4).await;
     log.settle().await;
     for id in 201..250 {
@@ -124,29 +113,30 @@ async fn f02_leaves_nothing_of_a_call_dropped_before_sending() {
 
 #[tokio::test]
 async fn f03_releases_a_lock_granted_after_the_error() {
-    let (server, _proxy, locks, mut redis) = setup().await;
+    let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
-    harness::run(&mut redis, "CLIENT PAUSE 1000 WRITE").await;
-    let start = Instant::now();
-    let end = run(&locks, 3, &runs).await;
+    harness::run(&mut redis, "CLIENT PAUSE 60000 WRITE").await;
+
+    let end = timeout(CALL_LIMIT, run(&locks, 3, &runs)).await.expect("the call ends");
 
     assert!(matches!(end, Err(LockError::Unavailable { .. })), "{end:?}");
-    assert!(start.elapsed() < CALL_LIMIT, "{:?}", start.elapsed());
+
     assert!(words(&log, "orphan:3").is_empty(), "the server has not run it yet");
+    harness::run(&mut redis, "CLIENT UNPAUSE").await;
     log.wait_for(|entry| is_grant(entry, "orphan:3"), SOON).await;
-    wait_until_absent(&mut redis, "orphan:3", AT_ONCE).await;
+    wait_until_absent(&mut redis, "orphan:3", SOON).await;
     assert_eq!(runs.load(Ordering::Relaxed), 0);
 }
 
 /// A call that waits retries, and must not wait for its own lock.
 #[tokio::test]
 async fn f04_acquires_again_after_a_reply_was_cut_off() {
-    #[redis_lock(key = "f04", ttl = "30s", wait = "2s", manager = manager)]
+    #[redis_lock(key = "f04", ttl = "30s", wait = "20s", manager = manager)]
     async fn patient(manager: &LockManager) -> Result<(), LockError> {
         Ok(())
     }
 
-    let (server, proxy, locks, mut redis) = setup().await;
+    let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let log = server.log();
     proxy.lose_reply_to("f04");
     let cut = async {
@@ -156,7 +146,7 @@ async fn f04_acquires_again_after_a_reply_was_cut_off() {
     let (end, ()) = tokio::join!(patient(&locks), cut);
 
     end.unwrap();
-    wait_until_absent(&mut redis, "f04", AT_ONCE).await;
+    wait_until_absent(&mut redis, "f04", SOON).await;
     log.settle().await;
     let tokens = words(&log, "f04");
     assert!(tokens.len() > 1 && tokens[0] != tokens[1], "{tokens:?}");
@@ -165,18 +155,18 @@ async fn f04_acquires_again_after_a_reply_was_cut_off() {
 /// A clean-up on another connection overtakes the attempt that is still in transit.
 #[tokio::test]
 async fn f06_cleans_up_after_a_late_attempt() {
-    let (server, proxy, locks, mut redis) = setup().await;
+    let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     bypass(&proxy, &server).await;
     proxy.to_server(Mode::Hold);
     let end = run(&locks, 6, &runs).await;
     assert!(matches!(end, Err(LockError::Unavailable { .. })), "{end:?}");
-    log.wait_for(|entry| is_release(entry, "orphan:6"), SOON).await;
+    log.wait_for(|entry| is_release(entry, "orphan:6"), SOON * 3).await;
     assert!(words(&log, "orphan:6").is_empty(), "the attempt has arrived");
     proxy.to_server(Mode::Pass);
 
     log.wait_for(|entry| is_grant(entry, "orphan:6"), SOON).await;
-    wait_until_absent(&mut redis, "orphan:6", AT_ONCE).await;
+    wait_until_absent(&mut redis, "orphan:6", SOON).await;
     run(&locks, 6, &runs).await.unwrap();
     log.settle().await;
     let tokens = words(&log, "orphan:6");
@@ -227,26 +217,26 @@ async fn repeat(redis: &mut MultiplexedConnection, request: &Entry) {
 
 #[tokio::test]
 async fn f07_expires_the_grant_of_a_repeated_request() {
-    #[redis_lock(key = "f07", ttl = "1s", manager = manager)]
+    #[redis_lock(key = "f07", ttl = "2s", manager = manager)]
     async fn work(manager: &LockManager, runs: &AtomicU32) -> Result<(), LockError> {
         runs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    let (server, _proxy, locks, mut redis) = setup().await;
+    let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     work(&locks, &runs).await.unwrap();
     let request = log.wait_for(|entry| is_grant(entry, "f07"), SOON).await;
-    repeat(&mut redis, &request).await;
     let repeated = Instant::now();
+    repeat(&mut redis, &request).await;
     let token = &words(&log, "f07")[0];
     assert_eq!(redis.get("f07").await.unwrap().as_ref(), Some(token));
 
-    let guard = locks.lock("f07").ttl(ms(1_000)).wait(SOON).await.unwrap();
+    let guard = locks.lock("f07").wait(SOON).await.unwrap();
     let waited = repeated.elapsed();
-    assert!((ms(900)..ms(2_500)).contains(&waited), "{waited:?}");
+    assert!(waited > ms(1_990), "{waited:?}");
     log.settle().await;
-    assert_eq!(log.count(|entry| is_renewal(entry, "1000") && entry.has(token)), 0);
+    assert_eq!(log.count(|entry| is_renewal(entry, "2000") && entry.has(token)), 0);
     assert_eq!(runs.load(Ordering::Relaxed), 1);
     guard.release().await.unwrap();
 }
@@ -254,9 +244,9 @@ async fn f07_expires_the_grant_of_a_repeated_request() {
 /// The lock is handed to a waiter that has already released it, and expires.
 #[tokio::test]
 async fn f07_expires_the_grant_of_a_repeated_poll() {
-    let (server, _proxy, locks, mut redis) = setup().await;
+    let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let log = server.log();
-    let wait = || tokio::spawn(locks.lock("k").ttl(ms(600)).wait(SOON).into_future());
+    let wait = || tokio::spawn(locks.lock("k").ttl(RENEWED_TTL).wait(SOON * 2).into_future());
     let guard = locks.lock("k").await.unwrap();
     let waiting = wait();
     wait_for_waiters(&mut redis, "k", 1).await;
@@ -271,12 +261,12 @@ async fn f07_expires_the_grant_of_a_repeated_poll() {
     let waiting = wait();
     wait_for_waiters(&mut redis, "k", 2).await;
     guard.release().await.unwrap();
-    let released = Instant::now();
+
     assert_eq!(redis.get("k").await.unwrap(), Some(format!("{token}!")), "others wait");
     let guard = waiting.await.unwrap().unwrap();
-    assert!(released.elapsed() < ms(1_500), "{:?}", released.elapsed());
+
     log.settle().await;
-    assert_eq!(log.count(|entry| is_renewal(entry, "600") && entry.has(&token)), 0);
+    assert_eq!(log.count(|entry| is_renewal(entry, "4000") && entry.has(&token)), 0);
     guard.release().await.unwrap();
 }
 
@@ -295,9 +285,7 @@ async fn bypass(proxy: &Proxy, server: &Server) {
 
 #[tokio::test]
 async fn f06_releases_all_late_grants() {
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = connect_with_timeout(&proxy.url(), ms(200)).await;
+    let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
 
     proxy.to_server(Mode::Hold);
     let requests = (0..5).map(|n| locks.lock(format!("late:{n}")).into_future());
@@ -310,7 +298,6 @@ async fn f06_releases_all_late_grants() {
         log.wait_for(|entry| is_grant(entry, &format!("late:{n}")), SOON).await;
     }
 
-    let mut redis = server.connection().await;
     eventually("all late locks are released", SOON, async || count_keys(&mut redis).await == 0)
         .await;
 }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Subscriber;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
-use crate::support::{AT_ONCE, Capture, SOON, ms, setup, wait_until_absent};
+use crate::support::{Capture, EXPIRING_TTL, SOON, ms, setup, wait_until_absent};
 
 /// A store that fails on release.
 #[derive(Debug, Clone, Copy)]
@@ -64,7 +64,7 @@ async fn f14_ignores_a_failed_release_during_unwinding() {
     for failing in [Failing::Error, Failing::Panic, Failing::PanicLater] {
         let locks = LockManager::builder().timeout(ms(50)).store(failing);
         for round in 0..3 {
-            let request = locks.lock("k").ttl(ms(500));
+            let request = locks.lock("k").ttl(EXPIRING_TTL);
             let body = tokio::spawn(async move {
                 let _guard = request.await.unwrap();
                 panic!("in the body {round}");
@@ -73,7 +73,7 @@ async fn f14_ignores_a_failed_release_during_unwinding() {
             let text = panic.downcast_ref::<String>();
             assert_eq!(text, Some(&format!("in the body {round}")), "{failing:?}");
         }
-        timeout(SOON, locks.shutdown_within(SOON * 4)).await.expect("the shutdown ends");
+        timeout(SOON * 2, locks.shutdown_within(SOON * 4)).await.expect("the shutdown ends");
     }
 }
 
@@ -84,21 +84,18 @@ thread_local! {
 /// A panic would abort the process there, too, and most thread-local state is already destroyed.
 #[tokio::test]
 async fn f14_releases_a_guard_at_the_end_of_its_thread() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, mut redis) = setup().await;
-    let lost = locks.lock("lost").ttl(ms(500)).renew(false).await.unwrap();
+    let lost = locks.lock("lost").ttl(EXPIRING_TTL).renew(false).await.unwrap();
     let taken = locks.lock("taken").await.unwrap();
     let held = locks.lock("held").await.unwrap();
     redis.del("taken").await.unwrap();
-    sleep(ms(600)).await;
+    sleep(EXPIRING_TTL).await;
     let ends = thread::spawn(|| KEPT.set(vec![lost, taken, held]));
     ends.join().unwrap();
-    wait_until_absent(&mut redis, "held", AT_ONCE).await;
+    wait_until_absent(&mut redis, "held", SOON).await;
     locks.shutdown_within(SOON * 4).await;
-    assert!(capture.with_key("lost").iter().any(|event| event.message() == "lost"));
+    assert!(capture.has("lost", "lost"));
 }
 
 /// Panics when a lock is granted.
@@ -118,5 +115,5 @@ async fn leaves_no_lock_behind_when_a_subscriber_panics() {
     let (_server, locks, mut redis) = setup().await;
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Fragile)).unwrap();
     assert!(tokio::spawn(locks.lock("k").into_future()).await.unwrap_err().is_panic());
-    wait_until_absent(&mut redis, "k", AT_ONCE).await;
+    wait_until_absent(&mut redis, "k", SOON).await;
 }

@@ -12,7 +12,7 @@ use lock_runtime::{LockError, LockManager, LockRequest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::support::{SOON, ms, rewriting, warm_up};
+use crate::support::{LONG, RENEWED_TTL, SOON, ms, rewriting, warm_up};
 
 /// Sends the messages of channels as arrays, as Kvrocks does with RESP3.
 fn messages_as_arrays(replies: &str) -> String {
@@ -190,15 +190,15 @@ async fn rejects_the_renewal_of_another_lease() {
     let server = Server::start().await;
     let (relay, tape) = replaying(&server).await;
     let locks = LockManager::connect(format!("redis://{relay}")).await.unwrap();
-    let first = locks.lock("first").ttl(ms(3_000)).await.unwrap();
+    let first = locks.lock("first").ttl(RENEWED_TTL).await.unwrap();
     let is_recorded = async || matches!(*tape.lock().unwrap(), Tape::Recorded(_));
     replay_reply_of(&tape, eventually("the lease is renewed", SOON, is_recorded)).await;
     first.release().await.unwrap();
 
-    let second = locks.lock("second").ttl(ms(3_000)).await.unwrap();
+    let second = locks.lock("second").ttl(RENEWED_TTL).await.unwrap();
     run(&mut server.connection().await, "DEL second").await;
     let mut left = second.remaining();
-    eventually("the loss is noticed", SOON, async || {
+    eventually("the loss is noticed", LONG, async || {
         let before = std::mem::replace(&mut left, second.remaining());
         assert!(left <= before, "a lease without a key was extended");
         second.is_lost()

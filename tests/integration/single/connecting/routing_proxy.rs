@@ -4,7 +4,6 @@ mod stand_in;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use futures_util::future::join_all;
 use harness::{Server, Twemproxy, eventually};
@@ -12,7 +11,9 @@ use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use self::stand_in::RoutingProxy;
-use crate::support::{AT_ONCE, SOON, count_keys, ms, queued_words};
+use crate::support::{
+    LONG, RENEWED_TTL, SOON, count_keys, fails_at_once, ms, next_renewal, queued_words,
+};
 
 /// The reply to `HELLO` of a server without shards.
 const STANDALONE: &str = "%3\r\n+server\r\n+redis\r\n+id\r\n:7\r\n+mode\r\n+standalone";
@@ -21,10 +22,10 @@ const STANDALONE: &str = "%3\r\n+server\r\n+redis\r\n+id\r\n:7\r\n+mode\r\n+stan
 async fn works_behind_a_proxy_that_routes_by_key() {
     let (server, proxy) = (Server::start().await, Arc::<RoutingProxy>::default());
     let locks = LockManager::connect(proxy.start(&[&server]).await).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(1_000)).fenced().await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).fenced().await.unwrap();
     assert!(locks.lock("k").await.unwrap_err().is_busy());
-    let waiter = tokio::spawn(locks.lock("k").wait(SOON).into_future());
-    guard.run(sleep(ms(1_200))).await.unwrap();
+    let waiter = tokio::spawn(locks.lock("k").wait(LONG).into_future());
+    next_renewal(&guard.lease()).await;
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
     let refused = proxy.refused.lock().unwrap();
@@ -45,13 +46,12 @@ async fn repeats_no_script_that_a_proxy_refuses() {
     let (server, proxy) = (Server::start().await, Arc::<RoutingProxy>::default());
     let locks = LockManager::connect(proxy.start(&[&server]).await).await.unwrap();
     proxy.refuses_scripts.store(true, Ordering::Relaxed);
-    let (began, before) = (Instant::now(), proxy.scripts.load(Ordering::Relaxed));
-    let calls = (0..5).map(|n| locks.lock(format!("k{n}")).fenced().wait(SOON).into_future());
-    for refused in join_all(calls).await {
-        let error = refused.unwrap_err();
+    let before = proxy.scripts.load(Ordering::Relaxed);
+    let calls = (0..5).map(|n| fails_at_once(locks.lock(format!("k{n}")).fenced()));
+    for error in join_all(calls).await {
         assert!(error.to_string().contains("unsupported command"), "{error}");
     }
-    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+
     sleep(ms(1_000)).await; // releases would follow in the background
     assert_eq!(proxy.scripts.load(Ordering::Relaxed) - before, 5);
 }
@@ -64,10 +64,12 @@ async fn assert_keeps_leases(proxy: RoutingProxy) {
         .connect(Arc::new(proxy).start(&[&one, &other]).await)
         .await
         .unwrap();
-    let take = async |n| locks.lock(format!("k{n}")).ttl(ms(4_000)).await.unwrap();
+    // The proxy forwards one request at a time, so twenty renewals need more time to spare than one.
+    let ttl = RENEWED_TTL * 2;
+    let take = async |n| locks.lock(format!("k{n}")).ttl(ttl).await.unwrap();
     let guards = join_all((0..20).map(take)).await;
     assert_eq!(count_keys(&mut one.connection().await).await, 10);
-    join_all(guards.iter().map(async |guard| guard.run(sleep(ms(4_100))).await.unwrap())).await;
+    join_all(guards.iter().map(async |guard| guard.run(sleep(ttl)).await.unwrap())).await;
     join_all(guards.into_iter().map(async |guard| guard.release().await.unwrap())).await;
     for server in [one, other] {
         assert_eq!(count_keys(&mut server.connection().await).await, 0);

@@ -7,10 +7,7 @@ use crate::support::{Capture, SOON, is_refused, setup};
 
 #[tokio::test]
 async fn f41_warns_about_a_server_that_may_evict_locks() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (server, _, mut redis) = setup().await;
     let settings = [
         ("0", "allkeys-lru", false), // no limit
@@ -57,10 +54,7 @@ async fn names_a_missing_permission_at_start() {
 
 #[tokio::test]
 async fn names_a_command_that_scripts_may_not_run() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let warnings = || capture.containing("scripts may not run");
     let assert_named = async |url: String, command: &str| {
         let before = warnings().len();

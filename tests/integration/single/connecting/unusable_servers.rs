@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use harness::{Mode, Proxy, Server};
 use lock_runtime::LockManager;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -124,12 +125,13 @@ async fn reports_a_foreign_server_as_unavailable() {
         (b"", b"+OK\r\n"),
         (b"", b""),
     ];
-    for (greeting, reply) in others {
+    join_all(others.map(async |(greeting, reply)| {
         let addr = foreign_server(greeting, reply).await;
         let error = refused(&format!("redis://user:sw0rdf1sh@{addr}"), &["sw0rdf1sh"]).await;
         assert!(error.is_unavailable(), "{error}");
         assert!(error.to_string().contains(&addr.to_string()), "{error}");
-    }
+    }))
+    .await;
 }
 
 /// Redis before 6 quotes the beginning of the command, which may end within the password.
@@ -147,12 +149,17 @@ async fn hides_the_login_that_an_old_sentinel_quotes() {
 #[tokio::test]
 async fn reports_the_last_reply_before_the_connection_ends() {
     const DENIED: &str = "-DENIED Redis is running in protected mode because …\r\n";
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let _ = stream.write_all(DENIED.as_bytes()).await;
-        }
+    let [addr, second, third] = [(); 3].map(|()| {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let (addr, listener) =
+            (listener.local_addr().unwrap(), TcpListener::from_std(listener).unwrap());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let _ = stream.write_all(DENIED.as_bytes()).await;
+            }
+        });
+        addr
     });
     for url in [
         format!("redis://{addr}"),
@@ -161,7 +168,7 @@ async fn reports_the_last_reply_before_the_connection_ends() {
         format!("redis://:sw0rdf1sh@{addr}?protocol=resp2"),
         format!("redis-sentinel://{addr}/m"),
         format!("redis-cluster://{addr}"),
-        format!("redlock://{addr},localhost:{},[::1]:1", addr.port()),
+        format!("redlock://{addr},{second},{third}"),
     ] {
         let error = refused(&url, &["sw0rdf1sh"]).await;
         assert!(error.to_string().contains("protected mode"), "{url}: {error}");
@@ -185,5 +192,5 @@ async fn times_out_after_a_second_by_default() {
     let locks = LockManager::builder().connect_lazy(url).unwrap();
     let error = timeout(SOON, locks.lock("k")).await.expect("the call ends").unwrap_err();
     assert!(error.is_unavailable(), "{error}");
-    assert!(began.elapsed() > ms(900) && began.elapsed() < SOON, "{:?}", began.elapsed());
+    assert!(began.elapsed() > ms(900), "{:?}", began.elapsed());
 }

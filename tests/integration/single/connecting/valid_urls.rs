@@ -5,17 +5,17 @@ use harness::{Entry, Server, eventually, run};
 use lock_runtime::{LockError, LockManager};
 use redis::{AsyncTypedCommands, Client};
 
-use crate::support::{SOON, ms};
+use crate::support::{LONG, RENEWED_TTL, SOON};
 
 /// Acquires a lock, finds it and its renewal in the database `db`, and releases it.
 async fn locks_in(locks: &LockManager, server: &Server, key: &str, db: u32) {
-    let client = Client::open(format!("{}/{db}", server.url())).unwrap();
-    let mut redis = client.get_multiplexed_async_connection().await.unwrap();
+    let mut redis = server.connection().await;
+    run(&mut redis, &format!("SELECT {db}")).await;
     let log = server.log();
-    let guard = locks.lock(key).ttl(ms(2_000)).await.unwrap();
+    let guard = locks.lock(key).ttl(RENEWED_TTL).await.unwrap();
     assert!(redis.exists(key).await.unwrap());
     let renewal = |entry: &Entry| entry.is("PEXPIRE") && entry.has(key) && entry.db == db;
-    guard.run(log.wait_for(renewal, SOON)).await.unwrap();
+    guard.run(log.wait_for(renewal, LONG)).await.unwrap();
     guard.release().await.unwrap();
     assert!(!redis.exists(key).await.unwrap());
 }
@@ -65,17 +65,17 @@ async fn f72_reconnects_to_the_same_database() {
     let mut server = Server::start().await;
     let locks = LockManager::connect(format!("{}/3", server.url())).await.unwrap();
     for key in ["first", "second"] {
-        let guard = locks.lock(key).ttl(ms(2_000)).await.unwrap();
+        let guard = locks.lock(key).ttl(RENEWED_TTL).await.unwrap();
         run(&mut server.connection().await, "CLIENT KILL TYPE normal").await;
         let log = server.log();
         let renewal = |entry: &Entry| entry.is("PEXPIRE") && entry.has(key);
-        let renewal = guard.run(log.wait_for(renewal, SOON)).await.unwrap();
+        let renewal = guard.run(log.wait_for(renewal, LONG)).await.unwrap();
         guard.release().await.unwrap();
         log.settle().await;
         assert_eq!(renewal.db, 3);
         assert!(log.commands_on(key).iter().all(|entry| entry.db == 3), "{:#?}", log.entries());
-        locks_in(&locks, &server, "k", 3).await;
     }
+    locks_in(&locks, &server, "k", 3).await;
     server.restart().await;
     locks_in(&locks, &server, "k", 3).await;
 }
@@ -125,7 +125,7 @@ async fn connects_to_a_unix_socket() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keeps_the_memory_of_managers_apart() {
     let one = LockManager::connect("memory://").await.unwrap();
     let other = LockManager::connect("memory://").await.unwrap();

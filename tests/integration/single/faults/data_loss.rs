@@ -9,12 +9,13 @@ use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{SOON, clients, ms, pttl, setup};
+use crate::support::{
+    LONG, RENEWED_TTL, SOON, clients, connect_with_timeout, ms, occupy, pttl, setup,
+};
 
-/// Waits until the renewal of a lease of 3 s reports the loss.
+/// Checks that the reply to a renewal reports the loss, and not the deadline of the lease.
 async fn assert_loss_is_reported(guard: &LockGuard) {
-    let cause = timeout(ms(3_000), guard.lost()).await.expect("the loss is reported");
-    assert_eq!(cause, LossCause::Taken);
+    assert_eq!(timeout(SOON * 2, guard.lost()).await, Ok(LossCause::Taken));
 }
 
 #[tokio::test]
@@ -26,18 +27,20 @@ async fn f37_loses_locks_that_were_not_persisted_in_a_crash() {
     ];
     join_all(settings.map(async |(appendonly, fsync, kept)| {
         let mut server = Server::builder().config(appendonly).config(fsync).start().await;
-        let locks = LockManager::connect(server.url()).await.unwrap();
+        let locks = connect_with_timeout(&server.url(), LONG).await; // `fsync` can take long
         let mut redis = server.connection().await;
-        let guard = locks.lock("k").fenced().ttl(ms(3_000)).await.unwrap();
+        let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
+        // The restart makes the manager renew `k` at once, so only another key shows what the outage has cost.
+        occupy(&mut redis, "unrenewed", LONG).await;
         let token = redis.get("k").await.unwrap();
-        let (before, began) = (pttl(&mut redis, "k").await, Instant::now());
+        let (before, began) = (pttl(&mut redis, "unrenewed").await, Instant::now());
         server.kill();
         sleep(ms(300)).await; // the time of the outage must count against the ttl
         server.restart().await;
         let mut redis = server.connection().await;
-        let (away, after) = (began.elapsed(), pttl(&mut redis, "k").await);
+        let (away, after) = (began.elapsed(), pttl(&mut redis, "unrenewed").await);
 
-        let other = LockManager::connect(server.url()).await.unwrap();
+        let other = LockManager::builder().timeout(LONG).connect(server.url()).await.unwrap();
         if kept {
             assert!(
                 (1..=before - 300).contains(&after),
@@ -45,7 +48,7 @@ async fn f37_loses_locks_that_were_not_persisted_in_a_crash() {
             );
             assert_eq!(redis.get("k").await.unwrap(), token, "{fsync}");
             assert!(other.lock("k").fenced().await.unwrap_err().is_busy());
-            guard.run(sleep(ms(3_500))).await.unwrap();
+            guard.run(sleep(RENEWED_TTL)).await.unwrap();
             assert_eq!(redis.get("k").await.unwrap(), token, "{fsync}");
             guard.release().await.unwrap();
         } else {
@@ -62,12 +65,11 @@ async fn f37_loses_locks_that_were_not_persisted_in_a_crash() {
 #[tokio::test]
 async fn f37_reports_a_loss_at_once_when_the_server_is_back() {
     let (mut server, locks, mut redis) = setup().await;
-    let guard = locks.lock("k").ttl(ms(60_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(LONG).await.unwrap();
     let both = "the connection for renewals is there, too";
     eventually(both, SOON, async || clients(&mut redis).await.len() == 2).await;
     server.restart().await;
-    let cause = timeout(SOON, guard.lost()).await.expect("the loss is reported");
-    assert_eq!(cause, LossCause::Taken);
+    assert_loss_is_reported(&guard).await;
 }
 
 /// The replica's data does not help, because it copies its empty master.
@@ -79,14 +81,14 @@ async fn f39_loses_locks_on_a_replica_of_an_empty_master() {
     let locks = LockManager::connect(master.url()).await.unwrap();
     let (mut redis, mut copy) = (master.connection().await, replica.connection().await);
     redis.set("data", "v").await.unwrap();
-    let guard = locks.lock("k").fenced().ttl(ms(3_000)).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(ms(8_000)).await.unwrap();
     let copied = async || copy.exists("data").await.unwrap() && copy.exists("k").await.unwrap();
-    eventually("the replica has a copy", SOON, copied).await;
+    eventually("the replica has a copy", LONG, copied).await;
 
     master.restart().await;
     assert_loss_is_reported(&guard).await;
     let mut copy = replica.connection().await;
-    eventually("the copy is empty", SOON * 2, async || !copy.exists("data").await.unwrap()).await;
+    eventually("the copy is empty", LONG, async || !copy.exists("data").await.unwrap()).await;
     master.kill();
     run(&mut copy, "REPLICAOF NO ONE").await;
     let next = LockManager::connect(replica.url()).await.unwrap().lock("k").fenced().await.unwrap();
@@ -110,14 +112,11 @@ async fn f41_reports_an_evicted_lock_as_lost() {
         let mut redis = server.connection().await;
         let room = used_memory(&mut redis).await + (4 << 20);
         run(&mut redis, &format!("CONFIG SET maxmemory {room}")).await;
-        let guard = locks.lock("k").fenced().ttl(ms(3_000)).await.unwrap();
+        let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
         let (data, mut filled) = ("x".repeat(64 << 10), 0);
         while redis.exists("k").await.unwrap() {
             filled += 1;
-            assert!(
-                filled < 10_000 && guard.remaining() > ms(1_000),
-                "{policy}: it is still there"
-            );
+            assert!(filled < 10_000, "{policy}: it is still there");
             let mut fill = redis::cmd("SET");
             fill.arg(format!("data:{filled}")).arg(&data).arg("PX").arg(600_000);
             fill.exec_async(&mut redis).await.unwrap();

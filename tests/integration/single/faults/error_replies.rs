@@ -6,16 +6,19 @@ use std::future::{pending, ready};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::{Entry, Proxy, Server, eventually, run};
 use lock_runtime::{LockError, LockManager, LossCause};
 use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
-use tokio::net::TcpStream;
-use tokio::time::sleep;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
 
-use crate::support::{SOON, count_keys, ms, setup};
+use crate::support::{
+    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, assert_stopped_at_deadline,
+    connect_with_timeout, count_keys, fails_at_once, ms, next_renewal, setup, wait_until_absent,
+};
 
 /// Checks a held lock and other calls while a server refuses requests for a while.
 ///
@@ -29,7 +32,7 @@ async fn refuses_for_a_while(
     all: bool,
 ) {
     let log = server.log();
-    let held = locks.lock("held").ttl(ms(1_500)).await.unwrap();
+    let held = locks.lock("held").ttl(ms(6_000)).await.unwrap();
     let quick = locks.lock("quick").await.unwrap();
     run(redis, begin).await;
 
@@ -46,15 +49,14 @@ async fn refuses_for_a_while(
         renewals.set(renewals.get() + u32::from(renewal));
         renewals.get() == 2
     };
-    held.run(log.wait_for(renewal_in_full, SOON)).await.unwrap();
+    held.run(log.wait_for(renewal_in_full, LONG)).await.unwrap();
     run(redis, end).await;
-    held.run(sleep(ms(700))).await.unwrap();
+    held.run(eventually("the lease is renewed", SOON, async || held.remaining() > ms(3_000)))
+        .await
+        .unwrap();
     held.release().await.unwrap();
 
-    eventually("the refused release is repeated", SOON, async || {
-        !redis.exists("quick").await.unwrap()
-    })
-    .await;
+    wait_until_absent(redis, "quick", SOON).await; // the refused release is repeated
     locks.lock("other").await.unwrap().release().await.unwrap();
 }
 
@@ -98,7 +100,9 @@ async fn f44_keeps_held_locks_while_replicas_are_missing() {
 #[tokio::test]
 async fn f45_keeps_held_locks_while_a_server_is_read_only() {
     let (server, locks, mut redis) = setup().await;
-    let change = ["REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE"];
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let follow = format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port());
+    let change = [&follow, "REPLICAOF NO ONE"];
     refuses_for_a_while(&server, &locks, &mut redis, change, "READONLY", true).await;
 }
 
@@ -137,7 +141,9 @@ async fn reports_a_demoted_server_until_its_promotion() {
 #[tokio::test]
 async fn finds_another_server_at_the_same_address() {
     let (mut server, locks, mut redis) = setup().await;
-    run(&mut redis, "REPLICAOF 127.0.0.1 1").await;
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let follow = format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port());
+    run(&mut redis, &follow).await;
     assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     server.restart().await; // as a master
     locks.lock("k").await.unwrap().release().await.unwrap();
@@ -146,8 +152,8 @@ async fn finds_another_server_at_the_same_address() {
 #[tokio::test]
 async fn f46_waits_for_a_server_that_loads_its_data() {
     let builder = Server::builder().config("loading-process-events-interval-bytes 1024");
-    let mut server = builder.config("key-load-delay 3000").start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let mut server = builder.config("key-load-delay 7000").start().await;
+    let locks = connect_with_timeout(&server.url(), SOON).await;
     let mut redis = server.connection().await;
     for n in 0..300 {
         redis.set(format!("data{n}"), "x".repeat(1_000)).await.unwrap();
@@ -174,24 +180,27 @@ async fn f46_waits_for_a_server_that_loads_its_data() {
 
 #[tokio::test]
 async fn f47_keeps_held_locks_while_a_script_hangs() {
+    let Some(capture) = Capture::in_own_process().await else { return };
     let server = Server::builder().config("busy-reply-threshold 100").start().await;
     let locks = LockManager::connect(server.url()).await.unwrap();
     let (mut redis, mut hanging) = (server.connection().await, server.connection().await);
-    let held = locks.lock("held").ttl(ms(5_000)).await.unwrap();
+    let held = locks.lock("held").ttl(ms(6_000)).await.unwrap();
+    sleep(ms(3_000)).await; // until shortly before the renewal, because the script takes a whole core
     let script = tokio::spawn(async move {
         let mut script = redis::cmd("EVAL");
         script.arg("while true do end").arg(0).query_async::<()>(&mut hanging).await
     });
-    sleep(ms(200)).await;
+    eventually("the server is busy", SOON, async || redis.ping().await.is_err()).await;
 
     let error = locks.lock("k").await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
-    held.run(sleep(ms(3_500))).await.unwrap(); // the first renewals are refused
+    let is_refused = async || capture.has("held", "renewal failed, will be retried");
+    eventually("a renewal is refused", SOON * 2, is_refused).await;
     assert!(!script.is_finished(), "the script was killed");
     run(&mut redis, "SCRIPT KILL").await;
     assert!(script.await.unwrap().is_err());
 
-    held.run(sleep(ms(1_600))).await.unwrap();
+    next_renewal(&held.lease()).await;
     held.release().await.unwrap();
     locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
 }
@@ -203,12 +212,12 @@ async fn f51_keeps_open_connections_of_a_disabled_user() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, CREATE_USER).await;
     let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
-    let log = server.log();
-    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
-    let other = locks.lock("other").ttl(ms(1_000)).await.unwrap();
-    log.wait_for(|entry| entry.is("PEXPIRE"), SOON).await; // both connections are open
+
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
+    let other = locks.lock("other").ttl(RENEWED_TTL).await.unwrap();
+    next_renewal(&guard.lease()).await; // both connections are open
     run(&mut redis, "ACL SETUSER app off").await;
-    guard.run(sleep(ms(1_000))).await.unwrap();
+    next_renewal(&guard.lease()).await;
     guard.release().await.unwrap();
     other.release().await.unwrap();
     locks.lock("k").await.unwrap().release().await.unwrap();
@@ -219,17 +228,16 @@ async fn f51_reports_a_deleted_user_at_once() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, CREATE_USER).await;
     let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
-    let guard = locks.lock("held").ttl(ms(3_000)).await.unwrap();
-    let began = Instant::now();
+    let guard = locks.lock("held").ttl(RENEWED_TTL).await.unwrap();
+
     run(&mut redis, "ACL DELUSER app").await;
 
-    let error = locks.lock("k").wait(ms(30_000)).await.unwrap_err();
+    let error = fails_at_once(locks.lock("k")).await;
     assert!(error.is_unavailable(), "{error}");
-    assert!(began.elapsed() < ms(2_500), "the call waited in vain: {:?}", began.elapsed());
+
     assert!(!format!("{error} {error:?}").contains("pass@"), "{error:?}");
-    let error = guard.run(std::future::pending::<()>()).await.unwrap_err();
-    assert!(matches!(error, LockError::Lost { cause: LossCause::Expired, .. }), "{error}");
-    assert!(began.elapsed() > ms(1_800) && began.elapsed() < ms(4_000), "{:?}", began.elapsed());
+    assert!(!guard.is_lost(), "a refused renewal is no loss");
+    assert_stopped_at_deadline(&guard).await;
 
     run(&mut redis, CREATE_USER).await;
     locks.lock("k").await.unwrap().release().await.unwrap();
@@ -249,12 +257,12 @@ async fn f51_reconnects_with_new_credentials() {
         let url = format!("{}?protocol={protocol}", server.url_as("other", "expired"));
         let builder = LockManager::builder().credentials(provide.clone());
         let locks = builder.connect(url).await.unwrap();
-        let guard = locks.lock("k").ttl(ms(1_500)).await.unwrap();
+        let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
         let next = number.fetch_add(1, Ordering::Relaxed) + 1;
         run(&mut redis, &format!("ACL SETUSER app resetpass >token{next}")).await;
         run(&mut redis, "CLIENT KILL USER app").await;
         locks.lock("other").wait(SOON).await.unwrap().release().await.unwrap();
-        guard.run(sleep(ms(1_700))).await.unwrap();
+        next_renewal(&guard.lease()).await;
         guard.release().await.unwrap();
     }
 }
@@ -263,16 +271,10 @@ async fn f51_reconnects_with_new_credentials() {
 async fn reports_missing_credentials_in_time() {
     type Login = Result<(String, String), io::Error>;
     let (server, _, _) = setup().await;
-    let builder = LockManager::builder().timeout(ms(200)).connect_timeout(ms(200));
-    let began = Instant::now();
-    let silent = builder.clone().credentials(pending::<Login>).connect(server.url()).await;
-    assert!(
-        silent
-            .unwrap_err()
-            .to_string()
-            .contains("the application did not provide credentials in time")
-    );
-    assert!(began.elapsed() < ms(1_000), "{:?}", began.elapsed());
+    let builder = LockManager::builder().connect_timeout(TIMEOUT);
+    let silent = builder.clone().credentials(pending::<Login>).connect(server.url());
+    let error = timeout(SOON, silent).await.expect("connecting ends").unwrap_err().to_string();
+    assert!(error.contains("the application did not provide credentials in time"), "{error}");
     let failing = || ready::<Login>(Err(io::Error::other("the vault is sealed")));
     let error = builder.credentials(failing).connect(server.url()).await.unwrap_err();
     assert!(error.to_string().contains("the vault is sealed"), "{error}");
@@ -292,7 +294,7 @@ async fn f52_reports_a_server_without_free_connections() {
         assert!(error.to_string().contains(&server.addr().to_string()), "{error}");
         assert!(error.to_string().contains("max number of clients reached"), "{error}");
     }
-    assert!(began.elapsed() < Duration::from_secs(3) + ms(500), "{:?}", began.elapsed());
+    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
 
     drop(connections);
     let connected = async || LockManager::connect(server.url()).await.is_ok();
@@ -312,9 +314,7 @@ async fn connect_and_forbid(server: &Server, command: &str) -> LockManager {
 async fn f50_names_a_missing_permission_of_a_script_at_once() {
     let (server, _, mut redis) = setup().await;
     let locks = connect_and_forbid(&server, "set").await;
-    let start = Instant::now();
-    let error = locks.lock("k").wait(SOON).await.unwrap_err();
-    assert!(start.elapsed() < ms(1_000), "{:?}", start.elapsed());
+    let error = fails_at_once(locks.lock("k")).await;
     assert!(error.is_unavailable() && has_code(&error, "PERMISSIONS"), "{error}");
     assert_eq!(count_keys(&mut redis).await, 0);
 }
@@ -378,7 +378,7 @@ async fn f50_holds_until_the_deadline_without_read_permission() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
     let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(EXPIRING_TTL).await.unwrap();
     run(&mut redis, "ACL SETUSER app -get").await;
     assert_eq!(guard.lost().await, LossCause::Expired);
 }

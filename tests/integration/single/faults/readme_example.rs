@@ -11,7 +11,7 @@ use redis::AsyncTypedCommands;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::support::{SOON, ms, pttl};
+use crate::support::{AT_ONCE, LONG, RENEWED_TTL, SOON, TIMEOUT, ms, pttl};
 
 /// How many bodies have begun.
 static RUNS: AtomicU32 = AtomicU32::new(0);
@@ -28,7 +28,7 @@ async fn pay(id: u64) -> Result<String, LockError> {
     Ok(format!("order {id} is paid"))
 }
 
-#[redis_lock(key = "order:<id>", ttl = "2s")]
+#[redis_lock(key = "order:<id>", ttl = "4s")]
 async fn pay_quickly(id: u64, end: Duration) -> Result<String, LockError> {
     RUNS.fetch_add(1, Ordering::SeqCst);
     BEGUN.notify_one();
@@ -41,12 +41,16 @@ fn runs() -> u32 {
     RUNS.load(Ordering::SeqCst)
 }
 
-/// Starts a server that persists its data, and installs a manager for it.
-async fn start() -> Server {
-    let builder = Server::builder().config("appendonly yes").config("appendfsync always");
-    let server = builder.start().await;
+/// Starts a server that persists its data, and installs a manager for it. Returns `None` if the test has just passed
+/// in another process.
+async fn start() -> Option<Server> {
+    if !harness::in_own_process().await {
+        return None;
+    }
+    // The data survives a killed process without `fsync`, which can take longer than the timeout on a busy disk.
+    let server = Server::builder().config("appendonly yes").config("appendfsync no").start().await;
     LockManager::connect(server.url()).await.unwrap().install();
-    server
+    Some(server)
 }
 
 async fn is_free(server: &Server) -> bool {
@@ -55,10 +59,7 @@ async fn is_free(server: &Server) -> bool {
 
 #[tokio::test]
 async fn reports_a_busy_lock() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let server = start().await;
+    let Some(server) = start().await else { return };
     let first = tokio::spawn(pay(42));
     BEGUN.notified().await;
     let error = pay(42).await.unwrap_err();
@@ -76,15 +77,12 @@ async fn reports_a_busy_lock() {
 
 #[tokio::test]
 async fn reports_redis_down_before_the_body() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let mut server = start().await;
+    let Some(mut server) = start().await else { return };
     server.kill();
     let began = Instant::now();
     let error = pay(42).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
-    assert!(began.elapsed() < ms(3_500), "{:?}", began.elapsed());
+    assert!(began.elapsed() < TIMEOUT * 5, "{:?}", began.elapsed());
     assert_eq!(runs(), 0);
     server.restart().await;
     END.notify_one();
@@ -94,10 +92,7 @@ async fn reports_redis_down_before_the_body() {
 
 #[tokio::test]
 async fn reports_a_late_reply_before_the_body() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let server = start().await;
+    let Some(server) = start().await else { return };
     server.pause();
     let error = pay(42).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
@@ -110,10 +105,7 @@ async fn reports_a_late_reply_before_the_body() {
 
 #[tokio::test]
 async fn keeps_the_lock_over_an_outage_during_the_body() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let mut server = start().await;
+    let Some(mut server) = start().await else { return };
     let paying = tokio::spawn(pay(42));
     BEGUN.notified().await;
     server.restart().await;
@@ -123,9 +115,8 @@ async fn keeps_the_lock_over_an_outage_during_the_body() {
     assert_eq!(paying.await.unwrap().unwrap(), "order 42 is paid");
     eventually("the lock is released", SOON, async || is_free(&server).await).await;
 
-    let quickly = tokio::spawn(pay_quickly(42, ms(2_500)));
+    let quickly = tokio::spawn(pay_quickly(42, RENEWED_TTL));
     BEGUN.notified().await;
-    sleep(ms(300)).await;
     server.restart().await;
     assert_eq!(quickly.await.unwrap().unwrap(), "order 42 is paid");
     eventually("the lock is released", SOON, async || is_free(&server).await).await;
@@ -133,10 +124,7 @@ async fn keeps_the_lock_over_an_outage_during_the_body() {
 
 #[tokio::test]
 async fn returns_the_result_when_redis_is_down_after_the_body() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let mut server = start().await;
+    let Some(mut server) = start().await else { return };
     let paying = tokio::spawn(pay(42));
     BEGUN.notified().await;
     server.kill();
@@ -152,17 +140,14 @@ async fn returns_the_result_when_redis_is_down_after_the_body() {
 
 #[tokio::test]
 async fn stops_the_body_when_the_lease_is_lost() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let mut server = start().await;
+    let Some(mut server) = start().await else { return };
     let began = Instant::now();
-    let paying = tokio::spawn(pay_quickly(42, SOON));
+    let paying = tokio::spawn(pay_quickly(42, LONG));
     BEGUN.notified().await;
     server.kill();
     let error = paying.await.unwrap().unwrap_err();
     assert!(matches!(error, LockError::Lost { cause: LossCause::Expired, .. }), "{error}");
-    assert!(began.elapsed() < ms(3_000), "{:?}", began.elapsed());
+    assert!(began.elapsed() < RENEWED_TTL + AT_ONCE, "{:?}", began.elapsed());
     assert_eq!(runs(), 1, "the body was not stopped at its await");
     server.restart().await;
     eventually("the lock is free", SOON, async || is_free(&server).await).await;
@@ -171,10 +156,7 @@ async fn stops_the_body_when_the_lease_is_lost() {
 
 #[tokio::test]
 async fn releases_for_a_caller_gone_while_redis_is_down() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let mut server = start().await;
+    let Some(mut server) = start().await else { return };
     let paying = tokio::spawn(pay(42));
     BEGUN.notified().await;
     server.kill();

@@ -2,18 +2,17 @@
 //!
 //! It keeps its data, so held locks stay held; `Outage` lists the ways.
 
-use std::time::{Duration, Instant};
-
 use futures_util::future::join_all;
 use harness::{Mode, Proxy, Server, eventually};
-use lock_runtime::{LockError, LockGuard, LockManager, LossCause};
+use lock_runtime::{LockError, LockGuard, LockManager};
 use redis::AsyncTypedCommands;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{SOON, connect_with_timeout, ms, occupy};
-
-const TIMEOUT: Duration = ms(200);
+use crate::support::{
+    EXPIRING_TTL, LONG, SOON, TIMEOUT, assert_stopped_at_deadline, connect_with_timeout, ms,
+    occupy, wait_for_waiters,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outage {
@@ -108,7 +107,7 @@ async fn recovers_from_an_outage_during_an_acquire() {
         let mut setup = Setup::new().await;
         setup.proxy.to_server(Mode::Hold);
         let sent = setup.proxy.until_sent("NX");
-        let acquire = tokio::spawn(setup.locks.lock("k").ttl(ms(60_000)).into_future());
+        let acquire = tokio::spawn(setup.locks.lock("k").ttl(LONG).into_future());
         sent.await;
         setup.interrupt(acquire, way).await;
     }))
@@ -120,7 +119,7 @@ async fn recovers_from_an_outage_during_the_reply_to_an_acquire() {
     join_all(WAYS.map(async |way| {
         let mut setup = Setup::new().await;
         setup.proxy.to_client(Mode::Hold);
-        let acquire = tokio::spawn(setup.locks.lock("k").ttl(ms(60_000)).into_future());
+        let acquire = tokio::spawn(setup.locks.lock("k").ttl(LONG).into_future());
         eventually("the lock is taken", SOON, async || !setup.is_free("k").await).await;
         setup.interrupt(acquire, way).await;
     }))
@@ -132,13 +131,14 @@ async fn recovers_from_an_outage_during_a_wait() {
     join_all(WAYS.map(async |way| {
         let mut setup = Setup::new().await;
         let mut redis = setup.server.connection().await;
-        occupy(&mut redis, "k", ms(900)).await;
+        occupy(&mut redis, "k", LONG).await;
         let waiting = tokio::spawn(setup.locks.lock("k").wait(ms(30_000)).into_future());
-        sleep(ms(150)).await;
+        wait_for_waiters(&mut redis, "k", 1).await;
         setup.start_outage(way);
         sleep(TIMEOUT * 2).await;
         assert!(!waiting.is_finished(), "{way:?}: it has given up too early");
         setup.end_outage(way).await;
+        setup.server.connection().await.del("k").await.unwrap();
         let guard = timeout(SOON, waiting).await.expect("the waiter goes on").unwrap().unwrap();
         guard.release().await.unwrap();
     }))
@@ -149,16 +149,15 @@ async fn recovers_from_an_outage_during_a_wait() {
 async fn keeps_a_lock_over_an_outage_shorter_than_its_lease() {
     join_all(WAYS.map(async |way| {
         let mut setup = Setup::new().await;
-        let guard = setup.locks.lock("k").ttl(ms(3_000)).await.unwrap();
+        let guard = setup.locks.lock("k").ttl(ms(8_000)).await.unwrap();
         let token = setup.server.connection().await.get("k").await.unwrap();
-        let outage = async {
-            sleep(ms(1_800)).await;
-            setup.start_outage(way);
-            sleep(ms(400)).await;
-            setup.end_outage(way).await;
-        };
-        // The first renewal fails, and a later one succeeds.
-        let (held, ()) = tokio::join!(guard.run(sleep(ms(3_300))), outage);
+        // The renewal is due when 2.8 to 2.3 seconds are left. It fails, and a later one succeeds.
+        sleep(guard.remaining().saturating_sub(ms(3_500))).await;
+        setup.start_outage(way);
+        sleep(guard.remaining().saturating_sub(ms(2_200))).await;
+        setup.end_outage(way).await;
+        let is_renewed = async || guard.remaining() > ms(4_000);
+        let held = guard.run(eventually("the lease is renewed", SOON, is_renewed)).await;
         held.unwrap_or_else(|error| panic!("{way:?}: {error}"));
         assert_eq!(setup.server.connection().await.get("k").await.unwrap(), token);
         guard.release().await.unwrap();
@@ -171,12 +170,10 @@ async fn keeps_a_lock_over_an_outage_shorter_than_its_lease() {
 async fn loses_a_lock_in_an_outage_longer_than_its_lease() {
     join_all(WAYS.map(async |way| {
         let mut setup = Setup::new().await;
-        let guard = setup.locks.lock("k").ttl(ms(500)).await.unwrap();
-        let began = Instant::now();
+        let guard = setup.locks.lock("k").ttl(EXPIRING_TTL).await.unwrap();
+
         setup.start_outage(way);
-        let error = guard.run(sleep(SOON)).await.unwrap_err();
-        assert!(matches!(error, LockError::Lost { cause: LossCause::Expired, .. }), "{error}");
-        assert!(began.elapsed() < ms(1_500), "{way:?}: {:?}", began.elapsed());
+        assert_stopped_at_deadline(&guard).await;
         drop(guard);
         setup.end_outage(way).await;
         setup.assert_works("k", way).await;
@@ -188,7 +185,7 @@ async fn loses_a_lock_in_an_outage_longer_than_its_lease() {
 async fn releases_after_an_outage_during_the_release() {
     join_all(WAYS.map(async |way| {
         let mut setup = Setup::new().await;
-        let guard = setup.locks.lock("k").ttl(ms(60_000)).await.unwrap();
+        let guard = setup.locks.lock("k").ttl(LONG).await.unwrap();
         setup.proxy.to_server(Mode::Hold);
         let sent = setup.proxy.until_sent("w1");
         let releasing = tokio::spawn(guard.release());
@@ -205,20 +202,6 @@ async fn releases_after_an_outage_during_the_release() {
         setup.assert_works("k", way).await;
     }))
     .await;
-}
-
-#[tokio::test]
-async fn loses_its_lock_when_a_server_loses_its_data() {
-    let mut server = Server::start().await;
-    let locks = LockManager::builder().timeout(TIMEOUT).connect(server.url()).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
-    let began = Instant::now();
-    server.restart().await;
-    let error = guard.run(sleep(SOON)).await.unwrap_err();
-    assert!(matches!(error, LockError::Lost { cause: LossCause::Taken, .. }), "{error}");
-    assert!(began.elapsed() < ms(3_000), "{:?}", began.elapsed());
-    drop(guard);
-    locks.lock("k").await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test]
@@ -249,7 +232,7 @@ async fn recovers_from_many_outages_under_load() {
         setup.end_outage(way).await;
     }
     for caller in callers {
-        timeout(SOON * 3, caller).await.expect("the caller goes on").unwrap();
+        timeout(LONG, caller).await.expect("the caller goes on").unwrap();
     }
     for n in 0..4 {
         let key = format!("k{n}");

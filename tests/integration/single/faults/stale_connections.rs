@@ -6,7 +6,10 @@ use redis::{AsyncTypedCommands as _, Client};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{SOON, clients, ms, setup};
+use crate::support::{
+    EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, clients, ms, next_renewal, setup,
+    setup_with_proxy,
+};
 
 /// Both ways to a connection with RESP2, which does not report its end.
 fn with_resp2(server: &Server) -> [Endpoint; 2] {
@@ -18,7 +21,7 @@ async fn reports_a_loss_at_the_release_with_resp2() {
     let mut server = Server::start().await;
     for endpoint in with_resp2(&server) {
         let locks = LockManager::connect(endpoint).await.unwrap();
-        let guard = locks.lock("k").ttl(ms(60_000)).renew(false).await.unwrap();
+        let guard = locks.lock("k").ttl(LONG).renew(false).await.unwrap();
         server.restart().await;
         let other = LockManager::connect(server.url()).await.unwrap();
         let second = other.lock("k").await.unwrap();
@@ -33,7 +36,7 @@ async fn stops_a_holder_after_a_restart_with_resp2() {
     let mut server = Server::start().await;
     for endpoint in with_resp2(&server) {
         let locks = LockManager::connect(endpoint).await.unwrap();
-        let guard = locks.lock("k").ttl(ms(60_000)).await.unwrap();
+        let guard = locks.lock("k").ttl(LONG).await.unwrap();
         let mut redis = server.connection().await;
         let both = async || clients(&mut redis).await.len() == 2;
         eventually("the connection for renewals is there, too", SOON, both).await;
@@ -76,31 +79,30 @@ async fn follows_a_name_to_the_new_master_without_a_wait() {
 async fn keeps_the_first_lease_after_a_black_hole() {
     let (server, hole) = (Server::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(SOON).connect(proxy.url()).await.unwrap();
-    let guard = locks.lock("first").ttl(ms(2_000)).await.unwrap();
+    let locks = LockManager::builder().timeout(LONG).connect(proxy.url()).await.unwrap();
+    let guard = locks.lock("first").ttl(EXPIRING_TTL).await.unwrap();
     proxy.redirect_to(hole.local_addr().unwrap());
     let mut redis = server.connection().await;
     run(&mut redis, "CLIENT KILL TYPE normal").await;
     assert_eq!(guard.lost().await, LossCause::Expired);
 
     proxy.redirect_to(server.addr());
-    let guard = locks.lock("next").ttl(ms(2_000)).await.unwrap();
-    guard.run(sleep(ms(2_100))).await.unwrap();
+    let guard = locks.lock("next").ttl(RENEWED_TTL).await.unwrap();
+    next_renewal(&guard.lease()).await;
 }
 
 #[tokio::test]
 async fn keeps_the_first_lease_after_lost_bytes() {
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
+    // A request that has lost its reply stays in flight for as long as a lease lasts.
+    let (_server, proxy, locks, _) = setup_with_proxy(RENEWED_TTL).await;
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     proxy.both_ways(Mode::Lose);
-    let (cause, ()) = tokio::join!(async move { guard.lost().await }, sleep(ms(2_000)));
+    let (cause, ()) = tokio::join!(async move { guard.lost().await }, sleep(RENEWED_TTL * 2));
     assert_eq!(cause, LossCause::Expired);
 
     proxy.both_ways(Mode::Pass);
-    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
-    guard.run(sleep(ms(1_100))).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
+    next_renewal(&guard.lease()).await;
 }
 
 #[tokio::test]
@@ -121,11 +123,8 @@ async fn turns_tcp_keep_alive_on() {
 /// A server that goes to sleep closes its connections, and a new one would wake it.
 #[tokio::test]
 async fn leaves_the_server_alone_without_locks() {
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
-    eventually("the manager is silent", SOON * 2, async || {
+    let (_server, proxy, _locks, _) = setup_with_proxy(TIMEOUT).await;
+    eventually("the manager is silent", SOON * 3, async || {
         let before = proxy.sent_by_clients();
         proxy.cut();
         sleep(ms(3_000)).await;
@@ -144,9 +143,9 @@ async fn renews_beside_an_attempt_to_connect_that_hangs() {
     let locks = LockManager::builder().timeout(SOON * 4).connect(entrance.url()).await.unwrap();
     entrance.redirect_to(silent.addr());
     let attempt = silent.until_sent("HELLO");
-    let guard = locks.lock("k").ttl(ms(4_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(ms(6_000)).await.unwrap();
     attempt.await;
     entrance.redirect_to(server.addr());
-    guard.run(sleep(ms(4_500))).await.unwrap();
+    next_renewal(&guard.lease()).await;
     guard.release().await.unwrap();
 }

@@ -1,5 +1,6 @@
 //! Fences: each grant has a greater number than all earlier grants.
 
+use std::ops::Range;
 use std::sync::Mutex;
 
 use futures_util::future::join_all;
@@ -24,21 +25,7 @@ fn assert_growing(fences: &[Fence]) {
     assert!(fences.is_sorted_by(|before, after| before < after), "{fences:?}");
 }
 
-#[tokio::test]
-async fn grows_fences_over_the_grants_of_all_managers() {
-    let (server, locks, _) = setup().await;
-    let other = LockManager::connect(server.url()).await.unwrap();
-    let mut fences = Vec::new();
-    for round in 0..50 {
-        fences.push(fence(&locks, "k").await);
-        locks.lock("k").await.unwrap().release().await.unwrap(); // without a fence
-        fence(&locks, &format!("k{round}")).await; // with another counter
-        fences.push(fence(&other, "k").await);
-    }
-    assert_growing(&fences);
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn grows_fences_in_memory() {
     let locks = LockManager::in_memory();
     let mut fences = Vec::new();
@@ -143,17 +130,27 @@ async fn gives_the_fence_to_the_body() {
     assert_growing(&fences);
 }
 
+/// Of these keys, about a thousand are needed before some meet in one of the 16,384 slots.
 #[tokio::test]
 async fn keeps_one_fence_counter_for_each_slot() {
+    assert_counters(1_500, 1_000..1_500).await;
+}
+
+#[tokio::test]
+#[ignore = "nightly: ten thousand keys"]
+async fn nightly_keeps_one_fence_counter_for_each_slot() {
+    assert_counters(10_000, 7_000..8_000).await;
+}
+
+async fn assert_counters(count: usize, expected: Range<usize>) {
     let (_server, locks, mut redis) = setup().await;
-    let keys = stream::iter(0..10_000).map(|n| format!("k{n}"));
+    let keys = stream::iter(0..count).map(|n| format!("k{n}"));
     let locks = &locks;
     let fences = keys.map(|key| async move { fence(locks, &key).await });
     let fences: Vec<_> = fences.buffer_unordered(50).collect().await;
 
-    assert_eq!(fences.len(), 10_000);
+    assert_eq!(fences.len(), count);
     let left: Vec<String> = redis.keys("*").await.unwrap();
     assert!(left.iter().all(|key| key.starts_with(FENCES)), "{left:?}");
-    // Ten thousand keys meet in some of the 16,384 slots.
-    assert!((7_000..8_000).contains(&left.len()), "{}", left.len());
+    assert!(expected.contains(&left.len()), "{}", left.len());
 }

@@ -1,12 +1,12 @@
 //! What a guard and its `Lease` report once the lease has ended.
 
-use std::thread;
-
+use futures_util::FutureExt as _;
 use lock_runtime::{LockManager, LossCause};
+use tokio::time::advance;
 
 use crate::support::ms;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn f35_reports_the_end_of_the_hold_to_a_view() {
     let locks = LockManager::in_memory();
     let guard = locks.lock("k").await.unwrap();
@@ -21,10 +21,12 @@ async fn f35_reports_the_end_of_the_hold_to_a_view() {
     assert!(lease.remaining().is_zero());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reports_a_loss_when_work_ends_after_the_lease() {
     let locks = LockManager::in_memory();
     let guard = locks.lock("k").ttl(ms(150)).renew(false).await.unwrap();
-    let error = guard.run(async { thread::sleep(ms(300)) }).await.unwrap_err();
+    // The time passes within one poll, as it does for work that blocks its thread.
+    let work = async { advance(ms(300)).now_or_never() };
+    let error = guard.run(work).await.unwrap_err();
     assert!(error.is_lost(), "{error}");
 }

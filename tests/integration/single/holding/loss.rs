@@ -1,12 +1,13 @@
 //! Loss of a lease.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::cell::Cell;
+use std::future::pending;
 use std::thread;
 use std::time::Instant;
 
 use futures_util::FutureExt as _;
-use harness::{Mode, Proxy, Server};
+use futures_util::future::join_all;
+use harness::{Mode, Proxy, eventually};
 use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::sync::Notify;
@@ -14,36 +15,33 @@ use tokio::sync::oneshot::{self, Sender};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    AT_ONCE, SOON, is_grant, is_renewal, ms, next_renewal, setup, wait_until_absent, words,
+    AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, assert_stopped_at_deadline, is_grant,
+    is_renewal, locked, ms, next_renewal, setup, setup_with_proxy, wait_until_absent,
 };
 
 #[tokio::test]
 async fn stops_a_cut_off_holder_before_the_next_grant() {
-    #[redis_lock(key = "cut-off", ttl = "1s", manager = manager)]
-    async fn work(manager: &LockManager, last: &Mutex<Instant>) -> Result<(), LockError> {
+    let (server, proxy, a, mut redis) = setup_with_proxy(TIMEOUT).await;
+    let b = LockManager::connect(server.url()).await.unwrap();
+    let (last, is_held) = (Cell::new(Instant::now()), Notify::new());
+    let work = locked(&a, "cut-off", EXPIRING_TTL, async {
+        proxy.both_ways(Mode::Lose);
+        is_held.notify_one();
         loop {
-            *last.lock().unwrap() = Instant::now();
+            last.set(Instant::now());
             sleep(ms(1)).await;
         }
-    }
-
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let mut redis = server.connection().await;
-    let a = LockManager::connect(proxy.url()).await.unwrap();
-    let b = LockManager::connect(server.url()).await.unwrap();
-    let last = Mutex::new(Instant::now());
+    });
     let other = async {
-        sleep(ms(300)).await;
-        proxy.both_ways(Mode::Lose);
-        let guard = b.lock("cut-off").ttl(ms(30_000)).wait(SOON).await.unwrap();
+        is_held.notified().await;
+        let guard = b.lock("cut-off").wait(LONG).await.unwrap();
         (guard, Instant::now(), redis.get("cut-off").await.unwrap())
     };
-    let (end, (guard, granted, token)) = tokio::join!(timeout(2 * SOON, work(&a, &last)), other);
+    let (end, (guard, granted, token)) = tokio::join!(timeout(2 * SOON, work), other);
 
-    let end = end.expect("the call ends");
+    let end: Result<(), _> = end.expect("the call ends");
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{end:?}");
-    let last = last.into_inner().unwrap();
+    let last = last.get();
     assert!(last < granted, "a step {:?} after the next holder began", last - granted);
     sleep(ms(300)).await; // A still tries to release its lock
     proxy.both_ways(Mode::Pass);
@@ -54,176 +52,102 @@ async fn stops_a_cut_off_holder_before_the_next_grant() {
 
 #[tokio::test]
 async fn stops_only_the_call_whose_key_is_gone() {
-    #[redis_lock(key = "taken-key:<id>", ttl = "1s", manager = manager)]
-    async fn work(manager: LockManager, id: u64) -> Result<u64, LockError> {
-        sleep(ms(1_600)).await;
-        Ok(id)
-    }
-
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
-    let calls = [1, 2, 3].map(|id| tokio::spawn(work(locks.clone(), id)));
-    for id in 1..=3 {
-        log.wait_for(|entry| is_grant(entry, &format!("taken-key:{id}")), SOON).await;
-    }
-    redis.del("taken-key:2").await.unwrap();
-    let [one, two, three] = calls;
+    let keep = async |key| {
+        let is_renewed = async || log.count(|entry| entry.is("PEXPIRE") && entry.has(key)) >= 2;
+        locked(&locks, key, RENEWED_TTL, eventually("two renewals", LONG, is_renewed)).await
+    };
+    let lose = locked(&locks, "two", RENEWED_TTL, async {
+        redis.del("two").await.unwrap();
+        sleep(LONG).await;
+    });
+    let (one, two, three) = tokio::join!(keep("one"), lose, keep("three"));
 
-    let two = two.await.unwrap().unwrap_err();
-    assert!(
-        matches!(&two, LockError::Lost { key, .. } if key.as_str() == "taken-key:2"),
-        "{two:?}"
-    );
-    assert_eq!(one.await.unwrap().unwrap(), 1);
-    assert_eq!(three.await.unwrap().unwrap(), 3);
-    log.settle().await;
-    for key in ["taken-key:1", "taken-key:3"] {
-        let renewed = log.count(|entry| entry.is("PEXPIRE") && entry.has(key));
-        assert!(renewed >= 2, "{key} was renewed {renewed} times");
-    }
+    assert!(matches!(&two, Err(LockError::Lost { key, .. }) if key.as_str() == "two"), "{two:?}");
+    one.and(three).unwrap();
 }
 
+/// No reply and no timeout can end the call.
 #[tokio::test]
 async fn ends_an_unrenewable_lease_at_its_deadline() {
-    static DONE: AtomicBool = AtomicBool::new(false);
-    #[redis_lock(key = "unrenewed-key", ttl = "500ms", manager = manager)]
-    async fn work(manager: &LockManager) -> Result<(), LockError> {
-        sleep(ms(2_000)).await;
-        DONE.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let mut redis = server.connection().await;
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    let silence = async {
-        sleep(ms(200)).await;
+    let (_server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
+    let call = locked(&locks, "k", EXPIRING_TTL, async {
         proxy.both_ways(Mode::Hold);
-        sleep(ms(900)).await;
-        proxy.both_ways(Mode::Pass);
-    };
-    let start = Instant::now();
-    let call = async {
-        let end = work(&locks).await;
-        (end, start.elapsed())
-    };
-    let ((end, held), ()) = tokio::join!(call, silence);
+        pending::<()>().await;
+    });
+    let end = timeout(EXPIRING_TTL + AT_ONCE, call).await.expect("the call ends");
 
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{end:?}");
-    assert!(held < ms(900), "{held:?}: ended by the reply, not by the deadline");
-    assert!(!DONE.load(Ordering::Relaxed));
-    wait_until_absent(&mut redis, "unrenewed-key", AT_ONCE).await;
+    proxy.both_ways(Mode::Pass);
+    wait_until_absent(&mut redis, "k", SOON).await;
 }
 
 /// Renewals fail quickly and many times, each with a certain outcome.
 #[tokio::test]
 async fn keeps_the_deadline_when_renewals_fail() {
-    #[redis_lock(key = "failed-renewal", ttl = "500ms", manager = manager)]
-    async fn work(manager: &LockManager, proxy: &Proxy) -> Result<(), LockError> {
-        proxy.refuse();
-        proxy.cut();
-        std::future::pending().await
-    }
-
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    let start = Instant::now();
-    let end = timeout(SOON, work(&locks, &proxy)).await.expect("the call ends");
-    let held = start.elapsed();
-    assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{end:?}");
-    assert!(held < ms(1_000), "{held:?}");
+    let (_server, proxy, locks, _) = setup_with_proxy(TIMEOUT).await;
+    let guard = locks.lock("k").ttl(EXPIRING_TTL).await.unwrap();
+    proxy.refuse();
+    proxy.cut();
+    assert_stopped_at_deadline(&guard).await;
 }
 
 /// The server has renewed the lease, but the client does not know it.
 #[tokio::test]
 async fn f08_keeps_the_deadline_without_a_reply_to_a_renewal() {
-    #[redis_lock(key = "f08a", ttl = "1s", manager = manager, lease = lease)]
-    async fn work(manager: &LockManager, renewed: &Notify) -> Result<(), LockError> {
-        next_renewal(&lease).await;
-        renewed.notify_one();
-        std::future::pending().await
-    }
+    let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
+    let (log, guard) = (server.log(), locks.lock("k").ttl(RENEWED_TTL).await.unwrap());
+    next_renewal(&guard.lease()).await;
+    proxy.to_client(Mode::Lose);
 
-    let server = Server::start().await;
-    let (proxy, log) = (Proxy::start(server.addr()), server.log());
-    let mut redis = server.connection().await;
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    let renewed = Notify::new();
-    let mute = async {
-        timeout(SOON, renewed.notified()).await.expect("the first renewal gets its reply");
-        proxy.to_client(Mode::Lose);
-        Instant::now()
-    };
-    let (end, muted) = tokio::join!(timeout(SOON, work(&locks, &renewed)), mute);
-    let held = muted.elapsed();
+    assert_stopped_at_deadline(&guard).await;
+    drop(guard);
     proxy.to_client(Mode::Pass);
-
-    let end = end.expect("the call ends");
-    assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{end:?}");
-    assert!(held < ms(1_300), "{held:?}");
     log.settle().await;
     assert!(log.count(|entry| entry.is("PEXPIRE")) > 1, "no further renewal has arrived");
-    wait_until_absent(&mut redis, "f08a", AT_ONCE).await;
+    wait_until_absent(&mut redis, "k", SOON).await;
 }
 
+/// The silent connection is replaced after a timeout or after two late renewals, whichever comes first. The latter take
+/// more than half of the time that the lease has left, so the ttl is longer than usual.
 #[tokio::test]
-async fn f08_repeats_a_renewal_without_a_reply() {
-    #[redis_lock(key = "f08b", ttl = "2s", manager = manager)]
-    async fn work(manager: &LockManager, proxy: &Proxy) -> Result<(), LockError> {
-        proxy.lose_reply_to("EVAL"); // of the renewal; its connection gets no further replies
-        sleep(ms(2_800)).await;
-        Ok(())
-    }
-
-    let server = Server::start().await;
-    let (proxy, log) = (Proxy::start(server.addr()), server.log());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    work(&locks, &proxy).await.unwrap();
-    log.settle().await;
-    let token = &words(&log, "f08b")[0];
-    assert!(log.count(|entry| is_renewal(entry, "2000") && entry.has(token)) >= 2);
+async fn f08_f54_repeats_a_renewal_without_a_reply() {
+    join_all([TIMEOUT, LONG].map(async |timeout| {
+        let (server, proxy, locks, _) = setup_with_proxy(timeout).await;
+        let (log, guard) = (server.log(), locks.lock("silent").ttl(ms(10_000)).await.unwrap());
+        proxy.lose_reply_to("silent"); // of the renewal; its connection gets no further replies
+        next_renewal(&guard.lease()).await;
+        proxy.to_client(Mode::Pass); // cuts that connection, or the release would wait for the first renewal
+        guard.release().await.unwrap();
+        log.settle().await;
+        assert!(log.count(|entry| is_renewal(entry, "10000")) >= 2);
+    }))
+    .await;
 }
 
 /// The body has returned in time, whatever happens to the release.
 #[tokio::test]
-async fn f34_keeps_the_result_when_the_reply_is_late() {
-    #[redis_lock(key = "f34a", ttl = "500ms", renew = false, manager = manager)]
-    async fn work(manager: &LockManager, proxy: &Proxy, late: Mode) -> Result<u64, LockError> {
-        proxy.to_client(late);
+async fn f34_keeps_the_result_when_the_release_or_its_reply_is_late() {
+    #[redis_lock(key = "f34", ttl = EXPIRING_TTL, renew = false, manager = manager)]
+    async fn work(manager: &LockManager, slow_down: impl FnOnce()) -> Result<u64, LockError> {
+        slow_down();
         Ok(7)
     }
 
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    work(&locks, &proxy, Mode::Pass).await.unwrap(); // the server knows the script now
-    let start = Instant::now();
-    assert_eq!(work(&locks, &proxy, Mode::Delay(ms(600))).await.unwrap(), 7);
-    assert!(start.elapsed() > ms(600), "the reply was not late");
-}
-
-#[tokio::test]
-async fn f34_keeps_the_result_when_the_release_is_late() {
-    #[redis_lock(key = "f34b", ttl = "500ms", renew = false, manager = manager)]
-    async fn work(manager: &LockManager, proxy: &Proxy) -> Result<u64, LockError> {
-        proxy.to_server(Mode::Delay(ms(600)));
-        Ok(7)
+    let late = EXPIRING_TTL + ms(100);
+    for direction in [Proxy::to_server, Proxy::to_client] {
+        let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
+        let start = Instant::now();
+        assert_eq!(work(&locks, || direction(&proxy, Mode::Delay(late))).await.unwrap(), 7);
+        assert!(start.elapsed() > late, "nothing was late");
     }
-
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    let start = Instant::now();
-    assert_eq!(work(&locks, &proxy).await.unwrap(), 7);
-    assert!(start.elapsed() > ms(600), "the release was not late");
 }
 
 /// The work cannot be stopped, but it can check the lease.
 #[tokio::test]
 async fn f36_lets_work_on_another_thread_see_the_loss() {
-    #[redis_lock(key = "f36", ttl = "2s", lease = lease, manager = manager)]
+    #[redis_lock(key = "f36", ttl = RENEWED_TTL, lease = lease, manager = manager)]
     async fn work(manager: &LockManager, seen: Sender<LossCause>) -> Result<(), LockError> {
         let blocking = tokio::task::spawn_blocking(move || {
             while !lease.is_lost() {

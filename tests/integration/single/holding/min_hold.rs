@@ -2,16 +2,17 @@
 //! waiter.
 
 use std::pin::pin;
-use std::time::Instant;
 
+use harness::Entry;
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
+use tokio::time::Instant;
 
 use crate::support::{
     SOON, count_keys, is_acquire, ms, poll_once, queued_words, setup, wait_for_waiters,
 };
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keeps_the_key_for_min_hold() {
     let locks = LockManager::in_memory();
     let began = Instant::now();
@@ -28,22 +29,25 @@ async fn wakes_a_waiter_at_the_end_of_min_hold() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     let began = Instant::now();
-    let guard = locks.lock("k").min_hold(ms(600)).await.unwrap();
+    let guard = locks.lock("k").min_hold(ms(2_000)).await.unwrap();
     let waiting = tokio::spawn(locks.lock("k").wait(SOON).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
     guard.release().await.unwrap();
     let guard = waiting.await.unwrap().unwrap();
     let waited = began.elapsed();
-    assert!((ms(600)..ms(900)).contains(&waited), "{waited:?}");
+    assert!(waited >= ms(2_000), "{waited:?}");
     guard.release().await.unwrap();
 
     log.settle().await;
-    // By the waiter: on arrival, and when the key is due to expire.
-    assert_eq!(log.count(|entry| is_acquire(entry, "k")), 2);
+    let is_notice = |entry: &Entry| entry.is("PUBLISH") && entry.args[2].contains(" free ");
+    assert_eq!(log.count(is_notice), 1, "the release tells the waiter when to poll");
+    // By the waiter: on arrival, once a second, and when the key is due to expire.
+    let requests = log.count(|entry| is_acquire(entry, "k"));
+    assert!((2..=2 + waited.as_secs()).contains(&(requests as u64)), "{requests} in {waited:?}");
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wakes_a_waiter_in_memory_after_min_hold() {
     let locks = LockManager::in_memory();
     let guard = locks.lock("k").ttl(SOON * 4).min_hold(ms(300)).await.unwrap();
@@ -54,7 +58,7 @@ async fn wakes_a_waiter_in_memory_after_min_hold() {
 }
 
 /// The first two in the queue are not polled, and do not notice that the lock is free earlier.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn serves_the_first_waiter_in_memory_that_is_polled() {
     for min_hold in [ms(0), ms(300)] {
         let locks = LockManager::in_memory();

@@ -1,16 +1,15 @@
 //! Holders whose process is paused for a while.
 
 use std::env;
-use std::time::Duration;
 
 use harness::{Child, Entry, eventually};
 use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::support::{SOON, is_renewal, ms, setup, spawn_holder, warm_up};
+use crate::support::{LONG, SOON, is_renewal, ms, setup, spawn_holder};
 
-#[redis_lock(key = "f19", ttl = "1s", manager = locks)]
+#[redis_lock(key = "f19", ttl = "2s", manager = locks)]
 async fn walk(locks: &LockManager) -> Result<(), LockError> {
     loop {
         println!("one more step");
@@ -30,10 +29,10 @@ async fn f19_stops_a_body_paused_beyond_its_lease() {
     let child = Child::this_test(&[("TEST_REDIS", &server.url())]);
     child.line_matching("step", SOON).await;
     child.pause();
-    let next = locks.lock("f19").ttl(ms(5_000)).wait(SOON).await.unwrap();
+    let next = locks.lock("f19").wait(LONG).await.unwrap();
     let token = redis.get("f19").await.unwrap();
     let before = steps(&child);
-    sleep(ms(1_000)).await; // twice as long as the lease
+    sleep(ms(1_000)).await; // well beyond the lease
     assert_eq!(steps(&child), before);
     child.resume();
 
@@ -54,14 +53,14 @@ fn steps(child: &Child) -> usize {
 #[tokio::test]
 async fn f29_sends_few_renewals_after_a_pause() {
     const TASKS: usize = 4;
-    let (server, locks, _) = setup().await;
+    let (server, _, _) = setup().await;
     let log = server.log();
-    warm_up(&locks).await;
+
     let start = |key, ttl: u64| {
         let options = [format!("ttl={ttl}"), "hold=60000".to_owned(), format!("tasks={TASKS}")];
         spawn_holder(&server.url(), key, &options)
     };
-    let [slow, quick] = [start("slow:#", 8_000), start("quick:#", 1_000)];
+    let [slow, quick] = [start("slow:#", 8_000), start("quick:#", 2_000)];
     for holder in [&slow, &quick] {
         let held = async || holder.lines().iter().filter(|line| *line == "held").count() == TASKS;
         eventually("all are held", SOON, held).await;
@@ -74,19 +73,22 @@ async fn f29_sends_few_renewals_after_a_pause() {
         |key: &str, ttl: &str| log.count(|entry: &Entry| is_renewal(entry, ttl) && entry.has(key));
     let count = || -> Vec<_> {
         let of =
-            |n| [renewals(&format!("slow:{n}"), "8000"), renewals(&format!("quick:{n}"), "1000")];
+            |n| [renewals(&format!("slow:{n}"), "8000"), renewals(&format!("quick:{n}"), "2000")];
         (0..TASKS).map(of).collect()
     };
     let before = count();
     slow.resume();
     quick.resume();
-    sleep(Duration::from_secs(1)).await;
+    let lost = |holder: &Child| holder.lines().iter().filter(|line| *line == "lost").count();
+    let has_caught_up =
+        async || lost(&quick) == TASKS && count().iter().all(|[renewed, _]| *renewed > 0);
+    eventually("both have caught up", SOON, has_caught_up).await;
+    sleep(ms(500)).await; // further renewals would follow at once
     log.settle().await;
     for ([renewed, ended], [renewed_before, ended_before]) in count().into_iter().zip(before) {
         assert_eq!(renewed_before, 0, "it was renewed before the pause");
         assert!((1..=2).contains(&renewed), "{renewed} renewals");
         assert_eq!(ended, ended_before, "an expired lease was renewed");
     }
-    let lost = |holder: &Child| holder.lines().iter().filter(|line| *line == "lost").count();
     assert_eq!((lost(&slow), lost(&quick)), (0, TASKS));
 }

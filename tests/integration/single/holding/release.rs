@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 use std::num::ParseIntError;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::{Mode, Proxy, Server, run};
 use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
@@ -11,40 +11,43 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 use tracing::Level;
 
-use crate::support::{AT_ONCE, SOON, is_release, is_renewal, logged, ms, setup, wait_until_absent};
+use crate::support::{
+    AT_ONCE, Capture, EXPIRING_TTL, Event, LONG, RENEWED_TTL, SOON, TIMEOUT, is_release,
+    is_renewal, locked, setup, setup_with_proxy, wait_until_absent,
+};
 
-/// Returns whether a warning or an error with `key`, other than a loss, was logged.
-fn failure_is_logged(key: &str) -> bool {
-    let is_failure =
-        |(level, message): &(Level, String)| *level <= Level::WARN && message != "lost";
-    logged::events(key).iter().any(is_failure)
+/// Checks that a warning or an error with the key `k`, other than a loss, was logged.
+fn assert_failure_is_logged(capture: &Capture) {
+    let events = capture.with_key("k");
+    let is_failure = |event: &Event| event.level <= Level::WARN && event.message() != "lost";
+    assert!(events.iter().any(is_failure), "{events:#?}");
 }
 
 #[tokio::test]
 async fn keeps_the_error_of_the_body_when_the_server_is_gone() {
-    #[redis_lock(key = "failed-body", ttl = "5s", manager = manager)]
+    #[redis_lock(key = "k", ttl = "5s", manager = manager)]
     async fn work(manager: &LockManager, server: &Server) -> anyhow::Result<u64> {
         server.kill();
         Ok("seven".parse()?)
     }
 
-    logged::record();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (server, locks, _) = setup().await;
     let end = work(&locks, &server).await;
     assert!(end.as_ref().is_err_and(anyhow::Error::is::<ParseIntError>), "{end:?}");
-    assert!(failure_is_logged("failed-body"), "{:#?}", logged::events("failed-body"));
+    assert_failure_is_logged(&capture);
 }
 
 #[tokio::test]
 async fn f104_reports_a_loss_when_the_body_outlives_its_lease() {
-    #[redis_lock(key = "awaiting-body", ttl = "200ms", renew = false, manager = manager)]
+    #[redis_lock(key = "awaiting-body", ttl = EXPIRING_TTL, renew = false, manager = manager)]
     async fn awaits(manager: &LockManager) -> Result<(), LockError> {
-        sleep(ms(400)).await;
+        sleep(LONG).await;
         Ok(())
     }
-    #[redis_lock(key = "blocking-body", ttl = "200ms", renew = false, manager = manager)]
+    #[redis_lock(key = "blocking-body", ttl = EXPIRING_TTL, renew = false, manager = manager)]
     async fn blocks(manager: &LockManager) -> Result<(), LockError> {
-        std::thread::sleep(ms(400));
+        std::thread::sleep(EXPIRING_TTL);
         Ok(())
     }
 
@@ -56,7 +59,7 @@ async fn f104_reports_a_loss_when_the_body_outlives_its_lease() {
 
 #[tokio::test]
 async fn distinguishes_busy_lost_and_unavailable() {
-    #[redis_lock(key = "three-errors:<id>", ttl = "1s", wait = "0s", manager = manager)]
+    #[redis_lock(key = "three-errors:<id>", ttl = "30s", wait = "0s", manager = manager)]
     async fn work(
         manager: &LockManager,
         id: u64,
@@ -95,27 +98,17 @@ async fn distinguishes_busy_lost_and_unavailable() {
 
 #[tokio::test]
 async fn keeps_the_result_when_the_release_is_refused() {
-    #[redis_lock(key = "refused-release", ttl = "1s", manager = manager)]
-    async fn work(
-        manager: &LockManager,
-        redis: &mut MultiplexedConnection,
-    ) -> Result<u64, LockError> {
-        run(redis, "CONFIG SET min-replicas-to-write 1").await;
-        Ok(7)
-    }
-
-    logged::record();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
-    assert_eq!(work(&locks, &mut redis).await.unwrap(), 7);
-    assert!(redis.exists("refused-release").await.unwrap(), "the release was not refused");
-    assert!(failure_is_logged("refused-release"), "{:#?}", logged::events("refused-release"));
-    wait_until_absent(&mut redis, "refused-release", ms(1_500)).await;
+    let refuse = run(&mut redis, "CONFIG SET min-replicas-to-write 1");
+    locked(&locks, "k", RENEWED_TTL, refuse).await.unwrap();
+    assert!(redis.exists("k").await.unwrap(), "the release was not refused");
+    assert_failure_is_logged(&capture);
+    wait_until_absent(&mut redis, "k", RENEWED_TTL + AT_ONCE).await;
     log.settle().await;
-    assert_eq!(log.count(|entry| is_renewal(entry, "1000")), 0);
-    let events = logged::events("refused-release");
-    let is_failed = |message: &str| message == "renewal failed, will be retried";
-    assert!(!events.iter().any(|(_, message)| is_failed(message)), "{events:?}");
+    assert_eq!(log.count(|entry| is_renewal(entry, "4000")), 0);
+    assert!(!capture.has("k", "renewal failed, will be retried"), "{capture:?}");
 }
 
 /// The server has released the lock, and replies "not yours" to the repeated release.
@@ -127,17 +120,14 @@ async fn f09_reports_no_loss_without_a_reply_to_the_release() {
         Ok(7)
     }
 
-    logged::record();
-    let server = Server::start().await;
-    let (proxy, log) = (Proxy::start(server.addr()), server.log());
-    let mut redis = server.connection().await;
-    let limit = Duration::from_millis(200);
-    let locks = LockManager::builder().timeout(limit).connect(proxy.url()).await.unwrap();
+    let Some(capture) = Capture::in_own_process().await else { return };
+    let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
+    let log = server.log();
 
     let start = Instant::now();
     assert_eq!(work(&locks, &proxy).await.unwrap(), 7);
-    assert!(start.elapsed() >= limit, "the reply has arrived");
-    wait_until_absent(&mut redis, "f09", AT_ONCE).await;
+    assert!(start.elapsed() >= TIMEOUT, "the reply has arrived");
+    wait_until_absent(&mut redis, "f09", SOON).await;
 
     proxy.to_client(Mode::Pass); // cuts the connection without replies
     let guard = locks.lock("f09").await.unwrap();
@@ -146,37 +136,7 @@ async fn f09_reports_no_loss_without_a_reply_to_the_release() {
     assert!(matches!(released, Err(LockError::Unavailable { .. })), "{released:?}");
 
     locks.shutdown_within(SOON * 4).await;
-    assert!(!logged::logs_loss("f09"));
+    assert!(!capture.has("f09", "lost"));
     log.settle().await;
     assert!(log.count(|entry| is_release(entry, "f09")) >= 4, "the release was not repeated");
-}
-
-/// Scripts that the server no longer knows are sent in full.
-#[tokio::test]
-async fn f48_resends_flushed_scripts() {
-    #[redis_lock(key = "f48", ttl = "1s", manager = manager)]
-    async fn work(
-        manager: &LockManager,
-        redis: &mut MultiplexedConnection,
-        time: Duration,
-    ) -> Result<(), LockError> {
-        run(redis, "SCRIPT FLUSH").await;
-        sleep(time).await;
-        run(redis, "SCRIPT FLUSH").await;
-        Ok(())
-    }
-
-    let (mut server, locks, mut redis) = setup().await;
-    let log = server.log();
-    for round in 0..20 {
-        work(&locks, &mut redis, Duration::ZERO).await.unwrap();
-        assert!(!redis.exists("f48").await.unwrap(), "not released in round {round}");
-    }
-    work(&locks, &mut redis, ms(800)).await.unwrap();
-    log.wait_for(|entry| entry.is("PEXPIRE"), SOON).await;
-    assert_eq!(log.count(|entry| entry.is("SCRIPT") && entry.args[1] == "LOAD"), 0);
-
-    server.restart().await;
-    let guard = locks.lock("f48").wait(SOON).await.unwrap();
-    guard.release().await.unwrap();
 }

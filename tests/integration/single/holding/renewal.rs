@@ -2,59 +2,52 @@
 
 use std::collections::HashMap;
 use std::future::pending;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use harness::{Entry, Mode, Proxy, Server, eventually};
+use harness::{Entry, Mode, Proxy, eventually};
 use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::runtime::Handle;
 use tokio::sync::Barrier;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::Level;
 
 use crate::support::{
-    AT_ONCE, SOON, count_keys, is_renewal, logged, ms, next_renewal, setup, wait_until_absent,
-    warm_up, words,
+    Capture, LONG, RENEWED_TTL, SOON, TIMEOUT, count_keys, drop_at, is_renewal, locked, ms,
+    next_renewal, setup, setup_with_proxy, words,
 };
 
 #[tokio::test]
 async fn f104_retries_a_failed_renewal() {
-    #[redis_lock(key = "retried-renewal", ttl = "4500ms", manager = manager)]
-    async fn work(manager: &LockManager) -> Result<(), LockError> {
-        sleep(ms(6_000)).await;
-        Ok(())
-    }
-
-    logged::record();
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let mut redis = server.connection().await;
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    let call = tokio::spawn(async move { work(&locks).await });
-    let is_held = async || redis.exists("retried-renewal").await.unwrap();
-    eventually("the lock is held", SOON, is_held).await;
-    let token = redis.get("retried-renewal").await.unwrap();
+    let Some(capture) = Capture::in_own_process().await else { return };
+    let (_server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
+    let guard = locks.lock("k").ttl(ms(6_000)).await.unwrap();
+    let token = redis.get("k").await.unwrap().unwrap();
     proxy.refuse();
     proxy.cut();
-    let failed =
-        || logged::events("retried-renewal").iter().any(|(level, _)| *level == Level::WARN);
-    eventually("the first renewal fails", SOON, async || failed()).await;
+    let has_failed = async || capture.with_key("k").iter().any(|event| event.level == Level::WARN);
+    eventually("the first renewal fails", LONG, has_failed).await;
     proxy.accept();
 
-    sleep(ms(2_000)).await; // longer than the lease
-    assert!(token.is_some());
-    assert_eq!(redis.get("retried-renewal").await.unwrap(), token);
-    call.await.unwrap().unwrap();
-    assert!(!redis.exists("retried-renewal").await.unwrap());
+    next_renewal(&guard.lease()).await;
+    assert_eq!(redis.get("k").await.unwrap(), Some(token));
+    guard.release().await.unwrap();
+    assert!(!redis.exists("k").await.unwrap());
 }
 
 #[tokio::test]
 async fn ends_all_tasks_with_the_call() {
-    #[redis_lock(key = "ended-call:<end>", ttl = "700ms", manager = manager)]
-    async fn work(manager: &LockManager, end: &'static str) -> Result<(), anyhow::Error> {
-        sleep(ms(600)).await; // long enough for a renewal
+    #[redis_lock(key = "ended-call:<end>", ttl = RENEWED_TTL, manager = manager, lease = lease)]
+    async fn work(
+        manager: LockManager,
+        end: &'static str,
+        gate: Arc<Barrier>,
+    ) -> anyhow::Result<()> {
+        next_renewal(&lease).await;
+        gate.wait().await;
         match end {
             "error" => anyhow::bail!("an error"),
             "panic" => panic!("boom"),
@@ -66,51 +59,46 @@ async fn ends_all_tasks_with_the_call() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     let tasks = || Handle::current().metrics().num_alive_tasks();
-    work(&locks, "return").await.unwrap(); // opens all connections
+
     let start = tasks();
-    let ends = ["return", "error", "panic", "drop", "abort"];
-    let [returned, failed, panicked, dropped, aborted] = ends.map(|end| {
-        let locks = locks.clone();
-        tokio::spawn(async move {
-            let limit = if end == "drop" { ms(700) } else { SOON };
-            timeout(limit, work(&locks, end)).await.ok()
-        })
-    });
-    assert!(returned.await.unwrap().unwrap().is_ok());
-    assert_eq!(failed.await.unwrap().unwrap().unwrap_err().to_string(), "an error");
+    let gate = Arc::new(Barrier::new(6));
+    let call = |end| work(locks.clone(), end, Arc::clone(&gate));
+    let [returned, failed, panicked, aborted] =
+        ["return", "error", "panic", "abort"].map(|end| tokio::spawn(call(end)));
+    drop_at(call("drop"), gate.wait()).await;
+    returned.await.unwrap().unwrap();
+    assert_eq!(failed.await.unwrap().unwrap_err().to_string(), "an error");
     assert!(panicked.await.unwrap_err().is_panic());
-    assert!(dropped.await.unwrap().is_none());
     aborted.abort();
     assert!(aborted.await.unwrap_err().is_cancelled());
 
-    for end in ends {
-        wait_until_absent(&mut redis, &format!("ended-call:{end}"), AT_ONCE).await;
-    }
-    eventually("the tasks have ended", AT_ONCE, async || tasks() == start).await;
+    let is_released =
+        |entry: &Entry| entry.is_deletion() && entry.args[1].starts_with("ended-call");
+    eventually("all are released", SOON, async || log.count(is_released) == 5).await;
+    assert_eq!(count_keys(&mut redis).await, 0);
+    eventually("the tasks have ended", SOON, async || tasks() == start).await;
     log.settle().await;
-    let renewals = || log.count(|entry| is_renewal(entry, "700"));
+    let renewals = || log.count(|entry| is_renewal(entry, "4000"));
     let before = renewals();
-    assert!(before >= 2, "{before} renewals");
-    sleep(ms(2_500)).await;
+    assert!(before > 0);
+    sleep(RENEWED_TTL * 3 / 4).await; // long enough for a renewal
     log.settle().await;
     assert_eq!(renewals(), before);
 }
 
 #[tokio::test]
 async fn sends_no_renewal_after_the_release() {
-    #[redis_lock(key = "released-key:<id>", ttl = "3s", manager = manager)]
-    async fn work(manager: &LockManager, id: u64, time: Duration) -> Result<(), LockError> {
-        sleep(time).await;
-        Ok(())
-    }
-
-    logged::record();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (server, locks, _) = setup().await;
     let log = server.log();
-    for wave in 0..4 {
-        // A lease of 3 s is renewed after 1,776 to 1,973 ms.
-        let calls = (0..250).map(|id| work(&locks, 250 * wave + id, ms(1_770 + id % 220)));
-        for end in join_all(calls).await {
+    // A stall can keep all leases of one wave from being renewed.
+    for wave in 0..2 {
+        // The bodies end at about the time of the renewal, which is due after 2,368 to 2,631 ms.
+        let call = async |id: u64| {
+            let body = async { sleep(ms(2_380 + id)).await };
+            locked(&locks, &format!("released-key-{wave}-{id}"), RENEWED_TTL, body).await
+        };
+        for end in join_all((0..250).map(call)).await {
             end.unwrap();
         }
     }
@@ -120,7 +108,7 @@ async fn sends_no_renewal_after_the_release() {
     let mut renewed = 0;
     let mut released = HashMap::new();
     for entry in log.entries() {
-        for key in entry.args.iter().filter(|arg| arg.starts_with("released-key:")) {
+        for key in entry.args.iter().filter(|arg| arg.starts_with("released-key-")) {
             assert!(!released.contains_key(key), "{entry:?} after the release");
             renewed += usize::from(entry.is("pexpire"));
             if entry.is_deletion() {
@@ -128,35 +116,28 @@ async fn sends_no_renewal_after_the_release() {
             }
         }
     }
-    assert_eq!(released.len(), 1_000);
-    assert!(renewed >= 100, "{renewed} of 1,000 were renewed");
-    for id in 0..1_000 {
-        assert!(!logged::logs_loss(&format!("released-key:{id}")));
-    }
+    assert_eq!(released.len(), 500);
+    assert!(renewed >= 50, "{renewed} of 500 were renewed");
+    assert_eq!(capture.containing("lost").len(), 0);
 }
 
 /// The server knows the scripts of acquires and releases, but not yet the one of renewals.
 #[tokio::test]
 async fn sends_no_first_renewal_after_the_release() {
-    #[redis_lock(key = "first-renewal", ttl = "1s", manager = manager)]
-    async fn work(manager: &LockManager, proxy: &Proxy) -> Result<(), LockError> {
+    let (server, proxy, locks, _) = setup_with_proxy(LONG).await;
+    let log = server.log();
+    let until_renewal = async {
         proxy.to_client(Mode::Delay(ms(30)));
-        proxy.until_sent("first-renewal\r\n").await; // the renewal
-        Ok(())
-    }
-
-    let server = Server::start().await;
-    let (proxy, log) = (Proxy::start(server.addr()), server.log());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    warm_up(&locks).await;
-    work(&locks, &proxy).await.unwrap();
+        proxy.until_sent("first-renewal\r\n").await;
+    };
+    locked(&locks, "first-renewal", RENEWED_TTL, until_renewal).await.unwrap();
     locks.shutdown_within(SOON * 4).await;
     sleep(ms(200)).await;
     log.settle().await;
 
     let token = &words(&log, "first-renewal")[0];
     let commands = log.commands_on(token);
-    assert!(commands.iter().any(|entry| is_renewal(entry, "1000")), "{commands:#?}");
+    assert!(commands.iter().any(|entry| is_renewal(entry, "4000")), "{commands:#?}");
     let released = log.commands_on("first-renewal").pop().filter(Entry::is_deletion);
     assert!(released.is_some(), "there are commands after the release: {commands:#?}");
 }
@@ -164,7 +145,7 @@ async fn sends_no_first_renewal_after_the_release() {
 /// The bodies return while a renewal is in transit, for as long as the proxy holds it.
 #[tokio::test]
 async fn f33_reports_no_loss_with_a_renewal_in_flight() {
-    #[redis_lock(key = "f33:<id>", ttl = "4s", manager = manager, lease = lease)]
+    #[redis_lock(key = "f33:<id>", ttl = RENEWED_TTL, manager = manager, lease = lease)]
     async fn work(
         manager: &LockManager,
         id: u64,
@@ -181,11 +162,8 @@ async fn f33_reports_no_loss_with_a_renewal_in_flight() {
         Ok(())
     }
 
-    logged::record();
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let mut redis = server.connection().await;
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
+    let Some(capture) = Capture::in_own_process().await else { return };
+    let (_server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
     let (gate, ended) = (Barrier::new(17), AtomicU32::new(0));
     // Unwrapped at once, because the gate would wait for ever for a call that has failed.
     let calls = (0..16).map(async |id| work(&locks, id, &gate, &proxy, &ended).await.unwrap());
@@ -202,9 +180,7 @@ async fn f33_reports_no_loss_with_a_renewal_in_flight() {
 
     locks.shutdown_within(SOON * 4).await;
     assert_eq!(count_keys(&mut redis).await, 0);
-    for id in 0..16 {
-        assert!(!logged::logs_loss(&format!("f33:{id}")));
-    }
+    assert_eq!(capture.containing("lost").len(), 0);
 }
 
 /// Only `ttl` and `min_hold` could send a ttl below 1 ms, because there is no manual renewal.

@@ -1,15 +1,14 @@
 //! Keys of the lock with foreign contents, and with times ahead of or behind the clock.
 
-use std::time::Instant;
-
-use harness::{Server, eventually, run};
+use harness::{Mode, Server, eventually, run};
 use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    FENCE_KEY, FENCES, SOON, grants_in_order, ms, pttl, setup, wait_for_waiters, wait_until_absent,
+    FENCE_KEY, FENCES, LONG, SOON, fails_at_once, grants_in_order, pttl, setup, setup_with_proxy,
+    wait_for_waiters, wait_until_absent,
 };
 
 const WAITERS: &str = "{k}:queue";
@@ -30,14 +29,6 @@ fn explains(error: &LockError, server: &Server, key: &str) -> bool {
     error.is_unavailable() && parts.iter().all(|part| text.contains(part))
 }
 
-/// Returns the error of a call with a wait, which comes at once.
-async fn refused(locks: &LockManager) -> LockError {
-    let began = Instant::now();
-    let error = locks.lock("k").fenced().wait(SOON).await.unwrap_err();
-    assert!(began.elapsed() < ms(1_000), "{:?}: {error}", began.elapsed());
-    error
-}
-
 #[tokio::test]
 async fn f59_reports_and_keeps_a_foreign_counter() {
     let (server, locks, mut redis) = setup().await;
@@ -48,14 +39,16 @@ async fn f59_reports_and_keeps_a_foreign_counter() {
     ];
     for command in foreign {
         let guard = locks.lock("k").fenced().await.unwrap();
-        let waiting = tokio::spawn(locks.lock("k").fenced().ttl(ms(600)).wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         redis.del(FENCE_KEY).await.unwrap();
         run(&mut redis, &command).await;
         let before = content(&mut redis, FENCE_KEY).await;
 
         guard.release().await.unwrap();
-        for error in [waiting.await.unwrap().unwrap_err(), refused(&locks).await] {
+        for error in
+            [waiting.await.unwrap().unwrap_err(), fails_at_once(locks.lock("k").fenced()).await]
+        {
             assert!(explains(&error, &server, FENCES), "{error}");
         }
         let error = locks.lock("k").fenced().await.unwrap_err();
@@ -72,19 +65,18 @@ async fn f59_reports_and_keeps_a_foreign_counter() {
 #[tokio::test]
 async fn skips_dead_waiters_seen_in_the_future() {
     let (_server, locks, mut redis) = setup().await;
-    // With an inbox without subscribers, and without an inbox.
-    for (inbox, limit) in [("lock-runtime:absent:0", ms(800)), ("", ms(2_500))] {
+    // One has an inbox without subscribers, and is skipped. The other has no inbox, so its short lease has to expire.
+    for entry in ["9999999999999 60000 0 lock-runtime:absent:0", "9999999999999 600 0 "] {
         let guard = locks.lock("k").fenced().await.unwrap();
         redis.zadd(WAITERS, NO_OWNER, 0).await.unwrap();
-        redis.hset(PEERS, NO_OWNER, format!("9999999999999 600 0 {inbox}")).await.unwrap();
+        redis.hset(PEERS, NO_OWNER, entry).await.unwrap();
         redis::pipe().expire(WAITERS, 60).expire(PEERS, 60).exec_async(&mut redis).await.unwrap();
-        let waiting =
-            tokio::spawn(locks.lock("k").fenced().ttl(ms(3_000)).wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
         wait_for_waiters(&mut redis, "k", 2).await;
-        let released = Instant::now();
+
         guard.release().await.unwrap();
         let guard = waiting.await.unwrap().unwrap();
-        assert!(released.elapsed() < limit, "{inbox}: {:?}", released.elapsed());
+
         guard.release().await.unwrap();
         wait_until_absent(&mut redis, PEERS, SOON).await;
     }
@@ -112,23 +104,25 @@ async fn serves_waiters_in_order_when_the_clock_is_behind() {
 /// As after a clock that was set ahead: no waiter seems to have polled lately.
 #[tokio::test]
 async fn requeues_waiters_that_seem_dead() {
-    let (_server, locks, mut redis) = setup().await;
-    let guard = locks.lock("k").fenced().await.unwrap();
+    let (server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
+    let holder = LockManager::connect(server.url()).await.unwrap();
+    let guard = holder.lock("k").fenced().await.unwrap();
     let waiting = [(); 5].map(|()| {
-        let request = locks.lock("k").fenced().ttl(ms(600)).wait(SOON);
+        let request = locks.lock("k").fenced().wait(SOON * 2);
         tokio::spawn(async { request.await.unwrap().release().await.unwrap() })
     });
     wait_for_waiters(&mut redis, "k", 5).await;
+    proxy.to_server(Mode::Hold); // a poll would renew its entry
     for (token, _) in redis.hgetall(PEERS).await.unwrap() {
         redis.hset(PEERS, token, "1 600 0 lock-runtime:absent:0").await.unwrap();
     }
-    let released = Instant::now();
+
     guard.release().await.unwrap();
     assert!(!redis.exists("k").await.unwrap(), "a waiter was considered alive");
+    proxy.to_server(Mode::Pass);
     for waiting in waiting {
         waiting.await.unwrap();
     }
-    assert!(released.elapsed() < ms(1_500), "{:?}", released.elapsed());
 }
 
 #[tokio::test]
@@ -139,10 +133,10 @@ async fn ignores_turns_in_the_future() {
         let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         redis.hset(PEERS, name, "9999999999999").await.unwrap();
-        let released = Instant::now();
+
         guard.release().await.unwrap();
+        assert!(redis.exists("k").await.unwrap(), "{name}: the lock was not handed over");
         let guard = waiting.await.unwrap().unwrap();
-        assert!(released.elapsed() < ms(800), "{name}: {:?}", released.elapsed());
 
         let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;

@@ -8,15 +8,21 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _};
-use harness::{Proxy, Server, eventually};
+use harness::eventually;
 use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::time::{sleep, timeout};
 
 use super::size::Size;
-use crate::support::{FENCES, SOON, count_keys, is_renewal, ms, occupy, setup};
+use crate::support::{
+    EXPIRING_TTL, FENCES, SOON, TIMEOUT, count_keys, is_renewal, ms, occupy, setup,
+    setup_with_proxy,
+};
 
 /// The bytes by which tables and buffers may grow when more calls than before happen to overlap.
 pub(super) const SLACK: usize = 100_000;
+
+/// Just enough keys for the smallest leak, of eight bytes with each, to exceed the slack. `soak` takes a million.
+const KEYS: usize = SLACK / 8 + 1_000;
 
 #[redis_lock(key = "order:<id>", ttl = "60s", manager = locks)]
 async fn pay(locks: &LockManager, id: usize, how: usize) -> Result<(), LockError> {
@@ -43,22 +49,22 @@ async fn leaks_nothing_per_key() {
     }
     let (server, _, mut redis) = setup().await;
     let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
-    pay_many(&locks, 0..2_000).await;
+    pay_many(&locks, 0..500).await;
     let before = Size::now();
-    pay_many(&locks, 2_000..42_000).await;
+    pay_many(&locks, 500..500 + KEYS).await;
     before.assert_no_growth(SLACK).await;
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leaks_nothing_per_key_in_memory() {
     if !harness::in_own_process().await {
         return;
     }
     let locks = LockManager::in_memory();
-    pay_many(&locks, 0..2_000).await;
+    pay_many(&locks, 0..500).await;
     let before = Size::now();
-    pay_many(&locks, 2_000..32_000).await;
+    pay_many(&locks, 500..500 + KEYS).await;
     before.assert_no_growth(SLACK).await;
     // Also for locks that are never released. Few are held at a time, because the table keeps its largest size.
     for round in 0..80 {
@@ -68,18 +74,18 @@ async fn leaks_nothing_per_key_in_memory() {
         }
         sleep(ms(12)).await;
     }
-    pay_many(&locks, 32_000..34_000).await;
+    pay_many(&locks, 0..2_000).await;
     before.assert_no_growth(SLACK).await;
 }
 
 /// The tests of this file would find the smallest leak that occurs with each key.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn notices_a_leak_of_eight_bytes_per_key() {
     if !harness::in_own_process().await {
         return;
     }
     let before = Size::now();
-    (0..30_000_u64).for_each(|id| mem::forget(black_box(Box::new(id))));
+    (0..KEYS as u64).for_each(|id| mem::forget(black_box(Box::new(id))));
     let failure =
         AssertUnwindSafe(before.assert_no_growth(SLACK)).catch_unwind().await.unwrap_err();
     let message = failure.downcast::<String>().unwrap();
@@ -88,17 +94,15 @@ async fn notices_a_leak_of_eight_bytes_per_key() {
 
 #[tokio::test]
 async fn acquires_again_after_a_failed_release() {
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(ms(200)).connect(proxy.url()).await.unwrap();
-    for away in [ms(300), ms(900)] {
-        let guard = locks.lock("k").ttl(ms(500)).await.unwrap();
+    let (_server, proxy, locks, _) = setup_with_proxy(TIMEOUT).await;
+    for away in [ms(300), EXPIRING_TTL + ms(400)] {
+        let guard = locks.lock("k").ttl(EXPIRING_TTL).await.unwrap();
         proxy.refuse();
         proxy.cut();
         assert!(guard.release().await.unwrap_err().is_unavailable());
         sleep(away).await;
         proxy.accept();
-        let again = tokio::spawn(locks.lock("k").wait(ms(1_500)).into_future());
+        let again = tokio::spawn(locks.lock("k").wait(SOON).into_future());
         again.await.unwrap().unwrap().release().await.unwrap();
     }
 }
@@ -109,10 +113,7 @@ async fn leaks_nothing_after_waits_and_expired_leases() {
     if !harness::in_own_process().await {
         return;
     }
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    let mut redis = server.connection().await;
+    let (server, proxy, locks, mut redis) = setup_with_proxy(SOON).await;
     for n in 0..50 {
         occupy(&mut redis, &format!("held:{n}"), Duration::from_secs(600)).await;
     }
@@ -128,21 +129,21 @@ async fn leaks_nothing_after_waits_and_expired_leases() {
     before.assert_no_growth(SLACK).await;
 
     let leases =
-        stream::iter(0..100).map(|n| locks.lock(format!("k{n}")).ttl(ms(500)).into_future());
+        stream::iter(0..100).map(|n| locks.lock(format!("k{n}")).ttl(EXPIRING_TTL).into_future());
     let guards: Vec<_> = leases.buffered(100).map(Result::unwrap).collect().await;
     proxy.refuse();
     proxy.cut();
     for guard in guards {
         timeout(SOON, guard.lost()).await.expect("the lease expires while disconnected");
     }
-    sleep(ms(600)).await; // until the attempted releases give up
+    sleep(EXPIRING_TTL).await; // until the attempted releases give up
     proxy.accept();
     pay_many(&locks, 0..100).await;
     before.assert_no_growth(SLACK).await;
     let log = server.log();
-    sleep(ms(600)).await; // long enough for a renewal
+    sleep(EXPIRING_TTL).await; // long enough for a renewal
     log.settle().await;
-    assert_eq!(log.count(|entry| is_renewal(entry, "500")), 0, "an expired lease was renewed");
+    assert_eq!(log.count(|entry| is_renewal(entry, "1500")), 0, "an expired lease was renewed");
     assert_eq!(count_keys(&mut redis).await, 50);
 }
 

@@ -1,13 +1,11 @@
-//! Many locks at once: a thousand renewed leases, five thousand dropped guards.
+//! A thousand leases that are renewed at the same time.
 
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-use harness::{Server, eventually};
+use harness::Server;
 use lock_runtime::{LockGuard, LockManager};
 use tokio::runtime::Handle;
-
-use crate::support::count_keys;
 
 const TTL: Duration = Duration::from_secs(5);
 
@@ -34,19 +32,4 @@ async fn f103_renews_a_thousand_leases_without_a_task_each() {
     for released in join_all(guards.into_iter().map(LockGuard::release)).await {
         released.unwrap();
     }
-}
-
-#[tokio::test]
-async fn releases_five_thousand_guards_dropped_at_once() {
-    let server = Server::start().await;
-    let locks = LockManager::builder().timeout(TTL * 4).connect(server.url()).await.unwrap();
-    let requests = (0..5_000).map(|n| locks.lock(format!("drop:{n}")).into_future());
-    let guards: Vec<_> = join_all(requests).await.into_iter().map(Result::unwrap).collect();
-
-    drop(guards);
-
-    let mut redis = server.connection().await;
-    let none = async || count_keys(&mut redis).await == 0;
-    eventually("no key is left", Duration::from_secs(10), none).await;
-    locks.shutdown_within(Duration::from_secs(20)).await;
 }

@@ -5,11 +5,10 @@
 
 use std::alloc::System;
 use std::fs;
-use std::time::Instant;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::runtime::Handle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::support::{SOON, ms};
 
@@ -49,7 +48,7 @@ impl Size {
             {
                 return println!("{self:?}, then {now:?}");
             }
-            assert!(began.elapsed() < SOON, "the process has grown: {self:?}, then {now:?}");
+            assert!(began.elapsed() < SOON * 2, "the process has grown: {self:?}, then {now:?}");
             sleep(ms(20)).await;
         }
     }

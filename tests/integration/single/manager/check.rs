@@ -1,13 +1,13 @@
 //! `LockManager::check` on a server that grants no locks, and the traces that it leaves.
 
-use std::pin::pin;
-
 use harness::{Mode, Proxy, Server, eventually, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::support::{Capture, SOON, connect_restricted, ms, setup};
+use crate::support::{
+    Capture, SOON, connect_restricted, drop_at, ms, setup, setup_with_proxy, wait_until_absent,
+};
 
 #[tokio::test]
 async fn fails_while_the_server_refuses_writes() {
@@ -39,9 +39,7 @@ async fn stores_nothing_with_the_permissions_of_the_guide() {
 
 #[tokio::test]
 async fn tries_again_after_a_broken_connection() {
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(SOON).connect(proxy.url()).await.unwrap();
+    let (_server, proxy, locks, _) = setup_with_proxy(SOON).await;
     proxy.to_server(Mode::Delay(ms(200)));
     let sent = proxy.until_sent("{check}");
     let cut = async {
@@ -59,26 +57,16 @@ async fn releases_the_lock_of_a_dropped_check() {
     connect_restricted(&server, "").await;
     let url = proxy.url_as("app", "secret");
     let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
-    proxy.to_client(Mode::Delay(ms(200)));
-    let key = {
-        let taken = async {
-            let mut keys = Vec::new();
-            eventually("the lock is taken", SOON, async || {
-                keys = redis.keys("*").await.unwrap();
-                !keys.is_empty()
-            })
-            .await;
-            keys.remove(0)
-        };
-        tokio::select! {
-            biased;
-            key = taken => key,
-            checked = pin!(locks.check()) => panic!("{checked:?}"),
-        }
+    proxy.to_client(Mode::Hold);
+    let mut keys = Vec::new();
+    let is_taken = async || {
+        keys = redis.keys("*").await.unwrap();
+        !keys.is_empty()
     };
-    // Only a release can remove it now.
-    redis.persist(&key).await.unwrap();
-    eventually("the lock is released", SOON, async || !redis.exists(&key).await.unwrap()).await;
+    drop_at(locks.check(), eventually("the lock is taken", SOON, is_taken)).await;
+    redis.persist(&keys[0]).await.unwrap(); // only a release can remove it now
+    proxy.to_client(Mode::Pass);
+    wait_until_absent(&mut redis, &keys[0], SOON).await;
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::time::{Instant, pause, resume, sleep};
 
-use crate::support::{SOON, ms, setup};
+use crate::support::{LONG, SOON, ms, setup};
 
 #[redis_lock(key = "order:<id>", ttl = "30s")]
 async fn pay(id: u64) -> Result<u64, LockError> {
@@ -13,7 +13,7 @@ async fn pay(id: u64) -> Result<u64, LockError> {
     Ok(id)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn scoped_managers_do_not_share_locks() {
     if !harness::in_own_process().await {
         return;
@@ -87,7 +87,7 @@ async fn leases_in_memory_follow_a_paused_clock() {
     let locks = LockManager::in_memory();
     let renewed = locks.lock("renewed").ttl(ms(10_000)).await.unwrap();
     let expiring = locks.lock("expiring").ttl(ms(10_000)).renew(false).await.unwrap();
-    let waiting = tokio::spawn(locks.lock("expiring").wait(ms(60_000)).into_future());
+    let waiting = tokio::spawn(locks.lock("expiring").wait(LONG).into_future());
     renewed.run(sleep(ms(3_600_000))).await.unwrap();
     assert!(expiring.is_lost() && waiting.is_finished());
     waiting.await.unwrap().unwrap().release().await.unwrap();
@@ -96,16 +96,16 @@ async fn leases_in_memory_follow_a_paused_clock() {
     assert_eq!(began.elapsed().as_secs(), 3_620);
     renewed.release().await.unwrap();
     locks.shutdown_within(SOON * 4).await;
-    assert!(real.elapsed() < SOON, "{:?}", real.elapsed());
+    assert!(real.elapsed() < LONG, "{:?}", real.elapsed());
 }
 
 #[tokio::test]
 async fn names_a_paused_clock_as_the_cause_of_timeouts() {
     let (server, locks, _redis) = setup().await;
+    server.pause(); // or its reply could come before the clock jumps
     pause();
     let error = LockManager::connect(server.url()).await.unwrap_err().to_string();
     assert!(error.contains("Tokio's clock is paused") && error.contains("memory://"), "{error}");
-    server.pause();
     let error = locks.lock("k").await.unwrap_err().to_string();
     assert!(error.contains("because Tokio's clock is paused"), "{error}");
     server.resume();

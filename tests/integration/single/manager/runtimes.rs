@@ -10,7 +10,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{SOON, clients, ms, pttl};
+use crate::support::{RENEWED_TTL, SOON, clients, ms, pttl};
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -44,7 +44,7 @@ impl Watch {
 #[test]
 fn works_on_one_runtime_after_the_other() {
     static LOCKS: OnceLock<LockManager> = OnceLock::new();
-    #[redis_lock(key = "k", ttl = "2s", manager = LOCKS.get().unwrap())]
+    #[redis_lock(key = "k", ttl = "30s", manager = LOCKS.get().unwrap())]
     async fn locked() -> Result<(), LockError> {
         sleep(ms(1)).await;
         Ok(())
@@ -92,7 +92,7 @@ fn shares_a_connection_within_a_runtime() {
 fn excludes_runtimes_from_each_other() {
     static LOCKS: OnceLock<LockManager> = OnceLock::new();
     static INSIDE: AtomicUsize = AtomicUsize::new(0);
-    #[redis_lock(key = "k", ttl = "2s", wait = "20s", manager = LOCKS.get().unwrap())]
+    #[redis_lock(key = "k", ttl = "30s", wait = "20s", manager = LOCKS.get().unwrap())]
     async fn locked() -> Result<(), LockError> {
         assert_eq!(INSIDE.fetch_add(1, Ordering::SeqCst), 0);
         sleep(ms(2)).await;
@@ -125,10 +125,10 @@ fn renews_a_guard_that_outlives_its_runtime() {
     let watch = Watch::start();
     let (first, second) = (runtime(), runtime());
     let locks = first.block_on(LockManager::connect(watch.server.url())).unwrap();
-    let guard = first.block_on(locks.lock("k").ttl(ms(1_000)).into_future()).unwrap();
+    let guard = first.block_on(locks.lock("k").ttl(RENEWED_TTL).into_future()).unwrap();
     drop(first);
     // Renewed meanwhile, although no runtime of the test is running.
-    thread::sleep(ms(1_500));
+    thread::sleep(RENEWED_TTL);
     assert!(!guard.is_lost());
     second.block_on(async {
         guard.run(sleep(ms(10))).await.unwrap();
@@ -174,7 +174,7 @@ fn serves_other_runtimes_while_one_blocks() {
     let watch = Watch::start();
     let blocked = runtime();
     let locks = blocked.block_on(LockManager::connect(watch.server.url())).unwrap();
-    let guard = blocked.block_on(locks.lock("k").ttl(ms(1_000)).into_future()).unwrap();
+    let guard = blocked.block_on(locks.lock("k").ttl(RENEWED_TTL).into_future()).unwrap();
     let other = thread::spawn({
         let locks = locks.clone();
         move || {
@@ -186,7 +186,7 @@ fn serves_other_runtimes_while_one_blocks() {
             });
         }
     });
-    blocked.block_on(async { thread::sleep(ms(1_500)) });
+    blocked.block_on(async { thread::sleep(RENEWED_TTL) });
     blocked.block_on(guard.release()).unwrap();
     other.join().unwrap();
 }

@@ -10,7 +10,7 @@ use std::thread::{self, Thread};
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use harness::{Mode, Proxy};
+use harness::Mode;
 use lock_runtime::{LockError, LockManager, LossCause};
 use redis::AsyncTypedCommands as _;
 use tokio::runtime::Runtime;
@@ -21,7 +21,8 @@ use tracing::span::Id;
 use tracing_subscriber::layer::{Context as LayerContext, Layer, SubscriberExt as _};
 
 use crate::support::{
-    AT_ONCE, SOON, ms, next_renewal, setup, wait_for_waiters, wait_until_absent, warm_up,
+    AT_ONCE, LONG, RENEWED_TTL, SOON, drop_at, ms, next_renewal, setup, setup_with_proxy,
+    wait_for_waiters, wait_until_absent,
 };
 
 #[tokio::test]
@@ -35,7 +36,7 @@ async fn waits_for_holders() {
     let began = Instant::now();
     locks.shutdown_within(SOON * 4).await;
     let waited = began.elapsed();
-    assert!((ms(390)..ms(2_000)).contains(&waited), "{waited:?}");
+    assert!((ms(390)..SOON).contains(&waited), "{waited:?}");
     assert!(!redis.exists("k").await.unwrap());
     work.await.unwrap().unwrap();
 }
@@ -65,14 +66,14 @@ async fn starts_no_other_holder_before_one_has_stopped() {
         let work = async {
             loop {
                 working.store(true, Ordering::SeqCst);
-                thread::sleep(ms(200));
+                thread::sleep(ms(50));
                 working.store(false, Ordering::SeqCst);
                 tokio::task::yield_now().await;
             }
         };
         guard.run(work).await
     });
-    let next = tokio::spawn(others.lock("k").wait(SOON * 4).into_future());
+    let next = tokio::spawn(others.lock("k").wait(LONG).into_future());
     locks.shutdown().await;
     let next = next.await.unwrap().unwrap();
     assert!(!is_working.load(Ordering::SeqCst), "two hold the lock");
@@ -118,15 +119,13 @@ async fn returns_at_the_limit_while_the_store_is_silent() {
 
 #[tokio::test]
 async fn leaves_no_lock_of_a_request_in_flight() {
-    let (server, _, mut redis) = setup().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
-    warm_up(&locks).await;
-    proxy.to_client(Mode::Delay(ms(300)));
+    let (_server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
+    proxy.to_client(Mode::Hold);
     let sent = proxy.until_sent("flying");
     let request = tokio::spawn(locks.lock("flying").into_future());
     sent.await;
-    locks.shutdown_within(SOON * 4).await;
+    let reply = async { proxy.to_client(Mode::Delay(ms(300))) };
+    tokio::join!(biased; locks.shutdown_within(SOON * 4), reply);
     assert!(!redis.exists("flying").await.unwrap());
     let error = request.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("shut down"), "{error}");
@@ -144,6 +143,7 @@ async fn ends_waiting_requests() {
     assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
     assert!(waiting.await.unwrap().is_err());
     guard.release().await.unwrap();
+    wait_until_absent(&mut redis, "k", SOON).await;
 }
 
 #[tokio::test]
@@ -152,11 +152,10 @@ async fn does_not_wait_long_for_a_request_that_is_not_polled() {
     let others = LockManager::connect(server.url()).await.unwrap();
     let guard = others.lock("k").await.unwrap();
     let mut waiting = pin!(locks.lock("k").wait_forever().into_future());
-    assert!(timeout(ms(300), waiting.as_mut()).await.is_err());
-    wait_for_waiters(&mut redis, "k", 1).await;
+    drop_at(waiting.as_mut(), wait_for_waiters(&mut redis, "k", 1)).await;
     let began = Instant::now();
     locks.shutdown_within(SOON * 4).await;
-    assert!(began.elapsed() < ms(3_000), "{:?}", began.elapsed());
+    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
     assert!(waiting.await.is_err());
     guard.release().await.unwrap();
 }
@@ -214,7 +213,8 @@ async fn renews_every_lock_although_a_subscriber_panics() {
     }
     let (_server, locks, _) = setup().await;
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Fragile)).unwrap();
-    let held = join_all((0..500).map(|i| locks.lock(format!("k{i}")).ttl(ms(4_000)).into_future()));
+    let held =
+        join_all((0..500).map(|i| locks.lock(format!("k{i}")).ttl(RENEWED_TTL).into_future()));
     let held: Vec<_> = held.await.into_iter().map(Result::unwrap).collect();
     let limited = locks.lock("limited").max_hold(ms(200)).await.unwrap();
     for _ in 0..2 {

@@ -1,33 +1,33 @@
 //! The tracing events of a lock's life. Each test records them in a process of its own.
 
-use harness::{Mode, Proxy, Server, tick};
+use std::time::{Duration, Instant};
+
+use harness::{Mode, Server, eventually, tick};
 use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{Instrument as _, Level};
 
-use crate::support::{Capture, Event, SOON, ms, occupy, setup};
+use crate::support::{
+    Capture, Event, LONG, RENEWED_TTL, SOON, drop_at, ms, occupy, setup, setup_with_proxy,
+    wait_for_waiters,
+};
 
-#[redis_lock(key = "order:<id>", ttl = "1s", wait = "100ms", manager = locks)]
-async fn pay(locks: &LockManager, id: u64, takes: u64) -> Result<(), LockError> {
-    sleep(ms(takes)).await;
+#[redis_lock(key = "order:<id>", ttl = RENEWED_TTL, wait = wait, manager = locks)]
+async fn pay(
+    locks: &LockManager,
+    id: u64,
+    wait: Duration,
+    body: impl Future,
+) -> Result<(), LockError> {
+    body.await;
     Ok(())
 }
 
 /// Waits for the event `message` with `key`, and checks the fields that every event has.
 async fn expect(capture: &Capture, key: &str, message: &str) -> Event {
-    let find = || capture.with_key(key).into_iter().find(|event| event.message() == message);
-    let event = timeout(SOON, async {
-        loop {
-            match find() {
-                Some(event) => return event,
-                None => sleep(ms(5)).await,
-            }
-        }
-    });
-    let event = event.await.unwrap_or_else(|_| {
-        panic!("no {message:?} among {:#?}", capture.with_key(key));
-    });
+    eventually(message, SOON * 2, async || capture.has(key, message)).await;
+    let event = capture.with_key(key).into_iter().find(|event| event.message() == message).unwrap();
     assert_eq!(event.fields.get("template").map(String::as_str), Some("order:<id>"), "{event:?}");
     assert!(event.fields.contains_key("waited"), "{event:?}");
     event
@@ -35,12 +35,9 @@ async fn expect(capture: &Capture, key: &str, message: &str) -> Event {
 
 #[tokio::test]
 async fn logs_acquire_renewal_and_release() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, _) = setup().await;
-    pay(&locks, 1, 900).await.unwrap();
+    pay(&locks, 1, LONG, expect(&capture, "order:1", "renewed")).await.unwrap();
     for message in ["acquired", "renewed", "released"] {
         let event = expect(&capture, "order:1", message).await;
         assert!(event.level > Level::INFO, "{event:?}");
@@ -54,13 +51,10 @@ async fn logs_acquire_renewal_and_release() {
 
 #[tokio::test]
 async fn logs_a_busy_lock() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, mut redis) = setup().await;
-    occupy(&mut redis, "order:1", ms(60_000)).await;
-    pay(&locks, 1, 0).await.unwrap_err();
+    occupy(&mut redis, "order:1", LONG).await;
+    pay(&locks, 1, ms(100), async {}).await.unwrap_err();
     let event = expect(&capture, "order:1", "busy").await;
     assert!(event.fields["holder"].contains("another program"), "{event:?}");
     assert!(capture.with_key("order:1").iter().all(|event| event.message() == "busy"));
@@ -68,31 +62,32 @@ async fn logs_a_busy_lock() {
 
 #[tokio::test]
 async fn logs_the_time_of_a_wait() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, mut redis) = setup().await;
-    occupy(&mut redis, "order:1", ms(60)).await;
-    pay(&locks, 1, 0).await.unwrap();
+    occupy(&mut redis, "order:1", LONG).await;
+    let began = Instant::now();
+    let free = async {
+        wait_for_waiters(&mut redis, "order:1", 1).await;
+        sleep(ms(1_000)).await;
+        redis.del("order:1").await.unwrap();
+    };
+    tokio::join!(pay(&locks, 1, LONG, async {}), free).0.unwrap();
     for message in ["acquired", "released"] {
         let waited = expect(&capture, "order:1", message).await.fields["waited"].clone();
-        let millis: f64 = waited.strip_suffix("ms").expect(&waited).parse().expect(&waited);
-        assert!((50.0..1_000.0).contains(&millis), "{waited}");
+        let seconds: f64 = waited.strip_suffix('s').expect(&waited).parse().expect(&waited);
+        assert!((1.0..began.elapsed().as_secs_f64()).contains(&seconds), "{waited}");
     }
 }
 
 #[tokio::test]
 async fn logs_a_loss() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, mut redis) = setup().await;
-    let (outcome, ()) = tokio::join!(pay(&locks, 1, 2_000), async {
-        sleep(ms(50)).await;
+    let outcome = pay(&locks, 1, LONG, async {
         redis.del("order:1").await.unwrap();
-    });
+        sleep(LONG).await;
+    })
+    .await;
     assert!(outcome.unwrap_err().is_lost());
     let event = expect(&capture, "order:1", "lost").await;
     assert_eq!(event.level, Level::WARN);
@@ -104,26 +99,18 @@ async fn logs_a_loss() {
 
 #[tokio::test]
 async fn logs_a_release_in_the_background() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, _) = setup().await;
-    timeout(ms(100), pay(&locks, 1, 2_000)).await.unwrap_err();
+    drop_at(pay(&locks, 1, LONG, sleep(LONG)), expect(&capture, "order:1", "acquired")).await;
     expect(&capture, "order:1", "released").await;
 }
 
 #[tokio::test]
 async fn logs_an_abandoned_acquire() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
+    let Some(capture) = Capture::in_own_process().await else { return };
+    let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
     proxy.to_client(Mode::Hold);
-    timeout(ms(100), pay(&locks, 1, 0)).await.unwrap_err();
+    drop_at(pay(&locks, 1, LONG, async {}), proxy.until_sent("order:1")).await;
     proxy.to_client(Mode::Pass);
     expect(&capture, "order:1", "abandoned").await;
     assert!(capture.with_key("order:1").iter().all(|event| event.message() != "acquired"));
@@ -131,18 +118,16 @@ async fn logs_an_abandoned_acquire() {
 
 #[tokio::test]
 async fn logs_failures() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let server = Server::builder().password("sw0rdf1sh").start().await;
-    let locks = LockManager::builder().timeout(ms(100)).connect(server.url()).await.unwrap();
-    let (outcome, ()) = tokio::join!(pay(&locks, 1, 2_000), async {
-        sleep(ms(50)).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    let outcome = pay(&locks, 1, LONG, async {
         server.kill();
-    });
+        sleep(LONG).await;
+    })
+    .await;
     assert!(outcome.unwrap_err().is_lost());
-    pay(&locks, 2, 0).await.unwrap_err();
+    pay(&locks, 2, ms(100), async {}).await.unwrap_err();
 
     let store = server.addr().to_string();
     for (key, message) in
@@ -152,8 +137,8 @@ async fn logs_failures() {
         assert_eq!(event.level, Level::WARN);
         assert!(event.fields["error"].contains(&store) || event.fields["store"].contains(&store));
     }
-    locks.shutdown_within(SOON).await;
-    pay(&locks, 3, 0).await.unwrap_err();
+    locks.shutdown_within(Duration::ZERO).await;
+    pay(&locks, 3, ms(100), async {}).await.unwrap_err();
     expect(&capture, "order:3", "acquire failed").await;
     let all = format!("{:?}{:?}", capture.with_key("order:1"), capture.with_key("order:2"));
     assert!(!all.contains("sw0rdf1sh"), "{all}");
@@ -161,10 +146,7 @@ async fn logs_failures() {
 
 #[tokio::test]
 async fn omits_the_template_without_the_attribute() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, _) = setup().await;
     locks.lock("order:1").await.unwrap().release().await.unwrap();
     let events = capture.with_key("order:1");
@@ -176,10 +158,7 @@ async fn omits_the_template_without_the_attribute() {
 
 #[tokio::test]
 async fn spans_of_the_body_belong_to_the_hold() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, _) = setup().await;
     let charge = async {
         let charged = async {

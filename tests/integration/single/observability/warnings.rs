@@ -33,7 +33,7 @@ async fn escapes_and_cuts_keys_and_values() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn reports_a_fence_that_was_not_requested() {
     if !harness::in_own_process().await {
         return;
@@ -47,10 +47,7 @@ async fn reports_a_fence_that_was_not_requested() {
 
 #[tokio::test]
 async fn warns_about_ignored_options() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+    let Some(capture) = Capture::in_own_process().await else { return };
     let builder = LockManager::builder().replicas(1).fence_floor(Fence::new(7));
     for scheme in ["redis", "postgres", "etcd", "zookeeper"] {
         let builder = builder.clone().notifications("postgres://app@localhost");

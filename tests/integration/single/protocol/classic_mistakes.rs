@@ -1,32 +1,30 @@
 //! The classic mistakes of hand-made locks.
 
-use std::time::Duration;
+use std::cell::Cell;
+use std::future::pending;
 
+use harness::eventually;
 use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
 use redis::{AsyncTypedCommands as _, Script};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    FENCES, SOON, is_grant, is_native_release, is_renewal, is_script, ms, pttl, setup, words,
+    FENCES, LONG, RENEWED_TTL, SOON, drop_at, is_native_release, is_renewal, is_script, locked, ms,
+    next_renewal, pttl, setup, words,
 };
-
-#[redis_lock(key = "classic:<id>", ttl = "1s", manager = manager)]
-async fn work(manager: &LockManager, id: u64, time: Duration) -> Result<u64, LockError> {
-    sleep(time).await;
-    Ok(id)
-}
 
 /// With SETNX and then EXPIRE, a holder that dies in between locks for ever.
 #[tokio::test]
 async fn acquires_in_one_command() {
     let (server, locks, _) = setup().await;
     let log = server.log();
-    work(&locks, 1, ms(800)).await.unwrap(); // with one renewal
+    let renewal = log.wait_for(|entry| entry.is("PEXPIRE"), LONG);
+    locked(&locks, "k", RENEWED_TTL, renewal).await.unwrap();
     log.settle().await;
 
-    let commands = log.commands_on("classic:1");
-    let word = &words(&log, "classic:1")[0];
-    assert_eq!(commands[0].args, ["SET", "classic:1", word, "NX", "PX", "1000"]);
+    let commands = log.commands_on("k");
+    let word = &words(&log, "k")[0];
+    assert_eq!(commands[0].args, ["SET", "k", word, "NX", "PX", "4000"]);
     for entry in &commands[1..] {
         let harmless = ["get", "pexpire", "del"].contains(&&*entry.name().to_lowercase());
         let is_request = is_script(entry) || is_native_release(entry);
@@ -39,15 +37,15 @@ async fn acquires_in_one_command() {
 async fn compares_the_token_before_the_delete() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
-    work(&locks, 2, Duration::ZERO).await.unwrap();
+    locked(&locks, "k", LONG, async {}).await.unwrap();
     let guard = locks.lock("classic:foreign").ttl(ms(10_000)).await.unwrap();
     redis.set_ex("classic:foreign", "another holder", 60).await.unwrap();
     let released = guard.release().await;
     locks.shutdown_within(SOON * 4).await;
     log.settle().await;
 
-    let commands = log.commands_on("classic:2");
-    let token = &words(&log, "classic:2")[0];
+    let commands = log.commands_on("k");
+    let token = &words(&log, "k")[0];
     for entry in commands[1..].iter().filter(|entry| !entry.from_script()) {
         assert!((is_script(entry) || is_native_release(entry)) && entry.has(token), "{entry:?}");
     }
@@ -62,27 +60,19 @@ async fn compares_the_token_before_the_delete() {
 /// Without an expiry, a holder that dies locks for ever. (`ui` tests that this does not compile.)
 #[tokio::test]
 async fn never_leaves_a_key_without_ttl() {
-    #[redis_lock(key = "classic:kept", ttl = "400ms", min_hold = "300ms", manager = manager)]
+    #[redis_lock(key = "classic:kept", ttl = "30s", min_hold = "300ms", manager = manager)]
     async fn keep(manager: &LockManager) -> Result<(), LockError> {
         Ok(())
     }
-    #[redis_lock(key = "classic:bare", ttl = "1s", renew = false, manager = manager)]
+    #[redis_lock(key = "classic:bare", ttl = "30s", renew = false, manager = manager)]
     async fn bare(manager: &LockManager) -> Result<(), LockError> {
         sleep(ms(100)).await;
         Ok(())
     }
-    #[redis_lock(key = "classic:queue", ttl = "1s", wait = "10s", manager = manager)]
+    #[redis_lock(key = "classic:queue", ttl = "30s", wait = "10s", manager = manager)]
     async fn queue(manager: &LockManager) -> Result<(), LockError> {
         sleep(ms(50)).await;
         Ok(())
-    }
-    async fn calls(locks: &LockManager) {
-        tokio::try_join!(keep(locks), bare(locks), queue(locks), queue(locks), queue(locks))
-            .unwrap();
-        work(locks, 3, ms(1_500)).await.unwrap();
-        timeout(ms(100), work(locks, 4, SOON)).await.unwrap_err(); // dropped during the hold
-        let guard = locks.lock("classic:plain").await.unwrap();
-        guard.release().await.unwrap();
     }
 
     let (_server, locks, mut redis) = setup().await;
@@ -94,20 +84,27 @@ async fn never_leaves_a_key_without_ttl() {
          end
          return {#keys}",
     );
-    let mut seen = 0;
+    let seen = Cell::new(0);
+    let calls = async {
+        tokio::try_join!(keep(&locks), bare(&locks), queue(&locks), queue(&locks), queue(&locks))
+            .unwrap();
+        let guard = locks.lock("classic:renewed").ttl(RENEWED_TTL).await.unwrap();
+        next_renewal(&guard.lease()).await;
+        eventually("a hundred looks have found a key", LONG, async || seen.get() > 100).await;
+        guard.release().await.unwrap();
+        let dropped = locked(&locks, "k", LONG, pending::<()>());
+        timeout(ms(100), dropped).await.unwrap_err();
+        locks.lock("classic:plain").await.unwrap().release().await.unwrap();
+    };
     let look = async {
         loop {
             let found: Vec<String> = script.arg(FENCES).invoke_async(&mut redis).await.unwrap();
             assert_eq!(found.get(1), None, "a key without an expiry");
-            seen += usize::from(found[0] != "1");
-            tokio::task::yield_now().await;
+            seen.set(seen.get() + usize::from(found[0] != "1"));
+            sleep(ms(1)).await;
         }
     };
-    tokio::select! {
-        () = calls(&locks) => {}
-        () = look => {}
-    }
-    assert!(seen > 100, "only {seen} looks have found a key");
+    drop_at(look, calls).await;
 }
 
 /// If the reply to a renewal were ignored, two bodies would run and the first would never notice.
@@ -115,15 +112,16 @@ async fn never_leaves_a_key_without_ttl() {
 async fn reports_a_refused_renewal_as_a_loss() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
-    let call = tokio::spawn(async move { work(&locks, 5, SOON).await });
-    log.wait_for(|entry| is_grant(entry, "classic:5"), SOON).await;
-    redis.set_ex("classic:5", "another holder", 60).await.unwrap();
-    let end = call.await.unwrap();
+    let body = async {
+        redis.set_ex("k", "another holder", 60).await.unwrap();
+        sleep(LONG).await;
+    };
+    let end = locked(&locks, "k", RENEWED_TTL, body).await;
 
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Taken, .. })), "{end:?}");
     log.settle().await;
-    let token = &words(&log, "classic:5")[0];
-    assert!(log.count(|entry| is_renewal(entry, "1000") && entry.has(token)) > 0);
-    assert_eq!(redis.get("classic:5").await.unwrap().unwrap(), "another holder");
-    assert!(pttl(&mut redis, "classic:5").await > 10_000, "the renewal has changed a foreign key");
+    let token = &words(&log, "k")[0];
+    assert!(log.count(|entry| is_renewal(entry, "4000") && entry.has(token)) > 0);
+    assert_eq!(redis.get("k").await.unwrap().unwrap(), "another holder");
+    assert!(pttl(&mut redis, "k").await > 10_000, "the renewal has changed a foreign key");
 }

@@ -8,7 +8,8 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use crate::support::{
-    Capture, SOON, clients, is_script, ms, plain_permissions, setup, wait_for_waiters, warm_up,
+    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, clients, is_script, ms, plain_permissions,
+    setup, wait_for_waiters, warm_up,
 };
 
 fn is_renewal(entry: &Entry) -> bool {
@@ -17,25 +18,22 @@ fn is_renewal(entry: &Entry) -> bool {
 
 /// Acquires, renews and releases.
 async fn round(locks: &LockManager, key: &str, log: &CommandLog) {
-    let guard = locks.lock(key).fenced().ttl(ms(1_000)).await.unwrap();
-    log.wait_for(|entry| is_renewal(entry) && entry.has(key), SOON).await;
+    let guard = locks.lock(key).fenced().ttl(RENEWED_TTL).await.unwrap();
+    log.wait_for(|entry| is_renewal(entry) && entry.has(key), LONG).await;
     guard.release().await.unwrap();
     log.settle().await;
 }
 
 #[tokio::test]
-async fn resends_scripts_that_the_server_has_lost() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let capture = Capture::install();
+async fn f48_resends_scripts_that_the_server_has_lost() {
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     round(&locks, "warm", &log).await;
 
-    let guard = locks.lock("k").fenced().ttl(ms(1_000)).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
     run(&mut redis, "SCRIPT FLUSH").await;
-    log.wait_for(|entry| is_renewal(entry) && entry.has("k"), SOON).await;
+    log.wait_for(|entry| is_renewal(entry) && entry.has("k"), LONG).await;
     run(&mut redis, "SCRIPT FLUSH").await;
     guard.release().await.unwrap();
 
@@ -97,12 +95,12 @@ async fn declares_the_keys_of_scripts() {
     let log = server.log();
     for (key, helpers) in KEYS {
         let locks = LockManager::connect(server.url()).await.unwrap();
-        let guard = locks.lock(key).fenced().ttl(ms(1_000)).await.unwrap();
+        let guard = locks.lock(key).fenced().ttl(RENEWED_TTL).await.unwrap();
         let word = redis.clone().get(key).await.unwrap().unwrap();
         assert!(locks.lock(key).fenced().await.unwrap_err().is_busy());
-        log.wait_for(|entry| is_renewal(entry) && entry.has(key), SOON).await;
+        log.wait_for(|entry| is_renewal(entry) && entry.has(key), LONG).await;
         let waiting = tokio::spawn(locks.lock(key).wait(SOON).into_future());
-        log.wait_for(|entry| entry.is("APPEND") && entry.has(key), SOON).await;
+        log.wait_for(|entry| entry.is("APPEND") && entry.has(key), LONG).await;
         guard.release().await.unwrap();
         waiting.await.unwrap().unwrap().release().await.unwrap();
         log.settle().await;
@@ -118,9 +116,9 @@ async fn declares_the_keys_of_scripts() {
             scripts.iter().filter(|s| s.args[2..] == words).count()
         };
         let all = [&[key], &helpers[..]].concat();
-        let acquires = with(&all, &[&word, "1000", "", "", "1", "0", "0"]);
+        let acquires = with(&all, &[&word, "4000", "", "", "1", "0", "0"]);
         assert_eq!(acquires, 1, "no acquire among {scripts:#?}");
-        assert!(with(&[key], &[&word, "1000"]) >= 1, "no renewal among {scripts:#?}");
+        assert!(with(&[key], &[&word, "4000"]) >= 1, "no renewal among {scripts:#?}");
         let inbox = &scripts.last().unwrap().args[10];
         let releases = with(&all, &[&word, "", "", inbox, "0", "0"]);
         assert_eq!(releases, 1, "no release among {scripts:#?}");
@@ -176,7 +174,7 @@ async fn strange_server(name: &str, other: &str) -> (Server, LockManager) {
         .config(&format!("rename-command {other} {name}"))
         .start()
         .await;
-    let locks = LockManager::builder().timeout(ms(200)).connect(server.url()).await.unwrap();
+    let locks = LockManager::connect(server.url()).await.unwrap();
     (server, locks)
 }
 
@@ -191,7 +189,7 @@ async fn reports_an_unexpected_reply_to_an_acquire() {
 #[tokio::test]
 async fn ignores_an_unexpected_reply_to_a_renewal() {
     let (_server, locks) = strange_server("PEXPIRE", "LCS").await;
-    let guard = locks.lock("k").fenced().ttl(ms(400)).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(EXPIRING_TTL).await.unwrap();
     assert_eq!(guard.lost().await, LossCause::Expired);
 }
 
@@ -199,7 +197,7 @@ async fn ignores_an_unexpected_reply_to_a_renewal() {
 async fn reports_an_unexpected_reply_to_a_release() {
     let (_server, locks) = strange_server("DEL", "ECHO").await;
     // With `min_hold`, a script releases the lock on every server.
-    let guard = locks.lock("k").ttl(ms(400)).min_hold(ms(1)).await.unwrap();
+    let guard = locks.lock("k").min_hold(ms(1)).await.unwrap();
     sleep(ms(5)).await;
     let error = guard.release().await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");

@@ -5,29 +5,15 @@ use std::time::Duration;
 use harness::{CommandLog, Entry};
 use lock_runtime::{LockError, LockManager, redis_lock};
 
-use crate::support::{SOON, setup};
+use crate::support::{LONG, setup};
 
-/// Locks a key with the ttl as written and, if requested, holds it until a renewal.
-///
-/// On a busy machine, a short lease may end before that; then the call is repeated.
+/// Defines a locked function with the ttl as written.
 macro_rules! held_for {
     ($name:ident, $ttl:expr) => {
-        async fn $name(locks: &LockManager, key: &str, log: &CommandLog, renewed: bool) {
-            #[redis_lock(key = "<key>", ttl = $ttl, wait = "5s", manager = locks)]
-            async fn locked(
-                locks: &LockManager,
-                key: &str,
-                body: impl Future,
-            ) -> Result<(), LockError> {
-                body.await;
-                Ok(())
-            }
-            let renewal = || async {
-                if renewed {
-                    log.wait_for(|entry| is_renewal(entry, key), SOON).await;
-                }
-            };
-            while locked(locks, key, renewal()).await.is_err() {}
+        #[redis_lock(key = "<key>", ttl = $ttl, manager = locks)]
+        async fn $name(locks: &LockManager, key: &str, body: impl Future) -> Result<(), LockError> {
+            body.await;
+            Ok(())
         }
     };
 }
@@ -35,9 +21,9 @@ macro_rules! held_for {
 held_for!(for_30_s, "30s");
 held_for!(for_90_s, "1m30s");
 held_for!(for_24_h, "24h");
-held_for!(for_500_ms, "500ms");
-held_for!(for_1500_ms, "1500ms");
-held_for!(for_an_expression, Duration::from_micros(1_234_400));
+held_for!(for_4_s, "4s");
+held_for!(for_4500_ms, "4500ms");
+held_for!(for_an_expression, Duration::from_micros(4_234_400));
 
 fn is_renewal(entry: &Entry, key: &str) -> bool {
     entry.is("PEXPIRE") && entry.has(key)
@@ -60,11 +46,11 @@ async fn ttls(log: &CommandLog, key: &str) -> Vec<String> {
 async fn sends_seconds_minutes_and_hours_in_milliseconds() {
     let (server, locks, _) = setup().await;
     let log = server.log();
-    for_30_s(&locks, "30s", &log, false).await;
+    for_30_s(&locks, "30s", async {}).await.unwrap();
     assert_eq!(ttls(&log, "30s").await, ["30000"]);
-    for_90_s(&locks, "1m30s", &log, false).await;
+    for_90_s(&locks, "1m30s", async {}).await.unwrap();
     assert_eq!(ttls(&log, "1m30s").await, ["90000"]);
-    for_24_h(&locks, "24h", &log, false).await;
+    for_24_h(&locks, "24h", async {}).await.unwrap();
     assert_eq!(ttls(&log, "24h").await, ["86400000"]);
     let guard = locks.lock("api").ttl(Duration::from_secs(30)).await.unwrap();
     guard.release().await.unwrap();
@@ -75,25 +61,17 @@ async fn sends_seconds_minutes_and_hours_in_milliseconds() {
 }
 
 #[tokio::test]
-async fn sends_the_same_ttl_with_renewals() {
+async fn sends_the_same_ttl_in_whole_milliseconds_with_renewals() {
     let (server, locks, _) = setup().await;
     let log = server.log();
-    let guard = locks.lock("k").ttl(Duration::from_secs(2)).await.unwrap();
-    log.wait_for(|entry| is_renewal(entry, "k"), SOON).await;
-    guard.release().await.unwrap();
-    assert_eq!(ttls(&log, "k").await, ["2000", "2000"]);
-}
-
-#[tokio::test]
-async fn rounds_up_parts_of_a_millisecond() {
-    let (server, locks, _) = setup().await;
-    let log = server.log();
-    tokio::join!(
-        for_500_ms(&locks, "a", &log, true),
-        for_1500_ms(&locks, "b", &log, true),
-        for_an_expression(&locks, "c", &log, true),
-    );
-    for (key, lifetime) in [("a", "500"), ("b", "1500"), ("c", "1235")] {
+    let renewal = |key| log.wait_for(move |entry| is_renewal(entry, key), LONG);
+    tokio::try_join!(
+        for_4_s(&locks, "a", renewal("a")),
+        for_4500_ms(&locks, "b", renewal("b")),
+        for_an_expression(&locks, "c", renewal("c")),
+    )
+    .unwrap();
+    for (key, lifetime) in [("a", "4000"), ("b", "4500"), ("c", "4235")] {
         let ttls = ttls(&log, key).await;
         assert!(ttls.len() >= 2, "{ttls:?}");
         assert!(ttls.iter().all(|other| other == lifetime), "{ttls:?}");

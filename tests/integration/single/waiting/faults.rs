@@ -1,29 +1,27 @@
 //! Faults of waiters and of the queue itself.
 
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use harness::{Child, Mode, Proxy, Server, eventually, run};
 use lock_runtime::{LockError, LockGuard, LockManager, LossCause};
+use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    SOON, count_keys, grants_in_order, is_acquire, is_grant, ms, queued_words, setup, spawn_holder,
-    wait_for_waiters,
+    AT_ONCE, LONG, RENEWED_TTL, SOON, count_keys, grants_in_order, is_acquire, is_grant, ms,
+    queued_words, setup, spawn_holder, wait_for_waiters,
 };
-
-/// A waiter counts as dead after three polling intervals of a third of this.
-const TTL: Duration = ms(3_000);
 
 type Waiting = JoinHandle<Result<LockGuard, LockError>>;
 
-/// Queues for the lock `k`.
+/// Queues for the lock `k`. The waiter polls once a second, and counts as dead after three seconds without a poll.
 async fn wait(locks: &LockManager, redis: &mut MultiplexedConnection) -> Waiting {
     let before = queued_words(redis, "k").await.len();
-    let waiting = tokio::spawn(locks.lock("k").fenced().ttl(TTL).wait(SOON * 2).into_future());
+    let waiting = tokio::spawn(locks.lock("k").fenced().ttl(RENEWED_TTL).wait(LONG).into_future());
     wait_for_waiters(redis, "k", before + 1).await;
     waiting
 }
@@ -40,10 +38,17 @@ async fn assert_served_in_order([first, second]: [Waiting; 2], redis: &mut Multi
 /// Starts another process that queues for the lock `k`.
 async fn wait_elsewhere(server: &Server, redis: &mut MultiplexedConnection) -> Child {
     let before = queued_words(redis, "k").await.len();
-    let options = [format!("ttl={}", TTL.as_millis()), "wait=20000".to_owned()];
+    let options = [format!("ttl={}", RENEWED_TTL.as_millis()), "wait=20000".to_owned()];
     let other = spawn_holder(&server.url(), "k", &options);
     wait_for_waiters(redis, "k", before + 1).await;
     other
+}
+
+/// Releases `k`, and checks that the release itself has handed it to the last waiter, past all others.
+async fn release_to_last(guard: LockGuard, redis: &mut MultiplexedConnection) {
+    let last = queued_words(redis, "k").await.pop();
+    guard.release().await.unwrap();
+    assert_eq!(redis.get("k").await.unwrap(), last);
 }
 
 fn has_held(other: &Child) -> bool {
@@ -58,10 +63,9 @@ async fn skips_a_killed_waiter() {
         [wait_elsewhere(&server, &mut redis).await, wait_elsewhere(&server, &mut redis).await];
     let waiting = wait(&locks, &mut redis).await;
     others.iter().for_each(Child::kill);
-    let released = Instant::now();
-    guard.release().await.unwrap();
+    release_to_last(guard, &mut redis).await;
     let next = timeout(SOON, waiting).await.unwrap().unwrap().unwrap();
-    assert!(released.elapsed() < ms(800), "{:?}", released.elapsed());
+
     next.release().await.unwrap();
     assert_eq!(count_keys(&mut redis).await, 0);
 }
@@ -71,7 +75,7 @@ async fn skips_a_killed_waiter() {
 async fn keeps_the_place_of_a_waiter_whose_poll_timed_out() {
     let (server, locks, mut redis) = setup().await;
     let proxy = Proxy::start(server.addr());
-    let far = LockManager::builder().timeout(ms(1_000)).connect(proxy.url()).await.unwrap();
+    let far = LockManager::connect(proxy.url()).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let first = wait(&far, &mut redis).await;
     let second = wait(&locks, &mut redis).await;
@@ -126,11 +130,9 @@ async fn skips_a_paused_waiter_after_three_intervals() {
     let other = wait_elsewhere(&server, &mut redis).await;
     let waiting = wait(&locks, &mut redis).await;
     other.pause();
-    sleep(3 * ms(1_000) + ms(50)).await;
-    let released = Instant::now();
-    guard.release().await.unwrap();
+    sleep(ms(3_500)).await;
+    release_to_last(guard, &mut redis).await;
     let next = waiting.await.unwrap().unwrap();
-    assert!(released.elapsed() < ms(800), "{:?}", released.elapsed());
 
     // It polls again once it continues, and is next.
     other.resume();
@@ -156,7 +158,7 @@ async fn ignores_an_old_push_message_after_a_pause() {
     log.wait_for(|entry| is_grant(entry, "k") && entry.has(&token), SOON).await;
 
     let next = waiting.await.unwrap().unwrap();
-    assert!(released.elapsed() < TTL + ms(400), "{:?}", released.elapsed());
+    assert!(released.elapsed() < RENEWED_TTL + AT_ONCE, "{:?}", released.elapsed());
     log.settle().await;
     let requests = || log.count(|entry| is_acquire(entry, "k") && entry.has(&token));
     let before = requests();
@@ -178,32 +180,37 @@ async fn f100_keeps_the_places_of_reconnecting_waiters() {
     ];
     let guard = locks.lock("k").fenced().await.unwrap();
     let turns = (0..6).map(|n| {
-        let request = managers[n % 2].lock("k").fenced().wait(SOON * 2);
+        let request = managers[n % 2].lock("k").fenced().wait(LONG);
         tokio::spawn(async { request.await.unwrap().release().await.unwrap() })
     });
     let turns = join_all(turns);
     wait_for_waiters(&mut redis, "k", 6).await;
     let places = queued_words(&mut redis, "k").await;
-    for _ in 0..3 {
-        run(&mut redis, "CLIENT KILL TYPE pubsub").await;
+    let mut times = Vec::new();
+    for _ in 0..4 {
+        let began = Instant::now();
         let requests =
             |token: &String| log.count(|entry| is_acquire(entry, "k") && entry.has(token));
         let before: Vec<_> = places.iter().map(requests).collect();
+        run(&mut redis, "CLIENT KILL TYPE pubsub").await;
         let again =
             async || places.iter().map(requests).zip(&before).all(|(now, before)| now > *before);
-        // Sooner than the next regular poll.
-        eventually("all have polled again", ms(800), again).await;
+
+        eventually("all have polled again", SOON, again).await;
+        times.push(began.elapsed());
         assert_eq!(queued_words(&mut redis, "k").await, places);
     }
+    // After the first round, the regular poll is a second away. A stall can delay a round, but not all of them.
+    assert!(times[1..].iter().any(|time| *time < ms(800)), "{times:?}");
 
-    let released = Instant::now();
     guard.release().await.unwrap();
     for turn in turns.await {
         turn.unwrap();
     }
-    assert!(released.elapsed() < ms(2_000), "{:?}: no waiter was notified", released.elapsed());
+
     log.settle().await;
     assert_eq!(grants_in_order(&log, "k").len(), 7);
+    assert!(log.count(|entry| entry.is("PUBLISH") && entry.args[2].contains(" held ")) >= 6);
 }
 
 #[tokio::test]
@@ -230,16 +237,14 @@ async fn skips_an_unreachable_waiter_until_it_returns() {
     join_all([Mode::Hold, Mode::Lose].map(async |mode| {
         let (server, locks, mut redis) = setup().await;
         let proxy = Proxy::start(server.addr());
-        let far = LockManager::builder().timeout(ms(1_500)).connect(proxy.url()).await.unwrap();
+        let far = LockManager::builder().timeout(ms(2_000)).connect(proxy.url()).await.unwrap();
         let guard = locks.lock("k").fenced().await.unwrap();
         let cut_off = wait(&far, &mut redis).await;
         let waiting = wait(&locks, &mut redis).await;
         proxy.both_ways(mode);
-        sleep(3 * ms(1_000) + ms(50)).await;
-        let released = Instant::now();
-        guard.release().await.unwrap();
+        sleep(ms(3_500)).await;
+        release_to_last(guard, &mut redis).await;
         let next = waiting.await.unwrap().unwrap();
-        assert!(released.elapsed() < ms(800), "{mode:?}: {:?}", released.elapsed());
 
         proxy.both_ways(Mode::Pass);
         next.run(sleep(ms(300))).await.unwrap();
@@ -254,10 +259,10 @@ async fn skips_an_unreachable_waiter_until_it_returns() {
 #[tokio::test]
 async fn f40_serves_all_waiters_after_a_flush() {
     let (_server, locks, mut redis) = setup().await;
-    let guard = locks.lock("k").fenced().ttl(ms(1_000)).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
     let fences = Mutex::new(vec![guard.fence().unwrap()]);
     let turns = join_all((0..8).map(async |_| {
-        let guard = locks.lock("k").fenced().ttl(TTL).wait(SOON * 2).await.unwrap();
+        let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).wait(LONG).await.unwrap();
         fences.lock().unwrap().push(guard.fence().unwrap());
         guard.run(sleep(ms(20))).await.unwrap();
         guard.release().await.unwrap();
@@ -265,7 +270,7 @@ async fn f40_serves_all_waiters_after_a_flush() {
     let flush = async {
         wait_for_waiters(&mut redis, "k", 8).await;
         run(&mut redis, "FLUSHALL SYNC").await;
-        timeout(ms(1_000), guard.lost()).await.expect("the holder notices the loss")
+        timeout(SOON, guard.lost()).await.expect("the holder notices the loss")
     };
     let (_, cause) = tokio::join!(turns, flush);
 
@@ -282,7 +287,7 @@ async fn f40_serves_all_waiters_after_a_flush() {
 async fn f48_survives_a_script_flush_at_each_step_of_a_wait() {
     let (_server, locks, mut redis) = setup().await;
     for _ in 0..10 {
-        let guard = locks.lock("k").fenced().ttl(TTL).await.unwrap();
+        let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
         run(&mut redis, "SCRIPT FLUSH").await;
         let waiting = wait(&locks, &mut redis).await;
         run(&mut redis, "SCRIPT FLUSH").await;

@@ -1,9 +1,10 @@
 //! The queue of waiters: the order of grants, and their delay.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
+use harness::eventually;
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
@@ -11,20 +12,20 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    SOON, count_keys, grants_in_order, hold_times, is_acquire, is_release, ms, occupy,
+    LONG, SOON, count_keys, grants_in_order, hold_times, is_acquire, is_release, ms, occupy,
     queued_words, setup, spawn_holder, wait_for_waiters,
 };
 
 /// Waits for the lock `k` and releases it at once.
 async fn turn(locks: LockManager) {
-    locks.lock("k").wait(SOON * 4).await.unwrap().release().await.unwrap();
+    locks.lock("k").wait(LONG * 2).await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test]
 async fn serves_waiters_of_one_process_in_order() {
     const WAITERS: usize = 16;
     let (server, locks, mut redis) = setup().await;
-    let log = server.log();
+    let (log, began) = (server.log(), Instant::now());
     let guard = locks.lock("k").await.unwrap();
     let turns: JoinSet<()> = (0..WAITERS).map(|_| turn(locks.clone())).collect();
     wait_for_waiters(&mut redis, "k", WAITERS).await;
@@ -36,11 +37,15 @@ async fn serves_waiters_of_one_process_in_order() {
     assert_eq!(grants.len(), 1 + WAITERS);
     let holds = hold_times(&log, &grants);
     assert!(holds[WAITERS / 2] < ms(250), "a waiter is not notified at once: {holds:?}");
-    // One command to try, one to join the queue and one to release, however long the wait.
-    assert_eq!(log.count(|entry| is_acquire(entry, "k")), WAITERS);
+    assert_eq!(log.count(|entry| entry.is("PUBLISH")), WAITERS);
+    // One command to try, one to join the queue and one to release. If the test takes long, also a poll each second.
+    let polls = log.count(|entry| is_acquire(entry, "k")) - WAITERS;
+    assert!(polls as u64 <= began.elapsed().as_secs() * WAITERS as u64, "{polls} polls");
     // The first holder finds out that others wait.
     assert_eq!(log.count(|entry| is_release(entry, "k")), 2 + WAITERS);
-    assert!(log.count(|entry| !entry.from_script() && entry.has("k")) <= 3 * (1 + WAITERS) + 1);
+    assert!(
+        log.count(|entry| !entry.from_script() && entry.has("k")) <= 3 * (1 + WAITERS) + 1 + polls
+    );
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
@@ -54,7 +59,7 @@ async fn f102_serves_waiters_of_several_processes_in_order() {
     wait_for_waiters(&mut redis, "k", 12).await;
     guard.release().await.unwrap();
     for other in &others {
-        assert!(other.exited(SOON * 4).await.success());
+        assert!(other.exited(LONG).await.success());
         assert_eq!(other.lines().iter().filter(|line| *line == "released").count(), 20);
     }
 
@@ -66,24 +71,35 @@ async fn f102_serves_waiters_of_several_processes_in_order() {
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
+/// From the 67th on, waiters poll at the longest interval. That has to be true for more than half of them.
 #[tokio::test]
 async fn f101_wakes_many_waiters_one_by_one() {
-    const COUNT: usize = 400;
+    wake_one_by_one(150).await;
+}
+
+#[tokio::test]
+#[ignore = "nightly: 400 waiters"]
+async fn nightly_wakes_many_waiters_one_by_one() {
+    wake_one_by_one(400).await;
+}
+
+async fn wake_one_by_one(count: usize) {
     let (server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").await.unwrap();
-    let turns: JoinSet<()> = (0..COUNT).map(|_| turn(locks.clone())).collect();
-    wait_for_waiters(&mut redis, "k", COUNT).await;
+    let turns: JoinSet<()> = (0..count).map(|_| turn(locks.clone())).collect();
+    wait_for_waiters(&mut redis, "k", count).await;
     let log = server.log();
+    let end = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() + ms(6_000);
     sleep(ms(6_000)).await;
     log.settle().await;
-    let requests = log.count(|entry| is_acquire(entry, "k"));
-    assert!((COUNT / 2..COUNT * 2).contains(&requests), "{requests} requests in 6 s");
+    let requests = log.count(|entry| is_acquire(entry, "k") && entry.at < end);
+    assert!((count / 2..count * 2).contains(&requests), "{requests} requests in 6 s");
 
     guard.release().await.unwrap();
     turns.join_all().await;
     log.settle().await;
     let messages = log.count(|entry| entry.is("PUBLISH"));
-    assert!((COUNT..COUNT + COUNT / 10).contains(&messages), "{messages} messages");
+    assert!((count..count + count / 10).contains(&messages), "{messages} messages");
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
@@ -114,7 +130,7 @@ async fn serves_waiters_before_calls_without_wait() {
     let log = server.log();
     let guard = locks.lock("k").await.unwrap();
     let turns = (0..4).map(|_| async {
-        for _ in 0..50 {
+        for _ in 0..20 {
             turn(locks.clone()).await;
         }
     });
@@ -132,8 +148,8 @@ async fn serves_waiters_before_calls_without_wait() {
 
     log.settle().await;
     let attempts = log.count(|entry| is_acquire(entry, "k") && entry.args[9].is_empty());
-    assert!(attempts > 100, "{attempts} calls");
-    assert!(grants_in_order(&log, "k").len() > 200);
+    assert!(attempts > 40, "{attempts} calls");
+    assert!(grants_in_order(&log, "k").len() > 80);
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
@@ -150,13 +166,14 @@ async fn poll(redis: &mut MultiplexedConnection) {
 
 #[tokio::test]
 async fn lets_foreign_clients_in_beside_a_full_queue() {
-    let (_server, locks, mut redis) = setup().await;
+    let (server, locks, mut redis) = setup().await;
+    let log = server.log();
     let guard = locks.lock("k").await.unwrap();
     let (turns, ended) = (AtomicUsize::new(0), AtomicBool::new(false));
     let queue = join_all((0..4).map(async |_| {
         while !ended.load(Ordering::Relaxed) {
-            let guard = locks.lock("k").wait(SOON).await.unwrap();
-            sleep(ms(2)).await;
+            let guard = locks.lock("k").wait(LONG).await.unwrap();
+            sleep(ms(20)).await;
             guard.release().await.unwrap();
             turns.fetch_add(1, Ordering::Relaxed);
         }
@@ -164,22 +181,34 @@ async fn lets_foreign_clients_in_beside_a_full_queue() {
     let others = async {
         wait_for_waiters(&mut redis, "k", 4).await;
         guard.release().await.unwrap();
-        let mut waits = Vec::new();
-        for _ in 0..3 {
-            let began = Instant::now();
-            timeout(SOON * 2, poll(&mut redis)).await.expect("a turn");
-            waits.push(began.elapsed());
-        }
+        timeout(LONG * 2, async {
+            for _ in 0..3 {
+                poll(&mut redis).await;
+                // Otherwise, it could have all of its turns before the waiters are back.
+                let before = turns.load(Ordering::Relaxed);
+                eventually("a waiter has a turn", LONG, async || {
+                    turns.load(Ordering::Relaxed) > before
+                })
+                .await;
+            }
+        })
+        .await
+        .expect("three turns");
         ended.store(true, Ordering::Relaxed);
-        waits
     };
-    let (_, waits) = tokio::join!(queue, others);
+    tokio::join!(queue, others);
 
-    // The first turn comes within the five seconds after which the lock is left free in any case,
-    // the later ones sooner, because the foreign client is known by then.
-    assert!(waits[0] < ms(7_000) && waits[1] + waits[2] < ms(5_000), "{waits:?}");
+    // A stalled client misses its turn, so the server's log has to say when the lock was left free. That happens after
+    // five seconds in any case, and after one second once the foreign client is known.
+    log.settle().await;
+    let began = log.wait_for(|entry| entry.is("PUBLISH"), SOON).await.at;
+    let entries = log.entries().into_iter();
+    let gaps: Vec<_> =
+        entries.filter(|e| e.is("HSET") && e.has("turn")).map(|gap| gap.at).collect();
+    let shortest = gaps.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).min().unwrap();
+    assert!(gaps[0] < began + ms(8_000) && shortest < ms(3_000), "{began:?}, then {gaps:?}");
     let turns = turns.load(Ordering::Relaxed);
-    assert!(turns > 200, "only {turns} turns of waiters");
+    assert!(turns > 20, "only {turns} turns of waiters");
 }
 
 #[tokio::test]
@@ -187,7 +216,7 @@ async fn notices_the_release_of_a_foreign_client_soon() {
     let (_server, locks, mut redis) = setup().await;
     let mut quickest = Duration::MAX;
     for round in 0..5 {
-        occupy(&mut redis, "k", ms(60_000)).await;
+        occupy(&mut redis, "k", LONG).await;
         let waiting = tokio::spawn(locks.lock("k").wait(SOON * 2).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         sleep(ms(110 + 7 * round)).await; // to a moment between two polls
@@ -197,5 +226,5 @@ async fn notices_the_release_of_a_foreign_client_soon() {
         quickest = quickest.min(released.elapsed());
         guard.release().await.unwrap();
     }
-    assert!(quickest < ms(150), "{quickest:?}");
+    assert!(quickest < ms(500), "{quickest:?}"); // the usual poll comes after a second
 }

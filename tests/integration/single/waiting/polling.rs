@@ -1,15 +1,13 @@
 //! Waiters without push messages, which poll and are still served in order.
 
-use std::time::Instant;
-
-use harness::{Server, run};
+use harness::{Server, eventually, run};
 use lock_runtime::LockManager;
 use tokio::task::JoinSet;
 use tracing::Level;
 
 use crate::support::{
-    Capture, SOON, assert_polling_waiter_is_served, count_keys, grants_in_order, ms, setup,
-    wait_for_waiters,
+    Capture, LONG, SOON, assert_polling_waiter_is_served, count_keys, grants_in_order,
+    last_poll_interval, setup, wait_for_waiters,
 };
 
 /// Checks that eight waiters are served in order of arrival, and that one warning gives the reason
@@ -22,17 +20,17 @@ async fn assert_served_in_order(server: &Server, url: String, why: &str) {
     let guard = locks.lock("k").await.unwrap();
     let turns: JoinSet<()> = (0..WAITERS)
         .map(|_| {
-            let request = locks.lock("k").wait(SOON * 2);
+            let request = locks.lock("k").wait(LONG);
             async { request.await.unwrap().release().await.unwrap() }
         })
         .collect();
     wait_for_waiters(&mut redis, "k", WAITERS).await;
-    let released = Instant::now();
+    // Each waiter has to poll: after 100 ms, and 60 ms later for each one ahead of it. With messages, it would be a second.
+    let polls_often = async || last_poll_interval(&mut redis, "k").await < 600;
+    eventually("the waiters poll often", SOON, polls_often).await;
     guard.release().await.unwrap();
     turns.join_all().await;
 
-    // Each waiter has to poll: after 100 ms, and less often farther back.
-    assert!(released.elapsed() < ms(3_000), "{:?}", released.elapsed());
     log.settle().await;
     assert_eq!(grants_in_order(&log, "k").len(), 1 + WAITERS);
     assert_eq!(count_keys(&mut redis).await, 0);

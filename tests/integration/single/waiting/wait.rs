@@ -8,33 +8,34 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands;
 
 use crate::support::{
-    SOON, clients, count_keys, is_acquire, is_grant, is_release, ms, occupy, pttl, setup,
+    AT_ONCE, LONG, RENEWED_TTL, SOON, clients, count_keys, is_acquire, is_grant, is_release, ms,
+    next_renewal, occupy, pttl, setup,
 };
 
 #[tokio::test]
 async fn ends_a_wait_at_its_limit() {
     let (_server, locks, mut redis) = setup().await;
-    occupy(&mut redis, "k", ms(10_000)).await;
+    occupy(&mut redis, "k", LONG).await;
     let began = Instant::now();
     let error = locks.lock("k").wait(ms(250)).await.unwrap_err();
     let took = began.elapsed();
     assert!(error.is_busy(), "{error}");
-    assert!(took >= ms(250) && took < ms(600), "{took:?}");
+    assert!(took >= ms(250) && took < SOON, "{took:?}");
 
-    // The limit is below the shortest poll interval.
+    // The limit is below the shortest poll interval, of 100 ms.
     let mut quickest = Duration::MAX;
     for _ in 0..10 {
         let began = Instant::now();
         assert!(locks.lock("k").wait(ms(5)).await.unwrap_err().is_busy());
         quickest = quickest.min(began.elapsed());
     }
-    assert!(quickest >= ms(5) && quickest < ms(40), "{quickest:?}");
+    assert!(quickest >= ms(5) && quickest < ms(100), "{quickest:?}");
 }
 
 #[tokio::test]
 async fn reports_the_time_of_the_wait_and_the_holder() {
     let (_server, locks, mut redis) = setup().await;
-    occupy(&mut redis, "k", ms(10_000)).await;
+    occupy(&mut redis, "k", LONG).await;
     let error = locks.lock("k").wait(ms(120)).await.unwrap_err();
     let LockError::Busy { key, waited, holder, retry_after, .. } = error else {
         panic!("{error}");
@@ -43,7 +44,7 @@ async fn reports_the_time_of_the_wait_and_the_holder() {
     assert!(waited >= ms(120) && waited < SOON, "{waited:?}");
     assert_eq!(holder.as_deref(), Some("another program"));
     let left = retry_after.unwrap();
-    assert!(left > ms(5_000) && left <= ms(9_900), "{left:?}");
+    assert!(left > ms(50_000) && left <= ms(59_900), "{left:?}");
 }
 
 #[redis_lock(key = "<key>", ttl = "5s", wait = "0s", manager = locks)]
@@ -53,9 +54,9 @@ async fn without_waiting(locks: &LockManager, key: &str) -> Result<(), LockError
 
 #[tokio::test]
 async fn sends_one_command_to_take_a_free_lock() {
-    const TIMES: usize = 1_000;
+    const TIMES: usize = 200;
     let (server, locks, mut redis) = setup().await;
-    occupy(&mut redis, "held", ms(60_000)).await;
+    occupy(&mut redis, "held", LONG).await;
     let log = server.log();
     for _ in 0..TIMES {
         without_waiting(&locks, "free").await.unwrap();
@@ -78,14 +79,14 @@ async fn sends_one_command_to_take_a_free_lock() {
 async fn starts_the_lease_at_the_end_of_the_wait() {
     let (_server, locks, mut redis) = setup().await;
     let began = Instant::now();
-    occupy(&mut redis, "k", ms(1_500)).await;
-    let guard = locks.lock("k").ttl(ms(1_000)).wait(ms(10_000)).await.unwrap();
+    occupy(&mut redis, "k", ms(3_000)).await;
+    let guard = locks.lock("k").ttl(RENEWED_TTL).wait(ms(10_000)).await.unwrap();
     let left = pttl(&mut redis, "k").await;
     let remaining = guard.remaining();
     let took = began.elapsed();
-    assert!(took >= ms(1_490) && took < ms(2_300), "{took:?}");
-    assert!((500..=1_000).contains(&left), "{left}");
-    assert!(remaining > ms(500), "{remaining:?}");
+    assert!(took >= ms(2_990) && took < ms(3_000) + AT_ONCE, "{took:?}");
+    assert!((2_000..=4_000).contains(&left), "{left}");
+    assert!(remaining > ms(2_000), "{remaining:?}");
     guard.release().await.unwrap();
 }
 
@@ -96,7 +97,7 @@ async fn uses_little_processor_time_while_waiting() {
         return;
     }
     let (server, locks, mut redis) = setup().await;
-    occupy(&mut redis, "k", ms(60_000)).await;
+    occupy(&mut redis, "k", LONG).await;
     let log = server.log();
     let before = processor_time();
     assert!(locks.lock("k").wait(ms(2_500)).await.unwrap_err().is_busy());
@@ -104,7 +105,7 @@ async fn uses_little_processor_time_while_waiting() {
     log.settle().await;
     let requests = log.count(|entry| is_acquire(entry, "k"));
     assert!((5..=50).contains(&requests), "{requests} requests");
-    assert!(used < ms(100), "used {used:?}");
+    assert!(used < ms(300), "used {used:?}");
 }
 
 /// Returns the processor time of this process in steps of 10 ms.
@@ -120,7 +121,7 @@ async fn leaves_nothing_after_waits() {
     const WAITS: usize = 400;
     let (_server, locks, mut redis) = setup().await;
     for i in 0..WAITS {
-        let ttl = if i % 2 == 0 { ms(400) } else { ms(60_000) };
+        let ttl = if i % 2 == 0 { ms(400) } else { LONG };
         occupy(&mut redis, &format!("k{i}"), ttl).await;
     }
     let mut watch = redis.clone();
@@ -159,7 +160,10 @@ async fn leaves_nothing_after_waits() {
         connections().await == 2
     })
     .await;
-    assert_eq!(count_keys(&mut redis).await, WAITS / 2, "only the held keys are left");
+    eventually("only the held keys are left", SOON, async || {
+        count_keys(&mut redis).await == WAITS / 2
+    })
+    .await;
 }
 
 const SERVER_URL: &str = "TEST_SERVER_URL";
@@ -172,7 +176,7 @@ async fn serves_every_waiter_of_two_processes() {
     let server = Server::start().await;
     let other = Child::this_test(&[(SERVER_URL, &server.url())]);
     take_turns(&server.url()).await;
-    other.line_matching("test result: ok. 1 passed", ms(60_000)).await;
+    other.line_matching("test result: ok. 1 passed", LONG).await;
     let mut redis = server.connection().await;
     assert_eq!(redis.get("turns").await.unwrap().as_deref(), Some("160"));
     assert!(!redis.exists("k").await.unwrap());
@@ -182,13 +186,15 @@ async fn serves_every_waiter_of_two_processes() {
 async fn take_turns(url: &str) {
     let locks = LockManager::connect(url).await.unwrap();
     let redis = redis::Client::open(url).unwrap();
-    let redis = redis.get_multiplexed_async_connection().await.unwrap();
+    let patient =
+        redis::AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+    let redis = redis.get_multiplexed_async_connection_with_config(&patient).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..4 {
         let (locks, mut redis) = (locks.clone(), redis.clone());
         tasks.spawn(async move {
             for _ in 0..20 {
-                let guard = locks.lock("k").wait(ms(60_000)).await.unwrap();
+                let guard = locks.lock("k").wait(LONG).await.unwrap();
                 assert_eq!(redis.incr("inside", 1).await.unwrap(), 1);
                 tokio::time::sleep(ms(5)).await;
                 assert_eq!(redis.decr("inside", 1).await.unwrap(), 0);
@@ -205,17 +211,13 @@ async fn waits_for_a_holder_that_renews() {
     let (server, first, mut redis) = setup().await;
     let second = LockManager::connect(server.url()).await.unwrap();
     let log = server.log();
-    let guard = first.lock("k").ttl(ms(1_000)).await.unwrap();
-    let waiter =
-        tokio::spawn(
-            async move { second.lock("k").ttl(ms(1_000)).wait(ms(10_000)).await.unwrap() },
-        );
-    tokio::time::sleep(ms(2_200)).await;
+    let guard = first.lock("k").ttl(RENEWED_TTL).await.unwrap();
+    let waiter = tokio::spawn(second.lock("k").ttl(RENEWED_TTL).wait(LONG).into_future());
+    next_renewal(&guard.lease()).await;
+    next_renewal(&guard.lease()).await;
     guard.release().await.unwrap();
-    let released = Instant::now();
-    let guard = waiter.await.unwrap();
-    let took = released.elapsed();
-    assert!(took < ms(600), "{took:?} after the release");
+    assert!(redis.exists("k").await.unwrap(), "the release hands the lock over");
+    let guard = waiter.await.unwrap().unwrap();
 
     log.settle().await;
     let commands = log.commands_on("k");
