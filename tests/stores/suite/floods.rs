@@ -20,11 +20,20 @@ const MAX_ROUNDS: u64 = 20;
 /// How many further calls may pass it. On a busy machine, the flood goes on while the server or the thread that the
 /// other call needs is not running.
 const MARGIN: u64 = 20_000;
+/// The prefix of the calls that are made during a flood.
+const BESIDE: &str = "flood:beside";
 
 /// Floods a manager with each kind of call in turn, and with calls that are dropped.
 pub async fn serves_all_calls_in_a_flood(store: &dyn Store) {
-    // 300 is more than etcd and ZooKeeper have requests in flight. Calls that write would take too long with so many.
-    flood_with_each(store, |kind| if kind.takes_a_lock() { 40 } else { 300 }).await;
+    let tasks = |kind| match kind {
+        // More than PostgreSQL (256), etcd (128) and ZooKeeper (64) have requests in flight.
+        Call::Duplicate | Call::Holder | Call::ForcedRelease => 260,
+        // More than the window for large replies (32).
+        Call::LargeReplay | Call::List => 36,
+        // Calls that write are slow. This is more than a batch of etcd and ZooKeeper (16).
+        _ => 20,
+    };
+    flood_with_each(store, tasks).await;
 }
 
 /// The same with larger floods. 20,000 is more than Redis has requests in flight.
@@ -37,12 +46,15 @@ async fn flood_with_each(store: &dyn Store, tasks: impl Fn(Call) -> u64) {
     // With the default timeout, a busy machine could fail a call that no other has passed.
     let locks = LockManager::builder().timeout(SOON).connect(store.url()).await.unwrap();
     let kinds = Call::offered(store);
-    for &kind in &kinds {
-        let flood = Flood { kind, tasks: tasks(kind), drops_calls: false };
-        flood.check(&locks, &kinds, &format!("flood:{kind:?}")).await;
+    for kind in &kinds {
+        kind.prepare(&locks, BESIDE).await;
+        // This opens the connections and sessions, during which any number of calls may pass.
+        kind.make(&locks, BESIDE, 0).await.unwrap();
     }
-    let flood = Flood { kind: Call::Free, tasks: tasks(Call::Free), drops_calls: true };
-    flood.check(&locks, &kinds, "flood:dropped").await;
+    let floods = kinds.iter().map(|&kind| (kind, false)).chain([(Call::Free, true)]);
+    for (number, (kind, drops_calls)) in (1..).zip(floods) {
+        Flood { kind, tasks: tasks(kind), drops_calls }.check(&locks, &kinds, number).await;
+    }
 }
 
 /// Tasks that each make one call after another.
@@ -63,14 +75,9 @@ struct Progress {
 }
 
 impl Flood {
-    /// Makes one call of each of the `kinds` during the flood.
-    async fn check(self, locks: &LockManager, kinds: &[Call], prefix: &str) {
-        let own = &format!("{prefix}:beside");
-        for kind in kinds {
-            kind.prepare(locks, own).await;
-            // This opens the connections and sessions, during which any number of calls may pass.
-            kind.make(locks, own, 0).await.unwrap();
-        }
+    /// Makes one call of each of the `kinds` during the flood. Each flood has a `number` of its own.
+    async fn check(self, locks: &LockManager, kinds: &[Call], number: u64) {
+        let prefix = &format!("flood:{number}");
         self.kind.prepare(locks, prefix).await;
         let (progress, mut tasks) = (Arc::new(Progress::default()), JoinSet::new());
         for _ in 0..self.tasks {
@@ -83,7 +90,7 @@ impl Flood {
             let call = async |kind: &Call| {
                 let mut finished = finished.clone();
                 tokio::select! {
-                    made = kind.make(locks, own, 1) => made.err().map(|error| format!("{kind:?}: {error}")),
+                    made = kind.make(locks, BESIDE, number) => made.err().map(|error| format!("{kind:?}: {error}")),
                     _ = finished.wait_for(|&count| count > limit) => Some(format!("{kind:?} is passed for ever")),
                 }
             };
