@@ -95,14 +95,8 @@ impl Peer {
 
     /// Waits until a lock has this many waiters.
     pub(crate) async fn until_queued(&mut self, key: &str, waiters: usize) {
-        self.until(&format!("waiters {key}"), &waiters.to_string()).await;
-    }
-
-    /// Repeats a command until it has this reply.
-    pub(crate) async fn until(&mut self, command: &str, reply: &str) {
-        harness::eventually(&format!("`{command}` is {reply}"), LIMIT, async || {
-            self.send(command).await;
-            self.reply().await == reply
+        harness::eventually("the waiter is queued", LIMIT, async || {
+            self.query(&format!("waiters {key}")).await == waiters.to_string()
         })
         .await;
     }
@@ -111,11 +105,6 @@ impl Peer {
     pub(crate) async fn expect_waiting(&mut self) {
         let reply = timeout(Duration::from_millis(100), self.replies.next_line()).await;
         assert!(reply.is_err(), "{:?}: {}: {reply:?}", self.version, self.last_command);
-    }
-
-    /// Ends the process with SIGKILL.
-    pub(crate) async fn kill(mut self) {
-        self.child.kill().await.unwrap();
     }
 
     pub(crate) async fn fence(&mut self, key: &str) -> u64 {

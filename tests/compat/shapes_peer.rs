@@ -60,9 +60,6 @@ async fn run(locks: &LockManager, held: &mut Option<LockGuard>, line: &str) -> R
         },
         ["forget", key] => locks.forget(key).await?.to_string(),
         ["waiters", key] => locks.inspect(key).await?.ok_or("free")?.waiters.len().to_string(),
-        ["members", key] => {
-            locks.inspect(key).await?.ok_or("free")?.members.ok_or("unknown")?.len().to_string()
-        }
         ["transfer", count, from, to, amount] => {
             let amount = amount.parse()?;
             at_once(count, || transfer(from.to_owned(), to.to_owned(), amount)).await?

@@ -52,6 +52,7 @@ pub(crate) fn standard<B: Backend>() -> Cases {
             renews_the_first_lease_after_a_black_hole
             replaces_a_forgotten_connection
             reports_a_loss_over_a_broken_connection
+            frees_the_keys_of_a_killed_waiter(VICTIM)
         });
         last.extend(cases! {
             survives_an_outage

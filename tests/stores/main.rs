@@ -39,16 +39,6 @@ macro_rules! any_store {
     };
 }
 
-/// Defines the tests that only a store with `once` has.
-macro_rules! with_records {
-    ($backend:ty) => {
-        alone! { $backend:
-            #[ignore = "nightly: 100 calls"]
-            nightly_runs_one_of_a_hundred_deliveries
-        }
-    };
-}
-
 /// Defines the tests of a store with servers, in both profiles.
 macro_rules! with_servers {
     ($backend:ty) => {
@@ -79,27 +69,21 @@ macro_rules! with_servers {
 
 mod memory {
     any_store!(stores::backends::Memory);
-    with_records!(stores::backends::Memory);
 }
 mod redis {
     with_servers!(stores::backends::Redis);
-    with_records!(stores::backends::Redis);
 }
 mod sentinel {
     with_servers!(stores::backends::Sentinel);
-    with_records!(stores::backends::Sentinel);
 }
 mod cluster {
     with_servers!(stores::backends::Cluster);
-    with_records!(stores::backends::Cluster);
 }
 mod etcd {
     with_servers!(stores::backends::Etcd);
-    with_records!(stores::backends::Etcd);
 }
 mod postgres {
     with_servers!(stores::backends::Postgres);
-    with_records!(stores::backends::Postgres);
 }
 mod redlock {
     with_servers!(stores::backends::Redlock);

@@ -14,37 +14,9 @@ pub(super) async fn drop_after(work: BoxFuture<'static, ()>, polls: usize) -> bo
 
 /// Drops calls that take, wait for or release a lock, at every poll.
 pub async fn leaves_nothing_of_a_dropped_call(store: &dyn Fixture) {
-    let (locks, others) = (store.connect().await, store.connect().await);
-    for kind in ["take", "wait", "release"] {
-        for polls in 0.. {
-            assert!(polls < 100, "the work never ends");
-            let key = format!("dropped:{kind}:{polls}");
-            let holder = match kind {
-                "take" => None,
-                _ => Some(others.lock(&key).ttl(SOON * 6).await.unwrap()),
-            };
-            let request = locks.lock(&key).ttl(SOON * 6).wait(SOON);
-            let is_done = match holder {
-                None => drop_after(Box::pin(async { drop(request.await.unwrap()) }), polls).await,
-                Some(guard) if kind == "release" => {
-                    drop_after(Box::pin(async { guard.release().await.unwrap() }), polls).await
-                }
-                Some(guard) => {
-                    let waiting = request.into_future();
-                    let waiting =
-                        drop_after(Box::pin(async { drop(waiting.await.unwrap()) }), polls);
-                    let (is_done, released) = tokio::join!(waiting, guard.release());
-                    released.unwrap();
-                    is_done
-                }
-            };
-            // Within a small part of the ttl.
-            others.lock(&key).wait(SOON).await.unwrap().release().await.unwrap();
-            if is_done {
-                break;
-            }
-        }
-    }
+    let (key, locks, others) = ("dropped:call", store.connect().await, store.connect().await);
+    let is_free = async || others.lock(key).wait(SOON).await.unwrap().release().await.unwrap();
+    sweep(|| locks.lock(key), || others.lock(key), is_free).await;
 }
 
 /// Drops calls for three keys at every poll, also while they wait for the last one.
@@ -93,6 +65,7 @@ pub async fn records_a_dropped_call_only_after_a_success(store: &dyn Fixture) {
 }
 
 /// Drops a call at every poll from its request to its release, with and without a `rival` ahead, and checks the lock.
+/// `check` waits for a small part of the ttl, so it fails if the lock was left to expire.
 async fn sweep(
     request: impl Fn() -> LockRequest,
     rival: impl Fn() -> LockRequest,

@@ -38,13 +38,11 @@ pub async fn names_the_holder_of_a_busy_lock(store: &dyn Fixture) {
     let guard = locks.lock("busy").ttl(SOON).await.unwrap();
     let error = others.lock("busy").await.unwrap_err();
     let LockError::Busy { holder, retry_after, .. } = &error else { panic!("{error}") };
-    assert!(retry_after.is_some_and(|left| left > SOON / 2 && left < SOON * 3 / 2), "{error}");
+    let is_near_ttl = |left| left > SOON / 2 && left < SOON * 3 / 2;
+    assert!(retry_after.is_some_and(is_near_ttl), "{error}");
     let found = others.holder("busy").await.unwrap().expect("the lock is held");
     assert_eq!(holder.as_ref(), Some(&found.token));
-    assert!(
-        found.expires_in.is_some_and(|left| left > SOON / 2 && left < SOON * 3 / 2),
-        "{found:?}"
-    );
+    assert!(found.expires_in.is_some_and(is_near_ttl), "{found:?}");
     guard.release().await.unwrap();
     assert_eq!(others.holder("busy").await.unwrap(), None);
 }
@@ -63,11 +61,8 @@ pub async fn lists_held_locks(store: &dyn Fixture) {
     expected.sort_unstable();
     assert_eq!(listed.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>(), expected);
     for (key, holder) in listed {
-        let guard = guards
-            .iter()
-            .find(|guard| guard.key().as_str().ends_with(key.as_str()))
-            .expect("it is held");
-        assert_eq!(*holder.token, token(guard));
+        let index = keys.iter().position(|it| *it == key.as_str()).expect("it is held");
+        assert_eq!(*holder.token, token(&guards[index]));
     }
     for guard in guards {
         guard.release().await.unwrap();

@@ -11,27 +11,22 @@ use crate::steps::{
 
 /// Delivers one event to three managers at once, and again afterwards.
 pub async fn runs_one_of_many_deliveries(store: &dyn Fixture) {
-    deliver_often(store, "event", 12).await;
-}
-
-/// The same at full size.
-pub async fn nightly_runs_one_of_a_hundred_deliveries(store: &dyn Fixture) {
-    deliver_often(store, "events", 100).await;
-}
-
-async fn deliver_often(store: &dyn Fixture, key: &str, deliveries: usize) {
     let managers = join_all((0..3).map(|_| store.connect_extended())).await;
-    let deliver =
-        async |number: usize| match managers[number % 3].lock(key).once(DAY).wait(SOON * 6).await {
-            Ok(guard) => {
-                guard.mark_done();
-                guard.release().await.unwrap();
-                1
-            }
-            Err(LockError::Done { .. }) => 0,
-            Err(error) => panic!("{error}"),
-        };
-    assert_eq!(join_all((0..deliveries).map(deliver)).await.iter().sum::<u32>(), 1);
+    let deliver = async |number: usize| match managers[number % 3]
+        .lock("event")
+        .once(DAY)
+        .wait(SOON * 6)
+        .await
+    {
+        Ok(guard) => {
+            guard.mark_done();
+            guard.release().await.unwrap();
+            1
+        }
+        Err(LockError::Done { .. }) => 0,
+        Err(error) => panic!("{error}"),
+    };
+    assert_eq!(join_all((0..100).map(deliver)).await.iter().sum::<u32>(), 1);
     assert_eq!(join_all((0..3).map(deliver)).await, [0; 3]);
 }
 

@@ -59,11 +59,6 @@ impl Call {
         !matches!(self, Self::Check | Self::Holder | Self::List | Self::ForcedRelease)
     }
 
-    /// Whether the call writes a lock to the store.
-    pub(crate) fn takes_a_lock(self) -> bool {
-        self == Self::Check || self.can_wait() && !self.is_duplicate()
-    }
-
     /// Whether the call finds a record.
     fn is_duplicate(self) -> bool {
         matches!(self, Self::Duplicate | Self::LargeReplay)

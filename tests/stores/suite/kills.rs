@@ -9,14 +9,28 @@ use lock_runtime::LockRequest;
 use crate::steps::{assert_busy, await_census, enqueue, granted};
 use crate::{DAY, SOON, Store};
 
-/// The next delivery runs, and later ones do not.
+/// The next delivery runs, and later ones do not. The work that the process had finished stays done.
 pub async fn runs_again_after_a_killed_delivery(store: &dyn Store, victim: &str) {
     let (key, locks) = ("killed:delivery", store.connect().await);
-    let victim = Child::spawn(Command::new(victim).args([store.url(), format!("once={key}")]));
+    let claims = ["done=killed:finished", "once=killed:delivery"];
+    let victim = Child::spawn(Command::new(victim).arg(store.url()).args(claims));
     await_census(&locks, key, (1, 0)).await;
     victim.send(Signal::KILL);
     locks.lock(key).once(DAY).wait(SOON * 2).await.unwrap().mark_done();
-    assert!(locks.lock(key).once(DAY).wait(SOON).await.unwrap_err().is_done());
+    for key in [key, "killed:finished"] {
+        assert!(locks.lock(key).once(DAY).wait(SOON).await.unwrap_err().is_done(), "{key}");
+    }
+}
+
+/// The process holds one of its keys, and waits for the other.
+pub async fn frees_the_keys_of_a_killed_waiter(store: &dyn Store, victim: &str) {
+    let (keys, locks) = (["killed:a", "killed:b"], store.connect().await);
+    let held = locks.lock(keys[1]).await.unwrap();
+    let victim = Child::spawn(Command::new(victim).args([&store.url(), "plain=killed:b,killed:a"]));
+    await_census(&locks, keys[0], (1, 0)).await;
+    victim.send(Signal::KILL);
+    held.release().await.unwrap();
+    locks.lock_all(keys).wait(SOON * 3).await.unwrap().release().await.unwrap();
 }
 
 /// The process has one of three permits, reads beside a live reader, and waits to write between two readers.

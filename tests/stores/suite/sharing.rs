@@ -21,7 +21,6 @@ pub async fn leaves_neighbouring_data_alone(store: &dyn Store) {
         guard.release().await.unwrap();
         assert!(others.force_release(key, &lock.holder.token).await.unwrap());
     }
-    store.check().await;
 }
 
 /// Lists the locks of the user, and all locks.

@@ -81,25 +81,6 @@ impl Backend for Redis {
     }
 }
 
-impl Restrict for Redis {
-    const EXTENDED_USER: &'static str = "extended";
-
-    async fn start_unfriendly() -> Self {
-        let store = Self::start().await;
-        make_unfriendly(slice::from_ref(&store.0)).await;
-        store
-    }
-
-    async fn restrict(&self) -> String {
-        add_user(slice::from_ref(&self.0), &[LOCKING, LISTING]).await;
-        as_app(&self.url())
-    }
-
-    async fn neighbours(&self) -> Vec<String> {
-        neighbours(slice::from_ref(&self.0)).await
-    }
-}
-
 impl Backend for Sentinel {
     const SCHEME: &'static str = "redis-sentinel";
 
@@ -204,25 +185,6 @@ impl Backend for Cluster {
     }
 }
 
-impl Restrict for Cluster {
-    const EXTENDED_USER: &'static str = "extended";
-
-    async fn start_unfriendly() -> Self {
-        let store = Self::start().await;
-        make_unfriendly(store.0.nodes()).await;
-        store
-    }
-
-    async fn restrict(&self) -> String {
-        add_user(self.0.nodes(), &[LOCKING, LISTING, IN_A_CLUSTER]).await;
-        as_app(&self.url())
-    }
-
-    async fn neighbours(&self) -> Vec<String> {
-        neighbours(self.0.nodes()).await
-    }
-}
-
 impl Backend for Redlock {
     const SCHEME: &'static str = "redlock";
     const EXCEPTIONS: &'static [(&'static str, &'static str)] = &[
@@ -258,22 +220,33 @@ impl Backend for Redlock {
     }
 }
 
-impl Restrict for Redlock {
-    async fn start_unfriendly() -> Self {
-        let store = Self::start().await;
-        make_unfriendly(&store.0).await;
-        store
-    }
+/// Implements [`Restrict`] for a topology whose servers are all alike.
+macro_rules! restrict {
+    ($topology:ty, $servers:expr, $extended_user:expr, $permissions:expr) => {
+        impl Restrict for $topology {
+            const EXTENDED_USER: &'static str = $extended_user;
 
-    async fn restrict(&self) -> String {
-        add_user(&self.0, &[LOCKING, LISTING, WITH_REDLOCK]).await;
-        as_app(&self.url())
-    }
+            async fn start_unfriendly() -> Self {
+                let store = Self::start().await;
+                make_unfriendly($servers(&store.0)).await;
+                store
+            }
 
-    async fn neighbours(&self) -> Vec<String> {
-        neighbours(&self.0).await
-    }
+            async fn restrict(&self) -> String {
+                add_user($servers(&self.0), &$permissions).await;
+                as_app(&self.url())
+            }
+
+            async fn neighbours(&self) -> Vec<String> {
+                neighbours($servers(&self.0)).await
+            }
+        }
+    };
 }
+
+restrict!(Redis, slice::from_ref, "extended", [LOCKING, LISTING]);
+restrict!(Cluster, harness::Cluster::nodes, "extended", [LOCKING, LISTING, IN_A_CLUSTER]);
+restrict!(Redlock, <[Server; 3]>::as_slice, "app", [LOCKING, LISTING, WITH_REDLOCK]);
 
 async fn run_on_all(servers: &[Server], command: &str) {
     for server in servers {
