@@ -26,10 +26,9 @@ pub(crate) struct Case {
 }
 
 /// The cases of one set-up, in the order in which they start.
-#[derive(Default)]
 pub(crate) struct Cases {
     pub(crate) side_by_side: Vec<Case>,
-    /// These stop the servers, so they run at the end, one at a time.
+    /// These run at the end, one at a time, because they stop the servers or check what the others have left.
     pub(crate) last: Vec<Case>,
 }
 
@@ -88,7 +87,6 @@ pub(crate) fn standard<B: Backend>() -> Cases {
 /// Returns the cases for the [second profile](stores::Restricted): its own, and a selection of the others.
 pub(crate) fn restricted<B: Backend>() -> Cases {
     let mut all = Vec::from(cases! {
-        leaves_neighbouring_data_alone
         lists_no_neighbouring_data
         works_after_an_idle_time
         renews_a_held_lock
@@ -135,5 +133,5 @@ pub(crate) fn restricted<B: Backend>() -> Cases {
             never_replays_the_value_of_an_earlier_record
         });
     }
-    Cases { side_by_side: all, last: Vec::new() }
+    Cases { side_by_side: all, last: cases![leaves_neighbouring_data_alone].into() }
 }

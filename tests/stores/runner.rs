@@ -74,10 +74,7 @@ async fn run_on_a_thread(
         let mut runtime =
             if is_paused { Builder::new_current_thread() } else { Builder::new_multi_thread() };
         runtime.worker_threads(2).thread_name(case.name).start_paused(is_paused).enable_all();
-        runtime.build().unwrap().block_on(async {
-            (case.run)(&*store).await;
-            store.check().await;
-        });
+        runtime.build().unwrap().block_on((case.run)(&*store));
     };
     let (report, reported) = oneshot::channel();
     let thread = thread::Builder::new().name(case.name.into());

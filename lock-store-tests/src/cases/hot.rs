@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use lock_runtime::{LockGuard, LockManager, LockRequest};
+use lock_runtime::{LockGuard, LockRequest};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
@@ -93,7 +93,7 @@ async fn sweep<T>(
                 drop(rival);
             };
             let (calls, ()) = tokio::join!(each_by_itself([call(0), call(1), call(2)]), leave);
-            await_free(&others, &key).await;
+            drop(others.lock(&key).wait(SOON * 2).await.unwrap());
             if calls.into_iter().flatten().any(|(has_ended, _kept)| has_ended) {
                 break;
             }
@@ -113,8 +113,4 @@ async fn serve(request: LockRequest) {
     if let Err(error) = guard.release().await {
         assert!(error.is_lost() || error.is_unavailable(), "{error}");
     }
-}
-
-async fn await_free(locks: &LockManager, key: &str) {
-    drop(locks.lock(key).wait(SOON * 2).await.unwrap());
 }

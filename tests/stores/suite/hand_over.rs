@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use lock_runtime::LockManager;
 use tokio::runtime::Builder;
-use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, advance, pause, resume, sleep};
 
 use crate::{SOON, Store, ms};
 
-/// On the waiter's clock. Polls are 50 ms to 20 s apart, and Redlock delays a notified waiter by up to 2 ms.
+/// On the waiter's clock. Its polls are at least 100 ms apart.
 const LIMIT: Duration = ms(10);
 /// How long a millisecond of the waiter's clock lasts during a hand-over. That leaves a busy machine two seconds.
 const SLOW_MILLISECOND: Duration = ms(200);
@@ -34,29 +33,18 @@ async fn time_a_hand_over(locks: &LockManager, others: &LockManager) -> Duration
     let guard = locks.lock("hand-over").wait(SOON).await.unwrap();
     let waiter = tokio::spawn(others.lock("hand-over").wait(SOON * 3).into_future());
     sleep(ms(60)).await; // the call usually waits by then
-    let (tick, mut ticks) = mpsc::channel(1);
-    // A blocking task also keeps Tokio from advancing the paused clock by itself.
-    spawn_blocking(move || {
-        while tick.blocking_send(()).is_ok() {
-            thread::sleep(SLOW_MILLISECOND);
-        }
-    });
     pause();
-    let released = Instant::now();
-    let hand_over = async {
-        guard.release().await.unwrap();
-        (waiter.await.unwrap().unwrap(), released.elapsed())
-    };
-    let mut hand_over = Box::pin(hand_over);
-    let mut early = None;
-    while early.is_none() && released.elapsed() < LIMIT {
-        tokio::select! {
-            ended = &mut hand_over => early = Some(ended),
-            _ = ticks.recv() => advance(ms(1)).await,
-        }
+    let (release, mut delay) = (tokio::spawn(guard.release()), Duration::ZERO);
+    while !waiter.is_finished() && delay < LIMIT {
+        // During a blocking task, Tokio does not advance the paused clock by itself.
+        spawn_blocking(|| thread::sleep(SLOW_MILLISECOND)).await.unwrap();
+        advance(ms(1)).await;
+        delay += ms(1);
     }
+    // Catch up with the machine's clock, from which some stores compute their timers.
+    advance(Instant::now().into_std().elapsed()).await;
     resume();
-    let (next, delay) = if let Some(ended) = early { ended } else { hand_over.await };
-    next.release().await.unwrap();
+    release.await.unwrap().unwrap();
+    waiter.await.unwrap().unwrap().release().await.unwrap();
     delay
 }

@@ -84,16 +84,13 @@ pub trait Backend: Send + Sync + Sized + 'static {
         async { Relay::start(&self.url()) }
     }
 
-    /// Checks what has to be true after each test.
+    /// Checks what has to be true at the end of a test.
     fn check(&self) -> impl Future<Output = ()> {
         async {}
     }
 
-    /// Stops the processes of all servers, so that nothing replies.
-    fn pause(&self) {}
-
-    /// Continues the processes.
-    fn resume(&self) {}
+    /// Stops the processes of all servers, so that nothing replies, or continues them.
+    fn set_paused(&self, _is_paused: bool) {}
 }
 
 /// Whether the store does not show this behaviour.

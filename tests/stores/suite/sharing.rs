@@ -5,6 +5,7 @@ use lock_runtime::LockError;
 use crate::{Store, builder, ms};
 
 /// Takes every path for locks whose derived names the application uses. A store may refuse them, and say why.
+/// Afterwards, the data is as it was before the first case.
 pub async fn leaves_neighbouring_data_alone(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let is_occupied = |error: &LockError| matches!(error, LockError::KeyOccupied { .. });
@@ -21,6 +22,7 @@ pub async fn leaves_neighbouring_data_alone(store: &dyn Store) {
         guard.release().await.unwrap();
         assert!(others.force_release(key, &lock.holder.token).await.unwrap());
     }
+    store.check().await;
 }
 
 /// Lists the locks of the user, and all locks.

@@ -35,11 +35,17 @@ enum Rival {
 
 /// Each call with a `wait` succeeds, its work is recorded, and its keys become free long before their ttl.
 pub async fn outlasts_an_outage_at_each_request(store: &dyn Store) {
+    // The sweeps mostly wait for their outages to end, so they run side by side.
+    let kinds = Call::offered(store);
+    tokio::join!(sweep(store, &kinds, Loss::Request), sweep(store, &kinds, Loss::Reply));
+}
+
+async fn sweep(store: &dyn Store, kinds: &[Call], loss: Loss) {
     let relay = store.relay().await;
     let (locks, others) = (relay.connect().await, relay.connect().await);
-    let mut number = 0;
-    for kind in Call::offered(store).into_iter().filter(|kind| kind.can_wait()) {
-        kind.prepare(&locks, "short-outage").await;
+    let (prefix, mut number) = (&format!("short-outage:{loss:?}"), 0);
+    for &kind in kinds.iter().filter(|kind| kind.can_wait()) {
+        kind.prepare(&locks, prefix).await;
         // A waiter gets its lock in another way, and may have to read the record of `once` in a request of its own.
         let rivals: &[Rival] = match kind {
             Call::Contended | Call::Hot => &[Rival::Leaves],
@@ -48,14 +54,12 @@ pub async fn outlasts_an_outage_at_each_request(store: &dyn Store) {
             _ => &[Rival::None],
         };
         for &rival in rivals {
-            for loss in [Loss::Request, Loss::Reply] {
-                for polls in 0.. {
-                    assert!(polls < 100, "{kind:?} never ends");
-                    number += 1;
-                    let case = Case { kind, rival, loss, polls, number };
-                    if !case.check(&relay, &locks, &others).await {
-                        break;
-                    }
+            for polls in 0.. {
+                assert!(polls < 100, "{kind:?} never ends");
+                number += 1;
+                let case = Case { kind, rival, loss, polls, prefix, number };
+                if !case.check(&relay, &locks, &others).await {
+                    break;
                 }
             }
         }
@@ -64,27 +68,28 @@ pub async fn outlasts_an_outage_at_each_request(store: &dyn Store) {
 
 /// One call, and the outage that it meets.
 #[derive(Debug, Clone, Copy)]
-struct Case {
+struct Case<'a> {
     kind: Call,
     rival: Rival,
     loss: Loss,
     /// How many polls of the call come before the outage.
     polls: usize,
+    prefix: &'a str,
     number: u64,
 }
 
-impl Case {
+impl Case<'_> {
     /// Returns whether the call was still under way when the outage began.
     async fn check(self, relay: &Relay, locks: &LockManager, others: &LockManager) -> bool {
-        let Self { kind, number, .. } = self;
-        let lock = || others.lock_all(kind.keys("short-outage", number)).wait(SOON);
+        let Self { kind, prefix, number, .. } = self;
+        let lock = || others.lock_all(kind.keys(prefix, number)).wait(SOON);
         // Connects again after the last outage, so that each poll of the call is about a request of its own.
-        Call::Free.make(locks, "short-outage:reconnect", number).await.unwrap();
+        Call::Free.make(locks, &format!("{prefix}:reconnect"), number).await.unwrap();
         let rival = match self.rival {
             Rival::None => None,
-            Rival::Leaves => Some(others.lock(kind.key("short-outage", number)).wait(SOON).await),
+            Rival::Leaves => Some(others.lock(kind.key(prefix, number)).wait(SOON).await),
             Rival::DoesTheWork => {
-                let guard = kind.request(others, "short-outage", number).await;
+                let guard = kind.request(others, prefix, number).await;
                 Some(guard.inspect(|guard| guard.mark_done_with(&number)))
             }
         };
@@ -102,7 +107,7 @@ impl Case {
             Err(error) => panic!("{self:?}: {error}"),
         }
         if kind.is_recorded() {
-            let again = kind.request(others, "short-outage", number).wait(SOON).await;
+            let again = kind.request(others, prefix, number).wait(SOON).await;
             let error = again.map(|_| self).expect_err("the work runs again");
             assert!(error.is_done(), "{self:?}: {error}");
             assert_eq!(error.replayed(), (kind == Call::Payment).then_some(number), "{self:?}");
@@ -120,7 +125,7 @@ impl Case {
     ) -> Result<(), LockError> {
         let (mut polls, mut begin) = (0, Some(begin));
         let counted = async {
-            let mut call = pin!(self.kind.make(locks, "short-outage", self.number));
+            let mut call = pin!(self.kind.make(locks, self.prefix, self.number));
             poll_fn(|cx| {
                 if let Some(begin) = begin.take_if(|_| polls == self.polls) {
                     relay.proxies().for_each(|proxy| match self.loss {

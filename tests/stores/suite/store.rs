@@ -64,10 +64,10 @@ impl<B: Backend> Store for UnderTest<B> {
     }
 
     fn pause(&self) {
-        self.backend.pause();
+        self.backend.set_paused(true);
     }
 
     fn resume(&self) {
-        self.backend.resume();
+        self.backend.set_paused(false);
     }
 }

@@ -40,12 +40,8 @@ impl Backend for Etcd {
         self.ctl("get lock-runtime --prefix --keys-only").lines().map(str::to_owned).collect()
     }
 
-    fn pause(&self) {
-        (0..3).for_each(|member| self.0.pause(member));
-    }
-
-    fn resume(&self) {
-        (0..3).for_each(|member| self.0.resume(member));
+    fn set_paused(&self, is_paused: bool) {
+        (0..3).for_each(|it| if is_paused { self.0.pause(it) } else { self.0.resume(it) });
     }
 }
 

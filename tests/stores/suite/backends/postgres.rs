@@ -73,12 +73,8 @@ impl Backend for Postgres {
         .await
     }
 
-    fn pause(&self) {
-        self.0.pause();
-    }
-
-    fn resume(&self) {
-        self.0.resume();
+    fn set_paused(&self, is_paused: bool) {
+        if is_paused { self.0.pause() } else { self.0.resume() }
     }
 }
 

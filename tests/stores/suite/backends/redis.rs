@@ -72,12 +72,8 @@ impl Backend for Redis {
         keys(slice::from_ref(&self.0)).await
     }
 
-    fn pause(&self) {
-        self.0.pause();
-    }
-
-    fn resume(&self) {
-        self.0.resume();
+    fn set_paused(&self, is_paused: bool) {
+        pause_or_resume(is_paused)(&self.0);
     }
 }
 
@@ -110,12 +106,8 @@ impl Backend for Sentinel {
         Relay::start(&group.url()).with_proxies([master]).with_servers(group)
     }
 
-    fn pause(&self) {
-        self.0.servers().iter().chain(self.0.sentinels()).for_each(Server::pause);
-    }
-
-    fn resume(&self) {
-        self.0.servers().iter().chain(self.0.sentinels()).for_each(Server::resume);
+    fn set_paused(&self, is_paused: bool) {
+        self.0.servers().iter().chain(self.0.sentinels()).for_each(pause_or_resume(is_paused));
     }
 }
 
@@ -176,12 +168,8 @@ impl Backend for Cluster {
         relay.with_servers(cluster)
     }
 
-    fn pause(&self) {
-        self.0.nodes().iter().for_each(Server::pause);
-    }
-
-    fn resume(&self) {
-        self.0.nodes().iter().for_each(Server::resume);
+    fn set_paused(&self, is_paused: bool) {
+        self.0.nodes().iter().for_each(pause_or_resume(is_paused));
     }
 }
 
@@ -191,6 +179,8 @@ impl Backend for Redlock {
         ("serves_waiters_alike", "waiters are served in no particular order"),
         ("serves_waiters_in_order", "waiters are served in no particular order"),
         ("skips_a_queue_of_waiters_that_hang", "there is no queue"),
+        // The test `notifies_waiters_of_a_release` of `integration` checks how soon its waiters try again.
+        ("hands_over_without_polling", "there is no queue"),
         (
             "hands_over_a_kept_lock_by_force",
             "after `force_release` during `min_hold`, any caller may get the lock",
@@ -211,12 +201,8 @@ impl Backend for Redlock {
         keys(&self.0).await
     }
 
-    fn pause(&self) {
-        self.0.iter().for_each(Server::pause);
-    }
-
-    fn resume(&self) {
-        self.0.iter().for_each(Server::resume);
+    fn set_paused(&self, is_paused: bool) {
+        self.0.iter().for_each(pause_or_resume(is_paused));
     }
 }
 
@@ -247,6 +233,10 @@ macro_rules! restrict {
 restrict!(Redis, slice::from_ref, "extended", [LOCKING, LISTING]);
 restrict!(Cluster, harness::Cluster::nodes, "extended", [LOCKING, LISTING, IN_A_CLUSTER]);
 restrict!(Redlock, <[Server; 3]>::as_slice, "app", [LOCKING, LISTING, WITH_REDLOCK]);
+
+fn pause_or_resume(is_paused: bool) -> fn(&Server) {
+    if is_paused { Server::pause } else { Server::resume }
+}
 
 async fn run_on_all(servers: &[Server], command: &str) {
     for server in servers {

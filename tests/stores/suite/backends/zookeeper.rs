@@ -45,12 +45,8 @@ impl Backend for ZooKeeper {
         self.client().await.list_children(ROOT).await.unwrap()
     }
 
-    fn pause(&self) {
-        self.0.pause(0);
-    }
-
-    fn resume(&self) {
-        self.0.resume(0);
+    fn set_paused(&self, is_paused: bool) {
+        if is_paused { self.0.pause(0) } else { self.0.resume(0) }
     }
 }
 
