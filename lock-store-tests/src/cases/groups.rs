@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::load::wait_until_gone;
 use crate::fixture::Fixture;
 use crate::steps::{
-    SHORT, SOON, assert_busy, assert_lost, await_census, census, enqueue, granted, ms, pair, token,
+    BRIEF, SHORT, SOON, assert_busy, assert_lost, await_census, census, enqueue, granted, ms, pair,
+    token,
 };
 
 /// The oldest, a middle and the newest holder leave, and each admits one waiter.
@@ -164,12 +165,12 @@ pub async fn shows_and_revokes_a_group(store: &dyn Fixture) {
 pub async fn admits_readers_after_min_hold(store: &dyn Fixture) {
     let (key, (locks, others)) = ("kept-from-readers", pair(store).await);
     let began = Instant::now();
-    locks.lock(key).min_hold(ms(500)).await.unwrap().release().await.unwrap();
+    locks.lock(key).min_hold(BRIEF).await.unwrap().release().await.unwrap();
     locks.shutdown_within(SOON * 4).await;
     drop(locks);
     let read = async |_| {
         let guard = others.lock(key).shared().wait(SOON).await.unwrap();
-        assert!(began.elapsed() >= ms(500), "{:?}", began.elapsed());
+        assert!(began.elapsed() >= BRIEF, "{:?}", began.elapsed());
         guard
     };
     join_all((0..3).map(read)).await;

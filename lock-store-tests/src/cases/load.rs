@@ -44,7 +44,7 @@ pub async fn stores_nothing_of_past_locks(store: &dyn Fixture) {
         let lock = |kind| locks.lock(format!("past:{kind}:{number}"));
         lock("released").await.unwrap().release().await.unwrap();
         lock("fenced").fenced().await.unwrap().release().await.unwrap();
-        lock("kept").min_hold(ms(300)).await.unwrap().release().await.unwrap();
+        lock("kept").min_hold(BRIEF).await.unwrap().release().await.unwrap();
         drop(lock("dropped").await.unwrap());
         expiring.push(lock("expired").ttl(BRIEF).renew(false).await.unwrap());
         assert_eq!(others.holder(format!("past:inspected:{number}")).await.unwrap(), None);
