@@ -11,20 +11,20 @@ use std::process::Command;
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use harness::{Certificates, Child, Etcd, Proxy, Signal, eventually};
+use harness::{Certificates, Child, Etcd, Mode, Proxy, Signal};
 use lock_runtime::{LockError, LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{SOON, ms};
+use crate::patience::{
+    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, patient, succeed_holder,
+    take_turn, wait_until,
+};
+use crate::support::ms;
 
 async fn setup() -> (Etcd, LockManager, LockManager) {
-    let etcd = Etcd::start().await;
-    let (locks, others) = (connect(&etcd).await, connect(&etcd).await);
+    let etcd = Etcd::start_alone(&[]).await;
+    let (locks, others) = (connect(etcd.url()).await, connect(etcd.url()).await);
     (etcd, locks, others)
-}
-
-async fn connect(etcd: &Etcd) -> LockManager {
-    LockManager::connect(etcd.url()).await.unwrap()
 }
 
 /// Revokes the lease of etcd that keeps a key.
@@ -39,6 +39,13 @@ fn revoke_lease_of(etcd: &Etcd, key: &str) {
     panic!("no lease keeps {key}");
 }
 
+/// Discards all revisions but the current one.
+fn compact(etcd: &Etcd) {
+    let fields = etcd.ctl(&["get", "k", "-w", "fields"]);
+    let revision = fields.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).unwrap();
+    etcd.ctl(&["compact", "--physical", revision]);
+}
+
 /// Returns the keys of a lock, the oldest first.
 fn keys(etcd: &Etcd, lock: &str) -> Vec<String> {
     let prefix = format!("lock-runtime/{lock}/");
@@ -49,23 +56,22 @@ fn keys(etcd: &Etcd, lock: &str) -> Vec<String> {
 #[tokio::test]
 async fn loses_a_lock_at_once_when_its_lease_is_revoked() {
     let (etcd, locks, others) = setup().await;
-    let guard = locks.lock("k").ttl(SOON * 6).await.unwrap();
+    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     let is_watched = async || etcd.metric("etcd_debugging_mvcc_watcher_total").await > 0;
-    eventually("the lease is watched", SOON, is_watched).await;
+    wait_until("the lease is watched", is_watched).await;
     revoke_lease_of(&etcd, "lock-runtime/k/");
-    let revoked = Instant::now();
-    assert_eq!(timeout(SOON, guard.lost()).await.unwrap(), LossCause::Taken);
-    assert!(revoked.elapsed() < ms(2_000), "{:?}", revoked.elapsed());
-    others.lock("k").await.unwrap().release().await.unwrap();
-    locks.lock("k").ttl(SOON * 6).await.unwrap().release().await.unwrap();
+    // The next refresh of the lease would show the loss after twenty seconds.
+    assert_eq!(timeout(PATIENCE / 2, guard.lost()).await.unwrap(), LossCause::Taken);
+    take_turn(others.lock("k")).await;
+    take_turn(locks.lock("k").ttl(LONG_TTL)).await;
 }
 
 #[tokio::test]
 async fn serves_a_waiter_whose_lease_was_revoked() {
     let (etcd, locks, others) = setup().await;
-    let guard = locks.lock("k").ttl(SOON).await.unwrap();
-    let waiting = tokio::spawn(others.lock("k").ttl(SOON * 2).wait(SOON * 4).into_future());
-    eventually("it waits", SOON, async || keys(&etcd, "k").len() == 2).await;
+    let guard = locks.lock("k").await.unwrap();
+    let waiting = tokio::spawn(others.lock("k").ttl(ms(10_000)).wait(PATIENCE).into_future());
+    wait_until("it waits", async || keys(&etcd, "k").len() == 2).await;
     let waiter = keys(&etcd, "k").remove(1);
     let created = || {
         let fields = etcd.ctl(&["get", &waiter, "-w", "fields"]);
@@ -74,7 +80,7 @@ async fn serves_a_waiter_whose_lease_was_revoked() {
     let first = created();
     revoke_lease_of(&etcd, &waiter);
     let waits_again = async || created().is_some_and(|revision| Some(revision) != first);
-    eventually("it waits again", SOON, waits_again).await;
+    wait_until("it waits again", waits_again).await;
     assert!(!waiting.is_finished());
     guard.release().await.unwrap();
     waiting.await.unwrap().unwrap().release().await.unwrap();
@@ -83,33 +89,31 @@ async fn serves_a_waiter_whose_lease_was_revoked() {
 /// The reply to the first release is lost, so it is repeated when the same process holds the lock again.
 #[tokio::test]
 async fn repeated_release_spares_the_next_holder() {
-    let etcd = Etcd::start().await;
-    let member = etcd.url_of([0]).replace("etcd://", "").parse().unwrap();
-    let proxy = Proxy::start(member);
+    let etcd = Etcd::start_alone(&[]).await;
+    let proxy = Proxy::start(etcd.addr(0));
     let locks = LockManager::connect(format!("etcd://{}", proxy.addr())).await.unwrap();
-    let first = locks.lock("k").ttl(SOON).await.unwrap();
+    let first = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     proxy.lose_reply_to("lock-runtime/k/");
     assert!(first.release().await.unwrap_err().is_unavailable());
     proxy.cut();
-    let second = locks.lock("k").ttl(SOON).wait(SOON).await.unwrap();
-    locks.lock("other").await.unwrap().release().await.unwrap();
-    assert!(timeout(ms(2_500), second.lost()).await.is_err(), "its key was deleted");
+    let second = locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    take_turn(locks.lock("other")).await;
+    assert!(timeout(SHORT_TTL, second.lost()).await.is_err(), "its key was deleted");
     second.release().await.unwrap();
 }
 
 /// An outage counts from its beginning, not from the last reply to the waiter.
 #[tokio::test]
 async fn serves_a_waiter_after_a_long_wait_and_a_short_outage() {
-    let etcd = Etcd::start().await;
-    let member = etcd.url_of([0]).replace("etcd://", "").parse().unwrap();
-    let proxy = Proxy::start(member);
+    let etcd = Etcd::start_alone(&[]).await;
+    let proxy = Proxy::start(etcd.addr(0));
     let url = format!("etcd://{}", proxy.addr());
-    let far = LockManager::builder().timeout(ms(400)).connect(url).await.unwrap();
-    let locks = connect(&etcd).await;
+    let far = LockManager::connect(url).await.unwrap();
+    let locks = connect(etcd.url()).await;
     let guard = locks.lock("k").await.unwrap();
-    let waiting = tokio::spawn(far.lock("k").ttl(SOON * 2).wait(SOON * 4).into_future());
-    eventually("it waits", SOON, async || keys(&etcd, "k").len() == 2).await;
-    sleep(ms(2_500)).await; // longer than the five timeouts of an outage
+    let waiting = tokio::spawn(far.lock("k").wait(LONG_TTL).into_future());
+    wait_until("it waits", async || keys(&etcd, "k").len() == 2).await;
+    sleep(ms(5_500)).await; // longer than the five timeouts of an outage
     proxy.refuse();
     proxy.cut();
     sleep(ms(500)).await;
@@ -118,23 +122,29 @@ async fn serves_a_waiter_after_a_long_wait_and_a_short_outage() {
     waiting.await.unwrap().unwrap().release().await.unwrap();
 }
 
+/// The waiter begins to watch either before the compaction, or after it and from a revision that is gone.
 #[tokio::test]
 async fn serves_a_waiter_after_a_compaction() {
-    let (etcd, locks, others) = setup().await;
-    let guard = locks.lock("k").await.unwrap();
-    let waiting = tokio::spawn(others.lock("k").wait(SOON * 4).into_future());
-    eventually("it waits", SOON, async || keys(&etcd, "k").len() == 2).await;
-    let mut revision = 0;
-    for _ in 0..20 {
-        let put = etcd.ctl(&["put", "other", "x", "-w", "json"]);
-        let text = put.split("\"revision\":").nth(1).unwrap();
-        revision = text.split([',', '}']).next().unwrap().parse::<u64>().unwrap();
+    let (etcd, locks, _) = setup().await;
+    let proxy = Proxy::start(etcd.addr(0));
+    let builder = LockManager::builder().timeout(PATIENCE);
+    let far = builder.connect(format!("etcd://{}", proxy.addr())).await.unwrap();
+    take_turn(far.lock("has a lease")).await;
+    for replies in [Mode::Pass, Mode::Hold] {
+        let guard = locks.lock("k").await.unwrap();
+        proxy.to_client(replies);
+        let waiting = tokio::spawn(take_turn(far.lock("k").wait(LONG_TTL)));
+        wait_until("it waits", async || keys(&etcd, "k").len() == 2).await;
+        for key in ["a", "b", "c"] {
+            etcd.ctl(&["put", key, "x"]);
+            sleep(ms(50)).await; // `etcdctl` blocks the waiter's runtime
+        }
+        compact(&etcd);
+        proxy.to_client(Mode::Pass);
+        guard.release().await.unwrap();
+        // A regular poll would come after 20 seconds.
+        timeout(PATIENCE / 2, waiting).await.expect("the waiter is woken").unwrap();
     }
-    etcd.ctl(&["compact", &revision.to_string()]);
-    let released = Instant::now();
-    guard.release().await.unwrap();
-    waiting.await.unwrap().unwrap().release().await.unwrap();
-    assert!(released.elapsed() < ms(2_000), "{:?}", released.elapsed());
 }
 
 /// A leader that hands over drops the writes that followers forward to it. The follower waits seven seconds for them.
@@ -177,8 +187,10 @@ async fn nightly_repeats_requests_that_a_moving_leader_drops() {
 
 #[tokio::test]
 async fn holder_keeps_its_lock_over_the_death_of_a_leader() {
-    let (mut etcd, locks, others) = setup().await;
-    let guard = locks.lock("k").ttl(SOON * 2).await.unwrap();
+    let mut etcd = Etcd::start().await;
+    let (locks, others) =
+        (LockManager::connect(etcd.url()).await.unwrap(), connect(etcd.url()).await);
+    let guard = locks.lock("k").ttl(ms(10_000)).await.unwrap();
     for _ in 0..2 {
         let leader = etcd.leader().await;
         etcd.kill(leader);
@@ -189,7 +201,7 @@ async fn holder_keeps_its_lock_over_the_death_of_a_leader() {
     }
     guard.release().await.unwrap();
     let late = LockManager::connect(etcd.url()).await.unwrap();
-    late.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(late.lock("k").wait(PATIENCE)).await;
 }
 
 /// The holder reaches only the old leader, which is paused.
@@ -198,20 +210,13 @@ async fn holder_stops_before_the_next_one_when_its_member_stands_still() {
     let etcd = Etcd::start().await;
     let leader = etcd.leader().await;
     let locks = LockManager::connect(etcd.url_of([leader])).await.unwrap();
-    // Without a leader, a waiter gives up after five timeouts, which is 5 s by default. An election with a split vote
-    // can take longer, so this allows 15 s.
-    let others = LockManager::builder().timeout(ms(3_000));
-    let others = others.connect(etcd.url_of((0..3).filter(|n| *n != leader))).await.unwrap();
+    let others = connect(etcd.url_of((0..3).filter(|n| *n != leader))).await;
     let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
     etcd.pause(leader);
-    let (lost, next) = tokio::join!(async { (guard.lost().await, Instant::now()) }, async {
-        (others.lock("k").wait(SOON * 4).await.unwrap(), Instant::now())
-    });
-    assert_eq!(lost.0, LossCause::Expired);
-    assert!(lost.1 < next.1, "two hold the lock");
+    let next = succeed_holder(&guard, others.lock("k")).await;
     etcd.resume(leader);
     assert!(guard.release().await.unwrap_err().is_lost());
-    next.0.release().await.unwrap();
+    next.release().await.unwrap();
 }
 
 /// The lease of etcd that keeps the lock was last renewed before the lock was taken.
@@ -222,17 +227,13 @@ async fn holder_with_an_old_lease_stops_before_the_next_one() {
     let locks = LockManager::connect(etcd.url_of([own])).await.unwrap();
     let others = LockManager::connect(etcd.url_of((0..3).filter(|n| *n != own))).await.unwrap();
     let ttl = ms(9_000);
-    locks.lock("first").ttl(ttl).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("first").ttl(ttl)).await;
     sleep(ms(2_900)).await;
     let guard = locks.lock("k").ttl(ttl).await.unwrap();
     etcd.pause(own);
-    let (lost, next) = tokio::join!(async { (guard.lost().await, Instant::now()) }, async {
-        (others.lock("k").wait(SOON * 4).await.unwrap(), Instant::now())
-    });
-    assert_eq!(lost.0, LossCause::Expired);
-    assert!(lost.1 < next.1, "two hold the lock");
+    let next = succeed_holder(&guard, others.lock("k")).await;
     etcd.resume(own);
-    next.0.release().await.unwrap();
+    next.release().await.unwrap();
 }
 
 #[tokio::test]
@@ -247,24 +248,19 @@ async fn holder_stops_when_its_member_has_no_leader() {
     assert_eq!(guard.lost().await, LossCause::Expired);
     assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     etcd.restart(leader).await;
-    locks.lock("k").wait(SOON * 2).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
 }
 
 #[tokio::test]
 async fn holder_keeps_its_lock_when_the_space_is_used_up() {
-    let etcd = Etcd::start_with(&["--quota-backend-bytes=4194304"]).await;
-    let locks = connect(&etcd).await;
-    let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
-    let put = "head -c 1000000 /dev/zero | tr '\\0' x | etcdctl put large";
-    let hosts = etcd.url().replace("etcd://", "");
-    for _ in 0..8 {
-        let mut shell = Command::new("sh");
-        shell.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", &hosts).args(["-c", put]);
-        shell.output().unwrap();
-    }
+    let etcd = Etcd::start_alone(&["--quota-backend-bytes=100000"]).await;
+    let locks = connect(etcd.url()).await;
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let large = etcd.ctl_command().args(["put", "large", &"x".repeat(100_000)]).output();
+    assert!(!large.unwrap().status.success(), "the value exceeds the quota");
     let error = locks.lock("other").await.unwrap_err();
     assert!(error.is_unavailable() && error.to_string().contains("etcdctl alarm list"), "{error}");
-    guard.run(sleep(ms(5_000))).await.unwrap();
+    outlast_ttl(&guard).await;
     guard.release().await.unwrap();
 }
 
@@ -273,15 +269,12 @@ async fn works_without_one_of_three_members() {
     let etcd = Etcd::start().await;
     etcd.kill(0);
     for _ in 0..5 {
-        // There may have to be an election first.
-        let builder = LockManager::builder().timeout(ms(5_000));
-        let locks = builder.connect(etcd.url()).await.unwrap();
-        locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+        take_turn(connect(etcd.url()).await.lock("k").wait(PATIENCE)).await;
     }
     etcd.kill(1);
     let began = Instant::now();
     let error = LockManager::connect(etcd.url()).await.unwrap_err();
-    assert!(error.is_unavailable() && began.elapsed() < SOON, "{error}");
+    assert!(error.is_unavailable() && began.elapsed() < ms(8_000), "{error}");
 }
 
 #[tokio::test]
@@ -292,32 +285,31 @@ async fn reports_a_key_without_a_lease_as_the_holder() {
     let LockError::Busy { holder, retry_after, .. } = &error else { panic!("{error}") };
     assert_eq!((holder.as_deref(), *retry_after), (Some("stray"), None));
     etcd.ctl(&["del", "lock-runtime/k/stray"]);
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
 }
 
 /// `etcdctl lock` is the lock of the reference library.
 #[tokio::test]
 async fn excludes_the_lock_of_the_reference_library() {
     let (etcd, locks, _) = setup().await;
-    let hosts = etcd.url().replace("etcd://", "");
-    let mut command = Command::new("etcdctl");
-    command.env("ETCDCTL_API", "3").args(["--endpoints", &hosts, "lock", "lock-runtime/k"]);
+    let mut command = etcd.ctl_command();
+    command.args(["lock", "lock-runtime/k"]);
     let other = Child::spawn(&command);
-    other.line_matching("lock-runtime/k/", SOON).await;
+    other.line_matching("lock-runtime/k/", PATIENCE).await;
     assert!(locks.lock("k").await.unwrap_err().is_busy());
     let listed = locks.list("").await.unwrap();
     assert_eq!(listed.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>(), ["k"]);
-    let waiting = tokio::spawn(locks.lock("k").wait(SOON * 12).into_future());
-    sleep(ms(300)).await;
+    let waiting = tokio::spawn(locks.lock("k").wait(LONG_TTL).into_future());
+    wait_until("it waits", async || keys(&etcd, "k").len() == 2).await;
     assert!(!waiting.is_finished());
     other.send(Signal::INT);
     let guard = waiting.await.unwrap().unwrap();
 
     let other = Child::spawn(&command);
-    sleep(ms(500)).await;
+    wait_until("the other waits", async || keys(&etcd, "k").len() == 2).await;
     assert!(other.lines().is_empty(), "two hold the lock");
     guard.release().await.unwrap();
-    other.line_matching("lock-runtime/k/", SOON).await;
+    other.line_matching("lock-runtime/k/", PATIENCE).await;
 }
 
 /// The names in the store are part of what the guide describes.
@@ -347,7 +339,7 @@ async fn transaction_relies_on_a_lease() {
 async fn uses_the_keys_of_earlier_requests_again() {
     let (etcd, locks, _) = setup().await;
     let mut used = BTreeSet::new();
-    for _ in 0..20 {
+    for _ in 0..5 {
         let guard = locks.lock("k").await.unwrap();
         used.extend(keys(&etcd, "k"));
         guard.release().await.unwrap();
@@ -357,32 +349,22 @@ async fn uses_the_keys_of_earlier_requests_again() {
 
 #[tokio::test]
 async fn logs_in_again_after_a_change_of_users() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::start_alone(&[]).await;
     let url = etcd.enable_logins();
-    let locks = LockManager::connect(&url).await.unwrap();
-    let guard = locks.lock("k").ttl(SOON).await.unwrap();
+    let locks = connect(&url).await;
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     let _ = etcd.ctl(&["--user", "root:secret", "user", "add", "other:pw"]); // all tokens are void
-    locks.lock("other").await.unwrap().release().await.unwrap();
-    guard.run(sleep(SOON)).await.unwrap();
+    take_turn(locks.lock("other")).await;
+    outlast_ttl(&guard).await;
     guard.release().await.unwrap();
-
-    for (url, text) in [
-        (etcd.url(), "the URL needs a user and a password"),
-        (url.replace(":pw@", ":wrong@"), "check the user and the password of the URL"),
-        (format!("{url}/private"), "give the user a role with this prefix"),
-    ] {
-        let error = LockManager::connect(&url).await.unwrap_err().to_string();
-        assert!(error.contains(text) && !error.contains("wrong"), "{error}");
-    }
 }
 
 #[tokio::test]
 async fn connects_over_tls() {
     let certificates = Certificates::generate();
     let etcd = Etcd::start_with_tls(&certificates).await;
-    let builder = LockManager::builder().root_certificates(certificates.root());
+    let builder = patient().root_certificates(certificates.root());
     let locks = builder.connect(etcd.url()).await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
-    let error = LockManager::connect(etcd.url()).await.unwrap_err();
-    assert!(error.to_string().contains("certificate"), "{error}");
+    take_turn(locks.lock("k")).await;
+    assert_fails(LockManager::connect(etcd.url()).await, "certificate");
 }

@@ -18,11 +18,11 @@ mod transactions;
 mod upgrades;
 
 use futures_util::future::join_all;
-use harness::{Postgres, Proxy, eventually};
+use harness::{Postgres, Proxy};
 use lock_runtime::{Key, LockError, LockGuard, LockManager, LockRequest};
 use tokio_postgres::{Client, NoTls};
 
-use crate::support::SOON;
+use crate::patience::{LONG_TTL, connect, take_turn, wait_until};
 
 /// `postgres::SCHEMA` of the release with version 3.
 const VERSION_3: &str = include_str!("postgres/version_3.sql");
@@ -42,7 +42,7 @@ fn version_4() -> String {
 
 /// Takes a lock with `once`, and records a success.
 async fn run_once(locks: &LockManager, key: impl Into<Key>) -> Result<(), LockError> {
-    let guard = locks.lock(key).once(SOON * 100).await?;
+    let guard = locks.lock(key).once(LONG_TTL * 5).await?;
     guard.mark_done();
     guard.release().await
 }
@@ -50,8 +50,8 @@ async fn run_once(locks: &LockManager, key: impl Into<Key>) -> Result<(), LockEr
 /// Starts a server and returns it with a manager that has used it.
 async fn setup() -> (Postgres, LockManager) {
     let server = Postgres::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
-    locks.lock("warm").await.unwrap().release().await.unwrap();
+    let locks = connect(server.url()).await;
+    take_turn(locks.lock("warm")).await;
     (server, locks)
 }
 
@@ -69,7 +69,7 @@ async fn count(client: &Client, query: &str) -> i64 {
 
 /// Waits until a query returns this number.
 async fn until(client: &Client, query: &str, expected: i64) {
-    eventually(query, SOON * 4, async || count(client, query).await == expected).await;
+    wait_until(query, async || count(client, query).await == expected).await;
 }
 
 /// Starts a server, runs statements as its superuser, and returns that connection.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use harness::{Server, eventually, run};
+use harness::{Server, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
+use crate::patience::{PATIENCE, assert_fails, wait_until};
 use crate::support::{
     SOON, connect_restricted, permissions, pttl, requests, setup, wait_for_waiters,
     wait_until_absent,
@@ -32,7 +33,7 @@ async fn first_call_takes_four_requests_and_a_duplicate_one() {
         finish(&locks, &key, "").await;
         requests(&log, &key).await == 4
     };
-    eventually("a call takes four requests", SOON, takes_four).await;
+    wait_until("a call takes four requests", takes_four).await;
 
     let guard = locks.lock("k").once(KEEP).fenced().await.unwrap();
     guard.mark_done();
@@ -50,7 +51,7 @@ async fn full_server_records_before_it_hands_over() {
     let (_server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").once(KEEP).await.unwrap();
     let with_value = locks.lock("v").once(KEEP).replay().await.unwrap();
-    let duplicate = tokio::spawn(locks.lock("k").once(KEEP).wait(SOON).into_future());
+    let duplicate = tokio::spawn(locks.lock("k").once(KEEP).wait(PATIENCE).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
     run(&mut redis, "CONFIG SET maxmemory 1").await;
     guard.mark_done();
@@ -66,8 +67,7 @@ async fn full_server_records_before_it_hands_over() {
 async fn needs_the_permission_of_the_guide() {
     let server = Server::start().await;
     let locks = connect_restricted(&server, "").await;
-    let error = locks.lock("order:1").once(KEEP).await.unwrap_err();
-    assert!(error.to_string().contains("NOPERM"), "{error}");
+    assert_fails(locks.lock("order:1").once(KEEP).await, "NOPERM");
 
     let locks = connect_restricted(&server, &permissions("or forget records:")).await;
     let guard = locks.lock("order:2").once(KEEP).await.unwrap();
@@ -83,8 +83,7 @@ async fn values_need_a_permission_of_their_own() {
     finish(&owner, "order:1", "secret").await;
     let for_records = permissions("or forget records:");
     let locks = connect_restricted(&server, &for_records).await;
-    let error = locks.lock("order:2").once(KEEP).replay().wait_forever().await.unwrap_err();
-    assert!(error.to_string().contains("NOPERM"), "{error}");
+    assert_fails(locks.lock("order:2").once(KEEP).replay().wait_forever().await, "NOPERM");
     assert!(locks.record_value("order:1").await.is_err());
     assert!(locks.forget("order:1").await.unwrap());
 
@@ -142,6 +141,6 @@ async fn records_and_members_wait_for_the_replicas() {
     assert!(redis.exists("k").await.unwrap());
 
     replica.resume();
-    wait_until_absent(&mut redis, "k", SOON * 2).await;
+    wait_until_absent(&mut redis, "k", PATIENCE).await;
     assert!(replica.connection().await.exists(RECORD).await.unwrap());
 }

@@ -267,6 +267,6 @@ impl Cluster {
     /// If the node does not reply.
     pub async fn query<T: FromRedisValue>(&self, node: usize, command: &str) -> T {
         let reply = self.nodes[node].try_query(command).await;
-        reply.unwrap_or_else(|error| panic!("{command}: {error}"))
+        reply.unwrap_or_else(|error| panic!("{command}: {error}\n{}", self.nodes[node].output()))
     }
 }

@@ -102,6 +102,11 @@ impl Server {
         if self.certificates.is_some() { "rediss" } else { "redis" }
     }
 
+    /// Returns what it has printed, which explains a crash.
+    pub(crate) fn output(&self) -> String {
+        self.child.lines().join("\n")
+    }
+
     /// Returns a client for the test itself.
     pub(crate) fn client(&self) -> RedisResult<Client> {
         let Some(certificates) = &self.certificates else { return Client::open(self.url()) };

@@ -2,23 +2,23 @@
 
 use std::cell::RefCell;
 
-use harness::{Clock, Sentinels, ServerBuilder, eventually};
+use harness::{Clock, Sentinels, ServerBuilder};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use super::valkey;
-use crate::support::{FENCE_KEY, SOON, pttl};
+use crate::patience::{LONG_TTL, PATIENCE, draw_fence, patient, wait_until};
+use crate::support::{FENCE_KEY, ms, pttl};
 
 /// Starts a master with the right time, and two replicas whose clocks are this many seconds ahead.
 async fn start(ahead: i64) -> (Sentinels, [Clock; 2]) {
     let (right, wrong) = (Clock::new(), Clock::new());
     wrong.set(ahead);
-    let servers = vec![valkey(&wrong).await, valkey(&wrong).await, valkey(&right).await];
-    let servers = RefCell::new(servers);
-    let settings = |server: ServerBuilder| match servers.borrow_mut().pop() {
-        Some(command) => server.command(command),
-        None => server, // a sentinel
+    // The master starts first, and the sentinels last.
+    let clocks = RefCell::new(vec![wrong.clone(), wrong.clone(), right.clone()]);
+    let settings = |server: ServerBuilder| match clocks.borrow_mut().pop() {
+        Some(clock) => server.clock(&clock),
+        None => server,
     };
     (Sentinels::start_with("lock", settings).await, [right, wrong])
 }
@@ -34,41 +34,39 @@ async fn fail_over(sentinels: &Sentinels) {
 /// until then, fences order the two holders.
 #[tokio::test]
 async fn f81_loses_a_lease_early_when_the_next_clock_is_ahead() {
-    let (sentinels, _clocks) = start(20).await;
-    let builder = LockManager::builder().replicas(2);
-    let locks = builder.connect(sentinels.url()).await.unwrap();
+    let (sentinels, _clocks) = start(120).await;
+    let locks = patient().replicas(2).connect(sentinels.url()).await.unwrap();
     let other = LockManager::connect(sentinels.url()).await.unwrap();
-    let older = locks.lock("k").fenced().ttl(SOON * 3).wait(SOON).await.unwrap();
+    let older = locks.lock("k").fenced().ttl(LONG_TTL).renew(false).await.unwrap();
+    let renewed = locks.lock("renewed").ttl(ms(15_000)).await.unwrap();
     assert!(other.lock("k").fenced().await.unwrap_err().is_busy());
     fail_over(&sentinels).await;
-    let younger = other.lock("k").fenced().ttl(SOON * 3).wait(SOON).await.unwrap();
+    let younger = other.lock("k").fenced().wait(PATIENCE).await.unwrap();
 
     assert!(!older.is_lost(), "the lease was lost early");
     assert!(younger.fence().unwrap() > older.fence().unwrap());
-    timeout(SOON * 3, older.lost()).await.expect("the loss is reported");
+    timeout(PATIENCE, renewed.lost()).await.expect("the loss is reported");
     younger.release().await.unwrap();
 }
 
 #[tokio::test]
 async fn f81_keeps_a_lock_when_the_next_masters_clock_is_behind() {
-    let (sentinels, _clocks) = start(-20).await;
+    let (sentinels, _clocks) = start(-50).await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
-    let released = locks.lock("released").fenced().ttl(SOON * 2).await.unwrap();
-    let held = locks.lock("held").fenced().ttl(SOON * 2).await.unwrap();
+    let released = locks.lock("released").fenced().renew(false).await.unwrap();
+    let held = locks.lock("held").fenced().ttl(PATIENCE).await.unwrap();
     sentinels.servers()[0].wait_for_replicas(2).await;
     fail_over(&sentinels).await;
     let mut redis = sentinels.master().await.connection().await;
-    assert!(pttl(&mut redis, "released").await > 20_000);
+    assert!(pttl(&mut redis, "released").await > 50_000);
 
     released.release().await.unwrap();
     assert_eq!(pttl(&mut redis, "released").await, -2);
-    let is_renewed = async || (1..=10_000).contains(&pttl(&mut redis, "held").await);
-    held.run(eventually("the lock is renewed", SOON * 2, is_renewed)).await.unwrap();
+    let is_renewed = async || (1..=20_000).contains(&pttl(&mut redis, "held").await);
+    held.run(wait_until("the lock is renewed", is_renewed)).await.unwrap();
     let fence = held.fence().unwrap();
     held.release().await.unwrap();
-    let next = locks.lock("held").fenced().await.unwrap();
-    assert!(next.fence().unwrap() > fence);
-    next.release().await.unwrap();
+    assert!(draw_fence(locks.lock("held")).await > fence);
 }
 
 /// The clock is behind by nearly the minute that each failover adds to the fences.
@@ -76,14 +74,10 @@ async fn f81_keeps_a_lock_when_the_next_masters_clock_is_behind() {
 async fn f81_grows_fences_when_the_clock_of_the_next_master_is_behind() {
     let (sentinels, _clocks) = start(-55).await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
-    let guard = locks.lock("k").fenced().await.unwrap();
-    let fence = guard.fence().unwrap();
-    guard.release().await.unwrap();
+    let fence = draw_fence(locks.lock("k")).await;
     let master = &sentinels.servers()[0];
     master.connection().await.set(FENCE_KEY, 7).await.unwrap();
     master.wait_for_replicas(2).await;
     fail_over(&sentinels).await;
-    let guard = locks.lock("k").fenced().wait(SOON).await.unwrap();
-    assert!(guard.fence().unwrap() > fence, "{} after {fence}", guard.fence().unwrap());
-    guard.release().await.unwrap();
+    assert!(draw_fence(locks.lock("k").wait(PATIENCE)).await > fence);
 }

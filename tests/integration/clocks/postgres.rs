@@ -1,9 +1,9 @@
 //! A database whose clock jumps: leases end by that clock alone.
 
 use harness::{Clock, Postgres};
-use lock_runtime::LockManager;
 
 use super::{HOUR, loses_a_lease_early};
+use crate::patience::{SHORT_TTL, connect, draw_fence};
 use crate::support::ms;
 
 #[tokio::test]
@@ -17,15 +17,13 @@ async fn f24_loses_a_lease_early_when_the_clock_of_the_database_jumps_ahead() {
 async fn f25_keeps_a_lock_when_the_clock_of_the_database_goes_back() {
     let clock = Clock::new();
     let server = Postgres::start_with_clock(&clock).await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
-    let other = LockManager::connect(server.url()).await.unwrap();
-    let guard = locks.lock("k").fenced().ttl(ms(3_000)).await.unwrap();
+    let locks = connect(server.url()).await;
+    let other = connect(server.url()).await;
+    let guard = locks.lock("k").fenced().ttl(SHORT_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
     clock.set(-HOUR);
-    let waiting = other.lock("k").fenced().wait(ms(4_000)).await;
+    let waiting = other.lock("k").fenced().wait(SHORT_TTL + ms(1_000)).await;
     assert!(waiting.unwrap_err().is_busy());
     guard.release().await.unwrap();
-    let next = other.lock("k").fenced().await.unwrap();
-    assert!(next.fence().unwrap() > fence, "{:?} after {fence:?}", next.fence());
-    next.release().await.unwrap();
+    assert!(draw_fence(other.lock("k")).await > fence);
 }

@@ -1,31 +1,23 @@
 //! Failover of a master to its replica.
 
-use std::time::Instant;
-
 use futures_util::future::join_all;
-use harness::{Cluster, ServerBuilder, eventually, run};
+use harness::{Cluster, ServerBuilder, run};
 use lock_runtime::{LockManager, LossCause};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::support::{
-    SOON, acquire_after_failover, ms, shorten, wait_until_renewed, wait_until_renewed_early,
-};
+use super::setup;
+use crate::patience::{LONG_TTL, PATIENCE, draw_fence, take_turn, wait_until, wait_until_watched};
+use crate::support::{acquire_after_failover, ms, shorten, wait_until_renewed_early};
 
 #[tokio::test]
 async fn f82_follows_the_replica_of_a_killed_master() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let guard = locks.lock("k").fenced().ttl(SOON).await.unwrap();
-    let fence = guard.fence().unwrap();
-    guard.release().await.unwrap();
-    let owner = cluster.owner("k").await;
+    let (cluster, locks, owner) = setup().await;
+    let fence = draw_fence(locks.lock("k")).await;
     cluster.nodes()[owner].kill();
-    let killed = Instant::now();
     let others = ["a", "b", "c", "d", "e", "f"].map(async |key| {
-        acquire_after_failover(&locks, key, SOON).await.release().await.unwrap();
+        acquire_after_failover(&locks, key, LONG_TTL).await.release().await.unwrap();
     });
-    let (guard, _) = tokio::join!(acquire_after_failover(&locks, "k", SOON), join_all(others));
-    println!("granted {:?} after the master was killed", killed.elapsed());
+    let (guard, _) = tokio::join!(acquire_after_failover(&locks, "k", LONG_TTL), join_all(others));
     assert!(guard.fence().unwrap() > fence);
     guard.release().await.unwrap();
 }
@@ -33,10 +25,8 @@ async fn f82_follows_the_replica_of_a_killed_master() {
 /// Until then, another client could take the lock if the replica lacked it.
 #[tokio::test]
 async fn f82_renews_at_once_on_the_replica_of_a_killed_master() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(60_000)).await.unwrap();
-    let owner = cluster.owner("k").await;
+    let (cluster, locks, owner) = setup().await;
+    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     let mut master = cluster.nodes()[owner].connection().await;
     shorten(&mut master, "k").await;
     run(&mut master, "WAIT 1 5000").await;
@@ -45,7 +35,7 @@ async fn f82_renews_at_once_on_the_replica_of_a_killed_master() {
         let role: String = cluster.query(owner + 3, "INFO replication").await;
         role.contains("role:master")
     };
-    eventually("the replica is promoted", SOON * 4, is_promoted).await;
+    wait_until("the replica is promoted", is_promoted).await;
     wait_until_renewed_early(&mut cluster.nodes()[owner + 3].connection().await, "k").await;
     guard.release().await.unwrap();
 }
@@ -56,51 +46,48 @@ async fn f37_reports_a_loss_at_once_while_part_of_a_cluster_is_down() {
     let settings = |server: ServerBuilder| server.config("cluster-require-full-coverage no");
     let mut cluster = Cluster::start_with(settings).await;
     let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(60_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     let owner = cluster.owner("k").await;
     let other = (owner + 1) % 3;
+    wait_until_watched(&cluster.nodes()[owner]).await;
     for node in [owner + 3, other + 3, other] {
         cluster.nodes()[node].kill();
     }
     cluster.restart(owner).await;
-    let cause = timeout(SOON * 2, guard.lost()).await.expect("the loss is reported");
+    let cause = timeout(PATIENCE, guard.lost()).await.expect("the loss is reported");
     assert_eq!(cause, LossCause::Taken);
 }
 
 #[tokio::test]
 async fn lists_locks_after_a_failover() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let (cluster, locks, _) = setup().await;
     cluster.nodes()[0].kill();
     let is_listed = async || locks.list("").await.is_ok();
-    eventually("the locks are listed", SOON * 4, is_listed).await;
+    wait_until("the locks are listed", is_listed).await;
 }
 
+/// The failover keeps all connections, and the lock is renewed at once all the same.
 #[tokio::test]
 async fn f79_keeps_a_lock_over_a_planned_failover() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let owner = cluster.owner("k").await;
-    let guard = locks.lock("k").fenced().ttl(ms(6_000)).await.unwrap();
+    let (cluster, locks, owner) = setup().await;
+    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
+    wait_until_watched(&cluster.nodes()[owner]).await;
+    let mut master = cluster.nodes()[owner].connection().await;
+    shorten(&mut master, "k").await;
+    run(&mut master, "WAIT 1 5000").await;
     cluster.fail_over(owner + 3, "").await;
-    wait_until_renewed(&mut cluster.nodes()[owner + 3].connection().await, "k", 4_800).await;
+    wait_until_renewed_early(&mut cluster.nodes()[owner + 3].connection().await, "k").await;
     assert!(!guard.is_lost());
     guard.release().await.unwrap();
-    let next = locks.lock("k").fenced().await.unwrap();
-    assert!(next.fence().unwrap() > fence);
-    next.release().await.unwrap();
+    assert!(draw_fence(locks.lock("k")).await > fence);
 }
 
 /// The next master has lost the counter; its greater epoch makes up for that.
 #[tokio::test]
 async fn f82_grows_fences_when_the_next_master_lost_some() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let owner = cluster.owner("k").await;
-    let guard = locks.lock("k").fenced().await.unwrap();
-    let mut fence = guard.fence().unwrap();
-    guard.release().await.unwrap();
+    let (cluster, locks, owner) = setup().await;
+    let mut fence = draw_fence(locks.lock("k")).await;
     let keys: Vec<String> = cluster.query(owner, "KEYS lock-runtime:fence:*").await;
     let mut redis = cluster.nodes()[owner].connection().await;
     let ahead = fence.get() + 30_000_000; // as if the clock had been half a minute ahead
@@ -112,7 +99,7 @@ async fn f82_grows_fences_when_the_next_master_lost_some() {
     run(&mut redis, &format!("DEL {}", keys[0])).await;
     run(&mut redis, "WAIT 1 5000").await;
     cluster.nodes()[owner].kill();
-    let guard = acquire_after_failover(&locks, "k", SOON).await;
+    let guard = acquire_after_failover(&locks, "k", LONG_TTL).await;
     assert!(guard.fence().unwrap() > fence, "{} after {fence}", guard.fence().unwrap());
     guard.release().await.unwrap();
 }
@@ -126,22 +113,18 @@ async fn f82_grows_fences_over_an_old_connection_to_a_master() {
     let others = LockManager::connect(cluster.url()).await.unwrap();
     let first = cluster.owner("k").await;
     let between = first + 3;
-    locks.lock("k").fenced().await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").fenced()).await;
 
     cluster.fail_over(between, "").await;
     cluster.wait_until_healthy().await;
-    others.lock("k").fenced().await.unwrap().release().await.unwrap();
+    take_turn(others.lock("k").fenced()).await;
     cluster.nodes()[first].pause();
     cluster.run(between, "CLIENT KILL TYPE replica").await; // stops replication
-    let guard = others.lock("k").fenced().await.unwrap();
-    let fence = guard.fence().unwrap();
-    guard.release().await.unwrap();
+    let fence = draw_fence(others.lock("k")).await;
     cluster.nodes()[between].kill();
     cluster.nodes()[first].resume();
-    tokio::time::sleep(ms(100)).await; // as long as an epoch counts as current
+    sleep(ms(100)).await; // as long as an epoch counts as current
     cluster.fail_over(first, "TAKEOVER").await;
 
-    let guard = locks.lock("k").fenced().wait(SOON).await.unwrap();
-    assert!(guard.fence().unwrap() > fence, "{} after {fence}", guard.fence().unwrap());
-    guard.release().await.unwrap();
+    assert!(draw_fence(locks.lock("k").wait(PATIENCE)).await > fence);
 }

@@ -5,30 +5,30 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use harness::{Cluster, eventually};
+use harness::{Cluster, run};
 use lock_runtime::{LockError, LockManager};
 use tokio::sync::Mutex;
 
-use crate::support::{SOON, ms, pttl};
+use super::setup;
+use crate::patience::{
+    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, draw_fence, take_turn, wait_until,
+};
+use crate::support::{next_renewal, pttl};
 
 #[tokio::test]
 async fn f83_follows_a_slot_to_another_node() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let from = cluster.owner("k").await;
+    let (cluster, locks, from) = setup().await;
     let to = (from + 1) % 3;
-    let guard = locks.lock("k").fenced().ttl(ms(1_000)).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(SHORT_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
-    let waiter = tokio::spawn(locks.lock("k").fenced().ttl(ms(1_000)).wait(SOON * 2).into_future());
+    let waiter = tokio::spawn(locks.lock("k").fenced().wait(PATIENCE).into_future());
     cluster.begin_move("k", from, to).await;
     cluster.move_keys("k", from, to).await;
     // The move is incomplete: the lock is redirected to the other node and renewed there.
     let mut target = cluster.nodes()[to].connection().await;
-    eventually("the lock is renewed on the other node", SOON, async || {
-        redis::cmd("ASKING").exec_async(&mut target).await.unwrap();
-        pttl(&mut target, "k").await > 800
-    })
-    .await;
+    next_renewal(&guard.lease()).await;
+    run(&mut target, "ASKING").await;
+    assert!(pttl(&mut target, "k").await > 1_700, "the lock is not renewed on the other node");
     cluster.end_move("k", from, to).await;
     assert!(!guard.is_lost());
     guard.release().await.unwrap();
@@ -40,9 +40,7 @@ async fn f83_follows_a_slot_to_another_node() {
 /// The first lock is taken on the other node, the second one moves there while it is held.
 #[tokio::test]
 async fn f83_releases_locks_while_a_slot_moves() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let from = cluster.owner("{k}").await;
+    let (cluster, locks, from) = setup().await;
     let to = (from + 1) % 3;
     let second = locks.lock("{k}2").await.unwrap();
     cluster.begin_move("{k}", from, to).await;
@@ -60,10 +58,8 @@ async fn f83_releases_locks_while_a_slot_moves() {
 /// The value is lost, because it needs a second key. The work must not run again.
 #[tokio::test]
 async fn records_work_while_a_slot_moves() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let from = cluster.owner("{k}").await;
-    let request = |key| locks.lock(key).once(SOON * 100);
+    let (cluster, locks, from) = setup().await;
+    let request = |key| locks.lock(key).once(LONG_TTL * 5);
     let with_value = request("{k}1").replay().await.unwrap();
     cluster.begin_move("{k}", from, (from + 1) % 3).await;
     let plain = request("{k}2").await.unwrap();
@@ -79,14 +75,12 @@ async fn records_work_while_a_slot_moves() {
 /// Scripts are refused while their keys are spread over two nodes.
 #[tokio::test]
 async fn f83_retries_requests_while_a_slot_moves() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let from = cluster.owner("k").await;
+    let (cluster, locks, from) = setup().await;
     let to = (from + 1) % 3;
-    locks.lock("k").fenced().await.unwrap().release().await.unwrap(); // creates the counter
+    take_turn(locks.lock("k").fenced()).await; // creates the counter
     cluster.begin_move("k", from, to).await;
     let began = Instant::now();
-    let request = locks.lock("k").fenced().wait(SOON).into_future();
+    let request = locks.lock("k").fenced().wait(PATIENCE).into_future();
     let ends = async {
         let error = locks.lock("k").fenced().await.unwrap_err();
         assert!(matches!(error, LockError::Unavailable { .. }), "{error}");
@@ -96,27 +90,22 @@ async fn f83_retries_requests_while_a_slot_moves() {
     };
     let (guard, ()) = tokio::join!(request, ends);
     guard.unwrap().release().await.unwrap();
-    assert!(began.elapsed() < SOON);
+    assert!(began.elapsed() < PATIENCE / 2);
 }
 
 /// Fences grow wherever the slot is.
 #[tokio::test]
 async fn f83_grants_one_holder_at_a_time_while_a_slot_moves() {
     const HOLDERS: usize = 8;
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let (cluster, locks, _) = setup().await;
     let (is_over, last, turns) = (AtomicBool::new(false), Mutex::new(None), AtomicUsize::new(0));
     let hold = async |key: &str| {
         while !is_over.load(Ordering::Relaxed) {
-            let guard = locks.lock(key).fenced().ttl(SOON).wait(SOON * 6).await.unwrap();
+            let guard = locks.lock(key).fenced().wait(PATIENCE * 2).await.unwrap();
             if key == "k" {
                 let mut last = last.try_lock().expect("there is one holder");
-                assert!(
-                    *last < Some(guard.fence().unwrap()),
-                    "{last:?}, {}",
-                    guard.fence().unwrap()
-                );
-                *last = Some(guard.fence().unwrap());
+                assert!(*last < guard.fence(), "{last:?}, {:?}", guard.fence());
+                *last = guard.fence();
                 turns.fetch_add(1, Ordering::Relaxed);
                 tokio::task::yield_now().await;
                 drop(last);
@@ -131,7 +120,7 @@ async fn f83_grants_one_holder_at_a_time_while_a_slot_moves() {
             cluster.begin_move("k", from, to).await;
             cluster.move_keys("k", from, to).await;
             cluster.end_move("k", from, to).await;
-            eventually("all tasks have turns", SOON * 2, async || {
+            wait_until("all tasks have turns", async || {
                 turns.load(Ordering::Relaxed) > before + HOLDERS
             })
             .await;
@@ -146,8 +135,7 @@ async fn f83_grants_one_holder_at_a_time_while_a_slot_moves() {
 /// The slot comes from a node with a greater epoch, whose counter has lost some increments.
 #[tokio::test]
 async fn f83_grows_fences_when_a_slot_moves_to_an_older_epoch() {
-    let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let (cluster, locks, _) = setup().await;
     // The nodes by epoch, each with a key of its slots.
     let mut nodes = BTreeMap::new();
     for n in 0.. {
@@ -162,20 +150,16 @@ async fn f83_grows_fences_when_a_slot_moves_to_an_older_epoch() {
     }
     let (_, (to, other)) = nodes.pop_first().unwrap();
     let (_, (from, key)) = nodes.pop_last().unwrap();
-    let guard = locks.lock(&key).fenced().await.unwrap();
-    let fence = guard.fence().unwrap();
-    guard.release().await.unwrap();
+    let fence = draw_fence(locks.lock(&key)).await;
     let keys: Vec<String> = cluster.query(from, "KEYS lock-runtime:fence:*").await;
     cluster.run(from, &format!("DECRBY {} 5", keys[0])).await;
     cluster.begin_move(&key, from, to).await;
     cluster.move_keys(&key, from, to).await;
     // The client learns the epoch right before the node gets a greater one.
-    locks.lock(&other).fenced().await.unwrap().release().await.unwrap();
+    take_turn(locks.lock(&other).fenced()).await;
     cluster.end_move(&key, from, to).await;
 
-    let guard = locks.lock(&key).fenced().await.unwrap();
-    assert!(guard.fence().unwrap() > fence, "{} after {fence}", guard.fence().unwrap());
-    guard.release().await.unwrap();
+    assert!(draw_fence(locks.lock(&key)).await > fence);
 }
 
 #[tokio::test]
@@ -184,6 +168,5 @@ async fn f83_reports_a_slot_without_a_node_at_start() {
     for node in 0..6 {
         cluster.run(node, "CLUSTER DELSLOTS 7").await;
     }
-    let error = LockManager::connect(cluster.url()).await.unwrap_err().to_string();
-    assert!(error.contains("no node of the cluster owns slot 7"), "{error}");
+    assert_fails(LockManager::connect(cluster.url()).await, "no node of the cluster owns slot 7");
 }

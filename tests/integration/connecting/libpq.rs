@@ -6,9 +6,11 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use harness::{Certificates, Child, Postgres, Proxy, eventually};
+use harness::{Certificates, Child, Postgres, Proxy, program};
+use lock_runtime::LockManager;
 use tokio_postgres::{Client, NoTls};
 
+use crate::patience::{PATIENCE, assert_fails, connect, patient, take_turn, wait_until};
 use crate::support::{Capture, SOON};
 
 /// Server, database, user, encryption and client certificate of connections.
@@ -38,7 +40,7 @@ impl Setup {
         let files = certificates.authority().with_file_name("");
         for command in commands {
             let made =
-                Command::new("openssl").args(command.split(' ')).current_dir(&files).output();
+                program("openssl", "openssl").args(command.split(' ')).current_dir(&files).output();
             assert!(made.unwrap().status.success(), "{command}");
         }
         let (data, read) = (server.dir().join("data"), |name| fs::read(files.join(name)).unwrap());
@@ -95,40 +97,44 @@ impl Setup {
     }
 
     /// Returns a command with the URL of a case, and no other settings than its variables.
-    fn command(&self, program: &[&str], case: &str) -> Command {
+    fn command(&self, arguments: &[&str], case: &str) -> Command {
         let mut words = case.split_whitespace();
         let url = words.next_back().unwrap();
         let mut command = Command::new("env");
         command.arg("-i").arg(format!("PATH={}", std::env::var("PATH").unwrap()));
-        command.arg(format!("HOME={}", self.file("").display())).args(words).args(program).arg(url);
+        command.arg(format!("HOME={}", self.file("").display()));
+        command.args(words).args(arguments).arg(url);
         command
     }
 
     fn psql(&self, case: &str) -> Result<String, String> {
         let query = format!("{CONNECTIONS} AND pid = pg_backend_pid()");
-        let output = self.command(&["psql", "-XAtwc", &query], case).output().unwrap();
+        // Debian's `psql` on the `PATH` is a Perl script, which takes longer than the query.
+        let initdb = fs::canonicalize(program("initdb", "postgresql").get_program()).unwrap();
+        let psql = initdb.with_file_name("psql");
+        let output =
+            self.command(&[psql.to_str().unwrap(), "-XAtwc", &query], case).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap().trim().to_owned();
         if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
     }
 
     async fn holder(&self, case: &str) -> Result<String, String> {
-        eventually("earlier clients have left", SOON, async || self.clients().await.is_empty())
-            .await;
+        wait_until("earlier clients have left", async || self.clients().await.is_empty()).await;
         let mut command = self.command(&[env!("CARGO_BIN_EXE_holder")], case);
         let key = fastrand::u64(..).to_string();
         let holder = Child::spawn(command.args([&key, "hold=60000", "wait=5000"]));
-        if holder.line_matching("", SOON * 4).await != "ready" {
-            holder.exited(SOON).await;
+        if holder.line_matching("", PATIENCE).await != "ready" {
+            holder.exited(PATIENCE).await;
             return Err(holder.lines().join(" "));
         }
-        holder.line_matching("held", SOON * 2).await;
+        holder.line_matching("held", PATIENCE).await;
         // A host that is only being tried has a connection for a moment.
         let mut clients = Vec::new();
         let are_alike = async || {
             clients = self.clients().await;
             clients.len() == 1
         };
-        eventually("all connections are alike", SOON, are_alike).await;
+        wait_until("all connections are alike", are_alike).await;
         Ok(clients.remove(0))
     }
 
@@ -197,7 +203,6 @@ async fn reads_the_parts_of_a_url_as_psql() {
 #[tokio::test]
 async fn chooses_a_host_as_psql() {
     let mut setup = Setup::start(&[]).await;
-    setup.servers[0].1.batch_execute("CHECKPOINT").await.unwrap();
     let standby = setup.servers[0].0.start_standby().await;
     let down = Proxy::start(standby.addr());
     down.refuse();
@@ -282,11 +287,11 @@ async fn sends_a_client_certificate_of_version_1_as_psql() {
 }
 
 /// Ends the connections of a manager, and checks that it connects again.
-async fn assert_reconnects(setup: &Setup, locks: &lock_runtime::LockManager) {
+async fn assert_reconnects(setup: &Setup, locks: &LockManager) {
     let end =
         "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename <> 'postgres'";
     setup.servers[0].1.batch_execute(end).await.unwrap();
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
 }
 
 #[tokio::test]
@@ -295,7 +300,7 @@ async fn reads_renewed_certificates_for_each_connection() {
     let (pem, key) = (setup.file("client.pem"), setup.file("client.key"));
     let files = format!("sslmode=require&sslcert={}&sslkey={}", pem.display(), key.display());
     let url = format!("postgres://client@{}/postgres?{files}", setup.servers[0].0.addr());
-    let locks = lock_runtime::LockManager::connect(url).await.unwrap();
+    let locks = connect(url).await;
 
     // In the middle of a renewal, the key does not fit the certificate.
     let renewed = Certificates::generate();
@@ -308,7 +313,7 @@ async fn reads_renewed_certificates_for_each_connection() {
     write(&server.dir().join("data/ca.pem"), renewed.root());
     server.shut_down().await;
     server.restart().await;
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
 }
 
 /// In the default mode `prefer`, a new manager would go without these files.
@@ -324,7 +329,7 @@ async fn keeps_certificates_whose_files_have_vanished() {
     let address = setup.servers[0].0.addr();
     let url =
         format!("postgres://client@{address}/postgres?sslrootcert={ca}&sslcert={pem}&sslkey={key}");
-    let locks = lock_runtime::LockManager::connect(url).await.unwrap();
+    let locks = connect(url).await;
     let content = fs::read(&files[1]).unwrap();
     fs::remove_file(&files[1]).unwrap();
     assert_reconnects(&setup, &locks).await;
@@ -338,8 +343,7 @@ async fn keeps_certificates_whose_files_have_vanished() {
     write(&server.dir().join("data/server.key"), stranger.1);
     server.shut_down().await;
     server.restart().await;
-    let error = locks.lock("k").wait(SOON).await.unwrap_err();
-    assert!(error.to_string().contains("invalid peer certificate"), "{error}");
+    assert_fails(locks.lock("k").wait(SOON).await, "invalid peer certificate");
 }
 
 #[tokio::test]
@@ -349,7 +353,7 @@ async fn reads_the_password_file_for_each_connection() {
     let file = setup.file("passwords");
     write(&file, "*:*:*:app:s3cret\\:#+");
     let url = format!("postgres://app@{}/postgres?passfile={}", server.addr(), file.display());
-    let locks = lock_runtime::LockManager::connect(url).await.unwrap();
+    let locks = connect(url).await;
     owner.batch_execute("ALTER USER app PASSWORD 'new'").await.unwrap();
     write(&file, "*:*:*:app:new");
     assert_reconnects(&setup, &locks).await;
@@ -381,11 +385,10 @@ async fn goes_beyond_psql_with_roots_and_options() {
     let setup = Setup::start(&[]).await;
     let (url, port) = (setup.servers[0].0.url(), setup.servers[0].0.addr().port());
     let with_root = |root| {
-        let builder = lock_runtime::LockManager::builder().root_certificates(root);
+        let builder = patient().root_certificates(root);
         builder.connect(format!("{url}?sslmode=require"))
     };
-    let error = with_root(Certificates::generate().root()).await.unwrap_err();
-    assert!(error.to_string().contains("invalid peer certificate"), "{error}");
+    assert_fails(with_root(Certificates::generate().root()).await, "invalid peer certificate");
     let system = format!("SSL_CERT_FILE={}", setup.file("ca.pem").display());
     for case in [
         format!("{system} {url}?sslrootcert=system"),

@@ -4,25 +4,25 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use harness::{Etcd, Mode, Postgres, Proxy, Sentinels, Server, ZooKeeper, eventually};
+use harness::{Etcd, Mode, Postgres, Proxy, Sentinels, Server, ZooKeeper};
 use lock_runtime::{Builder, LockManager};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::support::{SOON, ms};
+use crate::patience::{PATIENCE, assert_fails, connect, wait_until};
+use crate::support::ms;
 
-const TIMEOUT: Duration = ms(500);
 /// A limit that a test does not outlast.
 const LONG: Duration = ms(600_000);
 
 fn builder() -> Builder {
-    LockManager::builder().timeout(TIMEOUT).connect_timeout(LONG)
+    LockManager::builder().connect_timeout(LONG)
 }
 
 async fn until_it_locks(locks: &LockManager) {
     let take = async || locks.lock(fastrand::u64(..).to_string()).await.is_ok();
-    eventually("a lock is granted", SOON * 4, take).await;
+    wait_until("a lock is granted", take).await;
 }
 
 /// Connects to a server that is silent for four timeouts.
@@ -30,7 +30,7 @@ async fn wake_up(scheme: &str, server: SocketAddr) {
     let proxy = Proxy::start(server);
     proxy.both_ways(Mode::Hold);
     let mut connecting = Box::pin(builder().connect(format!("{scheme}{}", proxy.addr())));
-    let early = timeout(TIMEOUT * 4, &mut connecting).await;
+    let early = timeout(ms(4_000), &mut connecting).await;
     assert!(early.is_err(), "{early:?}");
     proxy.both_ways(Mode::Pass);
     until_it_locks(&connecting.await.unwrap()).await;
@@ -41,8 +41,7 @@ async fn recover(scheme: &str, server: SocketAddr) {
     let proxy = Proxy::start(server);
     proxy.both_ways(Mode::Hold);
     let locks = builder().connect_lazy(format!("{scheme}{}", proxy.addr())).unwrap();
-    let error = timeout(SOON, locks.lock("k")).await.unwrap().unwrap_err();
-    assert!(error.to_string().contains("no connection in time"), "{error}");
+    assert_fails(timeout(PATIENCE, locks.lock("k")).await.unwrap(), "no connection in time");
     proxy.forget_connections();
     proxy.both_ways(Mode::Pass);
     until_it_locks(&locks).await;
@@ -55,7 +54,7 @@ async fn burst(scheme: &str, server: SocketAddr) {
 
 /// Makes the first calls in tasks that keep the runtime busy for longer than a timeout.
 async fn burst_at(url: String) {
-    until_it_locks(&LockManager::connect(&url).await.unwrap()).await; // a cold server is slow
+    until_it_locks(&connect(&url).await).await; // a cold server is slow
     let locks = LockManager::builder().connect_lazy(url).unwrap();
     let workers = Handle::current().metrics().num_workers().try_into().unwrap();
     let (began, step) = (Instant::now(), Duration::from_micros(400).checked_div(workers).unwrap());
@@ -120,22 +119,22 @@ async fn finds_the_master_behind_a_burst() {
 
 #[tokio::test]
 async fn connects_when_each_login_outlasts_the_timeout() {
-    let server = Postgres::start_with(&["pre_auth_delay=1"]).await;
-    let locks = timeout(SOON * 4, builder().connect(server.url())).await.unwrap().unwrap();
+    let server = Postgres::start_with(&["pre_auth_delay=2"]).await;
+    let locks = timeout(PATIENCE, builder().connect(server.url())).await.unwrap().unwrap();
     until_it_locks(&locks).await;
     // The manager's own thread connects as well.
-    let guard = locks.lock("k").ttl(ms(4_000)).await.unwrap();
-    assert!(timeout(ms(4_100), guard.lost()).await.is_err());
+    let guard = locks.lock("k").ttl(ms(8_000)).await.unwrap();
+    assert!(timeout(ms(8_000), guard.lost()).await.is_err());
     guard.release().await.unwrap();
 }
 
 #[tokio::test]
 async fn names_a_refusal_that_outlasts_the_timeout() {
-    let server = Postgres::start_with(&["pre_auth_delay=1"]).await;
+    let server = Postgres::start_with(&["pre_auth_delay=2"]).await;
     let locks = builder().connect_lazy(server.url() + "_missing").unwrap();
     let is_named =
         async || locks.lock("k").await.unwrap_err().to_string().contains("does not exist");
-    eventually("the error names the cause", SOON * 2, is_named).await;
+    wait_until("the error names the cause", is_named).await;
 }
 
 #[tokio::test]
@@ -144,6 +143,6 @@ async fn takes_the_limit_from_a_postgres_url() {
     let url = format!("postgres://app@{}?connect_timeout=2", silent.local_addr().unwrap());
     let began = Instant::now();
     let connecting = LockManager::builder().timeout(ms(50)).connect(url);
-    let error = timeout(SOON * 2, connecting).await.unwrap().unwrap_err();
+    let error = timeout(PATIENCE, connecting).await.unwrap().unwrap_err();
     assert!(began.elapsed() >= ms(2_000), "{error}");
 }

@@ -10,6 +10,8 @@ use harness::{
 use lock_runtime::LockManager;
 use tokio::time::sleep;
 
+use crate::cluster::start_with_tls;
+use crate::patience::{LONG_TTL, PATIENCE, assert_fails, connect, patient};
 use crate::support::{
     Capture, SOON, ms, occupy, queued_words, rewriting_both, setup, wait_for_waiters,
     wait_until_absent, warm_up,
@@ -19,7 +21,7 @@ use crate::support::{
 /// URL has that name.
 async fn assert_accepts_the_name(certificates: &Certificates, url: &str) {
     let (certificate, key) = certificates.client();
-    let builder = LockManager::builder().timeout(SOON).root_certificates(certificates.root());
+    let builder = patient().root_certificates(certificates.root());
     let builder = builder.client_certificate(certificate, key);
     let locks = builder.clone().connect(url.replace("127.0.0.1", "localhost")).await.unwrap();
     // These keys are on different nodes of a cluster.
@@ -28,8 +30,7 @@ async fn assert_accepts_the_name(certificates: &Certificates, url: &str) {
         assert!(locks.lock(key).await.unwrap_err().is_busy());
         guard.release().await.unwrap();
     }
-    let error = builder.connect(url).await.unwrap_err();
-    assert!(error.to_string().contains("not valid for name"), "{error}");
+    assert_fails(builder.connect(url).await, "not valid for name");
 }
 
 /// Makes running servers load a certificate that has no IP address. The harness needs the address to set them up.
@@ -49,7 +50,7 @@ async fn drop_the_address(
 #[tokio::test]
 async fn accepts_the_name_of_the_url_for_the_nodes_of_a_cluster() {
     let certificates = Certificates::generate();
-    let cluster = Cluster::start_with(|server| server.tls(&certificates)).await;
+    let cluster = start_with_tls(&certificates).await;
     drop_the_address(&certificates, cluster.nodes().iter(), "DNS:localhost").await;
     assert_accepts_the_name(&certificates, &cluster.url()).await;
 }
@@ -65,10 +66,12 @@ async fn accepts_only_the_name_of_the_url_for_a_master() {
             continue;
         }
         let (certificate, key) = certificates.client();
-        let builder = LockManager::builder().timeout(SOON).root_certificates(certificates.root());
+        let builder = patient().root_certificates(certificates.root());
         let url = sentinels.url().replace("127.0.0.1", "localhost");
-        let error = builder.client_certificate(certificate, key).connect(url).await.unwrap_err();
-        assert!(error.to_string().contains("not valid for name"), "{error}");
+        assert_fails(
+            builder.client_certificate(certificate, key).connect(url).await,
+            "not valid for name",
+        );
     }
 }
 
@@ -79,7 +82,7 @@ async fn serves_plain_locks_if_scripts_may_not_read_the_clock() {
     let proxy = Proxy::start(server.addr());
     let locks = LockManager::connect(proxy.url_as("app", "pass")).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
-    occupy(&mut redis, "foreign", SOON * 6).await;
+    occupy(&mut redis, "foreign", LONG_TTL).await;
     for key in ["k", "foreign"] {
         let error = locks.lock(key).await.unwrap_err();
         assert!(error.is_busy(), "{error}");
@@ -90,11 +93,11 @@ async fn serves_plain_locks_if_scripts_may_not_read_the_clock() {
     let log = server.log();
     proxy.to_client(Mode::Hold);
     tokio::select! {
-        _ = locks.lock("cancelled").ttl(SOON * 12).into_future() => panic!("the reply is held back"),
-        _ = log.wait_for(|entry| entry.is("SET") && entry.has("cancelled"), SOON) => {}
+        _ = locks.lock("cancelled").ttl(LONG_TTL).into_future() => panic!("the reply is held back"),
+        _ = log.wait_for(|entry| entry.is("SET") && entry.has("cancelled"), PATIENCE) => {}
     }
     proxy.to_client(Mode::Pass);
-    wait_until_absent(&mut redis, "cancelled", SOON).await;
+    wait_until_absent(&mut redis, "cancelled", PATIENCE).await;
 }
 
 #[tokio::test]
@@ -102,8 +105,7 @@ async fn refuses_redlock_if_scripts_may_not_read_the_clock() {
     let without_clock = || Server::builder().durable().config("rename-command TIME \"\"").start();
     let servers = join_all((0..3).map(|_| without_clock())).await;
     let url = redlock_url(servers.iter().map(Server::addr));
-    let error = LockManager::connect(url).await.unwrap_err();
-    assert!(error.to_string().contains("'time' command"), "{error}");
+    assert_fails(LockManager::connect(url).await, "'time' command");
 }
 
 /// Checks that a manager connects although each fetch of its login takes longer than its timeout.
@@ -114,7 +116,7 @@ async fn assert_waits_for_credentials(url: String, user: &'static str, password:
     };
     let builder = LockManager::builder().connect_timeout(SOON * 12).credentials(fetch);
     let locks = builder.connect(&url).await.expect(&url);
-    let guard = locks.lock("k").wait(SOON * 4).await.expect(&url);
+    let guard = locks.lock("k").wait(PATIENCE).await.expect(&url);
     guard.release().await.expect(&url);
 }
 
@@ -180,11 +182,11 @@ async fn queues_in_order_and_warns_if_channels_are_sharded() {
     let capture = Capture::install();
     let (server, others, mut redis) = setup().await;
     let url = format!("redis://{}", rewriting_both(&server, shard, unshard).await);
-    let locks = LockManager::connect(url).await.unwrap();
+    let locks = connect(url).await;
     warm_up(&locks).await;
 
     let guard = others.lock("k").await.unwrap();
-    let waiter = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+    let waiter = tokio::spawn(locks.lock("k").wait(PATIENCE).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
     let queued = queued_words(&mut redis, "k").await;
     guard.release().await.unwrap();
@@ -203,20 +205,20 @@ async fn notifies_waiters_if_scripts_need_a_key() {
     let (server, others, mut redis) = setup().await;
     let log = server.log();
     let url = format!("redis://{}", rewriting_both(&server, demand_key, str::to_owned).await);
-    let locks = LockManager::connect(url).await.unwrap();
-    log.wait_for(|entry| entry.is("EVAL") && entry.args[2] == "9", SOON).await;
+    let locks = connect(url).await;
+    log.wait_for(|entry| entry.is("EVAL") && entry.args[2] == "9", PATIENCE).await;
     let guard = others.lock("k").await.unwrap();
-    let waiter = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+    let waiter = tokio::spawn(locks.lock("k").wait(PATIENCE).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
     guard.release().await.unwrap();
-    log.wait_for(|entry| entry.is("PUBLISH") && entry.args[2].contains(" held "), SOON).await;
+    log.wait_for(|entry| entry.is("PUBLISH") && entry.args[2].contains(" held "), PATIENCE).await;
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }
 
 #[tokio::test]
 async fn declares_the_key_of_a_value_that_it_deletes() {
     let (server, locks, _) = setup().await;
-    let guard = locks.lock("k").once(SOON * 12).replay().await.unwrap();
+    let guard = locks.lock("k").once(LONG_TTL * 5).replay().await.unwrap();
     guard.mark_done_with("receipt");
     guard.release().await.unwrap();
     let log = server.log();

@@ -3,26 +3,25 @@
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
-use harness::{Etcd, eventually};
-use lock_runtime::LockManager;
+use harness::Etcd;
 
 use super::batches::leases;
-use crate::support::SOON;
+use crate::patience::{connect, take_turn, wait_until};
 
 #[tokio::test]
 async fn locks_while_logins_are_turned_on_and_off() {
     let etcd = Etcd::start_alone(&[]).await;
     let url = etcd.url().replace("://", "://app:pw@");
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let locks = connect(url).await;
     let enable = || drop(etcd.enable_logins());
     let disable = || drop(etcd.ctl(&["--user=root:secret", "auth", "disable"]));
     for switch in [&enable as &dyn Fn(), &disable] {
         let guard = locks.lock("k").await.unwrap();
         let waiter = tokio::spawn(locks.lock("k").wait_forever().into_future());
         let waits = async || locks.inspect("k").await.unwrap().unwrap().waiters.len() == 1;
-        eventually("it waits", SOON * 4, waits).await;
+        wait_until("it waits", waits).await;
         switch();
-        locks.lock("free").await.unwrap().release().await.unwrap();
+        take_turn(locks.lock("free")).await;
         guard.release().await.unwrap();
         waiter.await.unwrap().unwrap().release().await.unwrap();
     }
@@ -32,7 +31,7 @@ async fn locks_while_logins_are_turned_on_and_off() {
 #[tokio::test]
 async fn keeps_leases_small_with_a_login() {
     let etcd = Etcd::start_alone(&[]).await;
-    let locks = LockManager::builder().timeout(SOON).connect(etcd.enable_logins()).await.unwrap();
+    let locks = connect(etcd.enable_logins()).await;
     let take = async |number| {
         let done = locks.lock(format!("done{number}")).once(Duration::from_secs(86_400));
         let done = done.await.unwrap();

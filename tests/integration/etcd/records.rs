@@ -6,14 +6,8 @@ use futures_util::stream::{self, StreamExt as _};
 use harness::Etcd;
 use lock_runtime::LockManager;
 
-use super::revoke_lease_of;
-use crate::support::SOON;
-
-async fn setup() -> (Etcd, LockManager) {
-    let etcd = Etcd::start_alone(&[]).await;
-    let locks = LockManager::builder().timeout(SOON).connect(etcd.url()).await.unwrap();
-    (etcd, locks)
-}
+use super::{revoke_lease_of, setup};
+use crate::patience::{LONG_TTL, connect};
 
 async fn succeed(locks: &LockManager, key: String) {
     let guard = locks.lock(key).once(Duration::from_secs(86_400)).await.unwrap();
@@ -23,7 +17,7 @@ async fn succeed(locks: &LockManager, key: String) {
 
 #[tokio::test]
 async fn shares_leases_and_lists_the_locks_around_records() {
-    let (etcd, locks) = setup().await;
+    let (etcd, locks, _) = setup().await;
     stream::iter(0..1_001).for_each_concurrent(64, |key| succeed(&locks, key.to_string())).await;
     let leases = etcd.ctl(&["lease", "list"]);
     assert!(leases.starts_with("found 3 leases"), "one for locks, two for records: {leases}");
@@ -34,7 +28,7 @@ async fn shares_leases_and_lists_the_locks_around_records() {
 
 #[tokio::test]
 async fn replaces_a_revoked_lease() {
-    let (etcd, locks) = setup().await;
+    let (etcd, locks, _) = setup().await;
     succeed(&locks, "first".into()).await;
     revoke_lease_of(&etcd, "lock-runtime/.done/first");
     succeed(&locks, "second".into()).await;
@@ -44,12 +38,11 @@ async fn replaces_a_revoked_lease() {
 #[tokio::test]
 async fn values_need_a_permission_of_their_own() {
     let etcd = Etcd::start_alone(&["--max-request-bytes=20000"]).await;
-    let connect = async |url| LockManager::builder().timeout(SOON).connect(url).await.unwrap();
     let url = etcd.enable_logins();
     let (locks, root) =
         (connect(url.clone()).await, connect(url.replace("app:pw", "root:secret")).await);
     let replay =
-        |locks: &LockManager, key| locks.lock(key).once(SOON * 100).replay().wait_forever();
+        |locks: &LockManager, key| locks.lock(key).once(LONG_TTL * 5).replay().wait_forever();
     // The server refuses the second value, and its work is recorded all the same.
     for (key, result) in [("small", "secret".to_owned()), ("large", "x".repeat(30_000))] {
         let guard = replay(&root, key).await.unwrap();

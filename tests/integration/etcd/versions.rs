@@ -1,23 +1,21 @@
 //! Old versions of etcd. These tests adapt to the version on the `PATH`, and `.ci/nightly` runs them with older ones.
 
-use std::process::Command;
-
-use harness::Etcd;
-use lock_runtime::LockManager;
+use harness::{Etcd, program};
 use tracing::Level;
 
-use crate::support::{Capture, SOON};
+use crate::patience::{patient, take_turn};
+use crate::support::Capture;
 
 #[tokio::test]
 async fn warns_about_or_refuses_an_old_version() {
     if !harness::in_own_process().await {
         return;
     }
-    let output = Command::new("etcd").arg("--version").output().unwrap().stdout;
+    let output = program("etcd", "etcd-server").arg("--version").output().unwrap().stdout;
     let version = str::from_utf8(&output).unwrap().split_whitespace().nth(2).unwrap();
     let numbers: Vec<u32> = version.split('.').map(|part| part.parse().unwrap()).collect();
     let (etcd, capture) = (Etcd::start_alone(&[]).await, Capture::install());
-    let builder = LockManager::builder().timeout(SOON);
+    let builder = patient();
 
     if numbers[..2] < [3, 3][..] {
         let locks = builder.clone().connect_lazy(etcd.url()).unwrap();
@@ -35,6 +33,6 @@ async fn warns_about_or_refuses_an_old_version() {
     assert!(warnings.iter().all(|it| it.level == Level::WARN && it.fields["version"] == version));
     // The manager's own thread connects too, to release a dropped guard.
     drop(locks.lock("k").await.unwrap());
-    locks.lock("k").wait_forever().await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").wait_forever()).await;
     assert_eq!(capture.containing("upgrade etcd").len(), warnings.len());
 }

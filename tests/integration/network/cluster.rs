@@ -37,12 +37,7 @@ async fn f82_orders_holders_on_both_sides_of_a_cut_by_fence() {
         .await;
         let locks = LockManager::connect(cluster.url()).await.unwrap();
         let younger = acquire_after_failover(&locks, "k", TTL).await;
-        assert!(
-            data.write(younger.fence().unwrap()),
-            "{} after {}",
-            younger.fence().unwrap(),
-            older.fence().unwrap()
-        );
+        assert!(data.write(younger.fence().unwrap()), "its fence is not the greater one");
         younger
     };
     let ((stopped, held), younger) = tokio::join!(first, second);

@@ -50,12 +50,7 @@ async fn f79_orders_holders_on_both_sides_of_a_cut_by_fence() {
     let first = older.run(data.keep_writing(older.fence().unwrap()));
     let second = async {
         let younger = acquire_after_failover(&locks, "k", TTL).await;
-        assert!(
-            data.write(younger.fence().unwrap()),
-            "{} after {}",
-            younger.fence().unwrap(),
-            older.fence().unwrap()
-        );
+        assert!(data.write(younger.fence().unwrap()), "its fence is not the greater one");
         let went_on = async || data.refused(older.fence().unwrap()) > 10;
         younger.run(wait_until("the older holder still writes", went_on)).await.unwrap();
         old.node().heal();

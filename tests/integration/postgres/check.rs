@@ -1,10 +1,9 @@
 //! `LockManager::check`.
 
-use harness::eventually;
 use lock_runtime::LockManager;
 
 use super::{LEASES, client, count, setup};
-use crate::support::SOON;
+use crate::patience::wait_until;
 
 #[tokio::test]
 async fn leaves_no_row_and_fails_while_the_database_is_read_only() {
@@ -13,15 +12,13 @@ async fn leaves_no_row_and_fails_while_the_database_is_read_only() {
     locks.check().await.unwrap();
     assert_eq!(count(&owner, LEASES).await, 0);
     assert_eq!(count(&owner, "SELECT count(*) FROM lock_runtime.fence").await, 0);
-
-    owner.batch_execute("CHECKPOINT").await.unwrap(); // or the backup would spread one over many seconds
     let standby = server.start_standby().await;
     let on_standby = LockManager::builder().connect_lazy(standby.url()).unwrap();
     assert!(on_standby.check().await.unwrap_err().is_unavailable());
 
     owner.batch_execute("ALTER SYSTEM SET default_transaction_read_only = on").await.unwrap();
     owner.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-    eventually("the check fails", SOON, async || {
+    wait_until("the check fails", async || {
         locks.check().await.is_err_and(|error| error.to_string().contains("read-only"))
     })
     .await;

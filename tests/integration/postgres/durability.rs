@@ -5,32 +5,33 @@ use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, postgres};
 
 use super::{APP, VERSION_3, client, count, prepare, setup, until, url_as};
-use crate::support::{SOON, ms};
+use crate::patience::{PATIENCE, connect, wait_until};
+use crate::support::ms;
 
 #[tokio::test]
 async fn leases_outlive_a_crash_with_asynchronous_commits() {
-    const END: &str = "SELECT coalesce(max(extract(epoch FROM expires_at)), 0)::bigint \
-                       FROM lock_runtime.lease";
+    const END: &str = "SELECT coalesce(max(extract(epoch FROM expires_at)), 0)::bigint";
+    let end_of = |key| format!("{END} FROM lock_runtime.lease WHERE key = '{key}'");
     let lazy = "ALTER ROLE app SET synchronous_commit = off";
     for schema in [postgres::SCHEMA, VERSION_3] {
         let mut server = Postgres::start_with(&["wal_writer_delay=10s"]).await;
         let owner = client(&server.url()).await;
         owner.batch_execute(&format!("{schema}; {APP}; {lazy}")).await.unwrap();
-        let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
-        let mut crash = async |what| {
-            let end = count(&client(&server.url()).await, END).await;
+        let locks = connect(url_as(&server, "app")).await;
+        let mut crash = async |key| {
+            let end = count(&client(&server.url()).await, &end_of(key)).await;
             server.restart().await;
             let owner = client(&server.url()).await;
-            assert!(count(&owner, END).await >= end, "the {what} is lost");
+            assert!(count(&owner, &end_of(key)).await >= end, "the {key} lease is lost");
             owner
         };
 
-        let _guard = locks.lock("granted").ttl(ms(2_000)).renew(false).await.unwrap();
-        let owner = crash("grant").await;
-        let _guard = locks.lock("renewed").ttl(ms(3_000)).await.unwrap();
-        let end = count(&owner, END).await;
-        harness::eventually("it is renewed", SOON, async || count(&owner, END).await > end).await;
-        crash("renewal").await;
+        let _guard = locks.lock("granted").renew(false).await.unwrap();
+        let owner = crash("granted").await;
+        let _guard = locks.lock("renewed").ttl(ms(6_000)).await.unwrap();
+        let end = count(&owner, &end_of("renewed")).await;
+        wait_until("it is renewed", async || count(&owner, &end_of("renewed")).await > end).await;
+        crash("renewed").await;
     }
 }
 
@@ -46,7 +47,7 @@ async fn grant_is_unknown_unless_the_standby_confirms_it() {
         ])
         .await;
         server.restart().await;
-        let builder = LockManager::builder().timeout(SOON * 4);
+        let builder = LockManager::builder().timeout(PATIENCE);
         let locks = builder.connect(url_as(&server, "app")).await.unwrap();
         let request = tokio::spawn(locks.lock("k").into_future());
         let cancel = "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity \
@@ -62,7 +63,8 @@ async fn grant_is_unknown_unless_the_standby_confirms_it() {
 async fn fences_grow_after_a_restore() {
     let (server, locks) = setup().await;
     let owner = client(&server.url()).await;
-    let next = async || locks.lock("k").fenced().wait(SOON).await.unwrap().fence().unwrap().get();
+    let next =
+        async || locks.lock("k").fenced().wait(PATIENCE).await.unwrap().fence().unwrap().get();
     let before = next().await;
     owner.batch_execute("DELETE FROM lock_runtime.fence").await.unwrap();
     assert!(next().await > before);
@@ -77,7 +79,7 @@ async fn fences_grow_after_a_restore() {
 #[tokio::test]
 async fn reports_an_expired_lease_at_a_release_with_min_hold() {
     let (server, locks) = setup().await;
-    let guard = locks.lock("k").min_hold(SOON * 4).await.unwrap();
+    let guard = locks.lock("k").min_hold(PATIENCE).await.unwrap();
     let expire = "UPDATE lock_runtime.lease SET expires_at = now()";
     client(&server.url()).await.batch_execute(expire).await.unwrap();
     assert!(matches!(guard.release().await, Err(LockError::Lost { .. })));

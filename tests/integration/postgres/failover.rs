@@ -2,11 +2,12 @@
 
 use std::time::Instant;
 
-use harness::{Postgres, eventually};
+use harness::Postgres;
 use lock_runtime::{LockManager, LossCause};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::{client, count};
+use super::{client, until};
+use crate::patience::{LONG_TTL, PATIENCE, draw_fence, take_turn};
 use crate::support::{SOON, ms};
 
 /// Starts a server with a standby, and returns the URL of both.
@@ -21,8 +22,7 @@ async fn start(is_synchronous: bool) -> (Postgres, Postgres, String) {
     let states = if is_synchronous { "sync" } else { "async" };
     let following =
         format!("SELECT count(*) FROM pg_stat_replication WHERE sync_state = '{states}'");
-    eventually("the standby follows", SOON * 2, async || count(&owner, &following).await == 1)
-        .await;
+    until(&owner, &following, 1).await;
     let (a, b) = (server.addr(), standby.addr());
     let url = format!("postgres://postgres@{a},{b}/postgres?target_session_attrs=read-write");
     (server, standby, url)
@@ -49,11 +49,9 @@ async fn keep_over_promotion(stop: fn(&Postgres)) {
     standby.promote().await;
     let error = others.lock("k").wait(SOON).await.unwrap_err();
     assert!(error.is_busy(), "{error}");
-    guard.run(tokio::time::sleep(ms(12_000))).await.unwrap(); // renewed by the new server
+    guard.run(sleep(ms(9_000))).await.unwrap(); // renewed by the new server
     drop(guard);
-    let next = others.lock("k").fenced().wait(SOON).await.unwrap();
-    assert!(next.fence().unwrap() > fence);
-    next.release().await.unwrap();
+    assert!(draw_fence(others.lock("k").wait(PATIENCE)).await > fence);
 }
 
 /// The next holder may begin before the loss is reported, but fences grow.
@@ -61,32 +59,24 @@ async fn keep_over_promotion(stop: fn(&Postgres)) {
 async fn fences_grow_over_the_promotion_of_a_standby_that_lags_behind() {
     let (server, standby, url) = start(false).await;
     let locks = LockManager::connect(&*url).await.unwrap();
-    locks.lock("warm").fenced().await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("warm").fenced()).await;
     let replica = client(&standby.url()).await;
-    eventually("the standby has the schema", SOON, async || {
-        count(&replica, "SELECT count(*) FROM pg_namespace WHERE nspname = 'lock_runtime'").await
-            == 1
-    })
-    .await;
+    until(&replica, "SELECT count(*) FROM pg_namespace WHERE nspname = 'lock_runtime'", 1).await;
     replica.batch_execute("ALTER SYSTEM SET primary_conninfo = ''").await.unwrap();
     replica.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     let owner = client(&server.url()).await;
-    eventually("the standby no longer follows", SOON * 2, async || {
-        count(&owner, "SELECT count(*) FROM pg_stat_replication").await == 0
-    })
-    .await;
-    let guard = locks.lock("k").fenced().ttl(ms(60_000)).await.unwrap();
+    until(&owner, "SELECT count(*) FROM pg_stat_replication", 0).await;
+    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
     let own = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'lock-runtime:%'";
-    let both = "the connection for renewals is there, too";
-    eventually(both, SOON, async || count(&owner, own).await == 2).await;
+    until(&owner, own, 2).await; // the connection for renewals is there, too
     server.kill();
     standby.promote().await;
     let began = Instant::now();
     let next = LockManager::connect(&*url).await.unwrap();
-    let next = next.lock("k").fenced().wait(SOON).await.unwrap();
-    assert!(began.elapsed() < SOON && next.fence().unwrap() > fence);
-    let cause = timeout(SOON, guard.lost()).await.expect("the loss is reported");
+    let next = next.lock("k").fenced().wait(PATIENCE).await.unwrap();
+    assert!(began.elapsed() < PATIENCE && next.fence().unwrap() > fence);
+    let cause = timeout(PATIENCE, guard.lost()).await.expect("the loss is reported");
     assert_eq!(cause, LossCause::Taken);
     next.release().await.unwrap();
 }

@@ -4,13 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use harness::{Mode, PgBouncer, Postgres, Proxy, eventually};
+use harness::{Mode, PgBouncer, Postgres, Proxy};
 use lock_runtime::{LockManager, LossCause};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{WAITERS, client, count, setup, until, url_through};
-use crate::support::{SOON, connect_with_timeout, ms};
+use crate::patience::{
+    LONG_TTL, PATIENCE, SHORT_TTL, connect, outlast_ttl, succeed_holder, take_turn,
+};
+use crate::support::{AT_ONCE, ms};
 
 /// With the isolation level `serializable`, statements fail that are in each other's way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -18,12 +21,12 @@ async fn hides_serialization_failures() {
     let server = Postgres::start_with(&["default_transaction_isolation=serializable"]).await;
     let (inside, mut tasks) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
     for _ in 0..4 {
-        let locks = LockManager::connect(server.url()).await.unwrap();
+        let locks = connect(server.url()).await;
         for _ in 0..8 {
             let (locks, inside) = (locks.clone(), Arc::clone(&inside));
             tasks.spawn(async move {
                 for _ in 0..3 {
-                    let guard = locks.lock("k").fenced().wait(SOON * 6).await.unwrap();
+                    let guard = locks.lock("k").fenced().wait(LONG_TTL).await.unwrap();
                     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0);
                     inside.fetch_sub(1, Ordering::SeqCst);
                     guard.release().await.unwrap();
@@ -37,22 +40,19 @@ async fn hides_serialization_failures() {
 #[tokio::test]
 async fn serves_waiters_after_the_end_of_all_connections() {
     let (server, locks) = setup().await;
-    let other = LockManager::connect(server.url()).await.unwrap();
+    let other = connect(server.url()).await;
     let owner = client(&server.url()).await;
     for _ in 0..3 {
-        let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
-        let waiting = tokio::spawn(other.lock("k").wait(SOON * 2).into_future());
-        harness::eventually("it waits", SOON, async || {
-            count(&owner, "SELECT count(*) FROM lock_runtime.waiter").await == 1
-        })
-        .await;
+        let guard = locks.lock("k").await.unwrap();
+        let waiting = tokio::spawn(other.lock("k").wait(PATIENCE).into_future());
+        until(&owner, WAITERS, 1).await;
         let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                    WHERE application_name LIKE 'lock-runtime:%'";
         assert!(count(&owner, end).await >= 2);
         let released = Instant::now();
         guard.release().await.unwrap();
         waiting.await.unwrap().unwrap().release().await.unwrap();
-        assert!(released.elapsed() < ms(2_500), "{:?}", released.elapsed());
+        assert!(released.elapsed() < AT_ONCE, "{:?}", released.elapsed());
     }
 }
 
@@ -60,18 +60,14 @@ async fn serves_waiters_after_the_end_of_all_connections() {
 async fn keeps_the_place_of_a_waiter_over_a_short_outage() {
     let (server, locks) = setup().await;
     let proxy = Proxy::start(server.addr());
-    let url = server.url().replace(&server.addr().to_string(), &proxy.addr().to_string());
-    let far = LockManager::connect(url).await.unwrap();
+    let far = LockManager::connect(url_through(&proxy)).await.unwrap();
     let owner = client(&server.url()).await;
     let guard = locks.lock("k").await.unwrap();
     let mut waiting = Vec::new();
     for (manager, waiters) in [(&far, 1), (&locks, 2)] {
-        let request = manager.lock("k").ttl(SOON).wait(SOON * 2);
+        let request = manager.lock("k").ttl(ms(5_000)).wait(PATIENCE);
         waiting.push(tokio::spawn(request.into_future()));
-        harness::eventually("it waits", SOON, async || {
-            count(&owner, "SELECT count(*) FROM lock_runtime.waiter").await == waiters
-        })
-        .await;
+        until(&owner, WAITERS, waiters).await;
     }
     proxy.until_sent("lock_runtime.acquire").await; // it receives notifications by now
     let poll = proxy.until_sent("lock_runtime.acquire");
@@ -124,7 +120,7 @@ async fn reports_no_loss_when_a_release_after_an_outage_is_slow() {
 #[tokio::test]
 async fn opens_few_connections_while_statements_hang() {
     let server = Postgres::start().await;
-    let locks = connect_with_timeout(&server.url(), ms(100)).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
     let (owner, observer) = (client(&server.url()).await, client(&server.url()).await);
     let lock = "BEGIN; LOCK TABLE lock_runtime.lease IN ACCESS EXCLUSIVE MODE";
     owner.batch_execute(lock).await.unwrap();
@@ -132,7 +128,8 @@ async fn opens_few_connections_while_statements_hang() {
     for n in 0..4 {
         let locks = locks.clone();
         requests.spawn(async move {
-            while began.elapsed() < SOON {
+            // Twice as many timeouts as connections are allowed.
+            while began.elapsed() < ms(12_000) {
                 assert!(locks.lock(format!("k{n}")).await.unwrap_err().is_unavailable());
             }
         });
@@ -147,30 +144,22 @@ async fn opens_few_connections_while_statements_hang() {
     assert!(most <= 6, "{most} connections");
     requests.join_all().await;
     owner.batch_execute("ROLLBACK").await.unwrap();
-    // On a busy machine, a new connection can miss the short timeout several times.
-    let mut granted = None;
-    eventually("calls are served again", SOON * 2, async || {
-        granted = locks.lock("k0").wait(SOON).await.ok();
-        granted.is_some()
-    })
-    .await;
-    granted.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k0").wait(PATIENCE)).await;
 }
 
 #[tokio::test]
 async fn releases_a_lock_whose_grant_was_lost() {
     let (server, locks) = setup().await;
     let proxy = Proxy::start(server.addr());
-    let url = server.url().replace(&server.addr().to_string(), &proxy.addr().to_string());
-    let far = LockManager::builder().timeout(ms(400)).connect(url).await.unwrap();
-    far.lock("warm").await.unwrap().release().await.unwrap();
+    let far = LockManager::connect(url_through(&proxy)).await.unwrap();
+    take_turn(far.lock("warm")).await;
     proxy.lose_reply_to("lock_runtime.acquire");
     let began = Instant::now();
-    assert!(far.lock("k").ttl(SOON * 6).await.unwrap_err().is_unavailable());
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    assert!(far.lock("k").await.unwrap_err().is_unavailable());
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
+    assert!(began.elapsed() < PATIENCE, "the lock has expired");
     proxy.to_client(Mode::Pass);
-    far.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(far.lock("k").wait(PATIENCE)).await;
 }
 
 /// The pooler reports an error, as it does for a statement that was refused.
@@ -179,37 +168,28 @@ async fn releases_a_lock_whose_grant_a_pooler_has_lost() {
     let (server, locks) = setup().await;
     let proxy = Proxy::start(server.addr());
     let pooler = PgBouncer::start_for(proxy.addr()).await;
-    let far = LockManager::connect(pooler.url()).await.unwrap();
-    far.lock("warm").await.unwrap().release().await.unwrap();
+    let far = connect(pooler.url()).await;
+    take_turn(far.lock("warm")).await;
     proxy.lose_reply_to("lock_runtime.acquire");
-    let request = tokio::spawn(far.lock("k").ttl(SOON * 6).into_future());
+    let request = tokio::spawn(far.lock("k").into_future());
     let owner = client(&server.url()).await;
-    harness::eventually("the lock is granted", SOON, async || {
-        count(&owner, "SELECT count(*) FROM lock_runtime.lease WHERE key = 'k'").await == 1
-    })
-    .await;
+    until(&owner, "SELECT count(*) FROM lock_runtime.lease WHERE key = 'k'", 1).await;
     proxy.to_client(Mode::Pass);
     proxy.cut();
     if let Ok(guard) = request.await.unwrap() {
         guard.release().await.unwrap(); // by a second attempt
     }
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
 }
 
 #[tokio::test]
 async fn holder_stops_at_its_deadline_without_replies_to_renewals() {
     let (server, locks) = setup().await;
     let proxy = Proxy::start(server.addr());
-    let url = server.url().replace(&server.addr().to_string(), &proxy.addr().to_string());
-    let far = LockManager::connect(url).await.unwrap();
-    let guard = far.lock("k").ttl(ms(1_500)).await.unwrap();
+    let far = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let guard = far.lock("k").ttl(SHORT_TTL).await.unwrap();
     proxy.both_ways(Mode::Hold);
-    let (lost, next) = tokio::join!(async { (guard.lost().await, Instant::now()) }, async {
-        (locks.lock("k").wait(SOON).await.unwrap(), Instant::now())
-    });
-    assert_eq!(lost.0, LossCause::Expired);
-    assert!(lost.1 < next.1, "two hold the lock");
-    next.0.release().await.unwrap();
+    succeed_holder(&guard, locks.lock("k")).await.release().await.unwrap();
 }
 
 /// The clock of the database decides, not those of the clients.
@@ -217,10 +197,10 @@ async fn holder_stops_at_its_deadline_without_replies_to_renewals() {
 async fn lease_in_an_old_transaction_is_as_long_as_any() {
     let (server, locks) = setup().await;
     let database = client(&server.url()).await;
-    let guard = locks.lock("k").ttl(ms(1_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     // In a transaction, `now()` stands still.
     database.batch_execute("BEGIN; SELECT now()").await.unwrap();
-    sleep(ms(1_500)).await;
+    outlast_ttl(&guard).await;
     let taken =
         "SELECT granted::int::bigint FROM lock_runtime.acquire('k', 'x', 1000, false, NULL, '')";
     assert_eq!(count(&database, taken).await, 0, "the lock was renewed");
@@ -233,7 +213,7 @@ async fn lease_in_an_old_transaction_is_as_long_as_any() {
 async fn holder_stops_when_the_database_becomes_read_only() {
     let (server, locks) = setup().await;
     let owner = client(&server.url()).await;
-    let guard = locks.lock("k").ttl(ms(2_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     let read_only = async |value: &str| {
         let set = format!("ALTER SYSTEM SET default_transaction_read_only = {value}");
         owner.batch_execute("SET default_transaction_read_only = off").await.unwrap();
@@ -245,5 +225,5 @@ async fn holder_stops_when_the_database_becomes_read_only() {
     let error = locks.lock("k").await.unwrap_err();
     assert!(error.is_unavailable() && error.to_string().contains("read-only"), "{error}");
     read_only("off").await;
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
 }

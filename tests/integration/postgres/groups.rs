@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 
-use harness::{Postgres, eventually};
+use harness::Postgres;
 use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, postgres};
 use tokio::time::timeout;
@@ -12,7 +12,8 @@ use super::{
     LEASES, MEMBERS, WAITERS, client, count, end_backends, prepare, release_all, setup, take_all,
     until,
 };
-use crate::support::{SOON, ms};
+use crate::patience::{LONG_TTL, PATIENCE, connect, take_turn, wait_until};
+use crate::support::ms;
 
 /// A request of a reader that waits for `k`, and polls only when the test does.
 const READER: &str = "SELECT count(*) FROM lock_runtime.acquire_members(\
@@ -23,7 +24,7 @@ async fn serves_an_older_client_in_its_turn() {
     let take = "SELECT granted::int::bigint FROM lock_runtime.acquire('k', 'old', 60000, true, 5000, 'inbox')";
     let (server, locks) = setup().await;
     let old = client(&server.url()).await;
-    let readers = |n| take_all((0..n).map(|_| locks.lock("k").shared().wait(SOON * 4)));
+    let readers = |n| take_all((0..n).map(|_| locks.lock("k").shared().wait(PATIENCE)));
     let mut early = readers(2).await;
     assert_eq!(count(&old, take).await, 0);
     let (late, ()) = tokio::join!(readers(3), async {
@@ -44,17 +45,17 @@ async fn members_outlive_a_crash() {
         "SELECT coalesce(max(extract(epoch FROM expires_at)), 0)::bigint FROM lock_runtime.member";
     let mut server =
         Postgres::start_with(&["wal_writer_delay=10s", "synchronous_commit=off"]).await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     let guard = locks.lock("granted").shared().await.unwrap();
     server.restart().await;
     let owner = client(&server.url()).await;
     assert_eq!(count(&owner, MEMBERS).await, 1, "the grant is lost");
     guard.release().await.unwrap();
 
-    let guard = locks.lock("renewed").shared().ttl(ms(3_000)).await.unwrap();
+    let guard = locks.lock("renewed").shared().ttl(ms(6_000)).await.unwrap();
     let end = count(&owner, END).await;
-    let is_confirmed = async || count(&owner, END).await > end && guard.remaining() > ms(2_000);
-    eventually("it is renewed", SOON, is_confirmed).await;
+    let is_confirmed = async || count(&owner, END).await > end && guard.remaining() > ms(4_000);
+    wait_until("it is renewed", is_confirmed).await;
     server.restart().await;
     assert!(count(&client(&server.url()).await, END).await > end, "the renewal is lost");
 }
@@ -69,7 +70,7 @@ async fn locks_no_row_while_a_grant_waits_for_the_standby() {
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     // One after the other. Otherwise, the second request may meet the row before the first one has committed it.
     for started in 1..=2 {
-        let locks = LockManager::builder().timeout(SOON * 4).connect(server.url()).await.unwrap();
+        let locks = LockManager::builder().timeout(PATIENCE).connect(server.url()).await.unwrap();
         requests.push(tokio::spawn(locks.lock("k").shared().into_future()));
         until(&owner, waiting, started).await;
     }
@@ -87,7 +88,7 @@ async fn releases_a_member_whose_flush_fails() {
     let (server, owner) =
         prepare(&[postgres::SCHEMA, "DROP SEQUENCE lock_runtime.flush_mark"]).await;
     let locks = LockManager::connect(server.url()).await.unwrap();
-    assert!(locks.lock("k").shared().ttl(SOON * 100).await.unwrap_err().is_unavailable());
+    assert!(locks.lock("k").shared().ttl(LONG_TTL).await.unwrap_err().is_unavailable());
     until(&owner, LEASES, 0).await;
 }
 
@@ -98,7 +99,7 @@ async fn sweeps_only_expired_members() {
     let dead =
         "INSERT INTO lock_runtime.member SELECT n, n, 2, n, now() FROM generate_series(1, 2500) n";
     owner.batch_execute(dead).await.unwrap();
-    let _sweeping = LockManager::connect(server.url()).await.unwrap();
+    let _sweeping = connect(server.url()).await;
     until(&owner, MEMBERS, 1).await;
     guard.release().await.unwrap();
 }
@@ -106,10 +107,10 @@ async fn sweeps_only_expired_members() {
 #[tokio::test]
 async fn reads_few_rows_of_a_large_group() {
     let (server, owner) = prepare(&[postgres::SCHEMA, "VACUUM ANALYZE lock_runtime.member"]).await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
-    let _readers = take_all((0..1_000).map(|_| locks.lock("k").shared().ttl(SOON * 100))).await;
+    let locks = connect(server.url()).await;
+    let _readers = take_all((0..1_000).map(|_| locks.lock("k").shared().ttl(LONG_TTL))).await;
     for _ in 0..50 {
-        locks.lock("k").shared().await.unwrap().release().await.unwrap();
+        take_turn(locks.lock("k").shared()).await;
     }
     end_backends(&owner).await;
     let read = "SELECT (SELECT sum(seq_tup_read) FROM pg_stat_user_tables)::bigint + sum(idx_tup_read)::bigint \
@@ -124,7 +125,7 @@ async fn notifies_a_reader_when_the_writer_ahead_gives_up() {
     let cancel = "SELECT lock_runtime.release('k', 'writer', NULL, false)";
     for give_up in [cancel, &queue.replace("5000", "NULL")] {
         let (server, locks) = setup().await;
-        let _guard = locks.lock("k").shared().ttl(SOON * 100).await.unwrap();
+        let _guard = locks.lock("k").shared().ttl(LONG_TTL).await.unwrap();
         let (other, mut driver) = tokio_postgres::connect(&server.url(), NoTls).await.unwrap();
         let message = tokio::spawn(poll_fn(move |cx| driver.poll_message(cx)));
         other.batch_execute(&format!("LISTEN inbox; {queue}")).await.unwrap();
@@ -132,7 +133,7 @@ async fn notifies_a_reader_when_the_writer_ahead_gives_up() {
 
         let other = client(&server.url()).await;
         other.batch_execute(give_up).await.unwrap();
-        let message = timeout(SOON, message).await.unwrap().unwrap().unwrap().unwrap();
+        let message = timeout(PATIENCE, message).await.unwrap().unwrap().unwrap().unwrap();
         assert!(matches!(message, AsyncMessage::Notification(sent) if sent.payload() == "reader"));
         assert_eq!(count(&other, READER).await, 1);
     }

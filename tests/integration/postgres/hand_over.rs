@@ -7,7 +7,8 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::Client;
 
 use super::{LEASES, WAITERS, client, count, prepare, until, url_as, url_through};
-use crate::support::{SOON, ms};
+use crate::patience::{LONG_TTL, PATIENCE, patient};
+use crate::support::ms;
 
 /// Counts the requests that join a queue or poll in it.
 const COUNT_REQUESTS: &str = "
@@ -36,7 +37,7 @@ impl Listening {
         let (server, database) =
             prepare(&[postgres::SCHEMA, COUNT_REQUESTS, NO_REGULAR_POLLS]).await;
         let proxy = Proxy::start(server.addr());
-        let builder = LockManager::builder().timeout(SOON).notifications(server.url());
+        let builder = patient().notifications(server.url());
         let locks = builder.connect(url_through(&proxy)).await.unwrap();
         let this = Self { server, database, proxy, locks };
 
@@ -65,11 +66,11 @@ impl Listening {
 }
 
 fn spawn_waiter(request: LockRequest) -> JoinHandle<Result<LockGuard, LockError>> {
-    tokio::spawn(request.wait(SOON * 100).into_future())
+    tokio::spawn(request.wait(LONG_TTL).into_future())
 }
 
 async fn granted(waiter: JoinHandle<Result<LockGuard, LockError>>) -> LockGuard {
-    timeout(SOON * 4, waiter).await.expect("the waiter is not woken").unwrap().unwrap()
+    timeout(PATIENCE, waiter).await.expect("the waiter is not woken").unwrap().unwrap()
 }
 
 #[tokio::test]
@@ -81,7 +82,7 @@ async fn waits_with_one_request_while_the_manager_listens() {
         ("fenced", lock().fenced()),
         ("permits", lock().permits(2)),
         ("shared", lock().shared()),
-        ("once", lock().once(SOON)),
+        ("once", lock().once(LONG_TTL * 5)),
     ] {
         test.take().await;
         let waiter = spawn_waiter(request);

@@ -5,7 +5,8 @@ use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
 use super::{LEASES, WAITERS, client, count, prepare, release_all, take_all, until, url_through};
-use crate::support::{SOON, ms};
+use crate::patience::{PATIENCE, connect, take_turn};
+use crate::support::ms;
 
 /// Returns a manager whose connections through a proxy are both open.
 async fn behind_proxy() -> (Postgres, Proxy, LockManager) {
@@ -20,7 +21,7 @@ async fn behind_proxy() -> (Postgres, Proxy, LockManager) {
 #[tokio::test]
 async fn deletes_rows_after_their_minimum_hold() {
     let server = Postgres::start().await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     let requests = (0..1_200).map(|n| locks.lock(format!("k{n}")).min_hold(ms(2_000)));
     release_all(take_all(requests).await).await;
     until(&client(&server.url()).await, LEASES, 0).await;
@@ -37,7 +38,7 @@ async fn deletes_only_the_rows_of_dead_clients() {
         "BEGIN; SELECT FROM lock_runtime.lease WHERE key = '3' FOR KEY SHARE",
     ])
     .await;
-    let _locks = LockManager::connect(server.url()).await.unwrap();
+    let _locks = connect(server.url()).await;
     until(&owner, LEASES, 3).await;
     assert_eq!(count(&owner, "SELECT max(key::bigint) FROM lock_runtime.lease").await, 3);
     assert_eq!(count(&owner, WAITERS).await, 1);
@@ -46,7 +47,7 @@ async fn deletes_only_the_rows_of_dead_clients() {
 #[tokio::test]
 async fn sends_nothing_without_locks() {
     let (_server, proxy, _locks) = behind_proxy().await;
-    sleep(ms(1_000)).await;
+    sleep(ms(2_500)).await;
     let sent = proxy.sent_by_clients();
     sleep(ms(5_500)).await;
     assert_eq!(proxy.sent_by_clients(), sent);
@@ -57,19 +58,19 @@ async fn runs_a_job_after_its_connections_were_forgotten() {
     let (_server, proxy, locks) = behind_proxy().await;
     sleep(ms(1_200)).await;
     proxy.forget_connections();
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
 }
 
 #[tokio::test]
 async fn renews_a_lease_that_is_shorter_than_the_timeout() {
     let server = Postgres::start().await;
     let proxy = Proxy::start(server.addr());
-    let builder = LockManager::builder().timeout(ms(10_000));
+    let builder = LockManager::builder().timeout(PATIENCE);
     let locks = builder.connect(url_through(&proxy)).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(ms(8_000)).await.unwrap();
     proxy.until_sent("SELECT 1").await; // on the connection for renewals
     proxy.forget_connections();
-    guard.run(sleep(ms(3_500))).await.unwrap();
+    guard.run(sleep(ms(8_000))).await.unwrap();
 }
 
 /// `list` looks up each key that this returns.

@@ -3,11 +3,12 @@
 use std::fs;
 use std::process::Command;
 
-use harness::{PgBouncer, Postgres, eventually};
+use harness::{PgBouncer, Postgres};
 use lock_runtime::store::StoreError;
-use lock_runtime::{LockError, LockManager, postgres};
+use lock_runtime::{LockError, postgres};
 
 use super::{APP, LEASES, WAITERS, client, count, end_backends, prepare, until, url_as};
+use crate::patience::{LONG_TTL, PATIENCE, connect, patient, take_turn, wait_until};
 use crate::support::{Capture, SOON, ms};
 
 /// Returns a description of the error unless it is a refusal with this advice, and without a password.
@@ -22,10 +23,9 @@ fn complaint(case: &str, error: Option<LockError>, advice: &str) -> Option<Strin
 
 /// Tries each kind of request with a manager of its own, and returns the complaints.
 async fn try_each_request(url: &str, advice: &str) -> Vec<String> {
-    let builder = || LockManager::builder().timeout(SOON);
-    let lazy = || builder().connect_lazy(url).unwrap();
+    let lazy = || patient().connect_lazy(url).unwrap();
     let errors = tokio::join!(
-        async { builder().connect(url).await.err() },
+        async { patient().connect(url).await.err() },
         async { lazy().lock("k").await.err() },
         async { lazy().lock("k").wait(SOON).await.err() },
         async { lazy().lock("k").permits(2).wait(SOON).await.err() },
@@ -82,7 +82,7 @@ async fn assert_refuses_wrong_logins(server: &Postgres) {
     ] {
         for address in [server.addr(), pooler.addr()] {
             let url = format!("postgres://{login}@{address}/{path}");
-            let locks = LockManager::builder().timeout(SOON).connect_lazy(&*url).unwrap();
+            let locks = patient().connect_lazy(&*url).unwrap();
             complaints.extend(complaint(&url, locks.lock("k").wait(SOON).await.err(), advice));
         }
     }
@@ -108,7 +108,7 @@ async fn nightly_refuses_wrong_logins_in_other_languages() {
         assert!(compile.status().unwrap().success());
         owner.batch_execute(&format!("ALTER SYSTEM SET lc_messages = '{locale}'")).await.unwrap();
         owner.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-        eventually(word, SOON, async || {
+        wait_until(word, async || {
             let error = owner.batch_execute("SELECT 1 / 0").await.unwrap_err();
             error.as_db_error().unwrap().message().contains(word)
         })
@@ -121,10 +121,10 @@ async fn nightly_refuses_wrong_logins_in_other_languages() {
 async fn refuses_each_step_after_privileges_are_revoked() {
     let (server, owner) = prepare(&[postgres::SCHEMA, APP]).await;
     let url = url_as(&server, "app");
-    let locks = LockManager::builder().timeout(SOON).connect(&*url).await.unwrap();
+    let locks = connect(&url).await;
     let (guard, job) =
-        (locks.lock("k").await.unwrap(), locks.lock("job").once(SOON).await.unwrap());
-    let waiter = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+        (locks.lock("k").await.unwrap(), locks.lock("job").once(LONG_TTL * 5).await.unwrap());
+    let waiter = tokio::spawn(locks.lock("k").wait(PATIENCE).into_future());
     until(&owner, WAITERS, 1).await;
     owner.batch_execute("REVOKE USAGE ON SCHEMA lock_runtime FROM app").await.unwrap();
 
@@ -143,7 +143,7 @@ async fn refuses_each_step_after_privileges_are_revoked() {
 
 #[tokio::test]
 async fn refuses_a_standby_until_it_is_promoted() {
-    let (server, _) = prepare(&[postgres::SCHEMA, "CREATE DATABASE empty", "CHECKPOINT"]).await;
+    let (server, _) = prepare(&[postgres::SCHEMA, "CREATE DATABASE empty"]).await;
     let standby = server.start_standby().await;
     let pooler = PgBouncer::start(&standby).await;
     let mut managers = Vec::new();
@@ -152,16 +152,16 @@ async fn refuses_a_standby_until_it_is_promoted() {
         assert_eq!(try_each_request(&empty, "is a standby").await.join("\n"), "");
 
         let url = format!("postgres://postgres@{address}/postgres");
-        let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+        let locks = connect(url).await;
         assert_eq!(locks.list("").await.unwrap(), []);
-        for request in [locks.lock("k"), locks.lock("k").wait(SOON), locks.lock("k").shared()] {
+        for request in [locks.lock("k"), locks.lock("k").wait(PATIENCE), locks.lock("k").shared()] {
             assert_eq!(complaint("lock", request.await.err(), "is a standby"), None);
         }
         managers.push(locks);
     }
     standby.promote().await;
     for locks in managers {
-        locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+        take_turn(locks.lock("k").wait(PATIENCE)).await;
     }
 }
 
@@ -169,7 +169,7 @@ async fn refuses_a_standby_until_it_is_promoted() {
 #[tokio::test]
 async fn retries_a_server_that_has_become_read_only() {
     let (server, owner) = prepare(&[]).await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     owner
         .batch_execute("ALTER ROLE postgres SET default_transaction_read_only = on")
         .await
@@ -181,7 +181,7 @@ async fn retries_a_server_that_has_become_read_only() {
         "{error}"
     );
 
-    let waiting = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+    let waiting = tokio::spawn(locks.lock("k").wait(PATIENCE).into_future());
     owner.batch_execute("ALTER ROLE postgres RESET default_transaction_read_only").await.unwrap();
     let _guard = waiting.await.unwrap().unwrap();
     assert_eq!(count(&owner, LEASES).await, 1);
@@ -194,24 +194,19 @@ async fn logs_why_notifications_fail() {
     }
     let events = Capture::install();
     let is_logged =
-        async |text| eventually(text, SOON, async || !events.containing(text).is_empty()).await;
+        async |text| wait_until(text, async || !events.containing(text).is_empty()).await;
     let (server, owner) = prepare(&[]).await;
-    let connect = |user| {
-        LockManager::builder()
-            .timeout(SOON)
-            .notifications(url_as(&server, user))
-            .connect(server.url())
-    };
+    let connect = |user| patient().notifications(url_as(&server, user)).connect(server.url());
     let (locks, mistaken) = (connect("postgres").await.unwrap(), connect("nobody").await.unwrap());
     let _guard = locks.lock("k").await.unwrap();
 
-    let _waiter = tokio::spawn(locks.lock("k").wait(SOON * 8).into_future());
+    let _waiter = tokio::spawn(locks.lock("k").wait(LONG_TTL).into_future());
     let listening =
         "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%' AND state = 'idle'";
     until(&owner, listening, 1).await;
     count(&owner, &listening.replacen('*', "pg_terminate_backend(pid)", 1)).await;
     is_logged("notifications are interrupted").await;
 
-    let _waiter = tokio::spawn(mistaken.lock("k").wait(SOON * 8).into_future());
+    let _waiter = tokio::spawn(mistaken.lock("k").wait(LONG_TTL).into_future());
     is_logged("the connection for notifications is refused").await;
 }

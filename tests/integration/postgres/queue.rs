@@ -7,7 +7,8 @@ use tokio::time::sleep;
 use tokio_postgres::Client;
 
 use super::{WAITERS, count, prepare, setup};
-use crate::support::{SOON, assert_polling_waiter_is_served, ms};
+use crate::patience::connect;
+use crate::support::{assert_polling_waiter_is_served, ms};
 
 /// The limits of requests, as SQL.
 const PLAIN: &str = "1";
@@ -121,7 +122,7 @@ async fn hands_over_for_at_most_a_ttl() {
 async fn serves_a_waiter_behind_a_pooler_on_a_hot_key() {
     let (server, notified) = setup().await;
     let pooler = PgBouncer::start(&server).await;
-    let polling = LockManager::connect(pooler.url()).await.unwrap();
+    let polling = connect(pooler.url()).await;
     assert_polling_waiter_is_served(&notified, &polling).await;
 }
 
@@ -156,7 +157,7 @@ async fn nightly_uses_all_permits_behind_a_pooler() {
         let connecting = (0..managers).map(|_| LockManager::connect(pooler.url()));
         let managers: Vec<_> = join_all(connecting).await.into_iter().map(Result::unwrap).collect();
         let calls = managers.iter().cycle().take(200).map(async |locks| {
-            let guard = locks.lock("k").permits(25).wait(SOON).await?;
+            let guard = locks.lock("k").permits(25).wait(ms(5_000)).await?;
             sleep(ms(100)).await;
             guard.release().await
         });

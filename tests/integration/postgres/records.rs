@@ -4,12 +4,12 @@ use harness::Postgres;
 use lock_runtime::{LockManager, LockRequest, postgres};
 
 use super::{APP, RECORDS, VERSION_5, client, count, prepare, run_once, until, url_as};
-use crate::support::SOON;
+use crate::patience::{LONG_TTL, assert_fails, connect};
 
 const VALUES: &str = "SELECT count(*) FROM lock_runtime.done_value";
 
 fn replay(locks: &LockManager, key: &str) -> LockRequest {
-    locks.lock(key).once(SOON * 100).replay()
+    locks.lock(key).once(LONG_TTL * 5).replay()
 }
 
 async fn finish(locks: &LockManager, key: &str) {
@@ -22,7 +22,7 @@ async fn finish(locks: &LockManager, key: &str) {
 async fn record_outlives_a_crash_with_asynchronous_commits() {
     let mut server =
         Postgres::start_with(&["wal_writer_delay=10s", "synchronous_commit=off"]).await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     run_once(&locks, "k").await.unwrap();
     finish(&locks, "v").await;
     server.restart().await;
@@ -39,7 +39,7 @@ async fn sweeps_only_expired_records() {
         "INSERT INTO lock_runtime.done_value SELECT key, expires_at, '7' FROM lock_runtime.done",
     ])
     .await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     until(&owner, RECORDS, 1).await;
     assert!(locks.record("1").await.unwrap().is_some());
     assert_eq!(count(&owner, VALUES).await, 1);
@@ -49,10 +49,9 @@ async fn sweeps_only_expired_records() {
 async fn refuses_replay_until_the_upgrade_and_shows_no_reader_a_value() {
     let reader = "CREATE ROLE reader LOGIN IN ROLE pg_read_all_data";
     let (server, owner) = prepare(&[VERSION_5, APP, reader]).await;
-    let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
+    let locks = connect(url_as(&server, "app")).await;
     run_once(&locks, "old").await.unwrap();
-    let error = replay(&locks, "new").wait_forever().await.unwrap_err();
-    assert!(error.to_string().contains("`replay` needs version 6"), "{error}");
+    assert_fails(replay(&locks, "new").wait_forever().await, "`replay` needs version 6");
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     finish(&locks, "new").await;
@@ -76,7 +75,7 @@ async fn lists_records_over_many_pages() {
          FROM generate_series(1, 2500) n, unnest('{a, A, b, z}'::text[]) letter",
     ])
     .await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     let expire = "UPDATE lock_runtime.done SET expires_at = now() WHERE key = 'z7'";
     client(&server.url()).await.batch_execute(expire).await.unwrap();
     for (prefix, expected) in [("", 9_999), ("a", 2_500), ("z", 2_499), ("c", 0), ("\0", 0)] {

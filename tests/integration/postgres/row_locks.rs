@@ -2,21 +2,22 @@
 
 use futures_util::future::join_all;
 use harness::Postgres;
-use lock_runtime::{LockManager, LossCause};
+use lock_runtime::LossCause;
 use tokio::time::sleep;
 
 use super::{WAITERS, client, count, end_backends, release_all, setup, take_all, until};
-use crate::support::{SOON, ms};
+use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, patient, take_turn};
+use crate::support::ms;
 
 #[tokio::test]
 async fn uncommitted_release_affects_only_its_key() {
     let (server, locks) = setup().await;
     let operator = client(&server.url()).await;
-    let mut guards = take_all((0..50).map(|n| locks.lock(format!("k{n}")).ttl(ms(3_000)))).await;
+    let mut guards = take_all((0..50).map(|n| locks.lock(format!("k{n}")).ttl(SHORT_TTL))).await;
     let release = "BEGIN; SELECT lock_runtime.release(key, token, NULL, true) \
                    FROM lock_runtime.lease WHERE key = 'k0'";
     operator.batch_execute(release).await.unwrap();
-    let waiting = tokio::spawn(locks.lock("k0").wait(SOON * 6).into_future());
+    let waiting = tokio::spawn(locks.lock("k0").wait(LONG_TTL).into_future());
 
     assert_eq!(guards.remove(0).lost().await, LossCause::Expired);
     guards[0].run(sleep(ms(500))).await.unwrap();
@@ -42,8 +43,7 @@ async fn uncommitted_grant_affects_only_its_key() {
 
 #[tokio::test]
 async fn hands_over_to_a_waiter_that_joins_during_the_release() {
-    let server = Postgres::start().await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let (server, locks) = setup().await;
     let waiter = client(&server.url()).await;
     let mut guards = take_all((0..20).map(|n| locks.lock(format!("k{n}")))).await;
     let join = "BEGIN; SELECT lock_runtime.acquire('k0', 'waiter', 60000, false, 5000, 'inbox')";
@@ -56,16 +56,15 @@ async fn hands_over_to_a_waiter_that_joins_during_the_release() {
     until(&waiter, WAITERS, 0).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fenced_requests_do_not_deadlock() {
+async fn take_fenced_batches(keys: usize) {
     let server = Postgres::start_with(&["deadlock_timeout=100ms"]).await;
-    let connect = |_| LockManager::builder().timeout(SOON).connect(server.url());
+    let connect = |_| patient().connect(server.url());
     let managers = join_all((0..6).map(connect)).await;
     let turns = managers.iter().map(|locks| locks.as_ref().unwrap()).enumerate();
     for _ in 0..4 {
         join_all(turns.clone().map(async |(own, locks)| {
-            locks.lock("k").fenced().wait(SOON * 4).await.unwrap().release().await.unwrap();
-            let batch = (0..200).map(|n| locks.lock(format!("{own}:{n}")).fenced());
+            take_turn(locks.lock("k").fenced().wait(PATIENCE)).await;
+            let batch = (0..keys).map(|n| locks.lock(format!("{own}:{n}")).fenced());
             release_all(take_all(batch).await).await;
         }))
         .await;
@@ -75,11 +74,22 @@ async fn fenced_requests_do_not_deadlock() {
     assert_eq!(count(&owner, "SELECT sum(deadlocks)::bigint FROM pg_stat_database").await, 0);
 }
 
+/// A statement draws up to 32 fences.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fenced_requests_do_not_deadlock() {
+    take_fenced_batches(40).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "nightly: 5,000 fenced locks"]
+async fn nightly_fenced_requests_do_not_deadlock() {
+    take_fenced_batches(200).await;
+}
+
 /// With the other order, this transaction and the request would wait for each other.
 #[tokio::test]
 async fn locks_the_lease_before_the_fence_slot() {
-    let server = Postgres::start().await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let (server, locks) = setup().await;
     let other = client(&server.url()).await;
     let take = "BEGIN; SELECT lock_runtime.acquire('k', 'other', 60000, false, NULL, '')";
     other.batch_execute(take).await.unwrap();
@@ -107,7 +117,7 @@ async fn queues_waiters_that_arrive_among_grants() {
     let (server, locks) = setup().await;
     let _guard = locks.lock("hot").await.unwrap();
     let key = |n| if n % 2 == 0 { format!("k{n}") } else { "hot".to_owned() };
-    let request = |n| tokio::spawn(locks.lock(key(n)).wait(SOON * 6).into_future());
+    let request = |n| tokio::spawn(locks.lock(key(n)).wait(LONG_TTL).into_future());
     let _requests: Vec<_> = (0..40).map(request).collect();
     until(&client(&server.url()).await, WAITERS, 20).await;
 }

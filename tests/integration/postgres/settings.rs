@@ -6,7 +6,8 @@ use lock_runtime::{LockError, LockManager, postgres};
 use tokio_postgres::error::SqlState;
 
 use super::{client, count, prepare, release_all, run_once, setup, take_all, url_as};
-use crate::support::{SOON, ms};
+use crate::patience::{PATIENCE, connect, take_turn};
+use crate::support::ms;
 
 #[tokio::test]
 async fn read_only_role_sees_locks_and_changes_none() {
@@ -36,7 +37,7 @@ async fn read_only_role_sees_locks_and_changes_none() {
         let error = reader.batch_execute(&statement).await.expect_err(call);
         assert_eq!(error.code(), Some(&SqlState::INSUFFICIENT_PRIVILEGE), "{call}");
     }
-    let reader = LockManager::connect(url_as(&server, "reader")).await.unwrap();
+    let reader = connect(url_as(&server, "reader")).await;
     assert_eq!(reader.list("").await.unwrap().len(), 1);
     assert_eq!(reader.inspect("k").await.unwrap().unwrap().members.unwrap(), []);
     assert_eq!(reader.record("k").await.unwrap(), None);
@@ -44,7 +45,7 @@ async fn read_only_role_sees_locks_and_changes_none() {
 
     let grant = "CREATE ROLE apps ROLE reader; GRANT USAGE ON SCHEMA lock_runtime TO apps";
     owner.batch_execute(grant).await.unwrap();
-    reader.lock("other").await.unwrap().release().await.unwrap();
+    take_turn(reader.lock("other")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,7 +59,7 @@ async fn runs_as_read_committed_whatever_the_default_is() {
     .await;
     let pooler = PgBouncer::start(&server).await;
     for url in [server.url(), pooler.url()] {
-        let locks = LockManager::connect(&*url).await.unwrap();
+        let locks = connect(&url).await;
         release_all(take_all((0..300).map(|n| locks.lock(format!("k{n}")).fenced())).await).await;
         let default =
             "SELECT count(*) WHERE current_setting('transaction_isolation') = 'serializable'";
@@ -79,7 +80,7 @@ async fn compiles_no_statement_when_nested_loops_are_off() {
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     let reset = "CREATE EXTENSION pg_stat_statements; SELECT pg_stat_statements_reset()";
     owner.batch_execute(reset).await.unwrap();
-    let locks = LockManager::builder().timeout(SOON * 4).connect(server.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(PATIENCE).connect(server.url()).await.unwrap();
     for request in [locks.lock("k").fenced(), locks.lock("k").permits(2)] {
         let guard = request.await.unwrap();
         assert!(locks.lock("k").wait(ms(50)).await.unwrap_err().is_busy());
@@ -96,7 +97,7 @@ async fn compiles_no_statement_when_nested_loops_are_off() {
 async fn leaves_no_subscription_on_pooled_connections() {
     let server = Postgres::start().await;
     let pooler = PgBouncer::start(&server).await;
-    let locks = LockManager::connect(pooler.url()).await.unwrap();
+    let locks = connect(pooler.url()).await;
     let _guard = locks.lock("k").await.unwrap();
     assert!(locks.lock("k").wait(ms(1_500)).await.unwrap_err().is_busy());
     let mut transactions = Vec::new();
@@ -112,7 +113,7 @@ async fn leaves_no_subscription_on_pooled_connections() {
 async fn refuses_only_the_keys_that_the_database_cannot_keep() {
     let (server, _) = prepare(&["CREATE DATABASE latin ENCODING LATIN1 TEMPLATE template0"]).await;
     let url = format!("postgres://postgres@{}/latin", server.addr());
-    let (locks, mut database) = (LockManager::connect(&*url).await.unwrap(), client(&url).await);
+    let (locks, mut database) = (connect(&*url).await, client(&url).await);
     let random = |length| (0..length).map(|_| fastrand::alphanumeric()).collect::<String>();
     let keys = [
         ("é'\\\"{,}".to_owned(), None),
@@ -143,5 +144,5 @@ async fn takes_an_at_sign_as_part_of_the_login() {
     let url = url_as(&server, "nobody:p@Secret99") + "?hostaddr=127.0.0.1";
     let error = LockManager::connect(&*url).await.unwrap_err();
     assert!(!format!("{error} {error:?}").contains("Secret99"), "{error}");
-    LockManager::connect(url.replace("nobody", "app@srv")).await.unwrap();
+    connect(url.replace("nobody", "app@srv")).await;
 }

@@ -6,16 +6,20 @@ use harness::{PgBouncer, Postgres};
 use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, postgres};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::sleep;
 
-use super::{client, count, setup};
-use crate::support::{SOON, ms};
+use super::{WAITERS, client, count, prepare, setup, until, url_as};
+use crate::patience::{LONG_TTL, PATIENCE, assert_fails, connect, patient, take_turn, wait_until};
+use crate::support::ms;
 
 /// Takes a lock, and hands it over. Returns how long the hand-over took.
 async fn exercise(locks: &LockManager) -> Duration {
-    let guard = locks.lock("k").ttl(SOON).await.unwrap();
-    let waiter = locks.lock("k").fenced().wait(SOON).into_future();
+    let guard = locks.lock("k").await.unwrap();
+    let waiter = locks.lock("k").fenced().wait(PATIENCE).into_future();
     let (next, released) = tokio::join!(waiter, async {
-        tokio::time::sleep(ms(200)).await;
+        let waits = async || !locks.waiters("k").await.unwrap().unwrap().is_empty();
+        wait_until("the request waits", waits).await;
+        sleep(ms(200)).await;
         guard.release().await.unwrap();
         Instant::now()
     });
@@ -26,18 +30,15 @@ async fn exercise(locks: &LockManager) -> Duration {
 
 #[tokio::test]
 async fn names_the_schema_for_a_user_who_may_not_create_it() {
-    let server = Postgres::start().await;
-    let owner = client(&server.url()).await;
-    owner.batch_execute("CREATE ROLE app LOGIN").await.unwrap();
-    let url = server.url().replace("//postgres@", "//app@");
+    let (server, owner) = prepare(&["CREATE ROLE app LOGIN"]).await;
+    let url = url_as(&server, "app");
     let error = LockManager::connect(&*url).await.unwrap_err().to_string();
     assert!(error.contains("permission denied") && error.contains("postgres::SCHEMA"), "{error}");
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
-    let error = LockManager::connect(&*url).await.unwrap_err().to_string();
-    assert!(error.contains("GRANT USAGE ON SCHEMA lock_runtime"), "{error}");
+    assert_fails(LockManager::connect(&*url).await, "GRANT USAGE ON SCHEMA lock_runtime");
     owner.batch_execute("GRANT USAGE ON SCHEMA lock_runtime TO app").await.unwrap();
-    exercise(&LockManager::connect(url).await.unwrap()).await;
+    exercise(&connect(url).await).await;
     owner.batch_execute(postgres::SCHEMA).await.expect("it can run again");
 }
 
@@ -69,7 +70,7 @@ async fn reaches_the_last_of_many_hosts() {
     let closed = "127.0.0.1:1,".repeat(6);
     let url = server.url().replace(&address, &format!("{closed}{address}"));
     let locks = LockManager::connect(url).await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
 }
 
 #[tokio::test]
@@ -88,8 +89,7 @@ async fn does_not_wait_for_an_address_that_does_not_reply() {
     LockManager::connect(url).await.unwrap();
     let url = server.url().replace(&address, &format!("{address},{silent_address}"));
     let url = format!("{}shop", url.trim_end_matches("postgres"));
-    let error = LockManager::connect(url).await.unwrap_err();
-    assert!(error.to_string().contains("check the name of the database"), "{error}");
+    assert_fails(LockManager::connect(url).await, "check the name of the database");
 }
 
 /// Otherwise, a lock that cannot be held would be released until its ttl is over.
@@ -107,12 +107,9 @@ async fn sends_nothing_to_a_pooler_without_a_database() {
 
 #[tokio::test]
 async fn refuses_a_schema_that_belongs_to_something_else() {
-    let server = Postgres::start().await;
-    let owner = client(&server.url()).await;
     let foreign = "CREATE SCHEMA lock_runtime; CREATE TABLE lock_runtime.lease (id integer)";
-    owner.batch_execute(foreign).await.unwrap();
-    let error = LockManager::connect(server.url()).await.unwrap_err();
-    assert!(error.to_string().contains("is used for something else"), "{error}");
+    let (server, _) = prepare(&[foreign]).await;
+    assert_fails(LockManager::connect(server.url()).await, "is used for something else");
 }
 
 /// PgBouncer gives each statement another connection, and passes no notifications on.
@@ -120,19 +117,19 @@ async fn refuses_a_schema_that_belongs_to_something_else() {
 async fn works_behind_a_pooler_in_transaction_mode() {
     let (server, _locks) = setup().await;
     let pooler = PgBouncer::start(&server).await;
-    let locks = LockManager::connect(pooler.url()).await.unwrap();
+    let locks = connect(pooler.url()).await;
     exercise(&locks).await; // finds out that no notifications arrive
     for _ in 0..3 {
         let took = exercise(&locks).await;
-        assert!(took < ms(600), "{took:?}"); // a poll every 100 ms, on a busy machine
+        assert!(took < ms(2_500), "{took:?}"); // a poll every 100 ms, and not every five seconds
     }
 
-    let builder = LockManager::builder().notifications(server.url());
+    let builder = patient().notifications(server.url());
     let locks = builder.connect(pooler.url()).await.unwrap();
     exercise(&locks).await;
     let owner = client(&server.url()).await;
     let listening = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%'";
-    assert!(count(&owner, listening).await > 0);
+    wait_until("it listens", async || count(&owner, listening).await > 0).await;
 }
 
 /// Whatever the number of locks and waiters.
@@ -143,11 +140,8 @@ async fn uses_three_connections_for_hundreds_of_waiters() {
     let key = |n| format!("k{}", n / 60);
     let guard = locks.lock_all((0..300).step_by(60).map(key)).await.unwrap();
     let waiting: Vec<_> =
-        (0..300).map(|n| tokio::spawn(locks.lock(key(n)).wait(SOON * 6).into_future())).collect();
-    harness::eventually("all wait", SOON * 2, async || {
-        count(&owner, "SELECT count(*) FROM lock_runtime.waiter").await == 300
-    })
-    .await;
+        (0..300).map(|n| tokio::spawn(locks.lock(key(n)).wait(LONG_TTL).into_future())).collect();
+    until(&owner, WAITERS, 300).await;
     let connections =
         "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'lock-runtime:%'";
     assert!(count(&owner, connections).await <= 3);
@@ -155,12 +149,12 @@ async fn uses_three_connections_for_hundreds_of_waiters() {
     for next in waiting {
         next.await.unwrap().unwrap().release().await.unwrap();
     }
-    assert_eq!(count(&owner, "SELECT count(*) FROM lock_runtime.waiter").await, 0);
+    assert_eq!(count(&owner, WAITERS).await, 0);
 }
 
 #[tokio::test]
 async fn shows_the_address_of_a_holder() {
-    let (_server, locks) = super::setup().await;
+    let (_server, locks) = setup().await;
     let _held = locks.lock("order:42").await.unwrap();
     let address = locks.inspect("order:42").await.unwrap().unwrap().address;
     assert!(

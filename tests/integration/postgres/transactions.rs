@@ -3,11 +3,14 @@
 use std::time::Instant;
 
 use lock_runtime::store::StoreError;
-use lock_runtime::{LockError, LockManager, postgres};
+use lock_runtime::{LockError, postgres};
 use tokio::time::sleep;
 
 use super::{client, count, setup};
-use crate::support::{SOON, ms};
+use crate::patience::{
+    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, take_turn,
+};
+use crate::support::{AT_ONCE, ms};
 
 /// A holder that stands still keeps the next one out for as long as its transaction is open.
 #[tokio::test]
@@ -17,25 +20,26 @@ async fn next_holder_waits_for_an_open_transaction() {
     other.batch_execute("CREATE TABLE account (balance bigint)").await.unwrap();
     other.batch_execute("INSERT INTO account VALUES (100)").await.unwrap();
 
-    let guard = locks.lock("account").ttl(ms(700)).renew(false).await.unwrap();
+    let guard = locks.lock("account").ttl(ms(3_000)).renew(false).await.unwrap();
     let transaction = database.transaction().await.unwrap();
     postgres::hold(&transaction, &guard.lease()).await.unwrap();
     transaction.execute("UPDATE account SET balance = balance - 60", &[]).await.unwrap();
     let waiting = tokio::spawn({
-        let request = locks.lock("account").wait(SOON * 2);
+        let request = locks.lock("account").wait(PATIENCE);
         async move { (request.await.unwrap(), Instant::now()) }
     });
-    sleep(ms(2_000)).await;
-    assert!(guard.is_lost() && !waiting.is_finished());
+    guard.lost().await;
+    sleep(ms(1_300)).await; // the lease ends in the database, and the waiter polls
+    assert!(!waiting.is_finished());
     // Other requests do not wait for the transaction.
     assert!(locks.lock("account").await.unwrap_err().is_busy());
-    locks.lock("other").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("other")).await;
 
     let before = Instant::now();
     transaction.commit().await.unwrap();
     let (next, granted) = waiting.await.unwrap();
     assert!(granted >= before, "two transactions overlap");
-    assert!(granted - before < ms(1_500), "{:?}", granted - before);
+    assert!(granted - before < AT_ONCE, "{:?}", granted - before);
     assert_eq!(count(&other, "SELECT balance FROM account").await, 40);
 
     let late = database.transaction().await.unwrap();
@@ -52,19 +56,18 @@ async fn next_holder_waits_for_an_open_transaction() {
 async fn renewals_and_releases_go_with_transactions() {
     let (server, locks) = setup().await;
     let mut database = client(&server.url()).await;
-    let guard = locks.lock("k").ttl(ms(900)).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     let transaction = database.transaction().await.unwrap();
     postgres::hold(&transaction, &guard.lease()).await.unwrap();
-    guard.run(sleep(ms(2_000))).await.unwrap();
+    outlast_ttl(&guard).await;
     // A holder that forgets to end its transaction gives the lock back when the transaction has ended.
-    let error = guard.release().await.unwrap_err();
-    assert!(error.to_string().contains("transaction that relies on the lease"), "{error}");
+    assert_fails(guard.release().await, "transaction that relies on the lease");
     transaction.rollback().await.unwrap();
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
     assert_eq!(count(&database, "SELECT count(*) FROM lock_runtime.lease").await, 0);
 }
 
-/// Two hundred transfers under ten leases each that end too early.
+/// Eight tasks make ten transfers each, under leases that end too early.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_of_two_holders_never_overlap() {
     let (server, locks) = setup().await;
@@ -77,7 +80,7 @@ async fn transactions_of_two_holders_never_overlap() {
         tasks.spawn(async move {
             let (mut database, mut sold) = (client(&url).await, 0);
             while sold < 10 {
-                let request = locks.lock("stock").ttl(ms(100)).renew(false).wait(SOON * 3);
+                let request = locks.lock("stock").ttl(ms(500)).renew(false).wait(LONG_TTL);
                 let lease = request.await.unwrap().lease(); // the guard is gone: the lock is released at once
                 let transaction = database.transaction().await.unwrap();
                 if postgres::hold(&transaction, &lease).await.is_ok() {
@@ -157,7 +160,7 @@ async fn refuses_a_lease_that_allows_other_holders() {
 async fn refuses_a_lock_that_is_kept_elsewhere() {
     let (server, locks) = setup().await;
     client(&server.url()).await.batch_execute("CREATE DATABASE other").await.unwrap();
-    let in_memory = LockManager::connect("memory://elsewhere").await.unwrap();
+    let in_memory = connect("memory://elsewhere").await;
     for (locks, database, place) in [
         (&in_memory, "postgres", "memory://"),
         (&in_memory, "other", "memory://"),

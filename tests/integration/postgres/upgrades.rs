@@ -2,16 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use harness::{Postgres, eventually};
+use harness::Postgres;
 use lock_runtime::{LockManager, postgres};
-use tokio::time::sleep;
 use tokio_postgres::Client;
 
 use super::{
     APP, VERSION_3, VERSION_5, WAITERS, client, count, prepare, release_all, run_once, take_all,
     until, url_as, version_4,
 };
-use crate::support::{Capture, SOON, ms};
+use crate::patience::{
+    PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, patient, take_turn, wait_until,
+};
+use crate::support::{Capture, SOON};
 
 const VERSION: &str = "SELECT lock_runtime.version()::bigint";
 const CURRENT: i64 = 6;
@@ -109,7 +111,7 @@ async fn keeps_holders_waiters_and_fences_of_each_version() {
         assert_eq!(count(&old, &take("holder")).await, FLOOR + 1);
         old.batch_execute(&take("waiter")).await.unwrap();
 
-        let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+        let locks = connect(url).await;
         assert_eq!(count(&old, VERSION).await, CURRENT, "{name}");
         assert!(locks.lock("k").await.unwrap_err().is_busy(), "{name}");
         let holder = locks.holder("k").await.unwrap().unwrap();
@@ -160,9 +162,9 @@ async fn migrates_while_locks_and_transactions_are_open() {
     let transaction = client(&server.url()).await;
     transaction.batch_execute("BEGIN; SELECT lock_runtime.hold('k', 'old')").await.unwrap();
 
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     assert_eq!(count(&old, VERSION).await, CURRENT);
-    let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON * 4).into_future());
+    let waiting = tokio::spawn(locks.lock("k").fenced().wait(PATIENCE).into_future());
     until(&old, WAITERS, 1).await;
     let renew = "SELECT count(*) FROM lock_runtime.renew('{k}', '{old}', '{0}')";
     assert_eq!(count(&old, renew).await, 1);
@@ -181,7 +183,7 @@ async fn keeps_a_later_version_that_is_installed_meanwhile() {
     let later = "CREATE OR REPLACE FUNCTION lock_runtime.version() RETURNS integer \
                  LANGUAGE sql AS 'SELECT 1000'";
     let (server, owner) = prepare(&[install, postgres::SCHEMA, later]).await;
-    let connecting = tokio::spawn(LockManager::builder().timeout(SOON).connect(server.url()));
+    let connecting = tokio::spawn(patient().connect(server.url()));
     until(&owner, "SELECT count(*) FROM pg_locks WHERE NOT granted", 1).await;
     owner.batch_execute("COMMIT").await.unwrap();
     connecting.await.unwrap().unwrap();
@@ -193,12 +195,12 @@ async fn keeps_a_later_version_that_is_installed_meanwhile() {
 #[tokio::test]
 async fn recovers_from_the_script_of_version_3() {
     let (server, owner) = prepare(&[]).await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     let guard = locks.lock("k").await.unwrap();
     owner.batch_execute(VERSION_3).await.unwrap();
     guard.release().await.unwrap();
-    locks.lock("k").fenced().await.unwrap().release().await.unwrap();
-    LockManager::connect(server.url()).await.unwrap();
+    take_turn(locks.lock("k").fenced()).await;
+    connect(server.url()).await;
     assert_eq!(count(&owner, VERSION).await, CURRENT);
 }
 
@@ -206,16 +208,16 @@ async fn recovers_from_the_script_of_version_3() {
 async fn fills_an_empty_schema_that_the_user_owns() {
     let schema = "CREATE ROLE app LOGIN; CREATE SCHEMA lock_runtime AUTHORIZATION app";
     let (server, _) = prepare(&[schema]).await;
-    let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
-    locks.lock("k").fenced().await.unwrap().release().await.unwrap();
+    let locks = connect(url_as(&server, "app")).await;
+    take_turn(locks.lock("k").fenced()).await;
 }
 
 #[tokio::test]
 async fn creates_the_schema_whenever_it_is_missing() {
     let (server, owner) = prepare(&[]).await;
-    let locks = LockManager::builder().connect_lazy(server.url()).unwrap();
+    let locks = patient().connect_lazy(server.url()).unwrap();
     for _ in 0..2 {
-        locks.lock("k").await.unwrap().release().await.unwrap();
+        take_turn(locks.lock("k")).await;
         owner.batch_execute("DROP SCHEMA lock_runtime CASCADE").await.unwrap();
     }
 }
@@ -235,9 +237,9 @@ async fn keeps_the_owner_and_the_privileges_of_functions() {
     owner.batch_execute(&format!("{grant} app")).await.unwrap();
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
-    let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
-    locks.lock("k").fenced().await.unwrap().release().await.unwrap();
-    locks.lock("k").shared().await.unwrap().release().await.unwrap();
+    let locks = connect(url_as(&server, "app")).await;
+    take_turn(locks.lock("k").fenced()).await;
+    take_turn(locks.lock("k").shared()).await;
     run_once(&locks, "k").await.unwrap();
     let kinds = "SELECT count(DISTINCT (proowner, proacl::text)) FROM pg_proc \
                  WHERE pronamespace = 'lock_runtime'::regnamespace";
@@ -251,13 +253,13 @@ async fn goes_on_with_version_3_and_warns_once() {
     }
     let events = Capture::install();
     let (server, owner) = prepare(&[VERSION_3, APP]).await;
-    let eager = LockManager::connect(url_as(&server, "app")).await.unwrap();
+    let eager = connect(url_as(&server, "app")).await;
     assert_eq!(events.containing("postgres::SCHEMA").len(), 1);
-    let lazy = LockManager::builder().connect_lazy(url_as(&server, "app")).unwrap();
-    let guards = take_all((0..40).map(|n| lazy.lock(format!("k{n}")).ttl(ms(3_000)))).await;
+    let lazy = patient().connect_lazy(url_as(&server, "app")).unwrap();
+    let guards = take_all((0..40).map(|n| lazy.lock(format!("k{n}")).ttl(SHORT_TTL))).await;
     assert!(eager.lock("k0").await.unwrap_err().is_busy());
-    let waiting = tokio::spawn(eager.lock("k0").fenced().wait(SOON * 4).into_future());
-    guards[0].run(sleep(ms(3_100))).await.unwrap();
+    let waiting = tokio::spawn(eager.lock("k0").fenced().wait(PATIENCE).into_future());
+    outlast_ttl(&guards[0]).await;
     assert_eq!(eager.list("").await.unwrap().len(), 40);
     release_all(guards).await;
     let guard = waiting.await.unwrap().unwrap();
@@ -275,14 +277,13 @@ async fn goes_on_with_all_features_of_version_5() {
     }
     let events = Capture::install();
     let (server, owner) = prepare(&[VERSION_5, APP]).await;
-    let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
+    let locks = connect(url_as(&server, "app")).await;
     let reader = locks.lock("k").shared().await.unwrap();
     run_once(&locks, "job").await.unwrap();
     assert_eq!(count(&owner, VERSION).await, 5);
     assert_eq!(events.containing("stays at version 5").len(), 1);
     assert_eq!(events.containing("without `once`").len(), 0);
-    let error = locks.records("").await.unwrap_err();
-    assert!(error.to_string().contains("needs version 6 of the schema"), "{error}");
+    assert_fails(locks.records("").await, "needs version 6 of the schema");
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     assert!(locks.lock("k").await.unwrap_err().is_busy());
@@ -308,7 +309,7 @@ async fn warns_when_a_publication_includes_the_new_tables() {
         let publish =
             format!("{script}; CREATE TABLE orders (); CREATE PUBLICATION of_{name} FOR {tables}");
         owner.batch_execute(&publish).await.unwrap();
-        LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+        connect(url).await;
         assert_eq!(events.containing(&format!("of_{name}")).len(), warnings, "{name}");
     }
 }
@@ -321,8 +322,8 @@ async fn migrates_while_the_tables_are_in_use() {
     for (version, script) in [(3, VERSION_3), (4, &version_4())] {
         let (server, old) = prepare(&[script, take, open]).await;
         assert_eq!(count(&old, VERSION).await, version);
-        let locks = LockManager::connect(server.url()).await.unwrap();
-        let reader = tokio::spawn(locks.lock("k").shared().wait(SOON * 4).into_future());
+        let locks = connect(server.url()).await;
+        let reader = tokio::spawn(locks.lock("k").shared().wait(PATIENCE).into_future());
         until(&old, WAITERS, 1).await;
         old.batch_execute("COMMIT; SELECT lock_runtime.release('k', 'old', NULL, false)")
             .await
@@ -335,18 +336,17 @@ async fn migrates_while_the_tables_are_in_use() {
 async fn refuses_groups_and_records_until_the_owner_upgrades() {
     for schema in [VERSION_3, &version_4()] {
         let (server, owner) = prepare(&[schema, APP]).await;
-        let locks = LockManager::connect(url_as(&server, "app")).await.unwrap();
+        let locks = connect(url_as(&server, "app")).await;
         let plain = locks.lock("plain").await.unwrap();
         for request in
             [locks.lock("a").shared(), locks.lock("b").permits(2), locks.lock("c").once(SOON)]
         {
-            let error = request.wait(SOON).await.unwrap_err();
-            assert!(error.to_string().contains("need version 5 of the schema"), "{error}");
+            assert_fails(request.wait(SOON).await, "need version 5 of the schema");
         }
         assert_eq!(locks.inspect("plain").await.unwrap().unwrap().members.unwrap(), []);
 
         owner.batch_execute(postgres::SCHEMA).await.unwrap();
-        locks.lock("a").shared().await.unwrap().release().await.unwrap();
+        take_turn(locks.lock("a").shared()).await;
         run_once(&locks, "d").await.unwrap();
         plain.release().await.unwrap();
     }
@@ -362,6 +362,6 @@ async fn repeats_a_migration_after_a_temporary_failure() {
     assert!(locks.lock("k").shared().await.unwrap_err().is_unavailable());
 
     owner.batch_execute("DROP EVENT TRIGGER fail").await.unwrap();
-    eventually("it migrates", SOON * 4, async || locks.lock("k").shared().await.is_ok()).await;
+    wait_until("it migrates", async || locks.lock("k").shared().await.is_ok()).await;
     plain.release().await.unwrap();
 }

@@ -6,12 +6,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::future::join_all;
-use harness::{Proxy, Server, eventually, run};
+use harness::{Proxy, Server, run};
 use lock_runtime::{LockManager, LockRequest};
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
-use crate::support::{SOON, ms, wait_for_waiters};
+use crate::patience::{PATIENCE, connect, wait_until};
+use crate::support::{ms, wait_for_waiters};
 
 /// Waiters whose connections stay, and those that reconnect to the new master.
 const STAY: usize = 6;
@@ -33,7 +34,7 @@ impl Way {
             run(&mut replica.connection().await, "REPLICAOF NO ONE").await;
             run(master, &format!("REPLICAOF 127.0.0.1 {port}")).await;
         }
-        eventually("the old master replicates the new one", SOON * 2, async || {
+        wait_until("the old master replicates the new one", async || {
             let info: String =
                 redis::cmd("INFO").arg("replication").query_async(master).await.unwrap();
             info.contains("role:slave") && info.contains("master_link_status:up")
@@ -51,7 +52,7 @@ struct Turns {
 
 impl Turns {
     async fn take(&self, request: LockRequest) {
-        let guard = request.ttl(ms(30_000)).wait(SOON * 6).await.unwrap();
+        let guard = request.wait(PATIENCE * 2).await.unwrap();
         assert_eq!(self.running.fetch_add(1, Ordering::SeqCst), 0, "two holders");
         self.fences.lock().unwrap().push(guard.fence().unwrap().get());
         sleep(ms(100)).await;
@@ -64,7 +65,7 @@ impl Turns {
 async fn managers(count: usize, target: SocketAddr) -> Vec<(LockManager, Proxy)> {
     join_all((0..count).map(async |_| {
         let proxy = Proxy::start(target);
-        (LockManager::connect(proxy.url()).await.unwrap(), proxy)
+        (connect(proxy.url()).await, proxy)
     }))
     .await
 }
@@ -78,7 +79,7 @@ async fn fail_over_while_some_stay(way: Way) {
     let (holder, stay) = (managers(1, master.addr()).await, managers(STAY, master.addr()).await);
     let reconnect = managers(RECONNECT, master.addr()).await;
 
-    let guard = holder[0].0.lock("k").fenced().ttl(ms(30_000)).await.unwrap();
+    let guard = holder[0].0.lock("k").fenced().await.unwrap();
     let turns =
         Turns { fences: Mutex::new(vec![guard.fence().unwrap().get()]), ..Turns::default() };
     let waiters =
@@ -94,7 +95,7 @@ async fn fail_over_while_some_stay(way: Way) {
             proxy.cut();
         }
         let mut redis = replica.connection().await;
-        eventually("waiters subscribe at the new master", SOON, async || {
+        wait_until("waiters subscribe at the new master", async || {
             let inboxes: Vec<String> =
                 redis::cmd("PUBSUB").arg("CHANNELS").query_async(&mut redis).await.unwrap();
             inboxes.len() >= RECONNECT

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
 use super::server::{Server, on_both};
-use crate::support::SOON;
+use crate::patience::LONG_TTL;
 
 on_both!(
     sends_calls_together,
@@ -18,7 +18,7 @@ on_both!(
 );
 
 async fn sends_calls_together(server: &Server) {
-    let locks = server.connect_patiently().await;
+    let locks = server.connect().await;
     let before = server.requests().await;
     let guards = join_all((0..500).map(|n| locks.lock(format!("k{n}")).into_future())).await;
     let requests = server.requests().await - before;
@@ -27,7 +27,7 @@ async fn sends_calls_together(server: &Server) {
 }
 
 async fn grants_only_the_free_keys_of_a_batch(server: &Server) {
-    let (locks, others) = (server.connect_patiently().await, server.connect_patiently().await);
+    let (locks, others) = (server.connect().await, server.connect().await);
     let _held = others.lock("k7").await.unwrap();
     let take = |n: usize| locks.lock(format!("k{n}")).fenced().into_future();
     let mut guards = join_all((0..60).map(take)).await;
@@ -49,10 +49,15 @@ async fn serves_waiters_with_growing_fences(server: &Server) {
     serve_waiters(server, 40).await;
 }
 
+/// A manager queues 64 waiters for a key, and this is more than twice as many.
 async fn keeps_the_queue_of_a_rush_short(server: &Server) {
-    let locks = server.connect_patiently().await;
+    rush(server, 140).await;
+}
+
+async fn rush(server: &Server, calls: usize) {
+    let locks = server.connect().await;
     let guard = locks.lock("k").await.unwrap();
-    let rush = join_all((0..300).map(async |_| {
+    let rush = join_all((0..calls).map(async |_| {
         let guard = locks.lock("k").wait_forever().await.unwrap();
         let waiters = locks.inspect("k").await.unwrap().unwrap().waiters.len();
         guard.release().await.unwrap();
@@ -65,13 +70,14 @@ async fn keeps_the_queue_of_a_rush_short(server: &Server) {
 
 async fn nightly_serves_many_waiters(server: &Server) {
     serve_waiters(server, 1_500).await;
+    rush(server, 300).await;
 }
 
 async fn serve_waiters(server: &Server, count: usize) {
     let locks = server.connect().await;
     let (mut waiters, fences) = (JoinSet::new(), Arc::new(Mutex::new(Vec::new())));
     for _ in 0..count {
-        let (request, fences) = (locks.lock("k").fenced().wait(SOON * 60), Arc::clone(&fences));
+        let (request, fences) = (locks.lock("k").fenced().wait(LONG_TTL * 3), Arc::clone(&fences));
         waiters.spawn(async move {
             let guard = request.await.unwrap();
             fences.lock().unwrap().push(guard.fence().unwrap());

@@ -2,23 +2,19 @@
 
 use std::net::SocketAddr;
 
-use harness::{Certificates, Etcd, Server, ZooKeeper, eventually};
+use harness::{Certificates, Etcd, Server, ZooKeeper};
 use lock_runtime::store::StoreError;
-use lock_runtime::{Builder, LockError, LockManager};
+use lock_runtime::{Builder, LockError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::support::SOON;
-
-fn patient() -> Builder {
-    LockManager::builder().timeout(SOON)
-}
+use crate::patience::{LONG_TTL, connect, patient, take_turn, wait_until};
+use crate::support::is_refused;
 
 fn assert_refusal(error: &LockError, cause: &str) {
-    let is_refused = matches!(error, LockError::Unavailable { source: StoreError::Refused(_), .. });
     let text = error.to_string();
-    assert!(is_refused && text.contains(cause) && !text.contains("s3cret"), "{text}");
+    assert!(is_refused(error) && text.contains(cause) && !text.contains("s3cret"), "{text}");
 }
 
 /// Connects, takes a lock with and without a wait, and looks one up.
@@ -61,7 +57,7 @@ async fn etcd_refuses_a_wrong_login_while_a_member_is_silent() {
 #[tokio::test]
 async fn etcd_refuses_a_user_that_may_only_read() {
     let etcd = Etcd::start_alone(&[]).await;
-    let locks = patient().connect(etcd.enable_logins()).await.unwrap();
+    let locks = connect(etcd.enable_logins()).await;
     let held = locks.lock("held").await.unwrap();
     let demote = "--user=root:secret role grant-permission app --prefix=true read lock-runtime/";
     etcd.ctl(&demote.split(' ').collect::<Vec<_>>());
@@ -74,7 +70,7 @@ async fn etcd_refuses_a_user_that_may_only_read() {
 async fn etcd_refuses_locks_when_it_is_full() {
     let etcd =
         Etcd::start_alone(&["--quota-backend-bytes=200000", "--backend-batch-limit=1"]).await;
-    let locks = patient().connect(etcd.url()).await.unwrap();
+    let locks = connect(etcd.url()).await;
     let key = "k".repeat(1_000);
     let first = loop {
         match locks.lock(&key).await {
@@ -85,7 +81,7 @@ async fn etcd_refuses_locks_when_it_is_full() {
     };
     assert_refusal(&first, "etcdctl alarm list");
     // The second ttl needs a new lease.
-    for request in [locks.lock("k"), locks.lock("k").ttl(SOON * 20)] {
+    for request in [locks.lock("k"), locks.lock("k").ttl(LONG_TTL)] {
         assert_refusal(&request.wait_forever().await.unwrap_err(), "etcdctl alarm list");
     }
 }
@@ -124,8 +120,11 @@ async fn zookeeper_refuses_mistakes() {
     owner.create("/private", b"", &private).await.unwrap();
     let wrong = zookeeper.url().replace("://", "://app:s3cret@");
     for url in [format!("{wrong}/private"), format!("{}/private/missing", zookeeper.url())] {
-        assert_refused(patient(), &url, "may not use this path").await;
+        assert_refused(patient(), &url, "the user may not use this path").await;
     }
+    let locks = connect(zookeeper.url().replace("://", "://app:pw@") + "/private/locks").await;
+    take_turn(locks.lock("k")).await;
+    assert!(!format!("{locks:?}").contains("pw"));
     let old = without_get_ephemerals(zookeeper.addr(0)).await;
     let url = format!("zookeeper://{old}");
     assert_refused(patient(), &url, "ZooKeeper 3.6").await;
@@ -180,7 +179,7 @@ async fn nightly_zookeeper_says_why_a_server_takes_no_session() {
         other => panic!("{other:?}"),
     };
     zookeeper.kill(1);
-    eventually("it has no majority", SOON * 4, async || fails_with("majority").await).await;
+    wait_until("it has no majority", async || fails_with("majority").await).await;
     zookeeper.kill(0);
-    eventually("it is down", SOON, async || fails_with("refused").await).await;
+    wait_until("it is down", async || fails_with("refused").await).await;
 }

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use harness::{Etcd, Proxy, ZooKeeper};
 use lock_runtime::LockManager;
 
-use crate::support::SOON;
+use crate::patience::connect;
+use crate::support::ms;
 
 pub(super) enum Server {
     Etcd(Etcd),
@@ -14,17 +15,13 @@ pub(super) enum Server {
 
 impl Server {
     pub(super) async fn connect(&self) -> LockManager {
-        LockManager::connect(self.url(self.addr())).await.unwrap()
-    }
-
-    /// Connects with a timeout that a busy machine keeps.
-    pub(super) async fn connect_patiently(&self) -> LockManager {
-        LockManager::builder().timeout(SOON).connect(self.url(self.addr())).await.unwrap()
+        connect(self.url(self.addr())).await
     }
 
     pub(super) async fn connect_by_proxy(&self) -> (Proxy, LockManager) {
         let proxy = Proxy::start(self.addr());
-        let locks = LockManager::connect(self.url(proxy.addr())).await.unwrap();
+        let builder = LockManager::builder().timeout(ms(2_500));
+        let locks = builder.connect(self.url(proxy.addr())).await.unwrap();
         (proxy, locks)
     }
 

@@ -6,7 +6,8 @@ use harness::{Mode, eventually};
 use tokio::time::sleep;
 
 use super::server::{Server, on_both};
-use crate::support::{SOON, ms};
+use crate::patience::{SHORT_TTL, take_turn};
+use crate::support::ms;
 
 on_both!(
     accepts_slow_replies_within_the_timeout,
@@ -16,21 +17,21 @@ on_both!(
 
 async fn accepts_slow_replies_within_the_timeout(server: &Server) {
     let (proxy, locks) = server.connect_by_proxy().await;
-    let guard = locks.lock("held").ttl(SOON).await.unwrap();
-    proxy.both_ways(Mode::Delay(ms(200)));
-    locks.lock("k").ttl(SOON).await.unwrap().release().await.unwrap();
-    guard.run(sleep(SOON)).await.unwrap();
+    let guard = locks.lock("held").ttl(ms(10_000)).await.unwrap();
+    proxy.both_ways(Mode::Delay(ms(500))); // the timeout is 2.5 seconds
+    take_turn(locks.lock("k").ttl(ms(10_000))).await;
+    guard.run(sleep(ms(10_000))).await.unwrap();
     guard.release().await.unwrap();
 }
 
 async fn nightly_idle_manager_sends_nothing(server: &Server) {
     let (proxy, locks) = server.connect_by_proxy().await;
-    locks.lock("k").ttl(SOON).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").ttl(SHORT_TTL)).await;
     eventually("the manager is silent", Duration::from_secs(100), async || {
         let before = proxy.sent_by_clients();
-        sleep(SOON * 3).await;
+        sleep(ms(15_000)).await;
         proxy.sent_by_clients() == before
     })
     .await;
-    locks.lock("k").ttl(SOON).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k").ttl(SHORT_TTL)).await;
 }

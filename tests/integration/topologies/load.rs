@@ -1,18 +1,19 @@
 //! Many calls at once.
 
 use futures_util::future::join_all;
-use harness::{Cluster, Sentinels, Server, eventually, run};
+use harness::{Cluster, Sentinels, Server, run};
 use lock_runtime::{LockError, LockGuard, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
-use crate::support::{Group, SOON, count_keys, is_script, ms, setup, wait_for_waiters};
+use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, wait_until};
+use crate::support::{Group, count_keys, is_script, setup, wait_for_waiters};
 
 /// Takes and releases free locks without a wait, beside a lease that has to last.
 async fn assert_survives(locks: &LockManager, servers: &[Server], calls: usize) {
-    let held = locks.lock("held").ttl(ms(3_000)).await.unwrap();
+    let held = locks.lock("held").ttl(SHORT_TTL).await.unwrap();
     let call = |n| {
-        let request = locks.lock(format!("k{n}")).ttl(ms(60_000)).into_future();
+        let request = locks.lock(format!("k{n}")).ttl(LONG_TTL).into_future();
         async { request.await?.release().await }
     };
     let ends = (0..calls).map(call).collect::<JoinSet<_>>().join_all().await;
@@ -21,10 +22,7 @@ async fn assert_survives(locks: &LockManager, servers: &[Server], calls: usize) 
     held.release().await.unwrap();
     for server in servers {
         let mut redis = server.connection().await;
-        eventually("no lock is left", SOON * 4, async || {
-            redis.keys("k*").await.unwrap().is_empty()
-        })
-        .await;
+        wait_until("no lock is left", async || redis.keys("k*").await.unwrap().is_empty()).await;
     }
 }
 
@@ -57,7 +55,7 @@ async fn nightly_grants_a_large_burst_on_each_topology() {
 async fn releases_locks_together_with_a_result_for_each() {
     let (server, locks, mut redis) = setup().await;
     let guards = join_all((0..20).map(async |n| locks.lock(format!("k{n}")).await.unwrap())).await;
-    let waiter = tokio::spawn(locks.lock("k5").wait(SOON).into_future());
+    let waiter = tokio::spawn(locks.lock("k5").wait(PATIENCE).into_future());
     wait_for_waiters(&mut redis, "k5", 1).await;
     for command in ["SET k7 other", "DEL k9", "LPUSH k9 job"] {
         run(&mut redis, command).await;

@@ -6,6 +6,7 @@ use lock_runtime::LockManager;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
+use crate::patience::assert_fails;
 use crate::support::{SOON, is_refused, ms};
 
 /// Checks each URL at `connect`, and after `connect_lazy` with each kind of request.
@@ -53,6 +54,7 @@ async fn refuses_mistakes_with_one_server() {
     let servers = [Server::start().await];
     let (url, addr) = (servers[0].url(), servers[0].addr());
     let without_slots = Server::builder().config("cluster-enabled yes").start().await;
+    assert_fails(LockManager::connect(without_slots.url()).await, "use redis-cluster://");
     let protected = Server::builder().password("sw0rdf1sh").start().await;
     let encrypted = Server::builder().tls(&Certificates::generate()).start().await;
     let mut mistakes = wrong_logins(&url, &servers).await;
@@ -62,7 +64,6 @@ async fn refuses_mistakes_with_one_server() {
         (format!("{url}/99?protocol=resp2"), "DB index is out of range"),
         (format!("redis-cluster://{addr}"), "use redis://"),
         (format!("redis-cluster://{addr}"), "cluster support disabled"),
-        (without_slots.url(), "use redis-cluster://"),
         (format!("redis-sentinel://{addr}/orders"), "are not sentinels"),
         (format!("rediss://{addr}#insecure"), "use redis://"),
         (format!("redis://{}", encrypted.addr()), "use rediss://"),

@@ -1,9 +1,10 @@
 //! Users with exactly the permissions of the guide, and changes of their passwords.
 
 use harness::{Cluster, Sentinels, Server, redlock_url, run};
-use lock_runtime::{Builder, LockManager, LossCause};
+use lock_runtime::{Builder, LockManager};
 
-use crate::support::{SOON, ms, permissions, plain_permissions};
+use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, assert_expires, patient, take_turn};
+use crate::support::{next_renewal, permissions, plain_permissions};
 
 /// Runs a command on each of the servers.
 async fn run_on_all(servers: &[Server], command: &str) {
@@ -25,40 +26,39 @@ fn login(url: &str, password: &str) -> String {
 
 /// Acquires a lock, finds it busy, hands it over, renews and releases it.
 async fn exercise(locks: &LockManager) {
-    let guard = locks.lock("order:1").ttl(SOON).wait(SOON).await.unwrap();
+    let guard = locks.lock("order:1").wait(PATIENCE).await.unwrap();
     assert!(locks.lock("order:1").await.unwrap_err().is_busy());
-    let waiter = locks.lock("order:1").ttl(ms(3_000)).wait(SOON).into_future();
+    let waiter = locks.lock("order:1").ttl(SHORT_TTL).wait(PATIENCE).into_future();
     let (handed_over, released) = tokio::join!(waiter, guard.release());
     released.unwrap();
     let guard = handed_over.unwrap();
-    guard.run(tokio::time::sleep(ms(3_200))).await.unwrap();
+    next_renewal(&guard.lease()).await;
     guard.release().await.unwrap();
 }
 
 /// Changes the password: a process with the old one works as long as it is connected.
 async fn rotate_password(builder: &Builder, url: &str, servers: &[Server], locks: LockManager) {
-    let guard = locks.lock("order:1").ttl(ms(3_000)).wait(SOON).await.unwrap();
+    let guard = locks.lock("order:2").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
     run_on_all(servers, "ACL SETUSER app >new").await;
     let next = builder.clone().connect(login(url, "new")).await.unwrap();
     run_on_all(servers, "ACL SETUSER app <old").await;
-    guard.run(tokio::time::sleep(ms(3_200))).await.unwrap();
+    let lease = guard.lease();
+    tokio::join!(next_renewal(&lease), exercise(&next));
     guard.release().await.unwrap();
-    exercise(&next).await;
 
-    let guard = locks.lock("order:2").ttl(ms(3_000)).wait(SOON).await.unwrap();
+    let guard = locks.lock("order:2").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
     run_on_all(servers, "CLIENT KILL USER app").await;
-    let error = locks.lock("order:1").wait(SOON * 6).await.unwrap_err();
+    let error = locks.lock("order:1").wait(LONG_TTL).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     assert!(error.to_string().contains("WRONGPASS"), "{error}");
-    assert_eq!(guard.lost().await, LossCause::Expired);
-    exercise(&next).await;
+    tokio::join!(assert_expires(&guard, SHORT_TTL), exercise(&next));
 }
 
 #[tokio::test]
 async fn f51_works_with_minimal_permissions_on_one_server() {
     let servers = [Server::start().await];
     add_user(&servers, &[&plain_permissions()]).await;
-    let (builder, url) = (LockManager::builder(), servers[0].url());
+    let (builder, url) = (patient(), servers[0].url());
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
     exercise(&locks).await;
     rotate_password(&builder, &url, &servers, locks).await;
@@ -67,7 +67,7 @@ async fn f51_works_with_minimal_permissions_on_one_server() {
 #[tokio::test]
 async fn f51_works_with_minimal_permissions_and_sentinels() {
     let sentinels = Sentinels::start("orders").await;
-    let (servers, builder) = (sentinels.servers(), LockManager::builder().replicas(2));
+    let (servers, builder) = (sentinels.servers(), patient().replicas(2));
     add_user(servers, &[&plain_permissions(), &permissions("with `Builder::replicas`:")]).await;
     add_user(sentinels.sentinels(), &[&permissions("a user of the sentinels:")]).await;
     let url = format!("{}?sentinel_username=app&sentinel_password=old", sentinels.url());
@@ -78,7 +78,7 @@ async fn f51_works_with_minimal_permissions_and_sentinels() {
     assert!(error.contains("WRONGPASS") && error.contains("`sentinel_password`"), "{error}");
     sentinels.fail_over().await;
     sentinels.wait_until_healthy().await;
-    locks.lock("order:1").wait(SOON * 4).await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("order:1").wait(PATIENCE)).await;
     exercise(&locks).await; // renewals use their own connection
     rotate_password(&builder, &url, servers, locks).await;
 }
@@ -87,15 +87,15 @@ async fn f51_works_with_minimal_permissions_and_sentinels() {
 async fn f51_works_with_minimal_permissions_in_a_cluster() {
     let cluster = Cluster::start().await;
     add_user(cluster.nodes(), &[&plain_permissions(), &permissions("in a cluster:")]).await;
-    let (builder, url) = (LockManager::builder(), cluster.url());
+    let (builder, url) = (patient(), cluster.url());
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
     exercise(&locks).await;
     let from = cluster.owner("order:1").await;
     let to = (from + 1) % 3;
-    let guard = locks.lock("order:1").ttl(ms(3_000)).await.unwrap();
+    let guard = locks.lock("order:1").ttl(SHORT_TTL).await.unwrap();
     cluster.begin_move("order:1", from, to).await;
     cluster.move_keys("order:1", from, to).await;
-    guard.run(tokio::time::sleep(ms(3_200))).await.unwrap();
+    next_renewal(&guard.lease()).await;
     cluster.end_move("order:1", from, to).await;
     guard.release().await.unwrap();
     rotate_password(&builder, &url, cluster.nodes(), locks).await;
@@ -108,7 +108,7 @@ async fn f51_works_with_minimal_permissions_and_redlock() {
         servers.push(Server::builder().durable().start().await);
     }
     add_user(&servers, &[&plain_permissions(), &permissions("with Redlock:")]).await;
-    let (builder, url) = (LockManager::builder(), redlock_url(servers.iter().map(Server::addr)));
+    let (builder, url) = (patient(), redlock_url(servers.iter().map(Server::addr)));
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
     exercise(&locks).await;
     rotate_password(&builder, &url, &servers, locks).await;

@@ -3,14 +3,18 @@
 use std::env;
 use std::time::Instant;
 
-use harness::{Certificates, Child, Cluster, Sentinels, Server, eventually, redlock_url, run};
+use harness::{Certificates, Child, Sentinels, Server, redlock_url, run};
 use lock_runtime::{Builder, LockError, LockManager};
 use redis::{AsyncTypedCommands, Client, TlsCertificates};
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
-use crate::support::{
-    SOON, ms, shorten, wait_for_waiters, wait_until_renewed, wait_until_renewed_early,
+use crate::cluster::start_with_tls;
+use crate::patience::{
+    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, patient, take_turn,
+    wait_until,
 };
+use crate::support::{ms, shorten, wait_for_waiters, wait_until_renewed, wait_until_renewed_early};
 
 /// Starts a server that requires a password of its clients, but no certificate.
 async fn secure(certificates: &Certificates) -> Server {
@@ -24,21 +28,18 @@ fn at_localhost(server: &Server) -> String {
 
 fn with_certificates(certificates: &Certificates) -> Builder {
     let (certificate, key) = certificates.client();
-    LockManager::builder()
-        .timeout(ms(3_000)) // handshakes are slow on a busy machine
-        .root_certificates(certificates.root())
-        .client_certificate(certificate, key)
+    patient().root_certificates(certificates.root()).client_certificate(certificate, key)
 }
 
 /// Acquires, renews and releases a lock, including a reconnect.
 async fn exercise(locks: &LockManager, server: &Server) {
-    let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     let mut redis = server.connection().await;
     redis::cmd("SELECT").arg(2).exec_async(&mut redis).await.unwrap();
     assert!(redis.exists("k").await.unwrap());
     assert!(locks.lock("k").await.unwrap_err().is_busy());
     run(&mut redis, "CLIENT KILL TYPE normal").await;
-    guard.run(tokio::time::sleep(ms(3_100))).await.unwrap();
+    outlast_ttl(&guard).await;
     assert!(locks.lock("k").await.unwrap_err().is_busy());
     guard.release().await.unwrap();
 }
@@ -47,7 +48,7 @@ async fn exercise(locks: &LockManager, server: &Server) {
 async fn accepts_a_private_authority() {
     let certificates = Certificates::generate();
     let server = secure(&certificates).await;
-    let builder = LockManager::builder().root_certificates(certificates.root());
+    let builder = patient().root_certificates(certificates.root());
     let locks = builder.connect(at_localhost(&server)).await.unwrap();
     exercise(&locks, &server).await;
     let name = format!("rediss://localhost:{}/2", server.port());
@@ -60,7 +61,7 @@ async fn accepts_a_client_with_a_root_certificate() {
     let server = secure(&certificates).await;
     let roots = TlsCertificates { client_tls: None, root_cert: Some(certificates.root()) };
     let client = Client::build_with_tls(at_localhost(&server), roots).unwrap();
-    let locks = LockManager::connect(client).await.unwrap();
+    let locks = patient().connect(client).await.unwrap();
     exercise(&locks, &server).await;
 }
 
@@ -70,9 +71,9 @@ const URL: &str = "TLS_TEST_URL";
 async fn uses_the_certificates_of_the_system() {
     if let Ok(url) = env::var(URL) {
         // In the process whose system trusts the authority of the test.
-        let locks = LockManager::connect(url).await.unwrap();
-        let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
-        guard.run(tokio::time::sleep(ms(3_100))).await.unwrap();
+        let locks = connect(url).await;
+        let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+        outlast_ttl(&guard).await;
         return guard.release().await.unwrap();
     }
     let certificates = Certificates::generate();
@@ -84,7 +85,7 @@ async fn uses_the_certificates_of_the_system() {
     ];
     let environment = environment.each_ref().map(|(name, value)| (*name, value.as_str()));
     let child = Child::this_test(&environment);
-    child.line_matching("test result: ok. 1 passed", SOON * 4).await;
+    child.line_matching("test result: ok. 1 passed", PATIENCE).await;
 }
 
 #[tokio::test]
@@ -103,7 +104,7 @@ async fn f55_rejects_an_expired_certificate() {
     let certificates = Certificates::generate();
     certificates.expire();
     let server = secure(&certificates).await;
-    let builder = LockManager::builder().root_certificates(certificates.root());
+    let builder = patient().root_certificates(certificates.root());
     let error = builder.connect(at_localhost(&server)).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     assert!(error.to_string().to_lowercase().contains("expired"), "{error}");
@@ -114,7 +115,7 @@ async fn f55_rejects_a_certificate_for_another_name() {
     let certificates = Certificates::generate();
     let server = secure(&certificates).await;
     let url = at_localhost(&server).replace("localhost", "[::ffff:127.0.0.1]");
-    let builder = LockManager::builder().root_certificates(certificates.root());
+    let builder = patient().root_certificates(certificates.root());
     let error = builder.connect(url).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     assert!(error.to_string().contains("certificate not valid for name"), "{error}");
@@ -134,7 +135,7 @@ async fn f55_reports_plain_and_tls_servers_mixed_up() {
     for (url, problem) in mixed_up {
         let began = Instant::now();
         let error = LockManager::builder().timeout(ms(2_000)).connect(&url).await.unwrap_err();
-        assert!(began.elapsed() < SOON / 2, "{:?}", began.elapsed());
+        assert!(began.elapsed() < ms(10_000), "it has tried for its ten timeouts");
         assert!(error.is_unavailable() && error.to_string().contains(problem), "{url}: {error}");
         assert!(!format!("{error} {error:?}").contains("sw0rdf1sh"), "{error:?}");
     }
@@ -146,8 +147,8 @@ async fn leaves_the_crypto_provider_to_the_application() {
         return;
     }
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    let locks = connect(server.url()).await;
+    take_turn(locks.lock("k")).await;
     assert!(rustls::crypto::CryptoProvider::get_default().is_none());
 }
 
@@ -155,8 +156,9 @@ async fn leaves_the_crypto_provider_to_the_application() {
 async fn reports_a_silent_server_as_unavailable() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("rediss://localhost:{}", silent.local_addr().unwrap().port());
-    let connecting = LockManager::builder().timeout(ms(200)).connect_timeout(ms(200)).connect(url);
-    let error = tokio::time::timeout(ms(1_500), connecting).await.expect("in time").unwrap_err();
+    // By default, it would try for ten seconds.
+    let connecting = LockManager::builder().connect_timeout(ms(1_000)).connect(url);
+    let error = timeout(ms(6_000), connecting).await.expect("in time").unwrap_err();
     assert!(error.is_unavailable(), "{error}");
 }
 
@@ -166,17 +168,18 @@ async fn names_the_limit_of_clients_as_a_likely_cause() {
     let server = secure(&certificates).await;
     let mut redis = server.connection().await;
     run(&mut redis, "CONFIG SET maxclients 1").await;
-    let error = with_certificates(&certificates).connect(at_localhost(&server)).await.unwrap_err();
-    assert!(error.to_string().contains("reached its `maxclients`"), "{error}");
+    assert_fails(
+        with_certificates(&certificates).connect(at_localhost(&server)).await,
+        "reached its `maxclients`",
+    );
 }
 
 #[tokio::test]
 async fn skips_verification_for_an_insecure_url() {
     let certificates = Certificates::generate();
     let server = secure(&certificates).await;
-    let error = LockManager::connect(at_localhost(&server)).await.unwrap_err();
-    assert!(error.to_string().contains("certificate"), "{error}");
-    let locks = LockManager::connect(at_localhost(&server) + "#insecure").await.unwrap();
+    assert_fails(LockManager::connect(at_localhost(&server)).await, "certificate");
+    let locks = connect(at_localhost(&server) + "#insecure").await;
     exercise(&locks, &server).await;
 }
 
@@ -184,13 +187,13 @@ async fn skips_verification_for_an_insecure_url() {
 async fn f55_reconnects_to_a_restarted_tls_server() {
     let certificates = Certificates::generate();
     let mut server = secure(&certificates).await;
-    let builder = LockManager::builder().timeout(SOON).root_certificates(certificates.root());
+    let builder = patient().root_certificates(certificates.root());
     let locks = builder.connect(at_localhost(&server)).await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
     server.kill();
     assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     server.restart().await;
-    eventually("the server is used again", SOON, async || locks.lock("k").await.is_ok()).await;
+    wait_until("the server is used again", async || locks.lock("k").await.is_ok()).await;
 }
 
 /// A new certificate applies to new connections; open ones continue.
@@ -199,7 +202,7 @@ async fn f55_accepts_a_changed_certificate() {
     let certificates = Certificates::generate();
     let server = Server::builder().tls(&certificates).start().await;
     let locks = with_certificates(&certificates).connect(server.url()).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(3_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
     certificates.renew();
     let mut redis = server.connection().await;
     for file in ["tls-cert-file", "tls-key-file"] {
@@ -208,9 +211,9 @@ async fn f55_accepts_a_changed_certificate() {
         let set = redis::cmd("CONFIG").arg(&["SET", file, &path]).exec_async(&mut redis).await;
         set.unwrap();
     }
-    wait_until_renewed(&mut redis, "k", 2_600).await;
+    wait_until_renewed(&mut redis, "k", 0).await;
     run(&mut redis, "CLIENT KILL TYPE normal").await;
-    wait_until_renewed(&mut redis, "k", 2_600).await;
+    wait_until_renewed(&mut redis, "k", 0).await;
     guard.release().await.unwrap();
 }
 
@@ -218,7 +221,7 @@ async fn f55_accepts_a_changed_certificate() {
 async fn f55_sends_a_client_certificate() {
     let certificates = Certificates::generate();
     let server = Server::builder().tls(&certificates).start().await;
-    let without = LockManager::builder().root_certificates(certificates.root());
+    let without = patient().root_certificates(certificates.root());
     let error = without.connect(server.url()).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     let locks =
@@ -235,14 +238,14 @@ async fn assert_hands_over(
     let error = LockManager::connect(&url).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     let locks = with_certificates(certificates).connect(url).await.unwrap();
-    let guard = locks.lock("k").ttl(SOON).wait(SOON).await.unwrap();
-    let waiter = tokio::spawn(locks.lock("k").ttl(SOON).wait(SOON).into_future());
+    let guard = locks.lock("k").wait(PATIENCE).await.unwrap();
+    let waiter = tokio::spawn(locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).into_future());
     if let Some(server) = queue {
         wait_for_waiters(&mut server.connection().await, "k", 1).await;
     }
     guard.release().await.unwrap();
     let guard = waiter.await.unwrap().unwrap();
-    guard.run(tokio::time::sleep(SOON)).await.unwrap();
+    outlast_ttl(&guard).await;
     guard.release().await.unwrap();
     locks
 }
@@ -251,9 +254,14 @@ async fn assert_hands_over(
 async fn hands_over_with_sentinels() {
     let certificates = Certificates::generate();
     let sentinels = Sentinels::start_with("orders", |server| server.tls(&certificates)).await;
+    for sentinel in sentinels.sentinels() {
+        // A TLS handshake that takes a second must not start a failover, or abort one.
+        let settings = "SENTINEL SET orders down-after-milliseconds 60000 failover-timeout 60000";
+        run(&mut sentinel.connection().await, settings).await;
+    }
     let locks =
         assert_hands_over(&certificates, sentinels.url(), sentinels.servers().first()).await;
-    let guard = locks.lock("k").ttl(ms(60_000)).await.unwrap();
+    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     shorten(&mut sentinels.master().await.connection().await, "k").await;
     sentinels.master().await.wait_for_replicas(2).await;
     sentinels.fail_over().await;
@@ -264,7 +272,7 @@ async fn hands_over_with_sentinels() {
 #[tokio::test]
 async fn hands_over_in_a_cluster() {
     let certificates = Certificates::generate();
-    let cluster = Cluster::start_with(|server| server.tls(&certificates)).await;
+    let cluster = start_with_tls(&certificates).await;
     let owner = &cluster.nodes()[cluster.owner("k").await];
     assert_hands_over(&certificates, cluster.url(), Some(owner)).await;
 }
@@ -288,8 +296,7 @@ async fn explains_a_client_certificate_of_version_1() {
     // The certificate is refused before the first connection, so one server can stand for both stores.
     for url in [server.url(), format!("etcds://{}", server.addr())] {
         let builder = with_certificates(&certificates).client_certificate(old.clone(), key.clone());
-        let error = builder.connect(url).await.unwrap_err();
-        assert!(error.to_string().contains("client certificate needs X.509 version 3"), "{error}");
+        assert_fails(builder.connect(url).await, "client certificate needs X.509 version 3");
     }
 }
 

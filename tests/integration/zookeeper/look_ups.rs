@@ -4,14 +4,15 @@ use std::mem;
 use std::pin::pin;
 
 use futures_util::future::try_join_all;
-use harness::{Mode, Proxy, ZooKeeper};
+use harness::{Mode, ZooKeeper};
 use lock_runtime::{LockError, LockManager};
 use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use super::client;
 use super::relay::Relay;
-use crate::support::{SOON, ms};
+use super::{client, setup_with_relay};
+use crate::patience::{PATIENCE, connect};
+use crate::support::ms;
 
 /// Shows a manager locks that are never free, but whose holders have all changed by the time that a list arrives.
 struct BusyLocks {
@@ -25,7 +26,7 @@ impl BusyLocks {
     async fn start() -> (Self, LockManager) {
         let zookeeper = ZooKeeper::start(1).await;
         let relay = Relay::start(zookeeper.addr(0)).await;
-        let locks = LockManager::builder().timeout(SOON * 4).connect(relay.url()).await.unwrap();
+        let locks = LockManager::builder().timeout(PATIENCE).connect(relay.url()).await.unwrap();
         let guard = locks.lock("provides a token").await.unwrap();
         let token = guard.lease().token().unwrap().to_string();
         guard.release().await.unwrap();
@@ -104,11 +105,8 @@ async fn shows_a_holder_of_a_lock_that_is_never_free() {
 
 #[tokio::test]
 async fn takes_a_lock_that_is_released_during_the_look_up() {
-    let zookeeper = ZooKeeper::start(1).await;
-    let relay = Relay::start(zookeeper.addr(0)).await;
-    let connect = |url: String| LockManager::builder().timeout(SOON * 4).connect(url);
-    let locks = connect(relay.url()).await.unwrap();
-    let others = connect(zookeeper.url()).await.unwrap();
+    let (zookeeper, _proxy, relay, locks) = setup_with_relay().await;
+    let others = connect(zookeeper.url()).await;
     for (key, is_known_as_busy) in [("new", false), ("known", true)] {
         let holder = others.lock(key).await.unwrap();
         if is_known_as_busy {
@@ -116,7 +114,7 @@ async fn takes_a_lock_that_is_released_during_the_look_up() {
         }
         let mut lists = relay.intercept("getChildren", key);
         let call = tokio::spawn(locks.lock(key).into_future());
-        let list = timeout(SOON * 4, lists.recv()).await.unwrap().unwrap();
+        let list = timeout(PATIENCE, lists.recv()).await.unwrap().unwrap();
         drop(lists);
         holder.release().await.unwrap();
         list.deliver();
@@ -127,10 +125,7 @@ async fn takes_a_lock_that_is_released_during_the_look_up() {
 /// That reply has the names of all locks, and a renewal cannot pass it on the connection.
 #[tokio::test]
 async fn lists_the_root_for_one_caller_at_a_time() {
-    let zookeeper = ZooKeeper::start(1).await;
-    let proxy = Proxy::start(zookeeper.addr(0));
-    let relay = Relay::start(proxy.addr()).await;
-    let locks = LockManager::builder().timeout(SOON * 4).connect(relay.url()).await.unwrap();
+    let (_zookeeper, proxy, relay, locks) = setup_with_relay().await;
     proxy.to_client(Mode::Delay(ms(10)));
     try_join_all((0..20).map(|_| locks.list(""))).await.unwrap();
     assert_eq!(relay.most_in_flight("getChildren"), 1);

@@ -2,12 +2,11 @@
 
 use std::time::Instant;
 
-use harness::eventually;
-use lock_runtime::LockManager;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{DIRECTORY, nodes, setup};
-use crate::support::{SOON, ms};
+use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, connect, take_turn, wait_until};
+use crate::support::ms;
 
 /// Returns the names below the root, without those of sessions.
 async fn directories(client: &Client) -> Vec<String> {
@@ -19,8 +18,10 @@ async fn directories(client: &Client) -> Vec<String> {
 
 #[tokio::test]
 async fn takes_a_new_lock_with_two_writes() {
-    let (_zookeeper, locks, _) = setup().await;
-    let take = async |key| locks.lock(key).ttl(SOON * 12).fenced().await.unwrap();
+    let (zookeeper, locks, _) = setup().await;
+    // The end of a session is a write as well.
+    wait_until("no session is left", async || zookeeper.load().await.1 == 0).await;
+    let take = async |key| locks.lock(key).ttl(LONG_TTL).fenced().await.unwrap();
     let (first, second) = (take("first").await, take("second").await);
     // Each write has a number, also one that fails.
     assert_eq!(u64::from(second.fence().unwrap()) - u64::from(first.fence().unwrap()), 2);
@@ -31,24 +32,24 @@ async fn deletes_the_directories_of_free_locks() {
     let (_zookeeper, locks, client) = setup().await;
     let held = locks.lock("held").await.unwrap();
     for number in 0..20 {
-        locks.lock(format!("k{number}")).await.unwrap().release().await.unwrap();
+        take_turn(locks.lock(format!("k{number}"))).await;
     }
-    eventually("one is left", SOON, async || directories(&client).await == ["held"]).await;
+    wait_until("one is left", async || directories(&client).await == ["held"]).await;
     held.release().await.unwrap();
-    eventually("none is left", SOON, async || directories(&client).await.is_empty()).await;
+    wait_until("none is left", async || directories(&client).await.is_empty()).await;
 }
 
 #[tokio::test]
 async fn creates_a_deleted_directory_and_root_again() {
     let (_zookeeper, locks, client) = setup().await;
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
     let _ = client.delete(DIRECTORY, None).await; // unless the manager was first
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
     for name in client.list_children("/lock-runtime").await.unwrap() {
         let _ = client.delete(&format!("/lock-runtime/{name}"), None).await;
     }
     client.delete("/lock-runtime", None).await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
 }
 
 #[tokio::test]
@@ -61,10 +62,10 @@ async fn neither_shows_nor_changes_other_data() {
     }
     assert_eq!(locks.list("").await.unwrap(), []);
     for key in ["config", "k"] {
-        locks.lock(key).await.unwrap().release().await.unwrap();
+        take_turn(locks.lock(key)).await;
     }
     let is_tidy = async || directories(&client).await == ["config", "jobs"];
-    eventually("the lock's own directory is deleted", SOON, is_tidy).await;
+    wait_until("the lock's own directory is deleted", is_tidy).await;
     for path in &paths {
         assert_eq!(client.get_data(path).await.unwrap().0, b"private");
     }
@@ -73,22 +74,22 @@ async fn neither_shows_nor_changes_other_data() {
 #[tokio::test]
 async fn ends_min_hold_in_time_after_the_holder_has_gone() {
     let (zookeeper, locks, _) = setup().await;
-    let (holder, began) = (LockManager::connect(zookeeper.url()).await.unwrap(), Instant::now());
+    let (holder, began) = (connect(zookeeper.url()).await, Instant::now());
     for key in ["tried", "awaited"] {
-        holder.lock(key).min_hold(ms(2_000)).await.unwrap().release().await.unwrap();
+        take_turn(holder.lock(key).min_hold(SHORT_TTL)).await;
     }
     drop(holder);
     assert!(locks.lock("tried").await.unwrap_err().is_busy());
-    locks.lock("awaited").wait(SOON * 6).await.unwrap().release().await.unwrap();
-    assert!((ms(1_990)..SOON * 3).contains(&began.elapsed()), "{:?}", began.elapsed());
-    eventually("it shows as free", SOON, async || locks.list("").await.unwrap().is_empty()).await;
-    locks.lock("tried").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("awaited").wait(PATIENCE * 2)).await;
+    assert!((ms(3_990)..PATIENCE).contains(&began.elapsed()), "{:?}", began.elapsed());
+    wait_until("it shows as free", async || locks.list("").await.unwrap().is_empty()).await;
+    take_turn(locks.lock("tried")).await;
 }
 
 #[tokio::test]
 async fn reports_a_loss_at_a_release_with_min_hold() {
     let (_zookeeper, locks, client) = setup().await;
-    let guard = locks.lock("k").min_hold(SOON * 4).await.unwrap();
+    let guard = locks.lock("k").min_hold(PATIENCE).await.unwrap();
     client.delete(&format!("{DIRECTORY}/{}", nodes(&client).await[0]), None).await.unwrap();
     assert!(guard.release().await.unwrap_err().is_lost());
 }
@@ -104,5 +105,5 @@ async fn creates_no_nodes_for_repeated_tries_of_a_busy_lock() {
     let changes = client.check_stat(DIRECTORY).await.unwrap().unwrap().cversion;
     assert!(changes < 10, "{changes} nodes were created or deleted");
     guard.release().await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
 }

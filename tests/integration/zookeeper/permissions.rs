@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, Permission};
 
 use super::{DIRECTORY, client};
+use crate::patience::{patient, take_turn};
 
 #[tokio::test]
 async fn shares_locks_among_the_logins_of_the_root() {
@@ -21,7 +22,7 @@ async fn shares_locks_among_the_logins_of_the_root() {
     administrator.create("/lock-runtime", b"", &for_all_three).await.unwrap();
     administrator.set_acl("/", &Acls::anyone_read(), None).await.unwrap();
     let connect = async |login: &str| {
-        LockManager::connect(zookeeper.url().replace("://", &format!("://{login}@"))).await
+        patient().connect(zookeeper.url().replace("://", &format!("://{login}@"))).await
     };
 
     let guard = connect("app:old").await.unwrap().lock("k").await.unwrap();
@@ -38,7 +39,7 @@ async fn keeps_its_session_over_a_change_of_the_password() {
     let zookeeper = ZooKeeper::start(1).await;
     let (password, current) = watch::channel("old");
     let login = move || ready(Ok::<_, Infallible>(("app".into(), (*current.borrow()).into())));
-    let locks = LockManager::builder().credentials(login).connect(zookeeper.url()).await.unwrap();
+    let locks = patient().credentials(login).connect(zookeeper.url()).await.unwrap();
     let held = locks.lock("held").await.unwrap();
     for logins in [&["app:old", "app:new"][..], &["app:new"]] {
         let administrator = client(&zookeeper).await;
@@ -48,7 +49,7 @@ async fn keeps_its_session_over_a_change_of_the_password() {
         administrator.set_acl("/lock-runtime", &Acls::creator_all(), None).await.unwrap();
     }
     password.send_replace("new");
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
     held.release().await.unwrap();
 }
 

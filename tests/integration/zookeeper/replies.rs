@@ -1,32 +1,23 @@
 //! Replies that belong to another request or session, as a faulty proxy may deliver them.
 
-use harness::{Proxy, ZooKeeper, eventually};
-use lock_runtime::LockManager;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::timeout;
 
-use super::client;
-use super::relay::{Relay, Reply};
-use crate::support::{SOON, ms};
+use super::relay::Reply;
+use super::{client, setup_with_relay};
+use crate::patience::{PATIENCE, take_turn, wait_until};
+use crate::support::ms;
 
 type Forgery = fn(&mut [u8]);
 
-async fn setup() -> (ZooKeeper, Proxy, Relay, LockManager) {
-    let zookeeper = ZooKeeper::start(1).await;
-    let proxy = Proxy::start(zookeeper.addr(0));
-    let relay = Relay::start(proxy.addr()).await;
-    let locks = LockManager::builder().timeout(SOON * 4).connect(relay.url()).await.unwrap();
-    (zookeeper, proxy, relay, locks)
-}
-
 /// Changes the next reply, and returns whether the client then closes that connection.
 async fn is_rejected(mut replies: UnboundedReceiver<Reply>, forge: Forgery) -> bool {
-    let mut reply = timeout(SOON * 4, replies.recv()).await.unwrap().unwrap();
+    let mut reply = timeout(PATIENCE, replies.recv()).await.unwrap().unwrap();
     drop(replies);
     forge(&mut reply.frame);
     let mut connection = reply.connection.clone();
     reply.deliver();
-    timeout(SOON, connection.changed()).await.is_ok()
+    timeout(ms(5_000), connection.changed()).await.is_ok()
 }
 
 /// Changes the byte after the last occurrence of a text.
@@ -50,7 +41,7 @@ fn other_owner(frame: &mut [u8]) {
 
 #[tokio::test]
 async fn rejects_the_creation_of_another_node() {
-    let (zookeeper, _proxy, relay, locks) = setup().await;
+    let (zookeeper, _proxy, relay, locks) = setup_with_relay().await;
     let client = client(&zookeeper).await;
     let cases: [(&str, &str, usize, Forgery); 5] = [
         ("lock", "create2", 1, other_lock),
@@ -63,14 +54,14 @@ async fn rejects_the_creation_of_another_node() {
     for (name, operation, count, forge) in cases {
         let keys: Vec<_> = (0..count).map(|number| format!("{name}-{number}")).collect();
         let replies = relay.intercept(operation, &format!("/{name}-"));
-        let call = locks.lock_all(keys.clone()).wait(SOON * 4).into_future();
+        let call = locks.lock_all(keys.clone()).wait(PATIENCE).into_future();
         let (is_rejected, guard) = tokio::join!(is_rejected(replies, forge), call);
         believed.extend((!is_rejected).then_some(name));
         guard.unwrap().release().await.unwrap();
         for key in keys {
             let directory = format!("/lock-runtime/{key}");
             let nodes = async || client.list_children(&directory).await.unwrap_or_default();
-            eventually("no node is left", SOON, async || nodes().await.is_empty()).await;
+            wait_until("no node is left", async || nodes().await.is_empty()).await;
         }
     }
     assert!(believed.is_empty(), "{believed:?}");
@@ -78,7 +69,7 @@ async fn rejects_the_creation_of_another_node() {
 
 #[tokio::test]
 async fn rejects_the_refresh_of_another_session() {
-    let (_zookeeper, _proxy, relay, locks) = setup().await;
+    let (_zookeeper, _proxy, relay, locks) = setup_with_relay().await;
     let guard = locks.lock("k").ttl(ms(10_000)).await.unwrap();
     let owner = is_rejected(relay.intercept("setData", ".session-"), other_owner).await;
     let other_heartbeat = |frame: &mut [u8]| change_after(frame, ".session-");
@@ -89,7 +80,7 @@ async fn rejects_the_refresh_of_another_session() {
 
 #[tokio::test]
 async fn rejects_the_handshake_of_another_session() {
-    let (_zookeeper, proxy, relay, locks) = setup().await;
+    let (_zookeeper, proxy, relay, locks) = setup_with_relay().await;
     let guard = locks.lock("k").await.unwrap();
     // The id of the session follows the version and the length. Any other reply begins with its `xid`.
     let cases: [(&str, Forgery); 2] =
@@ -99,7 +90,7 @@ async fn rejects_the_handshake_of_another_session() {
         let replies = relay.intercept(operation, "");
         proxy.cut();
         believed.extend((!is_rejected(replies, forge).await).then_some(operation));
-        locks.lock("other").wait(SOON).await.unwrap().release().await.unwrap();
+        take_turn(locks.lock("other").wait(PATIENCE)).await;
     }
     assert!(believed.is_empty(), "{believed:?}");
     guard.release().await.unwrap();

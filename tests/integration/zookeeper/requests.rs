@@ -1,12 +1,14 @@
 //! Which requests a call sends, and that those of one step do not wait for each other's replies.
 
 use futures_util::future::try_join_all;
-use harness::{Mode, Proxy, ZooKeeper, eventually};
+use harness::{Mode, Proxy};
 use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use super::relay::Relay;
-use crate::support::{SOON, ms};
+use super::setup_with_relay;
+use crate::patience::{PATIENCE, connect, take_turn, wait_until};
+use crate::support::ms;
 
 /// The requests of a claim whose manager has not used the key before.
 const JOIN: [&str; 3] = ["createContainer", "create2", "getChildren"];
@@ -14,16 +16,12 @@ const JOIN: [&str; 3] = ["createContainer", "create2", "getChildren"];
 /// One server for all of them, because it is slow to start.
 #[tokio::test]
 async fn sends_only_the_requests_that_a_call_needs() {
-    let zookeeper = ZooKeeper::start(1).await;
-    let proxy = Proxy::start(zookeeper.addr(0));
-    let log = Relay::start(proxy.addr()).await;
-    let connect = |url: String| LockManager::builder().timeout(SOON * 2).connect(url);
-    let locks = connect(log.url()).await.unwrap();
-    let others = connect(zookeeper.url()).await.unwrap();
-    locks.lock("begins the session").await.unwrap().release().await.unwrap();
+    let (zookeeper, proxy, log, locks) = setup_with_relay().await;
+    let others = connect(zookeeper.url()).await;
+    take_turn(locks.lock("begins the session")).await;
 
     takes_a_free_key_in_one_round_trip(&locks, &proxy, &log, "new").await;
-    others.lock("known to others").await.unwrap().release().await.unwrap();
+    take_turn(others.lock("known to others")).await;
     takes_a_free_key_in_one_round_trip(&locks, &proxy, &log, "known to others").await;
     lists_once_after_a_hand_over(&locks, &others, &log).await;
     removes_its_watch_on_a_directory(&locks, &others, &log).await;
@@ -36,8 +34,8 @@ async fn takes_a_free_key_in_one_round_trip(
     key: &'static str,
 ) {
     proxy.to_client(Mode::Hold);
-    let call = tokio::spawn(locks.lock(key).wait(SOON * 4).into_future());
-    eventually("all are sent before a reply", SOON, async || log.of(key) == JOIN).await;
+    let call = tokio::spawn(locks.lock(key).wait(PATIENCE).into_future());
+    wait_until("all are sent before a reply", async || log.of(key) == JOIN).await;
     proxy.to_client(Mode::Pass);
     call.await.unwrap().unwrap().release().await.unwrap();
     assert_eq!(log.of(key)[JOIN.len()..], ["delete"]);
@@ -45,8 +43,8 @@ async fn takes_a_free_key_in_one_round_trip(
 
 async fn lists_once_after_a_hand_over(locks: &LockManager, others: &LockManager, log: &Relay) {
     let holder = others.lock("hot").await.unwrap();
-    let call = tokio::spawn(locks.lock("hot").wait(SOON * 4).into_future());
-    eventually("it watches", SOON, async || log.of("hot").len() > JOIN.len()).await;
+    let call = tokio::spawn(locks.lock("hot").wait(PATIENCE).into_future());
+    wait_until("it watches", async || log.of("hot").len() > JOIN.len()).await;
     holder.release().await.unwrap();
     call.await.unwrap().unwrap().release().await.unwrap();
     assert_eq!(log.of("hot")[JOIN.len()..], ["getData", "getChildren", "delete"]);
@@ -54,10 +52,10 @@ async fn lists_once_after_a_hand_over(locks: &LockManager, others: &LockManager,
 
 async fn removes_its_watch_on_a_directory(locks: &LockManager, others: &LockManager, log: &Relay) {
     let request =
-        |locks: &LockManager| locks.lock("group").permits(17).wait(SOON * 4).into_future();
+        |locks: &LockManager| locks.lock("group").permits(17).wait(PATIENCE).into_future();
     let mut holders = try_join_all((0..17).map(|_| request(others))).await.unwrap();
     let call = tokio::spawn(request(locks));
-    eventually("it watches", SOON, async || log.of("group").len() > JOIN.len()).await;
+    wait_until("it watches", async || log.of("group").len() > JOIN.len()).await;
     holders.remove(3).release().await.unwrap();
     call.await.unwrap().unwrap().release().await.unwrap();
     let expected = ["addWatch", "getChildren", "removeWatches", "getChildren", "delete"];
@@ -68,19 +66,16 @@ async fn removes_its_watch_on_a_directory(locks: &LockManager, others: &LockMana
 /// allows five batches before the first reply: four from the queue, and one direct request.
 #[tokio::test]
 async fn sends_only_a_window_of_a_burst_over_a_long_link() {
-    let zookeeper = ZooKeeper::start(1).await;
-    let proxy = Proxy::start(zookeeper.addr(0));
+    let (_zookeeper, proxy, log, locks) = setup_with_relay().await;
     proxy.to_client(Mode::Delay(ms(30)));
-    let log = Relay::start(proxy.addr()).await;
-    let locks = LockManager::builder().timeout(SOON * 2).connect(log.url()).await.unwrap();
     for _ in 0..8 {
-        locks.lock("gets prompt replies").await.unwrap().release().await.unwrap();
+        take_turn(locks.lock("gets prompt replies")).await;
     }
 
     proxy.to_client(Mode::Hold);
     let keys = (0..200).map(|item| format!("cart-{item}"));
-    let call = tokio::spawn(locks.lock_all(keys).wait(SOON * 4).into_future());
-    eventually("the burst begins", SOON, async || log.batches_of("cart-") > 0).await;
+    let call = tokio::spawn(locks.lock_all(keys).wait(PATIENCE).into_future());
+    wait_until("the burst begins", async || log.batches_of("cart-") > 0).await;
     sleep(ms(200)).await; // no event shows that the client has stopped sending
     let sent = log.batches_of("cart-");
     assert!(sent <= 5, "{sent} batches are in flight");

@@ -8,40 +8,40 @@ use lock_runtime::LockManager;
 use tokio::time::{sleep, timeout};
 
 use super::{client, setup};
-use crate::support::{SOON, ms};
+use crate::patience::{LONG_TTL, PATIENCE, assert_fails, connect, patient, take_turn, wait_until};
+use crate::support::ms;
 
 #[tokio::test]
 async fn accepts_no_session_that_is_shorter_than_the_ttl() {
     let (mut zookeeper, locks, _) = setup().await;
-    let guard = locks.lock("held").ttl(SOON * 12).await.unwrap();
+    let guard = locks.lock("held").ttl(LONG_TTL).await.unwrap();
     zookeeper.kill(0);
     zookeeper.configure(0, "maxSessionTimeout=15000");
     zookeeper.restart(0).await;
-    let error = locks.lock("k").ttl(SOON * 6).await.unwrap_err();
-    assert!(error.to_string().contains("last 15s at most"), "{error}");
-    timeout(SOON, guard.lost()).await.expect("the holder of a shortened session stops");
+    assert_fails(locks.lock("k").await, "last 15s at most");
+    timeout(PATIENCE / 2, guard.lost()).await.expect("the holder of a shortened session stops");
 }
 
 #[tokio::test]
 async fn grants_the_whole_ttl_on_the_longest_session() {
     let settings = "minSessionTimeout=20000\nmaxSessionTimeout=40000";
     let zookeeper = ZooKeeper::start_with(1, settings).await;
-    let locks = LockManager::connect(zookeeper.url()).await.unwrap();
-    let request = |key| locks.lock(key).ttl(ms(38_000)).renew(false).wait(SOON * 4).into_future();
+    let locks = connect(zookeeper.url()).await;
+    let request = |key| locks.lock(key).ttl(ms(38_000)).renew(false).wait(PATIENCE).into_future();
     let first = request("k").await.unwrap();
     let (whole, waiter) = (first.remaining(), tokio::spawn(request("k")));
-    sleep(ms(2_500)).await; // the session ages
+    sleep(ms(4_500)).await; // the session ages
     first.release().await.unwrap();
-    assert!(waiter.await.unwrap().unwrap().remaining() + ms(2_000) > whole);
-    sleep(ms(2_500)).await;
-    assert!(request("free").await.unwrap().remaining() + ms(2_000) > whole);
+    assert!(waiter.await.unwrap().unwrap().remaining() + ms(3_000) > whole);
+    sleep(ms(4_500)).await;
+    assert!(request("free").await.unwrap().remaining() + ms(3_000) > whole);
 }
 
 /// The end of a session is one transaction with all its paths, and servers cannot read more than 1 MB.
 #[tokio::test]
 async fn limits_the_bytes_of_a_session_in_a_burst() {
     let zookeeper = ZooKeeper::start(1).await;
-    let locks = LockManager::builder().timeout(SOON).connect(zookeeper.url()).await.unwrap();
+    let locks = connect(zookeeper.url()).await;
     let keys = (0..120).map(|number| format!("{number:04000}"));
     let _guards = join_all(keys.clone().map(|key| locks.lock(key).into_future())).await;
     let (client, mut bytes) = (client(&zookeeper).await, BTreeMap::<_, usize>::new());
@@ -60,8 +60,8 @@ async fn recovers_when_the_server_has_lost_its_data() {
     zookeeper.kill(0);
     zookeeper.erase(0);
     zookeeper.restart(0).await;
-    locks.lock("k").await.unwrap().release().await.unwrap();
-    timeout(SOON, guard.lost()).await.expect("the holder stops");
+    take_turn(locks.lock("k")).await;
+    timeout(PATIENCE / 2, guard.lost()).await.expect("the holder stops");
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn reconnects_without_a_growing_backoff() {
     proxy.cut();
     sleep(ms(3_700)).await; // a backoff that doubles has reached three seconds
     proxy.accept();
-    locks.lock("k").await.unwrap().release().await.unwrap();
+    take_turn(locks.lock("k")).await;
     guard.release().await.unwrap();
 }
 
@@ -87,10 +87,10 @@ async fn resumes_a_session_without_waiting_for_silent_servers() {
     let hosts = proxies.each_ref().map(|proxy| proxy.addr().to_string()).join(",");
     let [own, starting @ ..] = &proxies;
     starting.iter().for_each(Proxy::refuse);
-    let builder = LockManager::builder().timeout(SOON * 3);
+    let builder = LockManager::builder().timeout(PATIENCE);
     let locks = builder.connect(format!("zookeeper://{hosts}")).await.unwrap();
     let guard = locks.lock("held").await.unwrap();
-    let call = async || locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    let call = async || locks.lock("k").wait(PATIENCE).await.unwrap().release().await.unwrap();
 
     for proxy in starting {
         proxy.to_server(Mode::Hold);
@@ -99,15 +99,15 @@ async fn resumes_a_session_without_waiting_for_silent_servers() {
     own.refuse();
     own.cut();
     let are_tried = async || starting.iter().any(|proxy| proxy.sent_by_clients() > 0);
-    eventually("a silent server is tried", SOON, are_tried).await;
+    eventually("a silent server is tried", PATIENCE / 2, are_tried).await;
     own.accept();
-    timeout(SOON, call()).await.expect("the session is resumed");
+    timeout(PATIENCE / 2, call()).await.expect("the session is resumed");
 
     // The silent servers now read what they were sent. A request to resume the session would move it there.
     let connections = own.connections();
     for proxy in starting.iter().filter(|proxy| proxy.sent_by_clients() > 0) {
         proxy.to_server(Mode::Pass);
-        eventually("the server replies", SOON, async || proxy.sent_by_server() > 0).await;
+        wait_until("the server replies", async || proxy.sent_by_server() > 0).await;
     }
     call().await;
     assert_eq!(own.connections(), connections, "the session has moved");
@@ -117,8 +117,8 @@ async fn resumes_a_session_without_waiting_for_silent_servers() {
 #[tokio::test]
 async fn closes_the_session_with_which_it_has_checked_the_server() {
     let zookeeper = ZooKeeper::start(1).await;
-    let _locks = LockManager::connect(zookeeper.url()).await.unwrap();
-    eventually("no client is left", SOON, async || zookeeper.load().await.1 == 0).await;
+    let _locks = connect(zookeeper.url()).await;
+    wait_until("no client is left", async || zookeeper.load().await.1 == 0).await;
 }
 
 #[tokio::test]
@@ -126,7 +126,7 @@ async fn releases_by_force_as_the_first_call_of_a_manager() {
     let (zookeeper, locks, _) = setup().await;
     let guard = locks.lock("k").await.unwrap();
     let token = guard.lease().token().unwrap().to_string();
-    let operator = LockManager::builder().connect_lazy(zookeeper.url()).unwrap();
+    let operator = patient().connect_lazy(zookeeper.url()).unwrap();
     assert!(operator.force_release("k", &token).await.unwrap());
 }
 
@@ -146,8 +146,7 @@ async fn works_on_a_runtime_without_sockets() {
     let url = zookeeper.url();
     let application = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        runtime
-            .block_on(async { LockManager::connect(url).await?.lock("k").await?.release().await })
+        runtime.block_on(async { patient().connect(url).await?.lock("k").await?.release().await })
     };
     tokio::task::spawn_blocking(application).await.unwrap().unwrap();
 }

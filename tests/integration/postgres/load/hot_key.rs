@@ -1,10 +1,8 @@
 //! Many requests for one key, whose holders need the same row.
 
-use harness::Postgres;
-use lock_runtime::LockManager;
-
+use crate::patience::LONG_TTL;
 use crate::postgres::{WAITERS, client, count, release_all, setup, take_all, until};
-use crate::support::{SOON, ms};
+use crate::support::ms;
 
 #[tokio::test]
 async fn refuses_a_member_without_locking_the_row() {
@@ -30,7 +28,7 @@ async fn queues_few_waiters_of_a_key_in_one_transaction() {
     let (_guard, owner) = (locks.lock("k").await.unwrap(), client(&server.url()).await);
     let note = "ALTER TABLE lock_runtime.waiter ADD batch bigint DEFAULT txid_current()";
     owner.batch_execute(note).await.unwrap();
-    let request = |_| tokio::spawn(locks.lock("k").wait(SOON * 6).into_future());
+    let request = |_| tokio::spawn(locks.lock("k").wait(LONG_TTL).into_future());
     let _requests: Vec<_> = (0..64).map(request).collect();
     until(&owner, WAITERS, 64).await;
     let largest = count(&owner, &format!("{WAITERS} GROUP BY batch ORDER BY 1 DESC LIMIT 1")).await;
@@ -44,8 +42,7 @@ async fn renewal_waits_for_a_slow_batch() {
                  WHILE NOT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock' \
                    AND query_start < clock_timestamp() - interval '60 ms') \
                  LOOP PERFORM pg_sleep(0.005), pg_stat_clear_snapshot(); END LOOP; END $$";
-    let server = Postgres::start().await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let (server, locks) = setup().await;
     let other = client(&server.url()).await;
     for request in [locks.lock("k"), locks.lock("k").shared()] {
         let guard = request.ttl(ms(4_500)).await.unwrap();

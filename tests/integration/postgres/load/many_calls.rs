@@ -5,11 +5,12 @@ use harness::{PgBouncer, Postgres};
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
+use crate::patience::{LONG_TTL, SHORT_TTL, connect, patient};
 use crate::postgres::{
     LEASES, MEMBERS, RECORDS, client, count, end_backends, prepare, release_all, run_once, setup,
     take_all, until,
 };
-use crate::support::{SOON, ms};
+use crate::support::ms;
 
 const SLOW_COMMITS: &[&str] = &["fsync=on", "commit_delay=5000", "commit_siblings=0"];
 
@@ -18,7 +19,7 @@ async fn serves_a_burst_with_few_commits() {
     let server = Postgres::start_with(SLOW_COMMITS).await;
     let (pooler, owner) = (PgBouncer::start(&server).await, client(&server.url()).await);
     for url in [server.url(), pooler.url()] {
-        let locks = LockManager::connect(url).await.unwrap();
+        let locks = connect(url).await;
         let guards = take_all((0..1_000).map(|n| locks.lock(format!("k{n:0200}")).fenced())).await;
         let commits = "SELECT count(DISTINCT xmin::text) FROM lock_runtime.lease";
         assert!(count(&owner, commits).await < 100);
@@ -27,27 +28,45 @@ async fn serves_a_burst_with_few_commits() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keeps_a_lease_while_ten_thousand_locks_come_and_go() {
+async fn burst_beside_lease(burst: usize) {
     let (server, locks) = setup().await;
     let owner = client(&server.url()).await;
-    let held = locks.lock("held").ttl(ms(3_000)).await.unwrap();
-    let burst = async {
-        drop(take_all((0..10_000).map(|n| locks.lock(format!("k{n}")).ttl(SOON * 60))).await);
+    let held = locks.lock("held").ttl(SHORT_TTL).await.unwrap();
+    let work = async {
+        drop(take_all((0..burst).map(|n| locks.lock(format!("k{n}")).ttl(LONG_TTL))).await);
         until(&owner, LEASES, 1).await;
     };
-    held.run(async { tokio::join!(burst, sleep(ms(3_000))) }).await.unwrap();
+    held.run(async { tokio::join!(work, sleep(SHORT_TTL)) }).await.unwrap();
+}
+
+/// A batch has 256 requests, and as many releases are in flight in the background.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keeps_a_lease_while_many_locks_come_and_go() {
+    burst_beside_lease(600).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn serves_fenced_bursts_of_many_managers() {
+#[ignore = "nightly: 10,000 locks"]
+async fn nightly_serves_large_bursts() {
+    burst_beside_lease(10_000).await;
+    burst_fenced(1_200).await;
+    burst_into_group(1_200).await;
+}
+
+async fn burst_fenced(calls: i64) {
     let server = Postgres::start_with(SLOW_COMMITS).await;
-    let connect = |_| LockManager::builder().timeout(SOON).connect(server.url());
+    let connect = |_| patient().connect(server.url());
     let managers = try_join_all((0..12).map(connect)).await.unwrap();
-    let requests = managers.iter().cycle().zip(0..1_200);
+    let requests = managers.iter().cycle().zip(0..calls);
     let _guards = take_all(requests.map(|(locks, n)| locks.lock(format!("k{n}")).fenced())).await;
     let fenced = "SELECT count(fence) FROM lock_runtime.lease";
-    assert_eq!(count(&client(&server.url()).await, fenced).await, 1_200);
+    assert_eq!(count(&client(&server.url()).await, fenced).await, calls);
+}
+
+/// A statement draws up to 32 fences.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serves_fenced_bursts_of_many_managers() {
+    burst_fenced(12 * 40).await;
 }
 
 /// The trigger stands for a commit that hangs, which cannot be cancelled either.
@@ -67,7 +86,7 @@ async fn releases_a_grant_that_commits_after_its_release() {
         CREATE TRIGGER hang AFTER INSERT ON lock_runtime.lease FOR EACH ROW EXECUTE FUNCTION hang()";
     let (server, owner) = prepare(&[postgres::SCHEMA, hang]).await;
     let locks = LockManager::connect(server.url()).await.unwrap();
-    assert!(locks.lock("k").ttl(SOON * 100).await.unwrap_err().is_unavailable());
+    assert!(locks.lock("k").ttl(LONG_TTL).await.unwrap_err().is_unavailable());
     sleep(ms(2_000)).await; // the release finds nothing
     owner.batch_execute("SELECT pg_advisory_unlock(1)").await.unwrap();
     until(&owner, "SELECT count(*) FROM granted", 1).await;
@@ -77,7 +96,7 @@ async fn releases_a_grant_that_commits_after_its_release() {
 #[tokio::test]
 async fn scans_no_table_whose_statistics_say_it_is_empty() {
     let server = Postgres::start().await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let locks = connect(server.url()).await;
     let owner = client(&server.url()).await;
     let _held = locks.lock("held").await.unwrap();
     owner.batch_execute("VACUUM ANALYZE lock_runtime.lease, lock_runtime.waiter").await.unwrap();
@@ -94,7 +113,7 @@ async fn serves_a_burst_of_mixed_calls_with_few_commits() {
     let server = Postgres::start_with(SLOW_COMMITS).await;
     let (pooler, owner) = (PgBouncer::start(&server).await, client(&server.url()).await);
     for url in [server.url(), pooler.url()] {
-        let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+        let locks = connect(url).await;
         let transactions = "SELECT txid_current()";
         let before = count(&owner, transactions).await;
         let call = async |n| match n % 3 {
@@ -110,14 +129,20 @@ async fn serves_a_burst_of_mixed_calls_with_few_commits() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn admits_bursts_of_many_managers_to_one_group() {
+async fn burst_into_group(calls: u32) {
     let server = Postgres::start_with(SLOW_COMMITS).await;
-    let connect = |_| LockManager::builder().timeout(SOON).connect(server.url());
+    let connect = |_| patient().connect(server.url());
     let managers = try_join_all((0..12).map(connect)).await.unwrap();
-    let requests = managers.iter().cycle().take(1_200).map(|locks| locks.lock("k").permits(1_200));
+    let requests =
+        managers.iter().cycle().take(calls as usize).map(|locks| locks.lock("k").permits(calls));
     let guards = take_all(requests).await;
     assert!(managers[0].lock("k").shared().await.unwrap_err().is_busy());
     release_all(guards).await;
     assert_eq!(count(&client(&server.url()).await, LEASES).await, 0);
+}
+
+/// A statement takes up to 32 requests for one key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn admits_bursts_of_many_managers_to_one_group() {
+    burst_into_group(12 * 40).await;
 }

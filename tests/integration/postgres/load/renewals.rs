@@ -2,22 +2,20 @@
 
 use std::time::Duration;
 
-use harness::{Postgres, eventually};
-use lock_runtime::LockManager;
+use harness::Postgres;
 use tokio::time::sleep;
 
-use crate::postgres::{client, count};
-use crate::support::{SOON, ms};
+use crate::patience::connect;
+use crate::postgres::{LEASES, client, count, until};
+use crate::support::ms;
 
 /// Each statement that writes costs a flush of the disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn renews_thousands_of_leases_together() {
+async fn renew_together(leases: usize) {
     const SECONDS: i64 = 10;
     let server = Postgres::start_with(&["track_functions=all"]).await;
-    let (locks, owner) =
-        (LockManager::connect(server.url()).await.unwrap(), client(&server.url()).await);
+    let (locks, owner) = (connect(server.url()).await, client(&server.url()).await);
     let mut guards = Vec::new();
-    for number in 0..3_000 {
+    for number in 0..leases {
         guards.push(locks.lock(format!("k{number}")).ttl(ms(10_000)).await.unwrap());
     }
     let renewals = "SELECT coalesce(sum(calls), 0)::bigint FROM pg_stat_user_functions \
@@ -28,6 +26,17 @@ async fn renews_thousands_of_leases_together() {
     assert!((1..=2 * SECONDS).contains(&renewals), "{renewals} statements in {SECONDS} s");
     assert!(guards.iter().all(|guard| !guard.is_lost()));
     drop(guards);
-    let left = "SELECT count(*) FROM lock_runtime.lease";
-    eventually("all are released", SOON * 4, async || count(&owner, left).await == 0).await;
+    until(&owner, LEASES, 0).await;
+}
+
+/// A batch has 256 renewals.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn renews_many_leases_together() {
+    renew_together(300).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "nightly: 3,000 leases"]
+async fn nightly_renews_thousands_of_leases_together() {
+    renew_together(3_000).await;
 }
