@@ -29,6 +29,8 @@ pub(crate) mod members;
 pub(crate) mod pool;
 pub(crate) mod reply_timer;
 pub(crate) mod sender;
+#[cfg(feature = "redis")]
+pub(crate) mod silence;
 pub(crate) mod single_flight;
 
 use std::time::Duration;

@@ -15,6 +15,7 @@
 //!
 //! - [`quorum`] has the rules of a round, without I/O. Start there; [`acquire`] carries a round out.
 //! - [`node`] has the requests to one server, and [`eligibility`] decides whether that server may vote.
+//! - [`replies`] gathers the replies to all other requests.
 //! - [`pending`] makes sure that a release also catches votes that are still on their way.
 //! - [`refill`] gives a held lock the votes that it lacks, and [`missed`] repeats a release for a server that was down.
 //! - [`backoff`] and [`notify`] decide when a waiter tries again.
@@ -22,8 +23,8 @@
 //!
 //! # Rules
 //!
-//! - A result counts as soon as a majority agrees, so a silent server delays nothing. The remaining requests finish in
-//!   the background.
+//! - A result counts as soon as a majority agrees. The remaining requests finish in the background.
+//! - If the majority disagrees, the other servers are awaited, unless they are known to be silent.
 //! - A release goes to every server that may hold the token, including those that never replied.
 //! - A server that may have forgotten its votes does not vote for one ttl. That is enough only if all clients of a lock
 //!   use the same ttl for it.
@@ -39,24 +40,25 @@ mod notify;
 mod pending;
 pub(crate) mod quorum;
 mod refill;
+mod replies;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use redis::ConnectionInfo;
 use tokio::time::{sleep_until, timeout_at};
 
 use self::acquire::{Acquire, LostRound};
 use self::eligibility::Voters;
-use self::node::Nodes;
+use self::node::{Node, Nodes};
 use self::notify::Channels;
 use self::pending::{PendingAttempts, ReleaseOrder};
 use self::quorum::ReplyCount;
 use self::refill::{Refill, Releases};
+use self::replies::Replies;
 use super::client::config::{Config, PushHandler};
-use super::client::fan_out::FanOut;
 use super::client::url;
 use super::keys::{DURABLE_SINCE, key_error};
 use super::leases::RenewReply;
@@ -82,7 +84,7 @@ pub(super) struct Redlock {
 }
 
 /// The results for several leases, from each server.
-type Replies = FanOut<(usize, Result<Vec<RenewReply>, StoreError>)>;
+type LeaseReplies<'a> = Replies<'a, Vec<RenewReply>>;
 
 impl Redlock {
     /// Returns the store for these servers, or why they cannot be used. An even number is refused, because it tolerates
@@ -113,7 +115,7 @@ impl Redlock {
     /// Checks that a majority of the servers replies, and that no two addresses lead to the same server.
     async fn verify_all(&self) -> Result<(), StoreError> {
         current_runtime()?;
-        let mut replies = self.nodes.fan_out(|_, node| node.verify());
+        let mut replies = Replies::to(&self.nodes, |_, node| node.verify());
         let mut causes = Vec::new();
         let voters = Voters::default();
         while let Some((index, verified)) = replies.next().await {
@@ -170,7 +172,13 @@ impl Redlock {
 
     /// Counts the servers' replies about some leases, and reports each lease as soon as a majority decides it. A lease
     /// that is still undecided when all requests have ended gets an error, in which `done` is the verb.
-    async fn count(&self, mut replies: Replies, leases: usize, done: &str, report: &Report<'_>) {
+    async fn count(
+        &self,
+        mut replies: LeaseReplies<'_>,
+        leases: usize,
+        done: &str,
+        report: &Report<'_>,
+    ) {
         let count = self.nodes.len();
         let mut open: Vec<_> =
             (0..leases).map(|index| (index, ReplyCount::default(), Vec::new())).collect();
@@ -203,7 +211,7 @@ impl Redlock {
         };
         let refills: Arc<[_]> = leases.iter().map(refill).collect();
         let shared: (Arc<[Renewal]>, Arc<Voters>) = (leases.into(), Arc::default());
-        let replies = self.nodes.fan_out(|index, node| {
+        let replies = Replies::to(&self.nodes, |index, node| {
             let (leases, voters) = shared.clone();
             let refills = Arc::clone(&refills);
             async move {
@@ -233,12 +241,12 @@ impl Redlock {
     }
 
     /// Releases a lock on all servers. Where the request for a vote has no reply yet, the release uses its connection.
-    fn release_everywhere(&self, release: Release) -> Replies {
+    fn release_everywhere(&self, release: Release) -> LeaseReplies<'_> {
         let channel = notify::channel(&release.key);
         let order = Arc::new(ReleaseOrder { release, channel });
         self.releases.note_release(&order);
         let mut connections = self.pending.release(&order, self.nodes.len());
-        self.nodes.fan_out(|index, node| {
+        Replies::to(&self.nodes, |index, node| {
             let order = Arc::clone(&order);
             let unanswered = connections[index].take();
             async move { node.release(order, unanswered).await.map(|owned| vec![Ok(owned)]) }
@@ -289,8 +297,11 @@ impl Store for Redlock {
 
     fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            self.nodes.fan_out(|_, node| async move { drop(node.start().await) }).detach();
-            join_all(self.nodes.iter().map(|(_, node)| node.repeat_missed_releases())).await;
+            Replies::to(&self.nodes, |_, node| node.start()).detach();
+            let attend = |(_, node): (_, Arc<Node>)| {
+                join(Arc::clone(&node).ping_while_silent(), node.repeat_missed_releases())
+            };
+            join_all(self.nodes.iter().map(attend)).await;
         })
     }
 

@@ -37,6 +37,8 @@ pub(super) struct Acquire<'a> {
     replies: FanOut<(usize, Reply)>,
     /// When the missing replies no longer count; set once the votes are split.
     deadline: Option<Instant>,
+    /// How many confirmations have no reply yet.
+    confirming: usize,
 }
 
 /// The reply of a server.
@@ -84,10 +86,11 @@ impl<'a> Acquire<'a> {
         let attempt = pending.begin(claim, nodes.len());
         let replies = nodes.fan_out(|index, node| {
             let attempt = Arc::clone(&attempt);
-            async move { Reply::Acquired(node.acquire(index, attempt).await) }
+            let vote = Arc::clone(&node).acquire(index, attempt);
+            async move { Reply::Acquired(node.note_outcome(vote.await)) }
         });
         let votes = nodes.iter().map(|_| Vote::Unknown).collect();
-        Self { nodes, pending, claim, attempt, sent, votes, replies, deadline: None }
+        Self { nodes, pending, claim, attempt, sent, votes, replies, deadline: None, confirming: 0 }
     }
 
     /// Returns the instant from which the lease counts, and its fence. After a lost round, no vote
@@ -122,7 +125,8 @@ impl<'a> Acquire<'a> {
     /// Applies the next reply; returns `None` if none arrives in time.
     ///
     /// Usually, a request ends by the timeout of its connection. But if the votes are split between this client and
-    /// another, each blocks the other while it waits for a silent server. The round then gets a shorter deadline.
+    /// another, each blocks the other while it waits for a silent server. The round then gets a shorter deadline,
+    /// which ends at once if only servers that are known to be silent could still decide it.
     async fn next_event(&mut self) -> Option<Event> {
         let has = |is: fn(&Vote) -> bool| self.votes.iter().any(is);
         if has(|vote| matches!(vote, Vote::Granted(_))) && has(|vote| matches!(vote, Vote::Busy(_)))
@@ -130,10 +134,25 @@ impl<'a> Acquire<'a> {
             self.deadline.get_or_insert(Instant::now() + self.nodes.vote_timeout(self.claim.ttl));
         }
         let (index, reply) = match self.deadline {
-            Some(deadline) => timeout_at(deadline.into(), self.replies.next()).await.ok()??,
+            Some(deadline) => Box::pin(self.next_of_split_votes(deadline)).await?,
             None => self.replies.next().await?,
         };
+        self.confirming -= usize::from(matches!(reply, Reply::Confirmed(_)));
         Some(apply(&mut self.votes[index], index, reply))
+    }
+
+    async fn next_of_split_votes(&mut self, deadline: Instant) -> Option<(usize, Reply)> {
+        let has_voted = |vote: &&Vote| matches!(vote, Vote::Granted(_) | Vote::Busy(_));
+        // With fewer votes, the round could not report a busy lock, and would fail although a silent server may be back.
+        let may_end = self.confirming == 0
+            && self.votes.iter().filter(has_voted).count() >= self.nodes.quorum();
+        let is_missing = |index: &usize| matches!(self.votes[*index], Vote::Unknown);
+        let missing: Vec<_> = (0..self.votes.len()).filter(is_missing).collect();
+        tokio::select! {
+            biased;
+            reply = timeout_at(deadline.into(), self.replies.next()) => reply.ok()?,
+            () = self.nodes.silent(&missing), if may_end => None,
+        }
     }
 
     /// Awaits further replies to a lost round, until it is clear whether a majority is reachable. Otherwise one dead
@@ -157,8 +176,11 @@ impl<'a> Acquire<'a> {
     fn confirm(&mut self, node: usize, fence: Fence) {
         if let Vote::Granted(connection) = &self.votes[node] {
             let server = Arc::clone(self.nodes.get(node));
-            let confirmed = server.confirm(connection.clone(), Arc::clone(&self.attempt), fence);
-            self.replies.add(async move { (node, Reply::Confirmed(confirmed.await)) });
+            let confirmed =
+                Arc::clone(&server).confirm(connection.clone(), Arc::clone(&self.attempt), fence);
+            self.replies
+                .add(async move { (node, Reply::Confirmed(server.note_outcome(confirmed.await))) });
+            self.confirming += 1;
             // A majority has voted, so the confirmations must not inherit what little is left of the deadline.
             self.deadline = None;
         }
@@ -215,11 +237,13 @@ impl<'a> Acquire<'a> {
                 });
             }
             if is_granted || unanswered.is_some() {
-                granted += usize::from(is_granted);
+                // A server may have fallen silent between its vote and the confirmation.
+                let is_awaited = is_granted && !node.silence.is_known();
+                granted += usize::from(is_awaited);
                 let release = node.release(Arc::clone(&order), unanswered);
                 releases.add(async move {
                     let _ = release.await;
-                    is_granted
+                    is_awaited
                 });
             }
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::node::{Node, Nodes};
+use super::replies::Replies;
 use crate::backend::redis::inspect::Content;
 use crate::backend::remote::current_runtime;
 use crate::key::Key;
@@ -58,7 +59,7 @@ where
     F: Future<Output = Result<T, StoreError>> + Send + 'static,
 {
     current_runtime()?;
-    let mut running = nodes.fan_out(|_, node| request(node));
+    let mut running = Replies::to(nodes, |_, node| request(node));
     let mut replies = Vec::new();
     let mut causes = Vec::new();
     while (replies.len() < nodes.quorum() || !suffice(&replies))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use redis::ConnectionInfo;
+use tokio::time::sleep;
 
 use super::eligibility::{Identity, LastServer, Voters};
 use super::error;
@@ -29,6 +30,8 @@ use crate::backend::redis::keys;
 use crate::backend::redis::leases::{self, RenewReply, release_after};
 use crate::backend::redis::reply::{Acquisition, owned};
 use crate::backend::remote::sender::Lane;
+use crate::backend::remote::silence::Silence;
+use crate::backoff::Backoff;
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::store::{Owned, Release, Renewal, Standing, StoreError};
@@ -53,6 +56,9 @@ static RELEASE: Script =
 /// How long the mark of a forced release stays. It has to outlast only the refills that were on their way, because no
 /// majority confirms the lease after the release.
 const KEEP_REVOKED: Duration = Duration::from_secs(600);
+
+/// The delay before each `PING` to a silent server. It need not grow, because each of them waits for a timeout.
+const PING_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
 /// All servers that vote.
 #[derive(Debug, Clone)]
@@ -93,6 +99,14 @@ impl Nodes {
         }))
     }
 
+    /// Waits until each of these servers is known to be silent.
+    pub(super) async fn silent(&self, servers: &[usize]) {
+        for index in servers {
+            // Boxed, because few requests come here, and this would be part of the future of each.
+            Box::pin(self.all[*index].silence.known()).await;
+        }
+    }
+
     pub(super) fn get(&self, index: usize) -> &Arc<Node> {
         &self.all[index]
     }
@@ -131,6 +145,7 @@ pub(super) struct Node {
     /// The server process that replied last.
     last: Mutex<Option<LastServer>>,
     missed: MissedReleases,
+    pub(super) silence: Silence,
 }
 
 impl Node {
@@ -145,12 +160,38 @@ impl Node {
             timeout: config.timeout,
             last: Mutex::new(None),
             missed: MissedReleases::default(),
+            silence: Silence::default(),
         }
     }
 
     /// Returns the connection of the current runtime.
     pub(super) async fn connection(&self) -> Result<Connection, StoreError> {
         self.pool.connection().await
+    }
+
+    /// Records what the outcome of a request says about the silence of the server.
+    pub(super) fn note_outcome<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
+        match &outcome {
+            Ok(_) => self.silence.clear(),
+            Err(error) if error.is_timeout() => self.silence.report(),
+            Err(_) => {}
+        }
+        outcome
+    }
+
+    /// Sends `PING` to the server for as long as it is silent. Without other requests, a server that is back would still
+    /// count as silent in the next round, and its vote would not be awaited. Runs on the manager's own thread, until it
+    /// ends.
+    pub(super) async fn ping_while_silent(self: Arc<Self>) {
+        loop {
+            self.silence.known().await;
+            sleep(PING_BACKOFF.delay(0)).await;
+            let ping = async { self.pool.connection().await?.call(&redis::cmd("PING")).await };
+            // Any other error ends the silence too. A server that refuses the connection or the command delays no call.
+            if !ping.await.is_err_and(|error| error.is_timeout()) {
+                self.silence.clear();
+            }
+        }
     }
 
     /// Subscribes to a channel, if push messages can arrive.

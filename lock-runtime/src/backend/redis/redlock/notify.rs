@@ -15,8 +15,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 use tokio::time::{sleep, timeout};
 
-use super::node::Nodes;
-use crate::backend::redis::client::fan_out::FanOut;
+use super::node::{Node, Nodes};
 use crate::key::Key;
 use crate::sync::lock;
 
@@ -119,20 +118,19 @@ impl Subscription {
     }
 
     async fn subscribe(&self, nodes: &Nodes) {
-        let all = nodes.iter().map(|(_, node)| {
+        on_all(nodes, |node| {
             let name = self.name.clone();
             async move { node.subscribe(&name).await }
-        });
-        // A silent server must not hold up the next round of subscriptions on the others.
-        let _ = timeout(RESUBSCRIBE_INTERVAL, FanOut::new(all).join()).await;
+        })
+        .await;
     }
 
     async fn unsubscribe(&self, nodes: &Nodes) {
-        let all = nodes.iter().map(|(_, node)| {
+        on_all(nodes, |node| {
             let name = self.name.clone();
             async move { node.unsubscribe(&name).await }
-        });
-        let _ = timeout(RESUBSCRIBE_INTERVAL, FanOut::new(all).join()).await;
+        })
+        .await;
     }
 
     fn is_used(&self) -> bool {
@@ -159,4 +157,23 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         self.channels.remove(&self.name, |listener| self.is_mine(listener));
     }
+}
+
+/// Changes a subscription on all servers. A silent one must not hold up the next change on the others, so it is awaited
+/// only briefly, and not at all once it is known to be silent.
+async fn on_all<F>(nodes: &Nodes, change: impl Fn(Arc<Node>) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let all = nodes.fan_out(|_, node| {
+        let changed = change(Arc::clone(&node));
+        async move {
+            tokio::select! {
+                biased;
+                () = changed => {}
+                () = node.silence.known() => {}
+            }
+        }
+    });
+    let _ = timeout(RESUBSCRIBE_INTERVAL, all.join()).await;
 }
