@@ -36,6 +36,7 @@
 
 mod attribute;
 mod backend;
+mod background;
 mod backoff;
 mod builder;
 mod clock;

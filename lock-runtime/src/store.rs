@@ -280,7 +280,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Starts the store's background work, such as connecting ahead of time or watching for a failover.
     ///
     /// It runs on the manager's thread, and may go on for as long as that thread does. Other calls do not wait for
-    /// it, so each of them has to be able to connect by itself. The store may keep the [`Alarm`].
+    /// it, so each of them has to be able to connect by itself. The store may keep the [`Alarm`]. If this panics, the
+    /// manager logs an error and calls it again.
     fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
         let _ = alarm;
         Box::pin(ready(()))
@@ -431,6 +432,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         let _ = (key, token);
         Box::pin(ready(None))
     }
+
+    /// Closes the connections on the application's runtimes, when the manager's thread has ended after a shutdown. It
+    /// is hidden because it serves only the pools of the built-in stores.
+    #[doc(hidden)]
+    fn close_connections(&self) {}
 
     /// Whether the server lists this client's connections under the name of its process. Tokens record this. It is
     /// hidden because only the built-in stores give their connections that name.

@@ -2,6 +2,7 @@
 //!
 //! A folder holds the tests that need the same: one server, sentinels, a cluster and so on.
 
+mod background;
 mod clocks;
 mod cluster;
 mod connecting;

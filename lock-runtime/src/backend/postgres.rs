@@ -69,6 +69,7 @@ pub(crate) use self::url::connect_timeout;
 use super::options::Options;
 use super::remote::pool::Pool;
 use super::remote::sender::Lane;
+use crate::background::Throttle;
 use crate::error::LockError;
 use crate::key::Key;
 use crate::store::{
@@ -88,6 +89,7 @@ struct PostgresStore {
     unanswered: Unanswered,
     /// The connection that the manager's thread had at the last probe, to notice when it has been replaced.
     probed: Mutex<Option<Connection>>,
+    failed_probes: Throttle,
     /// See [`Connector::is_named`].
     is_named: Arc<AtomicBool>,
 }
@@ -106,6 +108,7 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
         sweeper: Sweeper::new(),
         unanswered: Unanswered::default(),
         probed: Mutex::default(),
+        failed_probes: Throttle::default(),
     }))
 }
 
@@ -156,8 +159,8 @@ impl Store for PostgresStore {
             join!(
                 connect,
                 self.listener.run(pool),
-                self.sweeper.run(pool),
-                self.unanswered.run(pool)
+                self.sweeper.run(pool, &self.name),
+                self.unanswered.run(pool, &self.name)
             );
         })
     }
@@ -165,15 +168,25 @@ impl Store for PostgresStore {
     /// A new connection may lead to a promoted standby that lacks the last leases. The alarm makes the manager renew
     /// all leases at once, which shows the lost ones.
     fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
-        Box::pin(async {
-            let Ok(connection) = self.pool.connection().await else { return };
+        let probe = async {
+            let connection = self.pool.connection().await?;
             let before = lock(&self.probed).replace(connection.clone());
             if before.is_none_or(|before| !before.is_same(&connection)) {
                 alarm();
             }
             self.sweeper.note_use();
             // Without a request, a server that has fallen silent would go unnoticed.
-            let _ = connection.query(Lane::Other, Statement::new("SELECT 1")).await;
+            connection
+                .query(Lane::Other, Statement::new("SELECT 1"))
+                .await
+                .map_err(StoreError::from)
+        };
+        Box::pin(async {
+            if let Err(error) = probe.await
+                && self.failed_probes.allows()
+            {
+                tracing::warn!(store = self.name, %error, "the probe of the store has failed");
+            }
         })
     }
 

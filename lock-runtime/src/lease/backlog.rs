@@ -12,6 +12,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
 use super::release::ReleaseJob;
+use crate::background::catch_panic;
 use crate::store::Store;
 use crate::sync::lock;
 
@@ -116,13 +117,13 @@ impl Backlog {
                 let pending = PendingRelease(Arc::clone(self), job.record.is_some());
                 let store = Arc::clone(store);
                 let first_try = FirstTry(Arc::clone(self), shard);
-                tokio::spawn(async move {
+                tokio::spawn(catch_panic("release", async move {
                     let has_replied = job.attempt(&*store).await;
                     drop(first_try);
                     if has_replied || job.retry(&*store, &pending.0.retries).await {
                         lock(&pending.0.state).confirmed += 1;
                     }
-                });
+                }));
             }
             self.wake.notified().await;
         }

@@ -30,6 +30,7 @@ use super::granted::GrantedLease;
 use super::release::ReleaseJob;
 use super::renewal::{Action, Event};
 use super::schedule::{Due, Schedule};
+use crate::background::{catch_panic, log_panic, restart_after_panic};
 use crate::clock::lease::Clock;
 use crate::store::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store};
 use crate::sync::lock;
@@ -224,7 +225,8 @@ impl Worker {
         // Read before the request, because the lease counts from here.
         let sent = self.clock.now();
         let report = |index: usize, result| self.finish_renewal(&leases[index], sent, result);
-        self.store.renew(&renewals, &report).await;
+        // After a panic, the leases have no result, and are renewed again as if the reply were lost.
+        catch_panic("renewal", async { self.store.renew(&renewals, &report).await }).await;
     }
 
     fn finish_renewal(&self, lease: &GrantedLease, sent: Instant, result: Renewed) {
@@ -306,7 +308,7 @@ impl Worker {
             (mem::take(&mut agenda.tasks), agenda.asleep_until)
         };
         for task in tasks {
-            tokio::spawn(task);
+            tokio::spawn(catch_panic("clean-up", task));
         }
         Some(Wake { next, clock: self.clock })
     }
@@ -354,7 +356,7 @@ fn start_thread(worker: &Arc<Worker>) -> io::Result<()> {
         drop(agenda);
         runtime.spawn(async move {
             let follow = async {
-                running.0.store.start(alarm(&running.0)).await;
+                run_store(Arc::clone(&running.0)).await;
                 pending::<()>().await;
             };
             tokio::select! {
@@ -371,13 +373,18 @@ fn start_thread(worker: &Arc<Worker>) -> io::Result<()> {
             Ok(runtime) => {
                 let running = Running::begin(watchdog);
                 let _ = report.send(Ok(()));
-                let starting = Arc::clone(&running.0);
-                runtime.spawn(async move { starting.store.start(alarm(&starting)).await });
+                runtime.spawn(run_store(Arc::clone(&running.0)));
                 runtime.spawn(probe(Arc::clone(&running.0)));
                 // A subscriber of log events, or a waker, may panic. All leases depend on this thread, so it starts its
-                // loop again.
+                // loop again. It does so without a backoff, because this loop also stops the holders of lost leases.
                 let watch = || runtime.block_on(run(&running.0));
-                while panic::catch_unwind(AssertUnwindSafe(watch)).is_err() {}
+                while let Err(panic) = panic::catch_unwind(AssertUnwindSafe(watch)) {
+                    log_panic("watchdog", &*panic);
+                }
+                let store = Arc::clone(&running.0.store);
+                // The tasks of the store end first, or they would log the closed connections as a failure.
+                drop((running, runtime));
+                store.close_connections();
             }
             Err(error) => drop(report.send(Err(error))),
         }
@@ -413,6 +420,11 @@ fn alarm(worker: &Arc<Worker>) -> Alarm {
     })
 }
 
+/// Runs the background work of the store, such as following sentinels.
+async fn run_store(worker: Arc<Worker>) {
+    restart_after_panic("store", || worker.store.start(alarm(&worker))).await;
+}
+
 /// Probes the store while locks are held. An idle manager sends nothing, so that a serverless database can sleep.
 async fn probe(worker: Arc<Worker>) {
     let alarm = alarm(&worker);
@@ -426,7 +438,7 @@ async fn probe(worker: Arc<Worker>) {
         if is_idle {
             worker.resume_probes.notified().await;
         } else {
-            worker.store.probe(&alarm).await;
+            catch_panic("probe", async { worker.store.probe(&alarm).await }).await;
         }
     }
 }

@@ -181,7 +181,8 @@ impl SessionBackend for Etcd {
     }
 
     async fn ended(&self, session: &Session<i64>) {
-        while self.wait_until_deleted(&self.marker(session.handle)).await.is_err() {
+        while let Err(error) = self.wait_until_deleted(&self.marker(session.handle)).await {
+            tracing::debug!(%error, "the watch of a session is interrupted");
             sleep(WATCH_BACKOFF.delay(0)).await;
         }
     }

@@ -23,6 +23,7 @@ use super::statement::{Statement, only_row, read};
 use crate::backend::remote::pool::{Connect as _, Pool};
 use crate::backend::remote::sender::Lane;
 use crate::backend::waiter::Message;
+use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::fence::Fence;
 use crate::store::StoreError;
@@ -141,6 +142,9 @@ impl Listener {
 
     /// Listens while there are waiters. Runs on the manager's own thread, until it ends.
     pub(super) async fn run(&self, pool: &Pool<Connector>) {
+        // After a panic, this runs again, and the waiters still rely on the connection that has ended with it.
+        self.stop_listening(ListenerState::Idle);
+        let interruptions = Throttle::default();
         loop {
             while lock(&self.waiters).is_empty() {
                 self.wanted.notified().await;
@@ -148,7 +152,7 @@ impl Listener {
             let ended = self.listen(pool).await;
             let is_unavailable =
                 ended.as_ref().map_or_else(StoreError::is_refused, |arrived| !arrived);
-            self.state.send_replace(if is_unavailable {
+            self.stop_listening(if is_unavailable {
                 ListenerState::Unavailable
             } else {
                 ListenerState::Idle
@@ -159,15 +163,23 @@ impl Listener {
                 Err(error) if error.is_refused() => {
                     tracing::warn!(store, %error, "waiters poll, because the connection for notifications is refused");
                 }
+                // Without waiters, nothing is missed. A database that goes to sleep ends this connection each time.
+                Err(error) if !lock(&self.waiters).is_empty() && interruptions.allows() => {
+                    tracing::warn!(store, %error, "waiters poll, because notifications are interrupted");
+                }
                 Err(error) => tracing::debug!(store, %error, "notifications are interrupted"),
                 Ok(_) => {}
             }
-            // Notifications may have been lost, so all waiters poll, and change to the shorter interval.
-            for waiter in lock(&self.waiters).values() {
-                waiter.notify_one();
-            }
             let backoff = if is_unavailable { TEST_AGAIN } else { RECONNECT };
             sleep(backoff.delay(0)).await;
+        }
+    }
+
+    /// Wakes all waiters, because notifications may have been lost. They poll, and change to the shorter interval.
+    fn stop_listening(&self, state: ListenerState) {
+        self.state.send_replace(state);
+        for waiter in lock(&self.waiters).values() {
+            waiter.notify_one();
         }
     }
 

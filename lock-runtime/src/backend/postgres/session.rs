@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row, Socket};
 
-use super::error::{Failure, is_stale, refuse_if_read_only};
+use super::error::{Failure, explain, is_stale, refuse_if_read_only};
 use super::statement::{Statement, unexpected};
 use super::tls::Tls;
 use crate::backoff::Backoff;
@@ -193,7 +193,11 @@ async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, tl
         () = closing => {}
     }
     for cancel in 0..CANCELS {
-        let _ = timeout(CANCEL_LIMIT, statement.cancel_query(Tls::clone(&tls))).await;
+        let cancelled = timeout(CANCEL_LIMIT, statement.cancel_query(Tls::clone(&tls))).await;
+        // No warning, because the requests that made us give up have reported the same outage.
+        if !matches!(cancelled, Ok(Ok(()))) {
+            tracing::debug!("the statement of a closed connection was not cancelled");
+        }
         sleep(CANCEL_NEXT.delay(cancel)).await;
     }
 }
@@ -202,11 +206,16 @@ async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, tl
 /// warning. That warning has no code of its own and a translated text, so it is recognized by the server function that
 /// raises it.
 async fn receive(mut driver: Driver, signals: &Signals) {
-    while let Some(Ok(message)) = poll_fn(|cx| driver.poll_message(cx)).await {
-        if let AsyncMessage::Notice(notice) = message
-            && notice.routine() == Some("SyncRepWaitForLSN")
-        {
-            signals.unconfirmed.fetch_add(1, Ordering::Relaxed);
+    while let Some(message) = poll_fn(|cx| driver.poll_message(cx)).await {
+        match message {
+            Ok(AsyncMessage::Notice(notice)) if notice.routine() == Some("SyncRepWaitForLSN") => {
+                signals.unconfirmed.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(_) => {}
+            // No warning, because requests in flight fail, and the next request connects again.
+            Err(error) => {
+                return tracing::debug!(error = %explain(&error), "the connection has ended");
+            }
         }
     }
 }

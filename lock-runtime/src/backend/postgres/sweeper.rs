@@ -18,6 +18,7 @@ use super::connector::Connector;
 use super::statement::{Statement, only_row, read};
 use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::Lane;
+use crate::background::Throttle;
 use crate::clock::now;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -34,6 +35,7 @@ pub(super) struct Sweeper {
     plan: Mutex<SweepPlan>,
     /// Notified when a sweep is due earlier than before.
     wake: Notify,
+    failures: Throttle,
 }
 
 #[derive(Debug)]
@@ -55,7 +57,7 @@ impl SweepPlan {
 impl Sweeper {
     pub(super) fn new() -> Self {
         let plan = SweepPlan { rests_until: now(), is_wanted: false, kept_until: None };
-        Self { plan: Mutex::new(plan), wake: Notify::new() }
+        Self { plan: Mutex::new(plan), wake: Notify::new(), failures: Throttle::default() }
     }
 
     /// Sweeps the first page at once, because a short process may end before its thread has connected.
@@ -86,25 +88,28 @@ impl Sweeper {
     }
 
     /// Sweeps whenever that is due. Runs on the manager's own thread, until it ends.
-    pub(super) async fn run(&self, pool: &Pool<Connector>) {
+    pub(super) async fn run(&self, pool: &Pool<Connector>, store: &str) {
         loop {
             let due = lock(&self.plan).due();
             match due {
                 None => self.wake.notified().await,
                 Some(due) if now() < due => _ = timeout_at(due.into(), self.wake.notified()).await,
-                Some(_) => self.sweep(pool).await,
+                Some(_) => self.sweep(pool, store).await,
             }
         }
     }
 
-    async fn sweep(&self, pool: &Pool<Connector>) {
+    async fn sweep(&self, pool: &Pool<Connector>, store: &str) {
         lock(&self.plan).kept_until.take_if(|until| *until <= now());
         let mut next = Some(String::new());
         let mut rest = Duration::ZERO;
         while let Some(first_key) = next.take() {
             match async { sweep_page(&pool.connection().await?, &first_key).await }.await {
                 Ok(key) => next = key,
-                Err(error) => tracing::debug!(%error, "expired rows were not deleted"),
+                Err(error) if self.failures.allows() => {
+                    tracing::warn!(store, %error, "expired rows were not deleted");
+                }
+                Err(_) => {}
             }
             rest += REST;
         }

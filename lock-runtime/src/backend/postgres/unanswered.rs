@@ -23,6 +23,7 @@ use super::connection::Connection;
 use super::connector::Connector;
 use super::release::release_on;
 use crate::backend::remote::pool::Pool;
+use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::store::{Claim, Owned, Release, StoreError};
 use crate::sync::lock;
@@ -119,13 +120,19 @@ impl Unanswered {
     }
 
     /// Repeats releases. Runs on the manager's own thread, until it ends.
-    pub(super) async fn run(&self, pool: &Pool<Connector>) {
+    pub(super) async fn run(&self, pool: &Pool<Connector>, store: &str) {
+        let failures = Throttle::default();
+        let warn = |error: StoreError| {
+            if failures.allows() {
+                tracing::warn!(store, %error, "a lock may be left behind, because a repeated release has failed");
+            }
+        };
         let mut running = FuturesUnordered::new();
         loop {
             tokio::select! {
                 () = self.wake.notified() => {
                     let releases = mem::take(&mut *lock(&self.to_repeat));
-                    running.extend(releases.into_iter().map(|release| release_repeatedly(pool, release)));
+                    running.extend(releases.into_iter().map(|release| release_repeatedly(pool, release, &warn)));
                 }
                 Some(()) = running.next() => {}
             }
@@ -141,12 +148,12 @@ impl Drop for RepeatOnDrop<'_> {
     }
 }
 
-async fn release_repeatedly(pool: &Pool<Connector>, release: Release) {
+async fn release_repeatedly(pool: &Pool<Connector>, release: Release, warn: impl Fn(StoreError)) {
     for repetition in 0..REPETITIONS {
         sleep(REPEAT_RELEASE.delay(repetition)).await;
-        if let Ok(connection) = pool.connection().await {
-            // Even a success does not end the loop, because the acquire may still come after it.
-            let _ = release_on(&connection, &release).await;
+        // Even a success does not end the loop, because the acquire may still come after it.
+        if let Err(error) = async { release_on(&pool.connection().await?, &release).await }.await {
+            warn(error);
         }
     }
 }

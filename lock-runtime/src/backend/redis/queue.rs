@@ -59,6 +59,7 @@ use super::keys::{Keys, key_error};
 use super::reply::NodeEpoch;
 use super::topology::monitor::Monitor;
 use super::topology::router::Router;
+use crate::background::Throttle;
 use crate::key::Key;
 use crate::store::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Limit, Owned, Record, RecordValue, Release, Renewal,
@@ -77,6 +78,7 @@ pub(super) struct QueueStore {
     name: String,
     router: Router,
     monitor: Monitor,
+    failed_probes: Throttle,
     pending: Arc<PendingAcquires>,
     contention: Contention,
     one_server: OneServer,
@@ -108,6 +110,7 @@ impl QueueStore {
             name,
             router,
             monitor: Monitor::default(),
+            failed_probes: Throttle::default(),
             pending,
             contention: Contention::new(),
             one_server: OneServer::default(),
@@ -207,16 +210,21 @@ impl Store for QueueStore {
     fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.router.follow();
-            self.monitor.check(&self.router).await;
+            self.monitor.check(&self.router, drop).await;
         })
     }
 
     fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
         Box::pin(async {
             self.router.check_masters().await;
+            let warn = |error: StoreError| {
+                if self.failed_probes.allows() {
+                    tracing::warn!(store = self.name, %error, "the probe of the store has failed");
+                }
+            };
             // A server has restarted or was replaced, and may have lost locks. The alarm renews all leases now, so that
             // their holders find out before their next renewal is due.
-            if self.monitor.check(&self.router).await {
+            if self.monitor.check(&self.router, warn).await {
                 alarm();
             }
         })

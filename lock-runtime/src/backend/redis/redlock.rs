@@ -133,8 +133,7 @@ impl Redlock {
             return Err(self.nodes.too_few(done, &causes));
         }
         for (index, error) in causes {
-            let server = &*self.nodes.get(index).name;
-            tracing::warn!(server, %error, "one of the redlock servers cannot be used");
+            self.nodes.get(index).warn(&error);
         }
         Ok(())
     }
@@ -215,7 +214,8 @@ impl Redlock {
             let (leases, voters) = shared.clone();
             let refills = Arc::clone(&refills);
             async move {
-                let replies = node.renew(leases, voters).await?;
+                let replies = Arc::clone(&node).renew(leases, voters).await;
+                let replies = replies.inspect_err(|error| node.warn(error))?;
                 for (reply, refill) in replies.iter().zip(&*refills) {
                     if let Ok(Owned::No) = reply {
                         refill.record_missing(index);

@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::registry::Sessions;
 use super::session::{IDLE_TIMEOUT, Session, SessionBackend};
+use crate::background::{Throttle, restart_after_panic};
 use crate::backoff::Backoff;
-use crate::store::Alarm;
+use crate::store::{Alarm, StoreError};
 
 /// How often to look for new sessions and for overdue entries. An entry is deleted up to this much too late.
 const TICK: Duration = Duration::from_millis(100);
@@ -21,14 +22,45 @@ const REFRESHES_PER_LIFETIME: u32 = 5;
 /// The delay after a failed refresh. It is short and does not grow, because the session is running out meanwhile.
 const REFRESH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
+/// Logs the failures of the background work. The throttles are shared, because an outage hits all sessions at once.
+struct Failures {
+    store: String,
+    refreshes: Throttle,
+    deletions: Throttle,
+}
+
+impl Failures {
+    fn refresh(&self, error: &StoreError) {
+        if self.refreshes.allows() {
+            tracing::warn!(store = self.store, %error, "a session was not refreshed, and may expire");
+        }
+    }
+
+    fn deletion(&self, error: &StoreError) {
+        if self.deletions.allows() {
+            tracing::warn!(store = self.store, %error, "an entry was not deleted, and may block its lock");
+        }
+    }
+}
+
 /// Runs until the manager's thread ends. Calls `alarm` when a session with entries has ended.
-pub(super) async fn run<B: SessionBackend>(sessions: Arc<Sessions<B>>, alarm: Alarm) {
+pub(super) async fn run<B: SessionBackend>(sessions: Arc<Sessions<B>>, store: &str, alarm: Alarm) {
+    let failures = Arc::new(Failures {
+        store: store.to_owned(),
+        refreshes: Throttle::default(),
+        deletions: Throttle::default(),
+    });
     let adopt_sessions = async {
         loop {
             sleep(TICK).await;
             sessions.pool.drop_ended();
             for session in sessions.pool.take_new() {
-                tokio::spawn(supervise(Arc::clone(&sessions), session, Arc::clone(&alarm)));
+                let shared = (Arc::clone(&sessions), Arc::clone(&failures), Arc::clone(&alarm));
+                tokio::spawn(async move {
+                    let (sessions, failures, alarm) = &shared;
+                    let supervise = || supervise(sessions, &session, failures, alarm);
+                    restart_after_panic("session", supervise).await;
+                });
             }
         }
     };
@@ -36,7 +68,7 @@ pub(super) async fn run<B: SessionBackend>(sessions: Arc<Sessions<B>>, alarm: Al
     let delete_entries = async {
         loop {
             sleep(TICK).await;
-            sessions.delete_overdue().await;
+            sessions.delete_overdue(|error| failures.deletion(&error)).await;
         }
     };
     tokio::join!(adopt_sessions, delete_entries);
@@ -44,13 +76,14 @@ pub(super) async fn run<B: SessionBackend>(sessions: Arc<Sessions<B>>, alarm: Al
 
 /// Keeps one session alive until it ends, whether the server ends it or this client.
 async fn supervise<B: SessionBackend>(
-    sessions: Arc<Sessions<B>>,
-    session: Arc<Session<B::Handle>>,
-    alarm: Alarm,
+    sessions: &Sessions<B>,
+    session: &Session<B::Handle>,
+    failures: &Failures,
+    alarm: &Alarm,
 ) {
     tokio::select! {
-        _ = session.until_end(refresh_until_idle(&sessions, &session)) => {}
-        () = sessions.backend.ended(&session) => session.end(),
+        _ = session.until_end(refresh_until_idle(sessions, session, failures)) => {}
+        () = sessions.backend.ended(session) => session.end(),
     }
     // The alarm makes the manager renew all leases now. Holders then learn of the loss at once, instead of working on
     // until their next renewal.
@@ -63,6 +96,7 @@ async fn supervise<B: SessionBackend>(
 async fn refresh_until_idle<B: SessionBackend>(
     sessions: &Sessions<B>,
     session: &Session<B::Handle>,
+    failures: &Failures,
 ) {
     // The bound is for long ttls: each round also checks for idleness, and looks for stray entries.
     let interval = (session.lifetime / REFRESHES_PER_LIFETIME).min(IDLE_TIMEOUT / 3);
@@ -73,8 +107,17 @@ async fn refresh_until_idle<B: SessionBackend>(
         due = Instant::now() + interval;
         match session.refresh(sessions.backend.refresh(session)).await {
             // The clean-up must not delay the next refresh. That one lists any remaining strays again.
-            Ok(names) => drop(timeout_at(due, sessions.delete_strays(session, names)).await),
-            Err(_) => due = Instant::now() + REFRESH_BACKOFF.delay(0),
+            Ok(names) => {
+                if let Ok(Err(error)) =
+                    timeout_at(due, sessions.delete_strays(session, names)).await
+                {
+                    failures.deletion(&error);
+                }
+            }
+            Err(error) => {
+                failures.refresh(&error);
+                due = Instant::now() + REFRESH_BACKOFF.delay(0);
+            }
         }
     }
 }
@@ -84,7 +127,7 @@ mod tests {
     use std::collections::{HashMap, HashSet};
     use std::future::pending;
     use std::sync::Mutex;
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
     use tokio::sync::Notify;
     use tokio::time::timeout;
@@ -92,7 +135,7 @@ mod tests {
     use super::*;
     use crate::clock::lease::Clock;
     use crate::clock::now;
-    use crate::store::{Claim, StoreError};
+    use crate::store::Claim;
     use crate::sync::lock;
     use crate::token::Token;
 
@@ -104,6 +147,7 @@ mod tests {
     struct Unwatched {
         entries: Mutex<HashMap<String, Token>>,
         refreshes: AtomicUsize,
+        panics_once: AtomicBool,
     }
 
     impl SessionBackend for Unwatched {
@@ -119,6 +163,7 @@ mod tests {
         }
 
         async fn refresh(&self, _: &Session<()>) -> Result<Option<HashSet<String>>, StoreError> {
+            assert!(!self.panics_once.swap(false, Ordering::Relaxed), "as the test has asked");
             self.refreshes.fetch_add(1, Ordering::Relaxed);
             Ok(Some(lock(&self.entries).keys().cloned().collect()))
         }
@@ -154,7 +199,7 @@ mod tests {
         let sessions = Arc::new(Sessions::new(Arc::<Unwatched>::default()));
         let alarmed = Arc::new(Notify::new());
         let notify = Arc::clone(&alarmed);
-        tokio::spawn(run(Arc::clone(&sessions), Arc::new(move || notify.notify_one())));
+        tokio::spawn(run(Arc::clone(&sessions), "test", Arc::new(move || notify.notify_one())));
         (sessions, alarmed)
     }
 
@@ -165,6 +210,15 @@ mod tests {
         assert!(timeout(SECOND, alarmed.notified()).await.is_err());
         reservation.session.end();
         timeout(SECOND, alarmed.notified()).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refreshes_a_session_again_after_a_panic() {
+        let (sessions, _) = start();
+        let _reservation = sessions.reserve(TTL, 1).await.unwrap();
+        sessions.backend.panics_once.store(true, Ordering::Relaxed);
+        sleep(TTL / 2).await;
+        assert!(sessions.backend.refreshes.load(Ordering::Relaxed) > 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -55,7 +55,8 @@ pub(crate) async fn wait<Q: QueuedEntry>(
                 claim.note_reply();
                 let poll_at = now() + POLL_INTERVAL + Jitter::random().up_to(POLL_INTERVAL / 4);
                 let until = claim.wait_until.map_or(poll_at, |until| until.min(poll_at));
-                if let Ok(Err(_)) = timeout_at(until.into(), entry.watch(ahead)).await {
+                if let Ok(Err(error)) = timeout_at(until.into(), entry.watch(ahead)).await {
+                    tracing::debug!(store, %error, "waiting is interrupted");
                     // If watches keep failing while polls succeed, the loop would spin without this delay.
                     retry::delay().await;
                 }

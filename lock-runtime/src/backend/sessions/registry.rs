@@ -165,8 +165,9 @@ impl<B: SessionBackend> Sessions<B> {
         deleted
     }
 
-    /// Deletes the entries whose time is up.
-    pub(super) async fn delete_overdue(&self) {
+    /// Deletes the entries whose time is up, and reports each failure. A failure schedules the next attempt.
+    pub(super) async fn delete_overdue(&self, report: impl Fn(StoreError)) {
+        let report = &report;
         let now = now();
         let overdue: Vec<_> = lock(&self.entries)
             .values()
@@ -175,7 +176,9 @@ impl<B: SessionBackend> Sessions<B> {
             .collect();
         let deletions =
             stream::iter(overdue).for_each_concurrent(MAX_DELETIONS, |entry| async move {
-                let _ = self.delete(&entry).await; // a failure schedules the next attempt
+                if let Err(error) = self.delete(&entry).await {
+                    report(error);
+                }
             });
         deletions.await;
     }

@@ -38,7 +38,7 @@ pub(crate) trait LockBackend: SessionBackend + Sized {
     /// Checks that the servers can be used; see [`Store::verify`].
     fn verify(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
 
-    /// Prepares for background work. Called once, on the manager's own thread.
+    /// Prepares for background work. Called on the manager's own thread.
     fn start(&self) {}
 
     /// Creates the entry of a claim, and waits until it holds the lock or has no time left. `store` is the name for

@@ -185,11 +185,17 @@ impl Connection {
 
     /// Deletes a directory if it is empty, and this crate has created it. After a failure, the servers do so.
     pub(super) async fn prune(&self, directory: String) {
-        if let Ok(Some((data, stat))) = self.read(Lane::Release, directory.clone()).await
-            && data == SIGNATURE
-            && stat.num_children == 0
-        {
-            let _ = self.send(Lane::Release, |caller| Request::Delete(directory, caller)).await;
+        let pruned = async {
+            if let Some((data, stat)) = self.read(Lane::Release, directory.clone()).await?
+                && data == SIGNATURE
+                && stat.num_children == 0
+            {
+                self.send(Lane::Release, |caller| Request::Delete(directory, caller)).await?;
+            }
+            Ok::<_, StoreError>(())
+        };
+        if let Err(error) = pruned.await {
+            tracing::debug!(%error, "an unused directory was not deleted");
         }
     }
 

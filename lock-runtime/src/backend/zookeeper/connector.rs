@@ -181,8 +181,10 @@ impl Connector {
     pub(super) async fn resume(&self, lost: &Connection) -> Option<Connection> {
         // Each password is another identity to ZooKeeper. The first login is sent again, because it may be the only one
         // with access to the session's older nodes. The current one is added for new nodes.
-        let current =
-            self.login(self.timeout).await.unwrap_or_else(|_| lost.logins.last().cloned());
+        let current = self.login(self.timeout).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "a session is resumed with its previous login");
+            lost.logins.last().cloned()
+        });
         let mut logins: Vec<_> = lost.logins.first().cloned().into_iter().chain(current).collect();
         logins.dedup();
         let ticket = &lost.socket.ticket;
@@ -218,7 +220,10 @@ impl Connector {
                 let _turn = turn.lock().await;
                 match timeout(limit, self.connect(ticket, host, logins)).await {
                     Ok(Ok(connection)) => return Some(connection),
-                    Ok(Err(Error::SessionExpired | Error::AuthFailed)) => return None,
+                    Ok(Err(error @ (Error::SessionExpired | Error::AuthFailed))) => {
+                        tracing::warn!(error = %classify(error), "a session cannot be resumed, its locks are lost");
+                        return None;
+                    }
                     Ok(Err(_)) => {}
                     // The server may only be slow, so its next handshake gets more time.
                     Err(_) => limit = (limit + step).min(step * ROUND_TRIPS),

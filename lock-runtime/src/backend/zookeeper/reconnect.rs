@@ -21,6 +21,7 @@ use super::error::Found;
 use crate::backend::remote::current_runtime;
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::session::Session;
+use crate::background::restart_after_panic;
 use crate::store::StoreError;
 
 /// By how much a session has to be longer than the ttl of its locks. The leader ends sessions, and a follower reports
@@ -58,7 +59,7 @@ impl ReconnectingClient {
         tokio::spawn(async move {
             tokio::select! {
                 () = current.closed() => {}
-                () = keep_connected(&connector, &current, ttl) => {}
+                () = restart_after_panic("session", || keep_connected(&connector, &current, ttl)) => {}
             }
         });
         Ok(Session::new(client, ttl, confirmed))

@@ -90,6 +90,8 @@ impl Socket {
         let max_silence = ticket.max_silence();
         let socket = Self { ticket, stop: stop.clone(), watches: Arc::clone(&watches), requests };
         tokio::spawn(async move {
+            // A guard, so that the session gets a new socket even if this task panics.
+            let _stop = stop.clone().drop_guard();
             let (sent, unanswered) = mpsc::unbounded_channel();
             tokio::select! {
                 biased;
@@ -97,7 +99,6 @@ impl Socket {
                 _ = read_replies(reader, unanswered, &watches, max_silence) => {}
                 _ = write_requests(writer, submitted, sent, &stop, length) => {}
             }
-            stop.cancel();
         });
         Ok(socket)
     }

@@ -38,7 +38,11 @@ impl OneServer {
             let connection = connection.clone();
             let is_proven = Arc::clone(&is_proven);
             tokio::spawn(async move {
-                is_proven.store(probe(&connection, token).await, Ordering::Relaxed);
+                if probe(&connection, token).await {
+                    is_proven.store(true, Ordering::Relaxed);
+                } else {
+                    tracing::debug!("`once` reads its record in a request of its own");
+                }
             });
         }
         is_proven.load(Ordering::Relaxed)

@@ -31,6 +31,7 @@ use crate::backend::redis::leases::{self, RenewReply, release_after};
 use crate::backend::redis::reply::{Acquisition, owned};
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::silence::Silence;
+use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::fence::Fence;
 use crate::key::Key;
@@ -146,6 +147,7 @@ pub(super) struct Node {
     last: Mutex<Option<LastServer>>,
     missed: MissedReleases,
     pub(super) silence: Silence,
+    failures: Throttle,
 }
 
 impl Node {
@@ -161,6 +163,15 @@ impl Node {
             last: Mutex::new(None),
             missed: MissedReleases::default(),
             silence: Silence::default(),
+            failures: Throttle::default(),
+        }
+    }
+
+    /// Logs that a request has failed on this server. No call fails while the other servers are a majority, so the
+    /// operator would otherwise learn of it only when the next server fails.
+    pub(super) fn warn(&self, error: &StoreError) {
+        if self.failures.allows() {
+            tracing::warn!(server = &*self.name, %error, "one of the redlock servers cannot be used");
         }
     }
 
@@ -265,6 +276,7 @@ impl Node {
         let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.send_count), call).await;
         let reply = reply
             .inspect(|sent| attempt.note_sent(sent.at))
+            .inspect_err(|error| self.warn(error))
             .and_then(|sent| connection.read(&sent.reply, Acquisition::read));
         if !reply.as_ref().is_err_and(StoreError::may_have_run) {
             attempt.replied(index);
@@ -331,14 +343,15 @@ impl Node {
         if released.as_ref().is_err_and(|error| !error.is_refused()) {
             self.missed.add(order);
         }
-        released
+        released.inspect_err(|error| self.warn(error))
     }
 
     /// Repeats the releases that have failed on this server. Runs on the manager's own thread, until it ends.
     pub(super) async fn repeat_missed_releases(self: Arc<Self>) {
-        let pool = &self.pool;
+        let node = &self;
         let send = |order: Arc<ReleaseOrder>| async move {
-            release(pool.connection().await?, &order).await.map(drop)
+            let released = async { release(node.pool.connection().await?, &order).await };
+            released.await.map(drop).inspect_err(|error| node.warn(error))
         };
         self.missed.repeat(send).await;
     }

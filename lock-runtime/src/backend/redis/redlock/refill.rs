@@ -113,13 +113,16 @@ impl Refill {
             if self.release().is_some() {
                 return;
             }
-            let Ok(connection) = node.connection().await else { return };
+            let connection = node.connection().await.inspect_err(|error| node.warn(error));
+            let Ok(connection) = connection else { return };
             let left = self.expires_at.saturating_duration_since(Instant::now());
             if left.is_zero() || self.release().is_some() {
                 return;
             }
-            if let Ok(Owned::No) = node::refill(&connection, &self.key, self.token, left).await {
-                continue;
+            match node::refill(&connection, &self.key, self.token, left).await {
+                Ok(Owned::No) => continue,
+                Ok(_) => {}
+                Err(error) => node.warn(&error),
             }
             // The release may have reached the server first, on another connection. The vote would then stay for a ttl.
             if let Some(order) = self.release() {

@@ -23,6 +23,7 @@ use crate::backend::redis::client::{Pool, SingleFlight};
 use crate::backend::redis::client::{checks, fan_out, url};
 use crate::backend::remote::current_runtime;
 use crate::backend::remote::sender::Lane;
+use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -40,6 +41,7 @@ pub(crate) struct Cluster {
     config: Arc<Config>,
     map: Mutex<SlotMap>,
     refreshing: SingleFlight<()>,
+    failed_refreshes: Throttle,
     /// Grows whenever a node may have received a slot. Fences contain the epoch of their node, which can change then,
     /// so this tells the protocol to read it again.
     version: AtomicUsize,
@@ -55,6 +57,7 @@ impl Cluster {
             config,
             map: Mutex::new(SlotMap::default()),
             refreshing: SingleFlight::default(),
+            failed_refreshes: Throttle::default(),
             version: AtomicUsize::new(0),
         })
     }
@@ -231,7 +234,15 @@ impl Cluster {
         }
         // The seeds come last, because the address of a seed may be another name of a known node.
         let seeds = self.seeds.iter().map(|seed| seed.addr().to_string().into()).collect();
-        self.query_nodes(seeds).await
+        let refreshed = self.query_nodes(seeds).await;
+        // Most refreshes have no caller that would get this error. The first one always has.
+        if let Err(error) = &refreshed
+            && !lock(&self.map).ranges.is_empty()
+            && self.failed_refreshes.allows()
+        {
+            tracing::warn!(%error, "the slot map of the cluster cannot be refreshed");
+        }
+        refreshed
     }
 
     /// Rebuilds the slot map from the replies of these nodes. It waits for a majority: a single node may have missed a

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use super::router::Router;
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::remote::sender::Lane;
+use crate::store::StoreError;
 use crate::sync::lock;
 
 /// How long a connection may be silent before it gets a `PING`. That can be rare, because a closed connection is
@@ -24,23 +25,30 @@ pub(crate) struct Monitor(Mutex<Vec<usize>>);
 
 impl Monitor {
     /// Connects to all servers, and returns whether one of them replies again, or on a new connection. It may have
-    /// restarted without its data, or be a replica that lacks the last leases.
-    pub(crate) async fn check(&self, router: &Router) -> bool {
-        let connections: Vec<_> = router.each_connection().await.into_iter().flatten().collect();
-        let replying = join_all(connections.iter().map(|each| self.replying(each))).await;
-        let replying: Vec<_> = replying.into_iter().flatten().collect();
+    /// restarted without its data, or be a replica that lacks the last leases. `report` gets each failure.
+    pub(crate) async fn check(&self, router: &Router, report: impl Fn(StoreError)) -> bool {
+        let connections = router.each_connection().await.into_iter();
+        let mut replying = Vec::new();
+        for reply in join_all(connections.map(async |each| self.ping(&each?).await)).await {
+            match reply {
+                Ok(id) => replying.push(id),
+                Err(error) => report(error),
+            }
+        }
         let known = mem::replace(&mut *lock(&self.0), replying.clone());
         replying.iter().any(|id| !known.contains(id))
     }
 
     /// Returns the id of a connection if its server replies. A server that is still loading its data does not count
     /// yet, because renewals would fail there. A refusal does count: the user may lack the permission for `PING`.
-    async fn replying(&self, connection: &Connection) -> Option<usize> {
+    async fn ping(&self, connection: &Connection) -> Result<usize, StoreError> {
         let id = connection.id();
         if connection.silent_for() < CHECK_INTERVAL && lock(&self.0).contains(&id) {
-            return Some(id);
+            return Ok(id);
         }
-        let reply = connection.request(Lane::Renewal, redis::cmd("PING")).await;
-        reply.err().is_none_or(|error| error.is_refused()).then_some(id)
+        match connection.request(Lane::Renewal, redis::cmd("PING")).await {
+            Err(error) if !error.is_refused() => Err(error),
+            _ => Ok(id),
+        }
     }
 }
