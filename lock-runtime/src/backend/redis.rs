@@ -33,8 +33,8 @@ use std::sync::atomic::AtomicBool;
 use redis::{Client, ConnectionInfo};
 use tokio::sync::watch;
 
-use self::client::announced::name_in_url;
-use self::client::config::Config;
+use self::client::announced::names_in_url;
+use self::client::config::{Config, Epoch};
 use self::client::replication::Replication;
 #[cfg(feature = "tls")]
 use self::client::tls;
@@ -65,14 +65,14 @@ fn secure_all(
 
 /// Returns the configuration of a manager's connections. They become stale when `newest_epoch` changes, which means
 /// that the sentinels have named another master.
-fn config(options: &Options, newest_epoch: watch::Receiver<u64>) -> Config {
+fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
     let Options { timeout, replicas, .. } = options;
     Config {
         timeout: *timeout,
         connect_limit: options.connect_limit(),
         replication: Replication::to(*replicas, *timeout),
         is_cluster: false,
-        name_in_url: None,
+        names_in_url: Vec::new(),
         credentials: options.credentials.clone(),
         client_name: token::names::connection_name(),
         is_named: Arc::default(),
@@ -108,9 +108,9 @@ pub(crate) fn open_sentinel(url: &str, options: &Options) -> Result<Arc<dyn Stor
     settings.master = secure(options, settings.master)?;
     let sentinels = url::names("redis-sentinel", &settings.sentinels);
     let name = format!("{sentinels}/{}", settings.service);
-    let (epochs, newest_epoch) = watch::channel(0);
-    let name_in_url = name_in_url(&settings.sentinels);
-    let config = Config { name_in_url, ..config(options, newest_epoch) };
+    let (epochs, newest_epoch) = watch::channel(Epoch::default());
+    let names_in_url = names_in_url(&settings.sentinels);
+    let config = Config { names_in_url, ..config(options, newest_epoch) };
     let router = |config| Router::sentinel(settings, config, epochs);
     Ok(Arc::new(QueueStore::new(name, options.fence_floor, config, router)))
 }
@@ -120,7 +120,7 @@ pub(crate) fn open_cluster(url: &str, options: &Options) -> Result<Arc<dyn Store
     let seeds = url::servers(url).map_err(LockError::not_configured)?;
     let seeds = secure_all(options, seeds)?;
     let name = url::names("redis-cluster", &seeds);
-    let config = Config { name_in_url: name_in_url(&seeds), ..config(options, no_epoch()) };
+    let config = Config { names_in_url: names_in_url(&seeds), ..config(options, no_epoch()) };
     let router = |config| Router::cluster(seeds, config);
     Ok(Arc::new(QueueStore::new(name, options.fence_floor, config, router)))
 }
@@ -135,6 +135,6 @@ pub(crate) fn open_redlock(url: &str, options: &Options) -> Result<Arc<dyn Store
 }
 
 /// Returns an epoch that never changes, for servers without sentinels.
-fn no_epoch() -> watch::Receiver<u64> {
-    watch::channel(0).1
+fn no_epoch() -> watch::Receiver<Epoch> {
+    watch::channel(Epoch::default()).1
 }

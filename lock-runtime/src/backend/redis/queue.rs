@@ -209,8 +209,8 @@ impl Store for QueueStore {
 
     fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            self.router.follow();
-            self.monitor.check(&self.router, drop).await;
+            // No lock is at risk yet, and the first probe reports a failure that lasts.
+            tokio::join!(self.router.follow(), self.monitor.check(&self.router, drop));
         })
     }
 

@@ -1,7 +1,8 @@
-//! Verifies a server that is announced by its IP address, while its certificate has only the name in the URL.
+//! Verifies a server that is announced by its IP address, while its certificate has only a name in the URL.
 //!
-//! The clusters of Azure are set up in this way. Accepting that name is safe. A server with a certificate for it
-//! already tells us which addresses to use, so it gains no further power.
+//! The clusters of Azure are set up in this way, and so are machines that each run a server and a sentinel with one
+//! certificate. Accepting any of these names is safe. A server with a certificate for it already tells us which
+//! addresses to use, so it gains no further power.
 
 use std::future::ready;
 use std::iter;
@@ -12,14 +13,18 @@ use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, RedisFuture};
 
 use super::url;
 
-/// Returns the first host of a URL with TLS that is a name, and not an IP address.
-pub(crate) fn name_in_url(servers: &[ConnectionInfo]) -> Option<String> {
-    servers.iter().find_map(|server| match server.addr() {
-        ConnectionAddr::TcpTls { host, .. } if host.parse::<IpAddr>().is_err() => {
-            Some(host.clone())
+/// Returns the distinct hosts of a URL with TLS that are names, and not IP addresses.
+pub(crate) fn names_in_url(servers: &[ConnectionInfo]) -> Vec<String> {
+    let mut names = Vec::new();
+    for server in servers {
+        if let ConnectionAddr::TcpTls { host, .. } = server.addr()
+            && host.parse::<IpAddr>().is_err()
+            && !names.contains(host)
+        {
+            names.push(host.clone());
         }
-        _ => None,
-    })
+    }
+    names
 }
 
 /// Returns how to connect to the IP address of `server`, and check its certificate against `name`.

@@ -20,8 +20,8 @@ pub(crate) struct Config {
     pub(crate) replication: Replication,
     /// Whether the URL is that of a cluster, so that requests follow redirections.
     pub(crate) is_cluster: bool,
-    /// With TLS and a cluster or sentinels: the name that is also accepted for [announced](super::announced) servers.
-    pub(crate) name_in_url: Option<String>,
+    /// With TLS and a cluster or sentinels: the names that are also accepted for [announced](super::announced) servers.
+    pub(crate) names_in_url: Vec<String>,
     /// The login of each new connection, in place of that of the URL.
     pub(crate) credentials: Option<Credentials>,
     /// The name of the connections in `CLIENT LIST`.
@@ -32,7 +32,7 @@ pub(crate) struct Config {
     pub(crate) on_push: Arc<PushHandler>,
     /// The newest failover epoch that the sentinels have reported; constant without sentinels. A connection from any
     /// other epoch leads to a server that is no longer the master.
-    pub(crate) newest_epoch: watch::Receiver<u64>,
+    pub(crate) newest_epoch: watch::Receiver<Epoch>,
     /// The pause for a planned failover, which only sentinels begin.
     pub(crate) pause: Arc<Pause>,
     /// Whether it was logged that push messages do not arrive.
@@ -43,6 +43,16 @@ impl fmt::Debug for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Config").field("timeout", &self.timeout).finish_non_exhaustive()
     }
+}
+
+/// The time in which one server is the master that the sentinels name. Without sentinels, it is always the default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Epoch {
+    /// How many failovers the sentinels had counted when the server became the master.
+    pub(crate) failovers: u64,
+    /// How often this manager has given up its connections to a master. `failovers` alone cannot tell two masters
+    /// apart, because sentinels that were set up anew count from zero again.
+    pub(crate) generation: u64,
 }
 
 /// Receives the push messages of all connections: channel and payload.

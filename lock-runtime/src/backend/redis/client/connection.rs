@@ -212,7 +212,7 @@ impl Connection {
 
     /// The failover epoch of the server; 0 without sentinels.
     pub(crate) fn epoch(&self) -> u64 {
-        self.state().epoch
+        self.state().epoch.failovers
     }
 
     /// Whether replicas have to acknowledge writes.

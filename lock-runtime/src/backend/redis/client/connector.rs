@@ -19,7 +19,7 @@ use redis::{
 
 use super::announced;
 use super::checks;
-use super::config::{Config, PushHandler};
+use super::config::{Config, Epoch, PushHandler};
 use super::connection::Connection;
 use super::error::{self, while_connecting};
 use super::handshake::{TRIAL, handshake};
@@ -42,7 +42,7 @@ pub(crate) trait Resolver: Send + Sync {
 
 /// The future of [`Resolver::resolve`].
 pub(crate) type Resolving<'a> =
-    Pin<Box<dyn Future<Output = Result<(ConnectionInfo, u64), StoreError>> + Send + 'a>>;
+    Pin<Box<dyn Future<Output = Result<(ConnectionInfo, Epoch), StoreError>> + Send + 'a>>;
 
 /// Where a server is.
 pub(crate) enum Target {
@@ -80,7 +80,7 @@ impl Connect for Connector {
 
     async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
         match &self.target {
-            Target::Fixed(info) => self.connect_to(info, 0, timer).await,
+            Target::Fixed(info) => self.connect_to(info, Epoch::default(), timer).await,
             Target::Resolved(resolver) => {
                 // The resolver and the check of the role have timeouts of their own.
                 let (info, epoch) = timer.suspend(resolver.resolve()).await?;
@@ -114,7 +114,7 @@ impl Connector {
     async fn connect_to(
         &self,
         info: &ConnectionInfo,
-        epoch: u64,
+        epoch: Epoch,
         timer: &ReplyTimer,
     ) -> Result<Connection, StoreError> {
         let Config { timeout, credentials, .. } = &*self.config;
@@ -137,7 +137,7 @@ impl Connector {
     async fn negotiate(
         &self,
         info: &ConnectionInfo,
-        epoch: u64,
+        epoch: Epoch,
         timer: &ReplyTimer,
     ) -> Result<Connection, RedisError> {
         if self.resp3.load(Ordering::Relaxed) {
@@ -158,7 +158,7 @@ impl Connector {
         &self,
         protocol: ProtocolVersion,
         info: &ConnectionInfo,
-        epoch: u64,
+        epoch: Epoch,
         timer: &ReplyTimer,
     ) -> Result<Connection, RedisError> {
         let state = || {
@@ -170,18 +170,18 @@ impl Connector {
                 protocol.supports_resp3(),
             )
         };
-        let error = match self.open(info, AsyncConnectionConfig::new(), state(), timer).await {
-            Err(error) if is_for_another_name(&error) => error,
-            connected => return connected,
-        };
-        // The address was tried first, because a server may have its own certificate for it. Now try the name in the
+        let mut opened = self.open(info, AsyncConnectionConfig::new(), state(), timer).await;
+        // The address was tried first, because a server may have its own certificate for it. Now try the names in the
         // URL.
-        let name = self.config.name_in_url.as_ref();
-        let Some((info, config)) = name.and_then(|name| announced::under_name(name, info)) else {
-            return Err(error);
-        };
-        timer.restart();
-        Box::pin(self.open(&info, config, state(), timer)).await
+        for name in &self.config.names_in_url {
+            if !opened.as_ref().is_err_and(|error| is_for_another_name(error)) {
+                break;
+            }
+            let Some((info, config)) = announced::under_name(name, info) else { break };
+            timer.restart();
+            opened = Box::pin(self.open(&info, config, state(), timer)).await;
+        }
+        opened
     }
 
     /// Opens a socket, and runs the handshake.

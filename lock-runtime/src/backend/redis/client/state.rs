@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use super::SingleFlight;
 use super::compare_delete::CompareDelete;
-use super::config::Config;
+use super::config::{Config, Epoch};
 use super::error::{self, Cause, after_sending};
 use super::replication::Unacknowledged;
 use crate::store::StoreError;
@@ -29,8 +29,8 @@ const MAX_LATE: u32 = 2;
 pub(super) struct ConnectionState {
     pub(super) id: usize,
     pub(super) address: String,
-    /// The failover epoch of the server; 0 without sentinels.
-    pub(super) epoch: u64,
+    /// The epoch in which the connection was opened.
+    pub(super) epoch: Epoch,
     pub(super) config: Arc<Config>,
     pub(super) is_resp3: bool,
     broken: AtomicBool,
@@ -85,7 +85,7 @@ struct LastReply {
 }
 
 impl ConnectionState {
-    pub(super) fn new(config: Arc<Config>, address: String, epoch: u64, is_resp3: bool) -> Self {
+    pub(super) fn new(config: Arc<Config>, address: String, epoch: Epoch, is_resp3: bool) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let id = NEXT.fetch_add(1, Ordering::Relaxed);
         let no_push = || Err("the connection uses RESP2".to_owned()).into();
@@ -210,7 +210,6 @@ impl ConnectionState {
 
     /// Whether the server was demoted after the connection was made.
     fn is_stale(&self) -> bool {
-        // Not `<`: sentinels that were set up anew begin with a lower epoch.
         self.epoch != *self.config.newest_epoch.borrow()
     }
 

@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::sentinel::Sentinels;
 use crate::backend::redis::client::Pool;
 use crate::backend::redis::client::checks::{self, Role};
-use crate::backend::redis::client::config::Config;
+use crate::backend::redis::client::config::{Config, Epoch};
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::connector::{Connector, Target};
 use crate::backend::redis::client::error::{Cause, ErrorReply as _, with_address};
@@ -42,7 +42,7 @@ impl Router {
     pub(crate) fn sentinel(
         settings: SentinelSettings,
         config: Config,
-        newest_epoch: watch::Sender<u64>,
+        newest_epoch: watch::Sender<Epoch>,
     ) -> Self {
         let sentinels = Arc::new(Sentinels::new(settings, &config, newest_epoch));
         let target = Target::Resolved(Arc::clone(&sentinels) as _);
@@ -143,10 +143,10 @@ impl Router {
         Ok(())
     }
 
-    /// Follows the announcements of the sentinels, if there are any, for as long as the current runtime runs.
-    pub(crate) fn follow(&self) {
+    /// Follows the announcements of the sentinels, if there are any, until the future is dropped.
+    pub(crate) async fn follow(&self) {
         if let Self::Sentinel(_, sentinels) = self {
-            sentinels.follow();
+            sentinels.follow().await;
         }
     }
 

@@ -5,70 +5,69 @@
 //! tracked:
 //!
 //! - Each new connection asks the sentinels for the master, and remembers its epoch.
-//! - A task for each sentinel [listens for failovers](follow), and publishes the newest epoch.
+//! - The manager's thread [listens to each sentinel](follow) for failovers, and publishes the newest epoch.
 //! - A connection from another epoch is stale, and its replies no longer count (see `client/state.rs`).
 //!
-//! A single sentinel is enough to raise the epoch. Lowering it takes all of them, or a majority for
-//! [`LONGEST_DISAGREEMENT`], because a sentinel with an older epoch has usually just missed the failover.
+//! If the sentinels name different masters, [`known`] decides which one to believe.
 
 mod follow;
+mod known;
 mod query;
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use std::{fmt, mem};
 
 use redis::{AsyncConnectionConfig, ConnectionInfo, RedisError};
 use tokio::sync::watch;
 
-use self::query::{Master, connect, in_time, query};
+use self::known::{KnownMaster, Master, elect};
+use self::query::{connect, in_time, query};
 use crate::backend::redis::client::Pool;
-use crate::backend::redis::client::config::Config;
+use crate::backend::redis::client::config::{Config, Epoch};
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::connector::{Resolver, Resolving};
 use crate::backend::redis::client::error;
 use crate::backend::redis::client::fan_out;
 use crate::backend::redis::client::pause::Pause;
 use crate::backend::redis::client::url::{self, SentinelSettings};
-use crate::backend::remote::{current_runtime, reply_timer};
+use crate::backend::remote::{authority, current_runtime, reply_timer};
 use crate::store::StoreError;
 use crate::sync::lock;
-
-/// How long a majority has to report an older master before we believe it. Sentinels exchange what they know every two
-/// seconds, so by then they would have learned of a real failover.
-const LONGEST_DISAGREEMENT: Duration = Duration::from_secs(10);
 
 /// The sentinels of a service.
 pub(crate) struct Sentinels {
     settings: SentinelSettings,
     timeout: Duration,
-    /// The epoch of the newest master that a sentinel has reported.
-    newest_epoch: watch::Sender<u64>,
-    /// The newest epoch when a majority first reported an older master, and when that was.
-    disagreement: Mutex<Option<(u64, Instant)>>,
+    known: Mutex<KnownMaster>,
+    /// Publishes the epoch of the known master to the connections.
+    newest_epoch: watch::Sender<Epoch>,
     pause: Arc<Pause>,
     /// The indices of the sentinels whose first report the first requests still wait for.
     unheard: watch::Sender<BTreeSet<usize>>,
-    /// Whether it was logged that a sentinel refuses the subscription that announces a planned failover.
+    /// Whether it was logged that a sentinel refuses a subscription.
     warned_no_pause: AtomicBool,
+    /// Whether it was logged that the URL names only some of the sentinels.
+    warned_unnamed: AtomicBool,
 }
 
 impl Sentinels {
     pub(super) fn new(
         settings: SentinelSettings,
         config: &Config,
-        newest_epoch: watch::Sender<u64>,
+        newest_epoch: watch::Sender<Epoch>,
     ) -> Self {
         Self {
             unheard: watch::Sender::new((0..settings.sentinels.len()).collect()),
             settings,
             timeout: config.timeout,
             newest_epoch,
-            disagreement: Mutex::default(),
+            known: Mutex::default(),
             pause: Arc::clone(&config.pause),
             warned_no_pause: AtomicBool::default(),
+            warned_unnamed: AtomicBool::default(),
         }
     }
 
@@ -107,41 +106,44 @@ impl Sentinels {
     }
 
     /// Returns how to connect to the master, and its epoch.
-    async fn master(&self) -> Result<(ConnectionInfo, u64), StoreError> {
+    async fn master(&self) -> Result<(ConnectionInfo, Epoch), StoreError> {
+        // A majority comes first, so that a silent sentinel causes no delay. All are awaited only if that majority
+        // contradicts what we know.
+        let known = lock(&self.known).master().cloned();
+        let majority = self.settings.sentinels.len() / 2 + 1;
+        let (master, _) = self.query(majority, known.as_ref()).await?;
+        let (master, epoch) = match self.update(|known| known.record(&master)) {
+            Some(epoch) => (master, epoch),
+            None => self.ask_all().await?,
+        };
+        Ok((url::at(&self.settings.master, &master.host, master.port), epoch))
+    }
+
+    /// Asks all sentinels, after some have contradicted the known master. They can be right: they may have been set up
+    /// anew, or the one that led a failover may have been cut off before it told the others.
+    async fn ask_all(&self) -> Result<(Master, Epoch), StoreError> {
         let all = self.settings.sentinels.len();
-        // A majority comes first, so that a dead sentinel causes no delay. All are awaited only if that majority
-        // reports an older master than we know.
-        for enough in [all / 2 + 1, all] {
-            let known = *self.newest_epoch.borrow();
-            let (Master { host, port, epoch, .. }, votes) = self.query(enough).await?;
-            // An older epoch can be right: the sentinels may have been set up anew, or the one that led a failover may
-            // have been cut off before it told the others. Never accepting it would lock us out for good.
-            let is_current = if epoch >= known {
-                self.record_epoch(epoch)
+        let before = lock(&self.known).master().cloned();
+        let (master, replies) = self.query(all, before.as_ref()).await?;
+        let epoch = self.update(|known| {
+            if known.master() == before.as_ref() {
+                known.overrule(&master, replies, all, Instant::now())
             } else {
-                (votes == all || votes > all / 2 && self.has_disagreed_too_long(known))
-                    && self.reset_epoch(known, epoch)
-            };
-            if is_current {
-                *lock(&self.disagreement) = None;
-                return Ok((url::at(&self.settings.master, &host, port), epoch));
+                // The replies may be older than that change, and must not undo a real failover.
+                known.record(&master)
             }
-        }
-        Err(StoreError::not_executed("the sentinels that reply know only an older master"))
+        });
+        let older =
+            || StoreError::not_executed("the sentinels that reply know only an older master");
+        Ok((master, epoch.ok_or_else(older)?))
     }
 
-    /// Records that a majority reports an older epoch than `known`, and returns whether it has done so for long enough.
-    fn has_disagreed_too_long(&self, known: u64) -> bool {
-        let mut disagreement = lock(&self.disagreement);
-        let since = disagreement
-            .filter(|(epoch, _)| *epoch == known)
-            .map_or_else(Instant::now, |(_, since)| since);
-        *disagreement = Some((known, since));
-        since.elapsed() > LONGEST_DISAGREEMENT
-    }
-
-    /// Returns the newest master that the first `enough` sentinels report, and how many have reported one.
-    async fn query(&self, enough: usize) -> Result<(Master, usize), StoreError> {
+    /// Returns the master that the first `enough` sentinels [elect], and how many have reported one.
+    async fn query(
+        &self,
+        enough: usize,
+        known: Option<&Master>,
+    ) -> Result<(Master, usize), StoreError> {
         let SentinelSettings { sentinels, service, .. } = &self.settings;
         let query = |sentinel: &ConnectionInfo| {
             let sentinel = sentinel.clone();
@@ -150,14 +152,13 @@ impl Sentinels {
             async move {
                 let config = AsyncConnectionConfig::new().set_response_timeout(None);
                 let connection = connect(&sentinel, config, timeout).await.map_err(Some)?;
-                let master = in_time(timeout, query(connection, &service)).await.map_err(Some)?;
-                master.ok_or(None) // others may know the service
+                let report = in_time(timeout, query(connection, &service)).await.map_err(Some)?;
+                report.map(|report| report.master).ok_or(None) // others may know the service
             }
         };
         let (masters, errors) = fan_out::collect(sentinels.iter().map(query), enough).await;
-        let votes = masters.len();
-        if let Some(newest) = masters.into_iter().max_by_key(|master| master.epoch) {
-            return Ok((newest, votes));
+        if let Some(elected) = elect(&masters, known) {
+            return Ok((elected.clone(), masters.len()));
         }
         // No sentinel has named a master. The rest picks the error that helps the operator most. `None` stands for a
         // sentinel that replied, but does not know the service.
@@ -199,31 +200,27 @@ impl Sentinels {
         })
     }
 
-    /// Records the epoch of a master. A newer epoch makes the connections to earlier masters stale.
-    /// Returns whether no newer epoch is known.
-    fn record_epoch(&self, epoch: u64) -> bool {
-        let is_newer = self.newest_epoch.send_if_modified(|newest| {
-            let is_newer = *newest < epoch;
-            *newest = epoch.max(*newest);
-            is_newer
-        });
-        if is_newer {
-            // Only now that the old connections are stale, or the requests that wake up would use them.
-            self.pause.end_all();
-            tracing::info!(epoch, "the sentinels report a new master");
-        }
-        *self.newest_epoch.borrow() <= epoch
-    }
-
-    /// Lowers the newest epoch, unless it has changed from `known` during the query: that would undo a real failover.
-    fn reset_epoch(&self, known: u64, epoch: u64) -> bool {
-        self.newest_epoch.send_if_modified(|newest| {
-            let is_known = *newest == known;
-            if is_known {
-                *newest = epoch;
+    /// Changes the known master with `judge`, and makes the connections to an earlier one stale. Returns the epoch for
+    /// new connections if `judge` returns `true`.
+    fn update(&self, judge: impl FnOnce(&mut KnownMaster) -> bool) -> Option<Epoch> {
+        let mut known = lock(&self.known);
+        let old = known.master().cloned();
+        let is_accepted = judge(&mut known);
+        let (new, epoch) = (known.master().cloned(), known.epoch());
+        // Under the mutex, or two threads could publish their epochs in the wrong order.
+        self.newest_epoch.send_if_modified(|newest| mem::replace(newest, epoch) != epoch);
+        drop(known);
+        if let Some((old, new)) = old.zip(new) {
+            if new.epoch > old.epoch || !new.has_address_of(&old) {
+                // Only now that the old connections are stale, or the requests that wake up would use them.
+                self.pause.end_all();
+                let master = authority(&new.host, new.port);
+                tracing::info!(epoch = new.epoch, ?master, "the sentinels report a new master");
+            } else if new.epoch < old.epoch {
+                tracing::info!(epoch = new.epoch, "the sentinels count their failovers anew");
             }
-            is_known
-        })
+        }
+        is_accepted.then_some(epoch)
     }
 }
 

@@ -7,19 +7,25 @@
 //! A failover that the sentinels begin themselves needs no pause, because they have found the master down. A pause
 //! would even do harm: a sentinel that is cut off starts one failover after another, and each would stop the requests
 //! to a healthy master.
+//!
+//! A sentinel that refuses the subscription is polled instead. The manager then still follows each failover, but its
+//! pause may begin too late.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
+use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ConnectionInfo, PushInfo, PushKind, RedisError};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::Sentinels;
-use super::query::{Master, connect, query};
+use super::query::{Report, connect, query};
 use crate::backend::redis::client::{error, pubsub};
+use crate::background::Throttle;
 use crate::backoff::Backoff;
+use crate::store::StoreError;
 
 /// The channel on which a sentinel announces a new master.
 const SWITCH: &str = "+switch-master";
@@ -31,9 +37,12 @@ const RECONNECT_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(1));
 /// How often a sentinel that announces nothing is asked for the master. A firewall may have dropped the connection
 /// unnoticed, or an announcement may not have arrived as a push message. Either way, we would miss a failover.
 const QUERY_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the sentinels are asked during a pause, which is about as often as their state changes. The promotion and
-/// each kind of abort are announced too, but a user would need a permission for each of those channels.
-const PAUSED_QUERY_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a sentinel is asked during a pause, which is about as often as its state changes. The promotion and each
+/// kind of abort are announced too, but a user would need a permission for each of those channels. A sentinel that
+/// refuses the subscription is always asked this often.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often all sentinels are asked while one of them contradicts the known master. That takes new connections.
+const DISPUTE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What arrives on the connection to a followed sentinel.
 enum Announcement {
@@ -43,92 +52,176 @@ enum Announcement {
 }
 
 impl Sentinels {
-    /// Records what a followed sentinel reports.
-    fn record_report(&self, index: usize, master: Option<&Master>) {
-        if let Some(master) = master {
-            self.record_epoch(master.epoch);
+    /// Follows all sentinels. Runs on the manager's own thread, until it ends.
+    pub(crate) async fn follow(&self) {
+        let followers = self.settings.sentinels.iter().enumerate().map(|(index, sentinel)| {
+            Follower { sentinels: self, index, sentinel, failures: Throttle::default() }.run()
+        });
+        join_all(followers).await;
+    }
+}
+
+/// Follows one sentinel.
+struct Follower<'a> {
+    sentinels: &'a Sentinels,
+    /// The position of the sentinel in the URL.
+    index: usize,
+    sentinel: &'a ConnectionInfo,
+    failures: Throttle,
+}
+
+impl Follower<'_> {
+    async fn run(self) {
+        loop {
+            // The pause of this sentinel goes on, because a sentinel that we cannot reach may still promote a replica.
+            let ended = self.listen().await;
+            self.record_heard();
+            // A connection that merely ends is no fault yet. If the sentinel is gone, the next attempt shows it.
+            if let Err(error) = ended {
+                self.warn(&self.explain(&error));
+            }
+            sleep(RECONNECT_BACKOFF.delay(0)).await;
         }
-        if master.is_some_and(|master| master.is_being_replaced) {
-            self.pause.begin(index);
-        } else {
-            self.pause.end(index);
-        }
-        self.record_heard(index);
     }
 
-    fn record_heard(&self, index: usize) {
-        self.unheard.send_if_modified(|unheard| unheard.remove(&index));
+    /// Follows the announcements of the sentinel until its connection breaks.
+    async fn listen(&self) -> Result<(), RedisError> {
+        let Sentinels { settings, timeout, pause, .. } = self.sentinels;
+        let (sender, mut announcements) = mpsc::unbounded_channel();
+        let service = settings.service.clone();
+        let config = AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| {
+            let Some(announcement) = Announcement::read(&push, &service) else { return Ok(()) };
+            sender.send(announcement).map_err(|_| redis::aio::SendError)
+        });
+        let config = config.set_response_timeout(Some(*timeout));
+        let mut connection = connect(self.sentinel, config, *timeout).await?;
+        let mut is_subscribed = self.subscribe(&mut connection).await?;
+        let mut subscribed_at = Instant::now();
+        let mut last_dispute = None;
+        loop {
+            // The operator may have added the permission, as the warning asks.
+            if !is_subscribed && subscribed_at.elapsed() > QUERY_INTERVAL {
+                is_subscribed = self.subscribe(&mut connection).await?;
+                subscribed_at = Instant::now();
+            }
+            // The query comes first, because an announcement may have preceded the subscription. It also follows each
+            // announcement, which contains neither the epoch nor whether an operator has ordered the failover.
+            let report = query(connection.clone(), &settings.service).await?;
+            let until_next_query = async {
+                let interval = self.record(report.as_ref(), &mut last_dispute).await;
+                sleep(if is_subscribed && !pause.is_on() { interval } else { POLL_INTERVAL }).await;
+            };
+            // An announcement interrupts `record`, which may be waiting for a silent sentinel.
+            let announcement = tokio::select! {
+                biased;
+                () = until_next_query => continue,
+                announcement = announcements.recv() => announcement,
+            };
+            match announcement {
+                // Pause before the query. Its round trip would use up the little time that is left until the promotion.
+                Some(Announcement::FailoverBegun) => pause.restart(self.index),
+                Some(Announcement::MasterSwitched) => last_dispute = None,
+                Some(Announcement::Disconnected) | None => return Ok(()),
+            }
+        }
     }
 
-    /// Logs once that the manager will not learn of a planned failover in time.
-    fn warn_no_pause(&self, refusal: &RedisError) {
-        if !self.warned_no_pause.swap(true, Ordering::Relaxed) {
+    /// Subscribes to both channels, and returns whether a new master will be announced.
+    async fn subscribe(&self, connection: &mut MultiplexedConnection) -> Result<bool, RedisError> {
+        // One command for each, because a user that may not use the second channel can still follow failovers.
+        let needed = [
+            (SWITCH, "permissions `+subscribe &+switch-master &+try-failover`"),
+            (TRY_FAILOVER, "permission `&+try-failover`"),
+        ];
+        for (channel, permissions) in needed {
+            match connection.subscribe(channel).await {
+                Ok(()) => {}
+                Err(error) if error.code() == Some("NOPERM") || error::is_rejected(&error) => {
+                    if !self.sentinels.warned_no_pause.swap(true, Ordering::Relaxed) {
+                        tracing::warn!(
+                            error = error::text(&error),
+                            "a planned failover may lose locks and records; give the user of the \
+                             sentinels the {permissions}"
+                        );
+                    }
+                    return Ok(channel != SWITCH);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Records what the sentinel reports, and returns when to ask it again. `last_dispute` is when a report of this
+    /// sentinel last made us ask all of them.
+    async fn record(
+        &self,
+        report: Option<&Report>,
+        last_dispute: &mut Option<Instant>,
+    ) -> Duration {
+        let Self { sentinels, index, .. } = *self;
+        let Some(report) = report else {
+            sentinels.pause.end(index);
+            self.record_heard();
+            let service = &sentinels.settings.service;
+            self.warn(&StoreError::refused(format!("it knows no service `{service}`")));
+            return QUERY_INTERVAL;
+        };
+        let is_known = sentinels.update(|known| known.record(&report.master)).is_some();
+        if report.is_being_replaced {
+            sentinels.pause.begin(index);
+        }
+        self.record_heard();
+        self.warn_of_unnamed(report.sentinels);
+
+        let mut interval = QUERY_INTERVAL;
+        if !is_known {
+            if last_dispute.is_some_and(|last| last.elapsed() < DISPUTE_INTERVAL) {
+                return DISPUTE_INTERVAL;
+            }
+            let asked = sentinels.ask_all().await;
+            *last_dispute = Some(Instant::now());
+            if let Err(error) = asked {
+                self.warn(&error);
+                interval = DISPUTE_INTERVAL;
+            }
+        }
+        // Only now, because a report that we did not believe at once may be that of the promotion.
+        if !report.is_being_replaced {
+            sentinels.pause.end(index);
+        }
+        interval
+    }
+
+    fn record_heard(&self) {
+        self.sentinels.unheard.send_if_modified(|unheard| unheard.remove(&self.index));
+    }
+
+    /// Logs once that the order for a failover may go to a sentinel that the manager does not follow.
+    fn warn_of_unnamed(&self, known: usize) {
+        let named = self.sentinels.settings.sentinels.len();
+        if named < known && !self.sentinels.warned_unnamed.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                error = error::text(refusal),
-                "a planned failover may lose locks and records; give the user of the sentinels \
-                 the permission `&{TRY_FAILOVER}`"
+                named,
+                known,
+                "a planned failover may lose locks and records; name all sentinels in the URL"
             );
         }
     }
 
-    /// Subscribes to the announcements of each sentinel, on the current runtime, until the runtime
-    /// ends or the manager is dropped.
-    pub(crate) fn follow(self: &Arc<Self>) {
-        for (index, sentinel) in self.settings.sentinels.iter().enumerate() {
-            let sentinel = sentinel.clone();
-            let service = self.settings.service.clone();
-            let this = Arc::downgrade(self);
-            let timeout = self.timeout;
-            tokio::spawn(async move {
-                while this.strong_count() > 0 {
-                    // An error does not matter: there are other sentinels, and this one is tried
-                    // again. Its pause goes on, because a sentinel that we cannot reach may still promote a replica.
-                    let _ = listen(index, &sentinel, &service, timeout, &this).await;
-                    this.upgrade().inspect(|this| this.record_heard(index));
-                    sleep(RECONNECT_BACKOFF.delay(0)).await;
-                }
-            });
+    /// Returns an error without the password, and without the advice that is meant for the connection to a master.
+    fn explain(&self, error: &RedisError) -> StoreError {
+        if error::quotes_password(error, self.sentinel) {
+            return StoreError::refused("it does not accept the login");
         }
+        StoreError::not_executed(error::text(error))
     }
-}
 
-/// Follows the announcements of a sentinel until its connection breaks, or the manager is gone.
-async fn listen(
-    index: usize,
-    sentinel: &ConnectionInfo,
-    service: &str,
-    limit: Duration,
-    sentinels: &Weak<Sentinels>,
-) -> Result<(), RedisError> {
-    let (sender, mut announcements) = mpsc::unbounded_channel();
-    let own_service = service.to_owned();
-    let config = AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| {
-        let Some(announcement) = Announcement::read(&push, &own_service) else { return Ok(()) };
-        sender.send(announcement).map_err(|_| redis::aio::SendError)
-    });
-    let mut connection = connect(sentinel, config.set_response_timeout(Some(limit)), limit).await?;
-    connection.subscribe(SWITCH).await?;
-    // A command of its own, because a user that may not use this channel still has to follow failovers.
-    match connection.subscribe(TRY_FAILOVER).await {
-        Err(error) if error.code() == Some("NOPERM") => {
-            sentinels.upgrade().inspect(|sentinels| sentinels.warn_no_pause(&error));
-        }
-        subscribed => subscribed?,
-    }
-    loop {
-        // The query comes first, because an announcement may have preceded the subscription. It also follows each
-        // announcement, which contains neither the epoch nor whether an operator has ordered the failover.
-        let master = query(connection.clone(), service).await?;
-        let Some(this) = sentinels.upgrade() else { return Ok(()) };
-        this.record_report(index, master.as_ref());
-        let pause = Arc::clone(&this.pause);
-        drop(this);
-        let interval = if pause.is_on() { PAUSED_QUERY_INTERVAL } else { QUERY_INTERVAL };
-        match timeout(interval, announcements.recv()).await {
-            // Pause before the query. Its round trip would use up the little time that is left until the promotion.
-            Ok(Some(Announcement::FailoverBegun)) => pause.restart(index),
-            Ok(Some(Announcement::MasterSwitched)) | Err(_) => {}
-            Ok(Some(Announcement::Disconnected) | None) => return Ok(()),
+    /// No call fails while its connection to the master works, so only this shows that a failover may be missed.
+    fn warn(&self, error: &StoreError) {
+        if self.failures.allows() {
+            let sentinel = self.sentinel.addr();
+            tracing::warn!(%sentinel, %error, "a sentinel cannot be followed");
         }
     }
 }

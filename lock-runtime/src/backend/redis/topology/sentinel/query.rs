@@ -10,6 +10,7 @@ use redis::{
     from_redis_value,
 };
 
+use super::known::Master;
 use crate::backend::redis::client::connector::with_tcp_settings;
 #[cfg(feature = "tls")]
 use crate::backend::redis::client::tls;
@@ -17,15 +18,14 @@ use crate::backend::redis::client::tls_mismatch;
 use crate::backend::remote::reply_timer;
 use crate::clock::timed_out;
 
-/// The master that one sentinel reports.
+/// What one sentinel reports about the service.
 #[derive(Debug)]
-pub(super) struct Master {
-    pub(super) host: String,
-    pub(super) port: u16,
-    /// The number of the failover that made it the master.
-    pub(super) epoch: u64,
+pub(super) struct Report {
+    pub(super) master: Master,
     /// Whether an operator has ordered a failover of this master, and the sentinel does not report the new one yet.
     pub(super) is_being_replaced: bool,
+    /// How many sentinels monitor the service, as far as this one knows. It counts itself.
+    pub(super) sentinels: usize,
 }
 
 /// Queries a sentinel for the master of a service, if it knows the service.
@@ -35,7 +35,7 @@ pub(super) struct Master {
 pub(super) async fn query(
     mut connection: MultiplexedConnection,
     service: &str,
-) -> Result<Option<Master>, RedisError> {
+) -> Result<Option<Report>, RedisError> {
     let mut requests = redis::pipe();
     requests.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(service);
     requests.cmd("SENTINEL").arg("MASTER").arg(service);
@@ -60,7 +60,9 @@ pub(super) async fn query(
     // The flags stay while the other replicas are reconfigured, which can take minutes. In that time, the details still
     // have the address of the old master, and the first reply has the new one.
     let is_being_replaced = is_planned && has("ip", &host) && has("port", &port.to_string());
-    Ok(Some(Master { host, port, epoch, is_being_replaced }))
+    let others = details.get("num-other-sentinels").and_then(|count| count.parse::<usize>().ok());
+    let sentinels = others.unwrap_or(0).saturating_add(1);
+    Ok(Some(Report { master: Master { host, port, epoch }, is_being_replaced, sentinels }))
 }
 
 /// Connects to a sentinel. It has to speak RESP3, because `listen` sends commands on a subscribed connection.
