@@ -1,5 +1,6 @@
 //! The background tasks of a manager: what they log when they fail, and how they end.
 
+mod closing;
 mod failures;
 mod panics;
 

@@ -90,6 +90,10 @@ impl LockBackend for Etcd {
         }
     }
 
+    fn close_connections(&self) {
+        self.close_pool();
+    }
+
     fn acquire(
         sessions: &Sessions<Self>,
         claim: &Claim,

@@ -260,6 +260,10 @@ impl Store for PostgresStore {
         Box::pin(async { inspect::process(&self.pool.connection().await.ok()?, token).await })
     }
 
+    fn close_connections(&self) {
+        self.pool.close();
+    }
+
     fn has_named_connections(&self) -> bool {
         self.is_named.load(Ordering::Relaxed)
     }

@@ -39,7 +39,7 @@ use crate::sync::lock;
 /// that a restarted server has forgotten its lock, which is 19 s later with a ttl of 30 s.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The handle of the thread, which ends when this is dropped and no release is pending.
+/// The handle of the thread, which ends when this is closed or dropped, and no release is pending.
 pub(crate) struct Watchdog(Arc<Worker>);
 
 impl Watchdog {
@@ -106,9 +106,28 @@ impl Watchdog {
         self.0.release(job);
     }
 
-    /// Runs a task on the thread, which has timers wherever this is called.
+    /// Runs a task on the thread, which has timers wherever this is called. After [`close`](Self::close), it drops the
+    /// task instead.
     pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.0.agenda().tasks.push(task);
+        let mut agenda = self.0.agenda();
+        if !agenda.closed {
+            agenda.tasks.push(task);
+            self.0.wake.notify_one();
+        }
+    }
+
+    /// Ends the thread once no release is pending, and then closes the connections of the store.
+    pub(crate) fn close(&self) {
+        // A forked child does not have this thread, and `notify_one` would write to its former stack, which may be
+        // in use for something else.
+        if self.0.is_inherited() {
+            return;
+        }
+        let mut agenda = self.0.agenda();
+        agenda.closed = true;
+        // These will never run, and a second shutdown may be waiting for one. They are dropped without the mutex.
+        let tasks = mem::take(&mut agenda.tasks);
+        drop((agenda, tasks));
         self.0.wake.notify_one();
     }
 
@@ -136,13 +155,7 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        // A forked child does not have this thread, and `notify_one` would write to its former stack, which may be
-        // in use for something else.
-        if self.0.is_inherited() {
-            return;
-        }
-        self.0.agenda().closed = true;
-        self.0.wake.notify_one();
+        self.close();
     }
 }
 
@@ -166,7 +179,7 @@ struct Worker {
 /// What the thread has to do, and when it plans to wake.
 #[derive(Default)]
 struct Agenda {
-    /// Whether the manager has been dropped. The thread then finishes the pending releases, and ends.
+    /// Whether the manager has been dropped or shut down. The thread then finishes the pending releases, and ends.
     closed: bool,
     /// Whether to renew all leases at once, because the store may have lost them.
     alarm: bool,

@@ -8,6 +8,9 @@
 //! 3. Holders finish, or are stopped. Their bodies may still take locks.
 //! 4. The background releases are sent.
 //!
+//! Once nothing is left, which may be after the shutdown has returned, the watchdog's thread ends and the connections
+//! close. They do not wait for the drop of the manager, because an installed one is never dropped.
+//!
 //! One call that hangs must not keep the process alive. So `shutdown_within` gives all steps one deadline, and the
 //! deprecated `shutdown` gives each a fixed time. Each step can be repeated, so several shutdowns may run side by side
 //! without knowing of each other.
@@ -47,7 +50,8 @@ impl LockManager {
     ///
     /// The futures of [`stopping`](Self::stopping) complete at once. As soon as no handler inside the middleware
     /// `RunToEnd` is left, new and waiting requests fail, except those inside the body of a lock. This returns when all
-    /// locks are released, which may be at once, and at the latest after `limit`.
+    /// locks are released, which may be at once, and at the latest after `limit`. With the last release, the manager's
+    /// thread ends and its connections close, even if the application keeps the manager.
     ///
     /// Handlers and holders may use all of `limit` but its last tenth, which counts as at least 250 ms and at most
     /// a second: that is 8.1 of 9 seconds, and 29 of 30. Bodies that still run then are stopped with
@@ -157,9 +161,10 @@ impl LockManager {
             activity.close();
         }
         activity.stopping.cancel();
-        let is_unused = activity.requests.is_empty() && activity.guards.is_empty();
-        let is_idle = !has_handlers && is_unused && self.watchdog().backlog().pending() == 0;
-        if self.is_inherited() || is_idle || self.watchdog().start().is_err() {
+        if !has_handlers && self.is_idle() {
+            return self.watchdog().close();
+        }
+        if self.is_inherited() || self.watchdog().start().is_err() {
             activity.close();
             return;
         }
@@ -171,8 +176,27 @@ impl LockManager {
             finish.await;
             manager.report_pending_releases();
             drop(done);
+            manager.close_when_idle().await;
         }));
         let _ = finished.await;
+    }
+
+    /// Whether nothing needs the store any longer. The order matters, because a request becomes a guard, and a guard
+    /// becomes a release.
+    fn is_idle(&self) -> bool {
+        let Activity { requests, guards, .. } = self.activity();
+        requests.is_empty() && guards.is_empty() && self.watchdog().backlog().pending() == 0
+    }
+
+    /// Waits for the holders that have outlasted the shutdown, whose locks still have to be released.
+    async fn close_when_idle(&self) {
+        let Activity { requests, guards, .. } = self.activity();
+        while !self.is_idle() {
+            requests.wait().await;
+            guards.wait().await;
+            self.watchdog().backlog().drain(Duration::MAX).await;
+        }
+        self.watchdog().close();
     }
 
     async fn finish_within(&self, limit: Duration) {

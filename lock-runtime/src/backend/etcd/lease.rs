@@ -71,6 +71,10 @@ impl Etcd {
         self.pool.connection().await
     }
 
+    pub(super) fn close_pool(&self) {
+        self.pool.close();
+    }
+
     /// The beginning of the keys of all locks that begin with `key`.
     pub(super) fn path(&self, key: &str) -> String {
         format!("{}/{}", self.prefix, encode_key(key, |_| false))

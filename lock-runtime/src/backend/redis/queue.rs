@@ -369,6 +369,10 @@ impl Store for QueueStore {
         })
     }
 
+    fn close_connections(&self) {
+        self.router.close();
+    }
+
     fn has_named_connections(&self) -> bool {
         self.is_named.load(Ordering::Relaxed)
     }

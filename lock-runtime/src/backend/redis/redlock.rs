@@ -305,6 +305,10 @@ impl Store for Redlock {
         })
     }
 
+    fn close_connections(&self) {
+        self.nodes.iter().for_each(|(_, node)| node.close());
+    }
+
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(self.take(claim))
     }

@@ -25,11 +25,16 @@ pub(crate) struct Pool<C: Connect> {
     connector: Arc<C>,
     /// A `Vec`, because there are few runtimes.
     by_runtime: Mutex<Vec<(runtime::Id, Arc<RuntimeConnection<C>>)>>,
+    is_closed: AtomicBool,
 }
 
 impl<C: Connect> Pool<C> {
     pub(crate) fn new(connector: C) -> Self {
-        Self { connector: Arc::new(connector), by_runtime: Mutex::default() }
+        Self {
+            connector: Arc::new(connector),
+            by_runtime: Mutex::default(),
+            is_closed: AtomicBool::new(false),
+        }
     }
 
     /// Returns a healthy connection for the current runtime, connecting if necessary.
@@ -47,12 +52,21 @@ impl<C: Connect> Pool<C> {
         self.of_current_runtime()?.dialer.connection(max_age).await
     }
 
+    /// Drops all connections, and opens no new ones. A request that is in flight keeps its connection until it ends.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        let _dropped_unlocked = std::mem::take(&mut *lock(&self.by_runtime));
+    }
+
     fn of_current_runtime(&self) -> Result<Arc<RuntimeConnection<C>>, StoreError> {
         let runtime = current_runtime()?;
         let mut by_runtime = lock(&self.by_runtime);
         let found = by_runtime.iter().find(|(id, _)| *id == runtime.id());
         if let Some((_, entry)) = found.filter(|(_, entry)| !entry.has_ended()) {
             return Ok(Arc::clone(entry));
+        }
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(StoreError::refused("the manager was shut down"));
         }
         // Without this, a program that creates a runtime for each job would collect dead connections.
         by_runtime.retain(|(_, entry)| !entry.has_ended());

@@ -41,6 +41,9 @@ pub(crate) trait LockBackend: SessionBackend + Sized {
     /// Prepares for background work. Called on the manager's own thread.
     fn start(&self) {}
 
+    /// Closes the connections that have not ended with the manager's thread.
+    fn close_connections(&self) {}
+
     /// Creates the entry of a claim, and waits until it holds the lock or has no time left. `store` is the name for
     /// logs.
     fn acquire(
@@ -138,7 +141,11 @@ impl<B: LockBackend> Store for SessionStore<B> {
 
     fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
         self.sessions.backend.start();
-        Box::pin(keep_alive::run(Arc::clone(&self.sessions), alarm))
+        Box::pin(keep_alive::run(Arc::clone(&self.sessions), &self.name, alarm))
+    }
+
+    fn close_connections(&self) {
+        self.sessions.backend.close_connections();
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {

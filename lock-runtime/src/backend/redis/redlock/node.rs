@@ -205,6 +205,11 @@ impl Node {
         }
     }
 
+    /// Closes the connections for good.
+    pub(super) fn close(&self) {
+        self.pool.close();
+    }
+
     /// Subscribes to a channel, if push messages can arrive.
     pub(super) async fn subscribe(&self, channel: &str) {
         if let Ok(connection) = self.pool.connection().await {

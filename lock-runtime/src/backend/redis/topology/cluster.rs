@@ -196,7 +196,20 @@ impl Cluster {
             let target = Target::Fixed(url::at(&self.seeds[0], host, port).into());
             Arc::new(Pool::new(Connector::new(target, Arc::clone(&self.config))))
         };
-        Arc::clone(lock(&self.map).nodes.entry(Arc::clone(address)).or_insert_with(new))
+        let mut map = lock(&self.map);
+        let pool = Arc::clone(map.nodes.entry(Arc::clone(address)).or_insert_with(new));
+        if map.is_closed {
+            pool.close();
+        }
+        pool
+    }
+
+    /// Closes the connections to all nodes for good.
+    pub(super) fn close(&self) {
+        let mut map = lock(&self.map);
+        map.is_closed = true;
+        map.ranges.clear();
+        map.nodes.values().for_each(|pool| pool.close());
     }
 
     /// Like [`node`](Self::node), for a node that may have just received a slot.

@@ -173,6 +173,14 @@ impl Router {
         }
     }
 
+    /// Closes the connections to all servers for good.
+    pub(crate) fn close(&self) {
+        match self {
+            Self::Server(pool) | Self::Sentinel(pool, _) => pool.close(),
+            Self::Cluster(cluster) => cluster.close(),
+        }
+    }
+
     pub(crate) fn is_cluster(&self) -> bool {
         matches!(self, Self::Cluster(_))
     }

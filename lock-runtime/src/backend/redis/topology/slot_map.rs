@@ -16,6 +16,8 @@ pub(super) struct SlotMap {
     pub(super) nodes: BTreeMap<Arc<str>, Arc<Pool>>,
     /// Ranges of slots that do not overlap: from the first slot to the last slot and the address of the owner.
     pub(super) ranges: BTreeMap<u16, (u16, Arc<str>)>,
+    /// Whether the manager was shut down, so that a refresh in progress opens no connection to a further node.
+    pub(super) is_closed: bool,
 }
 
 impl SlotMap {
