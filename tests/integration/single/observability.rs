@@ -4,4 +4,5 @@
 mod inspection;
 mod log_events;
 mod redis_cli;
+mod waiters;
 mod warnings;

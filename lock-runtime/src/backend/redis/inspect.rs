@@ -56,8 +56,8 @@ pub(super) async fn query(
     Ok((left != -2).then(|| (String::from_utf8_lossy(&content).into_owned(), expires_in)))
 }
 
-/// Returns the members of a lock's queue, in order. It reads the last member first. If that fails `is_waiter`, the key
-/// belongs to the application and may be huge, so it is not read further.
+/// Returns the live members of a lock's queue, in order. It reads the last member first. If that fails `is_waiter`, the
+/// key belongs to the application and may be huge, so it is not read further.
 pub(super) async fn queue(
     connection: &Connection,
     keys: &Keys,
@@ -69,7 +69,42 @@ pub(super) async fn queue(
         Err(error) if error.is(&Cause::WrongType) => Ok(Vec::new()),
         members => parse(members?).map(texts),
     };
-    if from(-1).await?.iter().any(|last| is_waiter(last)) { from(0).await } else { Ok(Vec::new()) }
+    if !from(-1).await?.iter().any(|last| is_waiter(last)) {
+        return Ok(Vec::new());
+    }
+    let members = from(0).await?;
+    match alive(connection, keys, &members).await {
+        // A user or a proxy may lack these commands, and the hash may have moved to another node ahead of the queue.
+        // A list with dead waiters is then better than none.
+        Err(error) if error.is_rejection() || error.is_slot_moving() => Ok(members),
+        alive => alive,
+    }
+}
+
+/// Returns the members of a queue that have polled recently. Only a hand-over removes the others, so behind a lock that
+/// is held for days, they stay for as long as any waiter polls. `queue/lua/queue.lua` describes the entries.
+async fn alive(
+    connection: &Connection,
+    keys: &Keys,
+    members: &[String],
+) -> Result<Vec<String>, StoreError> {
+    if members.is_empty() {
+        return Ok(Vec::new());
+    }
+    // The time comes first, so that a slow reply makes no waiter look dead.
+    let (seconds, micros): (u64, u64) = parse(connection.call(&redis::cmd("TIME")).await?)?;
+    let now = seconds.saturating_mul(1_000).saturating_add(micros / 1_000);
+    let request = redis::cmd("HMGET").arg(keys.waiting()).arg(members).take();
+    let entries: Vec<Option<String>> = parse(listing(connection, request).await?)?;
+    let alive_until = |entry: Option<String>| entry?.split(' ').next()?.parse::<u64>().ok();
+    let are_alive =
+        entries.into_iter().map(|entry| alive_until(entry).is_some_and(|until| until > now));
+    Ok(members
+        .iter()
+        .zip(are_alive)
+        .filter(|(_, is_alive)| *is_alive)
+        .map(|(member, _)| member.clone())
+        .collect())
 }
 
 /// Finds the connection with this name in `CLIENT LIST`, and returns what follows `prefix` in one of its fields. Any

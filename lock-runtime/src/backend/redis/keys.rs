@@ -66,6 +66,10 @@ impl Keys {
         &self.queue
     }
 
+    pub(crate) fn waiting(&self) -> &str {
+        &self.waiting
+    }
+
     /// Returns the lock and its fence counter, for Redlock. Each further key would cost the server half a microsecond.
     pub(crate) fn without_queue(&self) -> [&str; 2] {
         [self.key.as_str(), &self.fence]
