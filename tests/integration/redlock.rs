@@ -4,6 +4,7 @@ mod contenders;
 mod counters;
 mod dropped;
 mod faults;
+mod forced;
 mod identity;
 mod input;
 mod leases;

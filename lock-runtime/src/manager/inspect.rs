@@ -457,7 +457,7 @@ impl LockManager {
     ///
     /// [`LockError::InvalidKey`] when the token is not one of this crate, so that the key belongs to another
     /// program, [`LockError::Busy`] when the lock is still [kept](Holder::kept_by), [`LockError::Unavailable`] when
-    /// the store cannot be used.
+    /// the store cannot be used, or when the user of Redlock lacks the permission to keep the holder from coming back.
     ///
     /// # Cancel safety
     ///

@@ -401,16 +401,18 @@ async fn release(connection: Connection, order: &ReleaseOrder) -> Result<Owned, 
         return delete(&connection, order).await;
     }
     // The holder may be renewing right now. It would find a majority on the servers that the release has not reached
-    // yet, and refill the others. The mark is a command of its own, so that the release also works where the mark is
-    // refused: on a full server, or for a user that may touch only the lock.
-    let mark = redis::cmd("SET")
-        .arg(keys::revoked(token))
-        .arg("")
-        .arg("PX")
-        .arg(millis(KEEP_REVOKED))
-        .take();
+    // yet, and refill the others. The mark is a script of its own, so that a user that may touch only the lock can
+    // still free that of a dead holder. It is sent in full, because a retry after `NOSCRIPT` would come too late.
+    let mut mark = redis::cmd("EVAL");
+    mark.arg(include_str!("lua/revoke.lua")).arg(1).arg(keys::revoked(token));
+    mark.arg(millis(KEEP_REVOKED));
     let marked = connection.request(Lane::Release, mark);
-    Box::pin(join(marked, delete(&connection, order))).await.1
+    match Box::pin(join(marked, delete(&connection, order))).await {
+        (Err(error), Ok(Owned::Yes)) => Err(StoreError::unknown(format!(
+            "the lock is deleted, but a live holder may take it back: {error}"
+        ))),
+        (_, deleted) => deleted,
+    }
 }
 
 async fn delete(connection: &Connection, order: &ReleaseOrder) -> Result<Owned, StoreError> {
