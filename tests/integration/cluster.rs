@@ -2,6 +2,7 @@
 
 mod failover;
 mod locks;
+mod scripts;
 mod slots;
 mod stale_map;
 

@@ -7,7 +7,7 @@ use redis::Value;
 
 use super::connection::Connection;
 use super::error::{Cause, ErrorReply as _, Reply, SEE_PERMISSIONS, unexpected};
-use super::eval::{CHECK, refused_commands};
+use super::eval::{CHECK, check_args, refused_commands};
 use super::script::Call;
 use crate::store::StoreError;
 
@@ -42,7 +42,7 @@ pub(crate) async fn verify(
 ) -> Result<(), StoreError> {
     let mut requests = redis::pipe();
     // The script is sent in both forms, because permissions and proxies may allow only one of `EVAL` and `EVALSHA`.
-    let call = Call { keys: &KEYS, args: &[] };
+    let call = Call { keys: &KEYS, args: check_args(connection) };
     requests
         .cmd("PING")
         .add_command(CHECK.in_full(call))
@@ -147,4 +147,35 @@ pub(crate) fn info_field<'a>(info: &'a Value, name: &str) -> Option<&'a str> {
         _ => return None,
     };
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+    use std::path::Path;
+
+    /// Returns the commands that the scripts below a folder call.
+    fn commands(folder: &Path) -> BTreeSet<String> {
+        let mut found = BTreeSet::new();
+        for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.is_dir() {
+                found.extend(commands(&path));
+            } else if path.extension().is_some_and(|extension| extension == "lua") {
+                let script = fs::read_to_string(path).unwrap();
+                let calls = script.split("call('").skip(1);
+                found.extend(calls.map(|call| call.split('\'').next().unwrap().to_owned()));
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn checks_each_command_of_the_scripts() {
+        let checks = concat!(include_str!("lua/check.lua"), include_str!("lua/trial.lua"));
+        let mut used = commands(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/backend/redis"));
+        assert!(used.contains("ZPOPMIN"));
+        used.retain(|command| !checks.contains(&format!("'{command}'")));
+        assert_eq!(used, BTreeSet::new());
+    }
 }

@@ -103,12 +103,18 @@ async fn recover<T, F: Future<Output = Result<T, StoreError>>>(
         result => return result,
     };
     // With the keys of the call, the check goes to the same server, and the user is known to have access to them.
-    let checked = connection.call(&CHECK.in_full(Call { args: &[], ..call })).await;
+    let checked =
+        connection.call(&CHECK.in_full(Call { args: check_args(connection), ..call })).await;
     let commands = checked.map(|reply| refused_commands(&reply).join(", ")).unwrap_or_default();
     if commands.is_empty() {
         return Err(error);
     }
     Err(error.map_message(|message| format!("scripts may not run {commands}: {message}")))
+}
+
+/// Returns the arguments of [`CHECK`].
+pub(super) fn check_args(connection: &Connection) -> &'static [&'static [u8]] {
+    if connection.state().config.is_cluster { &[b"1"] } else { &[b"0"] }
 }
 
 /// Reads the reply of [`CHECK`].

@@ -1,7 +1,10 @@
 -- Finds out, without a write, which of the commands of a lock scripts may not run.
 --
 -- KEYS[1]  any key that the user may use
+-- ARGV[1]  '1' in a cluster, else '0'
 -- Reply    the names of these commands
+--
+-- `trial.lua` tries the commands that only notify waiters.
 
 -- The key is a variable, as in the other scripts: the proxies of some hosted services refuse that.
 local key = KEYS[1]
@@ -19,6 +22,9 @@ for _, command in ipairs({
   {'ZCARD', key}, {'ZRANGE', key, '0', '0'}, {'ZRANK', key, ''}, {'ZSCORE', key, ''},
 }) do
   check(command[1], redis.pcall(unpack(command)))
+end
+if ARGV[1] == '1' then
+  check('CLUSTER INFO', redis.pcall('CLUSTER', 'INFO'))
 end
 
 -- For the others, Redis 7.0 and later can be asked. That raises an error for a command that does not exist.
