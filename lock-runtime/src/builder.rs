@@ -209,6 +209,7 @@ impl Builder {
     /// ```
     pub fn key_prefix(mut self, prefix: impl Into<Box<str>>) -> Self {
         self.key_prefix = prefix.into();
+        self.options.has_key_prefix = !self.key_prefix.is_empty();
         self
     }
 

@@ -16,6 +16,7 @@ mod settings;
 mod setup;
 mod transactions;
 mod upgrades;
+mod url_options;
 
 use futures_util::future::join_all;
 use harness::{Postgres, Proxy};

@@ -32,6 +32,8 @@ pub(crate) struct Options {
     pub(crate) replicas: u32,
     /// Redis: every fence number is greater than this.
     pub(crate) fence_floor: u64,
+    /// Whether the manager has a key prefix. The prefix itself is added above the store.
+    pub(crate) has_key_prefix: bool,
 }
 
 impl Options {

@@ -98,6 +98,16 @@ struct PostgresStore {
 pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
     let open = |url: &str| Connector::new(url, options).map_err(LockError::not_configured);
     let connector = open(url)?;
+    if let Some(option) = connector.url_options().schema_option()
+        && !options.has_key_prefix
+    {
+        tracing::warn!(
+            store = connector.name(),
+            option,
+            "the schema in the URL does not separate locks, which all users of a database share; \
+             give each environment its own `key_prefix`"
+        );
+    }
     let notifications = options.notifications.as_deref();
     Ok(Arc::new(PostgresStore {
         name: connector.name().to_owned(),

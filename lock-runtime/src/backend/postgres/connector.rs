@@ -21,7 +21,7 @@ use super::schema::Migrator;
 use super::session::{Driver, Session};
 use super::settings::{Settings, SettingsReader};
 use super::tls::Tls;
-use super::url::{SslMode, Url, is_tcp};
+use super::url::{SslMode, Url, UrlOptions, is_tcp};
 use super::{inspect, login};
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
@@ -92,6 +92,10 @@ impl Connector {
 
     pub(super) fn name(&self) -> &str {
         &self.settings.url.name
+    }
+
+    pub(super) fn url_options(&self) -> &UrlOptions {
+        &self.settings.url.options
     }
 
     /// Opens a connection for the listener, which drives it itself and needs no schema.

@@ -6,8 +6,15 @@ use crate::backend::options::Certificates;
 
 pub(super) type Tls = tokio_postgres::NoTls;
 
+#[derive(Default)]
+pub(super) struct SystemRoots(());
+
 /// Refuses a URL that demands TLS, so that its password is never sent in plain text.
-pub(super) fn connector(url: &Url, _given: &Certificates) -> Result<(Tls, Found), String> {
+pub(super) fn connector(
+    url: &Url,
+    _given: &Certificates,
+    _system: &SystemRoots,
+) -> Result<(Tls, Found), String> {
     if url.ssl_mode >= SslMode::Require {
         let option = if url.options.get("sslmode").is_some() { "sslmode" } else { "sslrootcert" };
         let option = UrlOptions::label(option);

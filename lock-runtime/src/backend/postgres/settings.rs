@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use tokio_postgres::Config;
 
 use super::found::Found;
-use super::tls::{self, Tls};
+use super::tls::{self, SystemRoots, Tls};
 use super::url::Url;
 use crate::backend::options::Certificates;
 use crate::sync::lock;
@@ -28,6 +28,7 @@ pub(super) struct SettingsReader {
     pub(super) url: Url,
     /// The certificates of the builder, which take the place of files.
     given: Certificates,
+    system: SystemRoots,
     /// The settings that were read last. They stand in for files that cannot be read now. A certificate and its key are
     /// not replaced in the same instant, and some services delete their secrets after the start.
     last: Mutex<Settings>,
@@ -41,9 +42,10 @@ impl SettingsReader {
     pub(super) fn new(url: Url, given: &Certificates) -> Result<Self, String> {
         let mut hosts = url.hosts.clone();
         url.read_passwords(&mut hosts);
-        let (tls, found) = tls::connector(&url, given)?;
+        let system = SystemRoots::default();
+        let (tls, found) = tls::connector(&url, given, &system)?;
         let last = Mutex::new(Settings { hosts, tls, found });
-        Ok(Self { url, given: given.clone(), last, problem: Mutex::default() })
+        Ok(Self { url, given: given.clone(), system, last, problem: Mutex::default() })
     }
 
     /// Reads the files again.
@@ -51,7 +53,7 @@ impl SettingsReader {
         // A copy, so that a slow disk does not block the other runtimes at the mutex.
         let mut settings = self.last();
         self.url.read_passwords(&mut settings.hosts);
-        let read = tls::connector(&self.url, &self.given)
+        let read = tls::connector(&self.url, &self.given, &self.system)
             .and_then(|(tls, found)| found.check_against(settings.found).map(|()| (tls, found)));
         let previous = mem::replace(&mut *lock(&self.problem), read.as_ref().err().cloned());
         match read {

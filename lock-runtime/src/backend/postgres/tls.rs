@@ -6,7 +6,8 @@
 mod verifier;
 
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
 use rustls::crypto::CryptoProvider;
@@ -22,14 +23,41 @@ use super::found::Found;
 use super::url::{SslMode, Url, UrlOptions};
 use crate::backend::options::Certificates;
 use crate::backend::remote::certificates::{is_for_another_name, provider, tls_error};
+use crate::sync::lock;
 
 pub(super) type Tls = MakeRustlsConnect;
 
+/// How long the system's authorities are used before they are read again.
+const KEEP_SYSTEM_ROOTS: Duration = Duration::from_secs(60);
+
+/// The system's authorities, and when they were read. Reading them parses more than a hundred certificates on the
+/// runtime's thread, which is too much for each of the many attempts to connect during an outage.
+#[derive(Default)]
+pub(super) struct SystemRoots(Mutex<Option<(Instant, Roots)>>);
+
+impl SystemRoots {
+    fn get(&self) -> Roots {
+        let kept = lock(&self.0).clone();
+        if let Some((_, roots)) = kept.filter(|(at, _)| at.elapsed() < KEEP_SYSTEM_ROOTS) {
+            return roots;
+        }
+        // A public authority signs certificates for any customer, so its signature proves nothing without the name.
+        let roots = Roots::new(rustls_native_certs::load_native_certs().certs, true);
+        // An empty list is not kept, because the files may just be in the middle of an update.
+        *lock(&self.0) = (!roots.is_empty()).then(|| (Instant::now(), roots.clone()));
+        roots
+    }
+}
+
 /// Returns what makes the TLS connections of a URL, or explains why it cannot.
-pub(super) fn connector(url: &Url, given: &Certificates) -> Result<(Tls, Found), String> {
+pub(super) fn connector(
+    url: &Url,
+    given: &Certificates,
+    system: &SystemRoots,
+) -> Result<(Tls, Found), String> {
     given.check_pem()?;
     let provider = Arc::new(provider());
-    let roots = roots(url, given)?;
+    let roots = roots(url, given, system)?;
     let authorities = roots.iter().filter(|roots| !roots.is_empty()).count();
     let verifier = Verifier {
         roots,
@@ -104,14 +132,12 @@ pub(super) fn advice(error: &tokio_postgres::Error) -> &'static str {
 }
 
 /// Returns the CA certificates that may vouch for the server. Without any, the server is not verified.
-fn roots(url: &Url, given: &Certificates) -> Result<Vec<Roots>, String> {
+fn roots(url: &Url, given: &Certificates, system: &SystemRoots) -> Result<Vec<Roots>, String> {
     let private = |pem: &[u8]| Roots::new(parse(pem), url.ssl_mode == SslMode::VerifyFull);
-    // A public authority signs certificates for any customer, so its signature proves nothing without the name.
-    let system = || Roots::new(rustls_native_certs::load_native_certs().certs, true);
     Ok(if let Some(pem) = &given.roots {
         vec![private(pem)]
     } else if url.options.get("sslrootcert") == Some("system") {
-        vec![system()]
+        vec![system.get()]
     } else if let Some(pem) = file(url, "sslrootcert")? {
         vec![private(&pem)]
     } else if url.ssl_mode < SslMode::Require {
@@ -119,12 +145,12 @@ fn roots(url: &Url, given: &Certificates) -> Result<Vec<Roots>, String> {
     } else {
         match default_file("root.crt") {
             // The default file may be meant for another server, so the system's authorities count as well.
-            Ok(pem) => vec![private(&pem), system()],
+            Ok(pem) => vec![private(&pem), system.get()],
             // Going on without the file could silently turn verification off.
             Err(error) if !is_missing(&error) => {
                 return Err(format!("`~/.postgresql/root.crt` cannot be read ({error})"));
             }
-            _ if url.ssl_mode >= SslMode::VerifyCa => vec![system()],
+            _ if url.ssl_mode >= SslMode::VerifyCa => vec![system.get()],
             _ => Vec::new(),
         }
     })

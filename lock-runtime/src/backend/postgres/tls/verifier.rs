@@ -3,6 +3,8 @@
 //! The verifier of rustls always checks both the chain and the name. libpq also has modes that check only the chain
 //! (`verify-ca`) or nothing (`require`), and the URLs of many providers rely on them.
 
+use std::sync::Arc;
+
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
     verify_server_cert_signed_by_trust_anchor as verify_chain, verify_server_name,
@@ -24,10 +26,10 @@ pub(super) struct Verifier {
 }
 
 /// Trusted certificates.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Roots {
-    certificates: Vec<CertificateDer<'static>>,
-    store: RootCertStore,
+    certificates: Arc<[CertificateDer<'static>]>,
+    store: Arc<RootCertStore>,
     /// Whether the certificate also has to name the host: with `verify-full`, and always with the system's roots.
     checks_name: bool,
 }
@@ -36,7 +38,7 @@ impl Roots {
     pub(super) fn new(certificates: Vec<CertificateDer<'static>>, checks_name: bool) -> Self {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(certificates.iter().cloned());
-        Self { certificates, store, checks_name }
+        Self { certificates: certificates.into(), store: store.into(), checks_name }
     }
 
     pub(super) fn is_empty(&self) -> bool {

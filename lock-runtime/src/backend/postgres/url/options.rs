@@ -22,7 +22,8 @@ const OWN: &str = "host hostaddr port password passfile target_session_attrs kee
 const IGNORED: [&str; 4] = [
     // libpq
     "client_encoding fallback_application_name sslcompression krbsrvname gsslib gssdelegation \
-     max_protocol_version",
+     min_protocol_version max_protocol_version sslkeylogfile oauth_issuer oauth_client_id oauth_client_secret \
+     oauth_scope",
     // Supabase, Prisma, sqlx
     "supa pgbouncer pool_mode schema connection_limit pool_timeout socket_timeout statement_cache_size \
      statement-cache-capacity",
@@ -33,8 +34,8 @@ const IGNORED: [&str; 4] = [
     "currentSchema prepareThreshold ApplicationName",
 ];
 /// Options of libpq that it would be unsafe to ignore.
-const UNSUPPORTED: &str =
-    "service replication requirepeer require_auth sslpassword sslcertmode sslcrl sslcrldir";
+const UNSUPPORTED: &str = "service replication requirepeer require_auth sslpassword sslcertmode sslcrl sslcrldir \
+    scram_client_key scram_server_key";
 
 /// The environment variables that supply defaults for options. Those for host, port, user and database are left out on
 /// purpose: processes with the same URL have to lock in the same place, whatever their environment is.
@@ -133,6 +134,24 @@ impl UrlOptions {
         }
         let values: Vec<_> = choices.iter().map(|(value, _)| *value).collect();
         Err(format!("{} has to be one of `{}`", Self::label(name), values.join("`, `")))
+    }
+
+    /// Returns the name of an option that selects a schema other than `public`. That keeps the tables of two
+    /// environments apart, but not their locks, which are always in the schema `lock_runtime`.
+    pub(crate) fn schema_option(&self) -> Option<&'static str> {
+        ["schema", "search_path", "currentSchema", "options"].into_iter().find(|&name| {
+            let mut schema = self.get(name);
+            if name == "options" {
+                // The server reads both `-c search_path=a` and `--search-path=a`.
+                let setting = |text| {
+                    ["search_path=", "search-path="]
+                        .iter()
+                        .find_map(|key| str::split_once(text, key))
+                };
+                schema = schema.and_then(setting).and_then(|(_, rest)| rest.split(' ').next());
+            }
+            schema.is_some_and(|schema| schema != "public")
+        })
     }
 
     /// Names an option in an error, with its variable if that is set.

@@ -1,0 +1,74 @@
+//! Options of a URL that have no effect on locks, and the system's certificate authorities.
+
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::{env, fs};
+
+use harness::{Certificates, Child, Postgres};
+use lock_runtime::LockManager;
+
+use super::{client, end_backends};
+use crate::support::{Capture, SOON};
+
+#[tokio::test]
+async fn warns_that_a_schema_does_not_separate_locks() {
+    let Some(capture) = Capture::in_own_process().await else { return };
+    let server = Postgres::start().await;
+    for (query, prefix, warned) in [
+        ("schema=staging", "", Some("schema")),
+        ("search_path=staging,public", "", Some("search_path")),
+        ("currentSchema=staging", "", Some("currentSchema")),
+        ("options=-c%20search_path%3Dstaging", "", Some("options")),
+        ("options=--search-path%3Dstaging", "", Some("options")),
+        ("schema=public", "", None), // the default of Prisma
+        ("options=-csearch_path%3Dpublic%20-cjit%3Doff", "", None),
+        ("schema=staging", "staging:", None),
+    ] {
+        let warnings = || capture.containing("does not separate locks");
+        let before = warnings().len();
+        let builder = LockManager::builder().timeout(SOON).key_prefix(prefix);
+        builder.connect(format!("{}?{query}", server.url())).await.unwrap();
+        let events = warnings().split_off(before);
+        let options: Vec<_> = events.iter().map(|event| &*event.fields["option"]).collect();
+        assert_eq!(options, warned.as_slice(), "{query} {prefix}");
+    }
+}
+
+#[tokio::test]
+async fn knows_the_options_of_libpq_18() {
+    let server = Postgres::start().await;
+    let connect = async |query: &str| {
+        LockManager::builder().timeout(SOON).connect(format!("{}?{query}", server.url())).await
+    };
+    let ignored = "min_protocol_version=3.0&sslkeylogfile=keys.log&oauth_client_id=a&oauth_issuer=b&\
+                   oauth_client_secret=c&oauth_scope=d";
+    connect(ignored).await.unwrap().check().await.unwrap();
+    let error = connect("scram_client_key=a").await.unwrap_err();
+    assert!(error.to_string().contains("`scram_client_key` is not supported"), "{error}");
+}
+
+#[tokio::test]
+async fn reconnects_without_reading_the_system_roots_again() {
+    const URL: &str = "ROOTS_TEST_URL";
+    if let Ok(url) = env::var(URL) {
+        // In the process whose system trusts the authority of the test.
+        let builder = LockManager::builder().timeout(SOON);
+        let locks = builder.connect(format!("{url}?sslrootcert=system")).await.unwrap();
+        fs::write(env::var("SSL_CERT_FILE").unwrap(), Certificates::generate().root()).unwrap();
+        end_backends(&client(&url).await).await;
+        return locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    }
+    let (mut server, certificates) = (Postgres::start().await, Certificates::generate());
+    let data = server.dir().join("data");
+    for (from, to) in [("server.pem", "server.crt"), ("server.key", "server.key")] {
+        let file = data.join(to);
+        fs::copy(certificates.authority().with_file_name(from), &file).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+        chown(&file, Some(fs::metadata(&data).unwrap().uid()), None).unwrap();
+    }
+    fs::write(data.join("postgresql.auto.conf"), "ssl = on\n").unwrap();
+    server.restart().await;
+    let roots = certificates.authority().display().to_string();
+    let child =
+        Child::this_test(&[(URL, &server.url()), ("SSL_CERT_FILE", &roots), ("SSL_CERT_DIR", "")]);
+    child.line_matching("test result: ok. 1 passed", SOON * 4).await;
+}
