@@ -6,7 +6,7 @@ use std::process::Command;
 use harness::{Server, Signal};
 use tempfile::TempDir;
 
-use crate::support::{end, post, served, start};
+use crate::support::{COMPETITORS, end, post, served, start};
 
 /// Returns how many of 150 requests get one of 100 pieces, and the stock that is left.
 async fn deduct(redis_url: &str) -> (usize, String) {
@@ -16,7 +16,7 @@ async fn deduct(redis_url: &str) -> (usize, String) {
     let [(_first, first_url), (_second, second_url)] =
         [start(&command).await, start(&command).await];
 
-    let statuses = post(&[&first_url, &second_url], "/items/1/deduct", 150).await;
+    let statuses = post(&[&first_url, &second_url], "/items/1/deduct", 150, COMPETITORS).await;
 
     (served(&statuses), fs::read_to_string(folder.path().join("1")).unwrap())
 }

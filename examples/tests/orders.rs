@@ -22,7 +22,7 @@ async fn finishes_a_payment_at_either_signal() {
         };
 
         let urls = [url.as_str()];
-        let (statuses, ()) = tokio::join!(post(&urls, "/shops/acme/orders/7/pay", 1), stop);
+        let (statuses, ()) = tokio::join!(post(&urls, "/shops/acme/orders/7/pay", 1, 1), stop);
 
         assert_eq!(statuses, [StatusCode::OK], "{signal:?}");
         assert_eq!(locks.holder("order:acme:7").await.unwrap(), None);

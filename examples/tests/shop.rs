@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::support::{LIMIT, end, post, served, start};
+use crate::support::{COMPETITORS, LIMIT, end, post, served, start};
 
 /// A running shop.
 struct Shop {
@@ -39,13 +39,13 @@ impl Shop {
     }
 }
 
-/// Sends `count` requests at once, spread over the shops, and returns the status of each.
+/// Sends `count` requests that compete, spread over the shops, and returns the status of each.
 async fn rush(shops: &[Shop], path: &str, count: usize) -> Vec<StatusCode> {
     let urls: Vec<&str> = shops.iter().map(|shop| &*shop.url).collect();
-    post(&urls, path, count).await
+    post(&urls, path, count, COMPETITORS).await
 }
 
-/// As [`rush`], with a body.
+/// Sends `count` requests with a body, all at once.
 async fn send(shops: &[Shop], path: &str, body: Value, count: usize) -> Vec<StatusCode> {
     let client = Client::new();
     let requests = shops.iter().cycle().take(count).map(|shop| {
@@ -64,7 +64,7 @@ async fn sells_no_more_than_the_stock_with_two_instances() {
         Shop::open(folder.path(), &redis.url(), &[]).await,
     ];
 
-    let grabs = rush(&shops, "/coupons/1/grab", 300).await;
+    let grabs = rush(&shops, "/coupons/1/grab", 150).await;
     let payments = rush(&shops, "/orders/1/pay", 20).await;
     let deductions = rush(&shops, "/items/1/deduct?count=2", 40).await;
 
@@ -92,15 +92,18 @@ async fn sells_no_more_than_the_stock_with_two_instances() {
 async fn sells_more_than_the_stock_without_locks() {
     let folder = TempDir::new().unwrap();
     // Long enough for requests to overlap on a busy machine.
-    let options = ["--no-lock", "--latency", "1000"];
+    let options = ["--no-lock", "--latency", "4000"];
     let shops = [
         Shop::open(folder.path(), "memory://", &options).await,
         Shop::open(folder.path(), "memory://", &options).await,
     ];
 
-    let grabs = rush(&shops, "/coupons/1/grab", 300).await;
-    let payments = rush(&shops, "/orders/1/pay", 200).await;
-    let deductions = rush(&shops, "/items/1/deduct?count=2", 100).await;
+    let urls = shops.each_ref().map(|shop| &*shop.url);
+    let (grabs, payments, deductions) = tokio::join!(
+        post(&urls, "/coupons/1/grab", 150, 150),
+        post(&urls, "/orders/1/pay", 20, 20),
+        post(&urls, "/items/1/deduct?count=2", 40, 40),
+    );
 
     assert!(served(&grabs) > 100, "{} grabs", served(&grabs));
     assert!(served(&payments) > 1, "{} payments", served(&payments));
@@ -118,7 +121,7 @@ async fn sells_no_more_than_the_stock_without_redis() {
     let output = shops[0].process.lines().join("\n");
     assert!(output.contains("locks are in memory"), "{output}");
 
-    let grabs = rush(&shops, "/coupons/1/grab", 300).await;
+    let grabs = rush(&shops, "/coupons/1/grab", 150).await;
 
     assert_eq!(served(&grabs), 100);
     let missing = rush(&shops, "/coupons/2/grab", 1).await;

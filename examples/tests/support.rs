@@ -3,9 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use harness::{Child, Signal};
 use reqwest::{Client, StatusCode};
-use tokio::task::JoinSet;
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
@@ -23,15 +23,22 @@ pub(crate) async fn end(process: &Child, signal: Signal) {
     assert!(process.exited(LIMIT).await.success());
 }
 
-/// Sends `count` requests at once, spread over the instances, and returns the status of each.
-pub(crate) async fn post(urls: &[&str], path: &str, count: usize) -> Vec<StatusCode> {
+/// How many customers compete for a lock at a time. The examples wait for ten seconds, so behind a longer queue, the
+/// speed of the machine would decide who is served.
+pub(crate) const COMPETITORS: usize = 12;
+
+/// Sends `count` requests, `at_once` at a time and spread over the instances, and returns the status of each.
+pub(crate) async fn post(
+    urls: &[&str],
+    path: &str,
+    count: usize,
+    at_once: usize,
+) -> Vec<StatusCode> {
     let client = Client::new();
-    let mut requests = JoinSet::new();
-    for url in urls.iter().cycle().take(count) {
-        let request = client.post(format!("{url}{path}")).send();
-        requests.spawn(async { request.await.unwrap().status() });
-    }
-    requests.join_all().await
+    let requests =
+        urls.iter().cycle().take(count).map(|url| client.post(format!("{url}{path}")).send());
+    let responses = stream::iter(requests).buffer_unordered(at_once);
+    responses.map(|response| response.unwrap().status()).collect().await
 }
 
 pub(crate) fn served(statuses: &[StatusCode]) -> usize {

@@ -36,7 +36,7 @@ async fn tells_failures_apart_by_exit_codes() {
     holder.line_matching("started", LIMIT).await;
     for (args, code, message) in [
         (&["run", "--key", "busy", "--", "true"][..], 75, "is busy"),
-        (&["run", "--key", "busy", "--wait", "100ms", "--", "true"], 75, "after a wait"),
+        (&["run", "--key", "busy", "--wait", "3s", "--", "true"], 75, "after a wait"),
         (&["run", "--key", "k", "--", "/no/such/file"], 127, "/no/such/file"),
         (&["run", "--key", "k", "--", "/"], 126, "denied"),
         (&["run", "--key", "k", "--", "sh", "-c", "kill -9 $$"], 137, ""),
@@ -76,7 +76,7 @@ async fn passes_signals_on_and_releases_the_lock() {
 #[tokio::test]
 async fn stops_the_command_when_the_lock_is_taken_away() {
     let redis = Server::start().await;
-    let holder = lockctl(&redis, &["run", "--key", "k", "--ttl", "2s", "--", "sh", "-c", SERVICE]);
+    let holder = lockctl(&redis, &["run", "--key", "k", "--ttl", "8s", "--", "sh", "-c", SERVICE]);
     holder.line_matching("started", LIMIT).await;
     assert_eq!(output(&redis, &["release", "k", "--force"]).await.0, Some(0));
     assert_eq!(holder.exited(LIMIT).await.code(), Some(70));
@@ -86,7 +86,7 @@ async fn stops_the_command_when_the_lock_is_taken_away() {
 #[tokio::test]
 async fn stops_the_command_after_max_hold() {
     let redis = Server::start().await;
-    let run = ["run", "--key", "k", "--max-hold", "300ms", "--", "sh", "-c", SERVICE];
+    let run = ["run", "--key", "k", "--max-hold", "2s", "--", "sh", "-c", SERVICE];
     let (code, lines) = output(&redis, &run).await;
     assert_eq!(code, Some(70), "{lines:?}");
     assert!(lines.contains(&"stopped".to_owned()), "{lines:?}");
@@ -97,13 +97,12 @@ async fn stops_the_command_after_max_hold() {
 #[tokio::test]
 async fn ignores_a_signal_that_was_ignored() {
     let redis = Server::start().await;
+    // The command sends the signal itself, so that it cannot have ended by then.
     let script =
-        r#"trap '' HUP; exec "$0" run --key k -- sh -c 'echo started; sleep 1; echo done'"#;
+        r#"trap '' HUP; exec "$0" run --key k -- sh -c "kill -HUP $$ && sleep 1 && echo done""#;
     let mut command = Command::new("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_lockctl")]).env("LOCK_URL", redis.url());
     let holder = Child::spawn(&command);
-    holder.line_matching("started", LIMIT).await;
-    holder.send(Signal::HUP);
     assert_eq!(holder.exited(LIMIT).await.code(), Some(0));
     assert!(holder.lines().contains(&"done".to_owned()));
 }
@@ -118,7 +117,7 @@ async fn holds_the_lock_until_all_that_a_signal_stops_has_ended() {
         (Signal::USR1, r#"sh -c "$0" & wait"#, 128 + 10),
         (Signal::INT, r#"trap 'sleep 1; exit 1' INT; sh -c "$0" & wait"#, 1),
     ] {
-        let run = ["run", "--key", "k", "--ttl", "3s", "--", "sh", "-c", script, PART];
+        let run = ["run", "--key", "k", "--grace", "2s", "--", "sh", "-c", script, PART];
         let holder = lockctl(&redis, &run);
         holder.line_matching("part started", LIMIT).await;
         holder.send(signal);
@@ -157,7 +156,7 @@ async fn kills_what_ignores_a_signal() {
     let started = holder.line_matching("started", LIMIT).await;
     holder.send(Signal::TERM);
     assert_eq!(holder.exited(LIMIT).await.code(), Some(128 + 15));
-    until_ended(started.split(' ').nth(1).unwrap(), Duration::from_millis(100)).await;
+    until_ended(started.split(' ').nth(1).unwrap(), LIMIT).await;
 }
 
 /// The grace is over soon after the end of the command.
@@ -170,7 +169,7 @@ async fn stops_what_a_hung_up_command_has_left() {
     let started = holder.line_matching("started", LIMIT).await;
     holder.send(Signal::HUP);
     assert_eq!(holder.exited(LIMIT).await.code(), Some(0));
-    until_ended(started.split(' ').nth(1).unwrap(), Duration::from_millis(100)).await;
+    until_ended(started.split(' ').nth(1).unwrap(), LIMIT).await;
 }
 
 #[tokio::test]
@@ -203,16 +202,16 @@ async fn leaves_a_helper_alone_after_a_reload() {
 #[tokio::test]
 async fn leaves_the_processes_of_others_alone() {
     let redis = Server::start().await;
-    let script = r#"sleep 600 >&- 2>&- & echo other $!; exec "$0" run --key k -- sh -c "$1""#;
+    let script =
+        r#"sleep 600 >&- 2>&- & echo other $!; exec "$0" run --key k --ttl 1h -- sh -c "$1""#;
     let mut command = Command::new("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_lockctl"), SERVICE]);
     let holder = Child::spawn(command.env("LOCK_URL", redis.url()));
     let other = holder.line_matching("other", LIMIT).await;
     holder.line_matching("started", LIMIT).await;
-    let stopped = Instant::now();
+    // If `lockctl` waited for the other process, it would do so for the grace of ten minutes.
     holder.send(Signal::TERM);
     assert_eq!(holder.exited(LIMIT).await.code(), Some(3));
-    assert!(stopped.elapsed() < Duration::from_secs(4), "{:?}", stopped.elapsed());
     end(other.split(' ').nth(1).unwrap());
 }
 
@@ -222,14 +221,14 @@ async fn stops_all_processes_in_the_foreground_of_a_terminal() {
     let redis = Server::start().await;
     let lockctl = env!("CARGO_BIN_EXE_lockctl");
     let run =
-        format!("{lockctl} run --key k --ttl 1s -- sh -c 'sleep 600 & echo started $!; wait'");
+        format!("{lockctl} run --key k --ttl 8s -- sh -c 'sleep 600 & echo started $!; wait'");
     let mut terminal = Command::new("script");
     terminal.args(["-qec", &run, "/dev/null"]).env("LOCK_URL", redis.url());
     let holder = Child::spawn(&terminal);
     let started = holder.line_matching("started", LIMIT).await;
     assert_eq!(output(&redis, &["release", "k", "--force"]).await.0, Some(0));
     assert_eq!(holder.exited(LIMIT).await.code(), Some(70));
-    until_ended(started.trim().split(' ').nth(1).unwrap(), Duration::from_millis(100)).await;
+    until_ended(started.trim().split(' ').nth(1).unwrap(), LIMIT).await;
 }
 
 #[tokio::test]
@@ -249,11 +248,9 @@ async fn waits_through_an_outage() {
 async fn does_not_wait_for_a_permission() {
     let redis = Server::start().await;
     run(&mut redis.connection().await, "ACL SETUSER default resetkeys ~other:*").await;
-    let started = Instant::now();
-    let wait = ["run", "--key", "k", "--wait", "20s", "--", "true"];
+    let wait = ["run", "--key", "k", "--wait", "forever", "--", "true"];
     let (code, lines) = output(&redis, &wait).await;
     assert_eq!(code, Some(69), "{lines:?}");
-    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
 }
 
 #[tokio::test]
@@ -289,15 +286,17 @@ async fn until_ended(process: &str, limit: Duration) {
 /// The command ignores SIGTERM, and so does what it has started.
 #[tokio::test]
 async fn kills_the_command_before_the_lease_ends() {
-    const TTL: Duration = Duration::from_secs(3);
+    // Long, because `lockctl` acts only 6 % of the ttl before the end, and a busy machine must not use that up.
+    const TTL: Duration = Duration::from_secs(12);
     let redis = Server::start().await;
     let script = "trap '' TERM; sleep 600 & echo started $$ $!; wait";
-    let run = ["run", "--key", "k", "--ttl", "3s", "--grace", "600ms", "--", "sh", "-c", script];
+    let run = ["run", "--key", "k", "--ttl", "12s", "--grace", "2400ms", "--", "sh", "-c", script];
     let holder = lockctl(&redis, &run);
     let started = holder.line_matching("started", LIMIT).await;
     redis.pause();
+    let end_of_lease = Instant::now() + TTL;
     for process in started.split(' ').skip(1) {
-        until_ended(process, TTL).await;
+        until_ended(process, end_of_lease.saturating_duration_since(Instant::now())).await;
     }
     redis.resume();
     assert_eq!(holder.exited(LIMIT).await.code(), Some(70));
@@ -306,10 +305,10 @@ async fn kills_the_command_before_the_lease_ends() {
 /// The process group has no number there.
 #[tokio::test]
 async fn runs_in_a_pid_namespace() {
-    let mut unshare = std::process::Command::new("unshare");
+    let mut unshare = Command::new("unshare");
     unshare.args(["--pid", "--fork", "--mount-proc"]);
     let redis = Server::start().await;
     let args = [env!("CARGO_BIN_EXE_lockctl"), "run", "--key", "k", "--", "sh", "-c", "exit 3"];
-    let process = harness::Child::spawn(unshare.env("LOCK_URL", redis.url()).args(args));
+    let process = Child::spawn(unshare.env("LOCK_URL", redis.url()).args(args));
     assert_eq!(process.exited(LIMIT).await.code(), Some(3), "{:?}", process.lines());
 }

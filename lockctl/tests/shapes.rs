@@ -133,6 +133,6 @@ async fn names_the_lost_key_of_several() {
 async fn reports_a_success_that_is_not_recorded() {
     let redis = Server::start().await;
     let deny = format!("redis-cli -u {} ACL SETUSER default resetkeys ~k", redis.url());
-    let (code, text) = words(&redis, &format!("run --key k --ttl 3s --once 1h -- {deny}")).await;
+    let (code, text) = words(&redis, &format!("run --key k --ttl 5s --once 1h -- {deny}")).await;
     assert!(code == 0 && text.contains("not recorded"), "{text}");
 }

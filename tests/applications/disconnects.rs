@@ -212,7 +212,7 @@ async fn shutdown_gives_up_on_a_handler_that_hangs() {
     assert!(matches!(locks.lock("late").await, Err(LockError::NotConfigured { .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keeps_the_span_of_an_outer_layer() {
     let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry());
     let handler = service_fn(async |()| Span::current().id().ok_or("no span"));
@@ -221,7 +221,7 @@ async fn keeps_the_span_of_an_outer_layer() {
     assert_eq!(service.call(()).instrument(span.clone()).await, Ok(span.id().unwrap()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn passes_a_panic_on_to_outer_layers() {
     let handler = service_fn(async |()| -> Result<(), Infallible> { panic!("boom") });
     let service = RunToEnd::new(&LockManager::in_memory()).layer(handler);

@@ -1,5 +1,6 @@
 //! The responses of web frameworks when the lock fails.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,30 +13,28 @@ use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use harness::{Server, eventually};
+use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands;
-use redis::aio::MultiplexedConnection;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::sleep;
 use tower::ServiceExt as _;
 
-use crate::support::{SOON, ms, occupy, setup, wait_until_absent};
+use crate::support::{SOON, occupy, setup, wait_until_absent};
 
-/// The state of the handlers: the manager and, for bodies that should lose their lock, a
-/// connection.
+/// The state of the handlers.
 #[derive(Clone)]
 struct Shop {
     locks: LockManager,
-    redis: Option<MultiplexedConnection>,
+    /// The store in which the bodies lose their lock, if they should.
+    losing_in: Option<TestStore>,
 }
 
 impl Shop {
-    /// Runs the body of the handlers, which loses its lock if there is a connection.
     async fn work(&self) {
-        if let Some(mut redis) = self.redis.clone() {
-            redis.del("order:7").await.unwrap();
-            sleep(SOON).await;
+        if let Some(store) = &self.losing_in {
+            store.take_away("order:7");
+            pending().await
         }
     }
 }
@@ -45,13 +44,13 @@ type Reply = (u16, Option<String>, String);
 mod by_axum {
     use super::*;
 
-    #[redis_lock(key = "order:7", ttl = "400ms", manager = shop.locks)]
+    #[redis_lock(key = "order:7", ttl = "30s", manager = shop.locks)]
     pub(super) async fn result(State(shop): State<Shop>) -> Result<&'static str, LockError> {
         shop.work().await;
         Ok("paid")
     }
 
-    #[redis_lock(key = "order:7", ttl = "400ms", manager = shop.locks)]
+    #[redis_lock(key = "order:7", ttl = "30s", manager = shop.locks)]
     pub(super) async fn response(State(shop): State<Shop>) -> Response {
         shop.work().await;
         (StatusCode::OK, "paid").into_response()
@@ -71,13 +70,13 @@ mod by_axum {
 mod by_actix {
     use super::*;
 
-    #[redis_lock(key = "order:7", ttl = "400ms", manager = shop.locks)]
+    #[redis_lock(key = "order:7", ttl = "30s", manager = shop.locks)]
     async fn result(shop: web::Data<Shop>) -> Result<&'static str, LockError> {
         shop.work().await;
         Ok("paid")
     }
 
-    #[redis_lock(key = "order:7", ttl = "400ms", manager = shop.locks)]
+    #[redis_lock(key = "order:7", ttl = "30s", manager = shop.locks)]
     async fn response(shop: web::Data<Shop>) -> HttpResponse {
         shop.work().await;
         HttpResponse::Ok().body("paid")
@@ -86,7 +85,7 @@ mod by_actix {
     /// actix-web turns the handler into a `struct request`. A local variable `request` in the expansion would then be a
     /// pattern that matches this struct.
     #[actix_web::post("/routed")]
-    #[redis_lock(key = "order:7", ttl = "400ms", manager = shop.locks)]
+    #[redis_lock(key = "order:7", ttl = "30s", manager = shop.locks)]
     async fn request(shop: web::Data<Shop>) -> Result<HttpResponse, LockError> {
         shop.work().await;
         Ok(HttpResponse::Ok().body("paid"))
@@ -128,10 +127,11 @@ async fn replies(shop: &Shop) -> Vec<Reply> {
     replies
 }
 
-/// Fails if the body of a response contains details that belong in a log.
-fn assert_discreet(body: &str, server: &Server) {
+/// Fails if the body of a response contains details that belong in a log, such as the digits of an address.
+fn assert_discreet(body: &str) {
     assert!(!body.is_empty() && !body.contains('\n'), "{body:?}");
-    for secret in ["order", "another program", "redis", "127.0.0.1", &server.port().to_string()] {
+    assert!(!body.contains(char::is_numeric), "{body:?}");
+    for secret in ["order", "another program", "redis"] {
         assert!(!body.contains(secret), "{body:?}");
     }
 }
@@ -139,7 +139,7 @@ fn assert_discreet(body: &str, server: &Server) {
 #[actix_web::test]
 async fn returns_the_handlers_response_with_a_free_lock() {
     let (_server, locks, mut redis) = setup().await;
-    for reply in replies(&Shop { locks, redis: None }).await {
+    for reply in replies(&Shop { locks, losing_in: None }).await {
         assert_eq!(reply, (200, None, "paid".to_owned()));
     }
     assert!(!redis.exists("order:7").await.unwrap());
@@ -147,12 +147,12 @@ async fn returns_the_handlers_response_with_a_free_lock() {
 
 #[actix_web::test]
 async fn returns_409_with_retry_after_when_busy() {
-    let (server, locks, mut redis) = setup().await;
-    let shop = Shop { locks, redis: None };
-    occupy(&mut redis, "order:7", Duration::from_secs(17)).await;
+    let (_server, locks, mut redis) = setup().await;
+    let shop = Shop { locks, losing_in: None };
+    occupy(&mut redis, "order:7", Duration::from_secs(170)).await;
     for (status, retry, body) in replies(&shop).await {
         assert_eq!((status, retry.as_deref()), (409, Some("1")), "{body}");
-        assert_discreet(&body, &server);
+        assert_discreet(&body);
     }
 }
 
@@ -169,7 +169,7 @@ async fn middleware_replaces_responses_by_their_error() {
     }
     let locks = LockManager::in_memory();
     let _guard = locks.lock("order:7").await.unwrap();
-    let shop = Shop { locks, redis: None };
+    let shop = Shop { locks, losing_in: None };
     let app = Router::new()
         .route("/result", post(by_axum::result))
         .route("/response", post(by_axum::response))
@@ -199,11 +199,11 @@ async fn middleware_replaces_responses_by_their_error() {
 #[actix_web::test]
 async fn returns_503_when_the_store_is_unavailable() {
     let (server, locks, _) = setup().await;
-    let shop = Shop { locks, redis: None };
+    let shop = Shop { locks, losing_in: None };
     server.kill();
     for (status, retry, body) in replies(&shop).await {
         assert_eq!((status, retry), (503, None), "{body}");
-        assert_discreet(&body, &server);
+        assert_discreet(&body);
     }
 }
 
@@ -211,19 +211,19 @@ async fn returns_503_when_the_store_is_unavailable() {
 async fn returns_500_when_the_store_refuses_the_login() {
     let server = Server::start().await;
     let locks = LockManager::builder().connect_lazy(server.url_as("unknown", "wrong")).unwrap();
-    for (status, retry, body) in replies(&Shop { locks, redis: None }).await {
+    for (status, retry, body) in replies(&Shop { locks, losing_in: None }).await {
         assert_eq!((status, retry), (500, None), "{body}");
-        assert_discreet(&body, &server);
+        assert_discreet(&body);
     }
 }
 
 #[actix_web::test]
 async fn returns_503_when_the_lock_is_lost() {
-    let (server, locks, redis) = setup().await;
-    let shop = Shop { locks, redis: Some(redis) };
+    let store = TestStore::new();
+    let shop = Shop { locks: store.manager(), losing_in: Some(store) };
     for (status, retry, body) in replies(&shop).await {
         assert_eq!((status, retry), (503, None), "{body}");
-        assert_discreet(&body, &server);
+        assert_discreet(&body);
     }
 }
 
@@ -232,7 +232,7 @@ async fn by_id(locks: &LockManager, id: &str) -> Response {
     "paid".into_response()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn returns_400_for_an_invalid_value() {
     let locks = LockManager::in_memory();
     assert_eq!(by_id(&locks, "7").await.status(), 200);
@@ -240,16 +240,15 @@ async fn returns_400_for_an_invalid_value() {
     assert_eq!(by_id(&locks, &"7".repeat(600)).await.status(), 400);
 }
 
-#[redis_lock(key = "order:<id>", ttl = "300ms", renew = false, manager = locks)]
-async fn failing(locks: &LockManager, id: u64) -> Response {
-    std::thread::sleep(ms(600)); // past the lease, and cannot be stopped
+#[redis_lock(key = "order:7", ttl = "30s", manager = store.manager())]
+async fn failing(store: &TestStore) -> Response {
+    store.take_away("order:7"); // the body ends before it can be stopped
     StatusCode::IM_A_TEAPOT.into_response()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keeps_a_failure_of_the_body_when_the_lock_is_lost() {
-    let locks = LockManager::in_memory();
-    assert_eq!(failing(&locks, 1).await.status(), StatusCode::IM_A_TEAPOT);
+    assert_eq!(failing(&TestStore::new()).await.status(), StatusCode::IM_A_TEAPOT);
 }
 
 /// Locked functions that return an error type of a framework.
@@ -275,7 +274,7 @@ mod errors {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn converts_lock_failures_into_the_error_types_of_frameworks() {
     let locks = LockManager::in_memory();
     errors::axum_status(&locks).await.unwrap();
@@ -300,7 +299,7 @@ async fn checked(State(locks): State<LockManager>, id: String) -> Result<String,
     Ok(id)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn binds_the_lease_above_debug_handler() {
     assert_eq!(checked(State(LockManager::in_memory()), "7".to_owned()).await.unwrap(), "7");
 }
@@ -310,8 +309,7 @@ async fn binds_the_lease_above_debug_handler() {
 async fn frees_the_lock_when_the_client_disconnects() {
     #[redis_lock(key = "disconnected-client", ttl = "30s", manager = locks)]
     async fn handle(State(locks): State<LockManager>) -> Result<(), LockError> {
-        sleep(ms(10_000)).await;
-        Ok(())
+        pending().await
     }
 
     let (_server, locks, mut redis) = setup().await;
@@ -324,5 +322,5 @@ async fn frees_the_lock_when_the_client_disconnects() {
     let is_held = async || redis.exists("disconnected-client").await.unwrap();
     eventually("the lock is held", SOON, is_held).await;
     drop(client);
-    wait_until_absent(&mut redis, "disconnected-client", Duration::from_secs(1)).await;
+    wait_until_absent(&mut redis, "disconnected-client", SOON).await;
 }

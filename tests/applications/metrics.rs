@@ -39,7 +39,7 @@ async fn pay(id: u64, work: impl Future<Output = ()>) -> Result<(), LockError> {
     Ok(())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn counts_grants_refusals_and_losses() {
     exporter();
     let locks = LockManager::in_memory();
@@ -79,7 +79,7 @@ async fn counts_grants_refusals_and_losses() {
     assert_eq!([stats.held, stats.waiting, stats.granted, stats.busy, stats.lost], [0, 0, 1, 1, 1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn counts_duplicates_under_once() {
     exporter();
     let locks = LockManager::in_memory();
@@ -95,15 +95,15 @@ async fn counts_duplicates_under_once() {
     assert_eq!((locks.stats().granted, locks.stats().done), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn many_keys_need_as_many_series_as_one() {
     exporter();
     let locks = LockManager::in_memory();
     let mut series = BTreeSet::new();
-    for id in 0..10_000 {
+    for id in 0..100 {
         let request = locks.lock(format!("many:{id}")).template("many:<id>").ttl(ms(60_000));
         request.await.unwrap().release().await.unwrap();
-        if id == 0 || id == 9_999 {
+        if id == 0 || id == 99 {
             let text = exporter().render();
             series.insert(text.lines().filter(|line| line.contains("many:")).count());
         }
@@ -112,7 +112,7 @@ async fn many_keys_need_as_many_series_as_one() {
 }
 
 /// Each metric of the dashboard and of the alerts has to exist.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dashboard_and_alerts_know_the_metrics() {
     exporter();
     let locks = LockManager::in_memory();

@@ -25,7 +25,7 @@ macro_rules! check {
 
 type Reply<T> = Result<T, LockError>;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_no_error_status_of_axum() {
     check!(|status: StatusCode| -> Response { status.into_response() });
     check!(|status: StatusCode| -> Reply<Response> { Ok(status.into_response()) });
@@ -34,7 +34,7 @@ async fn records_no_error_status_of_axum() {
     check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok((status, [("a", "b")], "text")) });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn finds_the_status_in_each_tuple_of_axum() {
     // With `impl IntoResponse`, the tuples would be converted, and their status read from the response.
     const HEADERS: [(&str, &str); 1] = [("retry-after", "5")];
@@ -52,7 +52,7 @@ async fn finds_the_status_in_each_tuple_of_axum() {
     });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_no_error_status_of_actix() {
     check!(|status: ActixStatus| -> HttpResponse { HttpResponse::new(status) });
     check!(|status: ActixStatus| -> Reply<HttpResponse> { Ok(HttpResponse::new(status)) });
@@ -64,7 +64,7 @@ fn reply(status: StatusCode) -> impl IntoResponse {
     (status, "text")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_no_error_status_behind_impl_into_response() {
     check!(|status: StatusCode| -> Result<impl IntoResponse, LockError> { Ok(reply(status)) });
     check!(|status: StatusCode| -> Reply<impl IntoResponse> { Ok(reply(status)) });
@@ -77,7 +77,7 @@ async fn records_no_error_status_behind_impl_into_response() {
     });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_no_error_in_a_nested_result() {
     fn text<S: Copy + Into<u16>>(status: S) -> Result<String, S> {
         if status.into() < 400 { Ok(String::new()) } else { Err(status) }
@@ -97,7 +97,7 @@ async fn records_no_error_in_a_nested_result() {
     });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_a_nested_error_that_is_no_response() {
     #[redis_lock(key = "charge", ttl = "30s", once = "1h", done = Ok(Ok(())))]
     async fn charge() -> Reply<Result<(), String>> {
@@ -109,7 +109,7 @@ async fn records_a_nested_error_that_is_no_response() {
     assert!(locks.record("charge").await.unwrap().is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn converts_done_and_or_else_like_the_body() {
     #[redis_lock(key = "a", ttl = "30s", once = "1h", done = Err(StatusCode::GONE))]
     async fn refuses(name: &str) -> Result<impl IntoResponse, StatusCode> {
@@ -136,7 +136,7 @@ async fn converts_done_and_or_else_like_the_body() {
     assert_eq!([status().await, status().await], [201, 410]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn converts_nothing_that_the_signature_fixes() {
     type Status<E> = Result<StatusCode, E>;
 

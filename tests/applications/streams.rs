@@ -25,7 +25,7 @@ const LAST_CHUNK: &str = "\r\n0\r\n\r\n";
 async fn export(locks: LockManager, go_on: Arc<Notify>) -> impl Stream<Item = io::Result<Bytes>> {
     let last = stream::once(go_on.notified_owned().map(|()| "last row"));
     let rows = stream::iter(["first row"]).chain(last).map(|row| Ok(row.into()));
-    locks.lock("export").ttl(ms(2_500)).await.unwrap().stream(rows)
+    locks.lock("export").ttl(ms(5_000)).await.unwrap().stream(rows)
 }
 
 /// Serves an export with both frameworks. Its last row waits for the returned signal.
@@ -101,7 +101,7 @@ async fn frees_the_lock_of_a_stalled_reader_after_max_hold() {
     assert!(rows.next().await.is_none() && rows.next().await.is_none());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn drops_the_stream_before_the_release() {
     struct Cursor(Lease);
     impl Drop for Cursor {
@@ -118,7 +118,7 @@ async fn drops_the_stream_before_the_release() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_only_a_stream_that_ends_without_an_error() {
     let locks = LockManager::in_memory();
     let export = || locks.lock("export").once(ms(600_000)).wait(SOON);

@@ -27,7 +27,7 @@ async fn exports_spans_without_keys() {
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer)).unwrap();
 
     let locks = LockManager::in_memory();
-    let guard = locks.lock("report").ttl(ms(300)).await.unwrap();
+    let guard = locks.lock("report").ttl(ms(5_000)).await.unwrap();
     let token = guard.lease().token().unwrap().to_string();
     assert!(locks.force_release("report", &token).await.unwrap());
     guard.lost().await;

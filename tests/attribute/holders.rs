@@ -81,7 +81,7 @@ async fn admits_all_readers_or_one_writer() {
     assert_eq!((writers.len(), fill(|body| read(2, body)).await.len()), (1, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn passes_a_hot_lock_on_after_an_error_but_not_after_a_panic() {
     #[redis_lock(key = "coupon", ttl = "30s", wait = "30s", hot, manager = locks)]
     async fn grab(locks: lock_runtime::LockManager, ending: &str) -> Result<(), std::io::Error> {

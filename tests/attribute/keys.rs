@@ -102,7 +102,7 @@ async fn takes_templates_and_expressions_in_one_list() {
     }
 }
 
-#[redis_lock(keys = names, ttl = "3s", max_hold = "20s")]
+#[redis_lock(keys = names, ttl = "5s", max_hold = "20s")]
 async fn delete_the_second(names: &[&str]) -> Result<(), LockError> {
     server().await.connection().await.del(names[1]).await.unwrap();
     pending().await

@@ -3,7 +3,7 @@
 use std::future::{pending, ready};
 use std::time::Duration;
 
-use lock_runtime::{LockError, Outcome, redis_lock};
+use lock_runtime::{LockError, LockManager, Outcome, redis_lock};
 use tokio::select;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -79,11 +79,11 @@ async fn hang() -> Result<(), LockError> {
     pending().await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn runs_again_after_a_body_was_stopped() {
-    server().await;
-    assert!(hang().await.unwrap_err().is_lost());
-    assert!(hang().await.unwrap_err().is_lost());
+    let locks = LockManager::in_memory();
+    assert!(locks.scope(hang()).await.unwrap_err().is_lost());
+    assert!(locks.scope(hang()).await.unwrap_err().is_lost());
 }
 
 #[redis_lock(key = "receipt", ttl = "30s", once = DAY, done = work(text.parse()?).await)]

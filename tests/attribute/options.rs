@@ -70,28 +70,28 @@ async fn unrenewed(id: u64) -> Result<u64, LockError> {
     sleep(Duration::from_secs(9)).await;
     Ok(id)
 }
+
+#[tokio::test(start_paused = true)]
+async fn renews_the_lock() {
+    let locks = LockManager::in_memory();
+    assert_eq!(locks.scope(renewed(1)).await.unwrap(), 1);
+    let lost = locks.scope(unrenewed(1)).await.unwrap_err();
+    assert!(matches!(lost, LockError::Lost { cause: LossCause::Expired, .. }), "{lost}");
+}
+
 #[redis_lock(key = "max:<id>", ttl = "5s", max_hold = "200ms")]
 async fn max_hold(id: u64) -> Result<u64, LockError> {
     sleep(Duration::from_secs(9)).await;
     Ok(id)
 }
 
-#[tokio::test]
-async fn renews_the_lock() {
-    server().await;
-    assert_eq!(renewed(1).await.unwrap(), 1);
-    let lost = unrenewed(1).await.unwrap_err();
-    assert!(matches!(lost, LockError::Lost { cause: LossCause::Expired, .. }), "{lost}");
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stops_the_body_at_max_hold() {
-    server().await;
-    let lost = max_hold(1).await.unwrap_err();
+    let lost = LockManager::in_memory().scope(max_hold(1)).await.unwrap_err();
     assert!(matches!(lost, LockError::Lost { cause: LossCause::MaxHold, .. }), "{lost}");
 }
 
-#[redis_lock(key = "min:<id>", ttl = "20s", min_hold = "10s")]
+#[redis_lock(key = "min:<id>", ttl = "20m", min_hold = "10m")]
 async fn min_hold(id: u64) -> Result<u64, LockError> {
     Ok(id)
 }
@@ -101,7 +101,7 @@ async fn keeps_the_key_for_min_hold() {
     let mut redis = server().await.connection().await;
     assert_eq!(min_hold(1).await.unwrap(), 1);
     let left: i64 = redis::cmd("PTTL").arg("min:1").query_async(&mut redis).await.unwrap();
-    assert!((9_000..=10_000).contains(&left), "{left}");
+    assert!((540_000..=600_000).contains(&left), "{left}");
     assert!(min_hold(1).await.unwrap_err().is_busy());
     redis.del("min:1").await.unwrap();
 }
@@ -165,7 +165,7 @@ async fn replaces_only_a_success_with_or_else_after_a_loss() {
     for (fail, expected) in [(false, "was lost"), (true, "the body's own")] {
         let (taken, body) = oneshot::channel();
         let call = tokio::spawn(stolen(1, fail, body));
-        eventually("the lock is held", Duration::from_secs(5), async || {
+        eventually("the lock is held", Duration::from_secs(60), async || {
             exists(&mut redis, "stolen:1").await
         })
         .await;
@@ -203,11 +203,11 @@ async fn keeps_a_response_that_is_a_failure() {
     assert_eq!(respond(422).await, Response(422));
 }
 
-#[redis_lock(key = "lease:<id>", ttl = "5s", lease = held)]
+#[redis_lock(key = "lease:<id>", ttl = "5m", lease = held)]
 async fn lease(id: u64) -> Result<lock_runtime::Lease, AppError> {
     work(id).await?;
     assert!(!held.is_lost());
-    assert!(held.remaining() > Duration::from_secs(4) && held.remaining() < Duration::from_secs(5));
+    assert!((240..300).contains(&held.remaining().as_secs()));
     Ok(held)
 }
 
@@ -233,12 +233,12 @@ impl Service {
         Ok(id)
     }
     #[redis_lock(
-        key = "every:<id>", ttl = "30s", wait = "2s", renew = true, max_hold = "5m",
+        key = "every:<id>", ttl = "5m", wait = "2s", renew = true, max_hold = "10m",
         min_hold = "1ms", or_else = Err, lease = held, manager = self.locks.clone(),
         crate = lock_runtime,
     )]
     async fn every_argument(&self, id: u64) -> Result<u64, LockError> {
-        assert!(held.remaining() > Duration::from_secs(28));
+        assert!(held.remaining() > Duration::from_secs(240));
         Ok(id)
     }
 }

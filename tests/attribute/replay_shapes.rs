@@ -66,7 +66,7 @@ fn text(random: &mut Rng) -> String {
     some(random, |it| it.char(..))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replays_all_values_of_types_that_json_keeps() {
     values! {
         struct Unit;
@@ -110,7 +110,7 @@ async fn replays_all_values_of_types_that_json_keeps() {
     assert_eq!(replayed(json).await, ROUNDS);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replays_a_hash_map_that_is_written_as_a_list() {
     values! {
         #[serde(into = "Vec<((u8, u8), u8)>", from = "Vec<((u8, u8), u8)>")]
@@ -130,7 +130,7 @@ async fn replays_a_hash_map_that_is_written_as_a_list() {
     assert_eq!(replayed(grid).await, ROUNDS);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replays_no_other_variant_of_an_untagged_enum() {
     values! {
         #[serde(untagged)]
@@ -168,7 +168,7 @@ async fn replays_no_other_variant_of_an_untagged_enum() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tells_variants_with_equal_fields_apart_at_the_top() {
     values! {
         #[serde(untagged)]
@@ -179,7 +179,7 @@ async fn tells_variants_with_equal_fields_apart_at_the_top() {
     assert!(!is_replayed(&locks, Payment::Paid { id: 1 }).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replays_no_field_that_is_read_in_another_way() {
     values! {
         struct Renamed { #[serde(rename(serialize = "receiptNo"))] receipt: Option<u8> }
@@ -200,7 +200,7 @@ async fn replays_no_field_that_is_read_in_another_way() {
     assert_some_replayed(|it| it.bool().then(|| it.bool().then_some(7))).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_no_value_that_its_type_cannot_read() {
     values! {
         struct NoDefault { #[serde(skip_serializing_if = "Vec::is_empty")] items: Vec<u8> }

@@ -69,7 +69,7 @@ async fn separates_different_values() {
     server().await;
     let inside = Barrier::new(2);
     let calls = async { tokio::try_join!(both("eu:1", "7", &inside), both("eu", "1:7", &inside)) };
-    timeout(Duration::from_secs(5), calls).await.expect("both are inside").unwrap();
+    timeout(Duration::from_secs(60), calls).await.expect("both are inside").unwrap();
 }
 
 #[redis_lock(key = "{tenant:<t>}:order:<id>", ttl = "5s")]

@@ -52,7 +52,7 @@ macro_rules! pieces {
 }
 pieces!(
     pub(super) pieces(id: usize, text: &str) -> Result<usize, LockError>,
-    "pieces:<id>", "1s", std::time::Duration::from_secs(1), held, ::lock_runtime,
+    "pieces:<id>", "30s", std::time::Duration::from_secs(1), held, ::lock_runtime,
     {
         tick().await;
         assert!(!held.is_lost());

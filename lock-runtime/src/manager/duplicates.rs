@@ -102,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn shares_a_record_only_with_earlier_calls_of_its_kind() {
         let (all, key) = (Duplicates::default(), Key::from("k"));
         let (reader, own) = all.register(&key, false);

@@ -203,7 +203,7 @@ mod tests {
         assert!(turns.wait(&key, limit()).await.is_some());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn forgets_a_request_dropped_at_its_turn() {
         let (turns, key) = (Turns::new(1), Key::from("k"));
         let soon = Some(now() + Duration::from_secs(1));

@@ -228,7 +228,7 @@ async fn records_a_stream_whose_end_is_never_read() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn says_that_all_permits_are_in_use() {
     let locks = LockManager::in_memory();
     let export = || locks.lock("export").permits(2);
@@ -240,7 +240,7 @@ async fn says_that_all_permits_are_in_use() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refuses_options_that_contradict_each_other() {
     let locks = LockManager::in_memory();
     for (request, expected) in [

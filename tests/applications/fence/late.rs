@@ -14,7 +14,7 @@ use crate::support::{SOON, ms};
 async fn write_late(redis: &str) {
     let db = client(&env::var("TEST_POSTGRES").unwrap()).await;
     let locks = LockManager::connect(redis).await.unwrap();
-    let guard = locks.lock("order:42").fenced().ttl(ms(1_000)).await.unwrap();
+    let guard = locks.lock("order:42").fenced().ttl(ms(5_000)).await.unwrap();
     assert!(update(&db, "begun", guard.fence().unwrap().into()).await);
     assert!(!guard.is_lost());
     println!("about to write");

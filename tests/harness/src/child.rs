@@ -189,7 +189,7 @@ fn end(process: &mut process::Child) -> io::Result<ExitStatus> {
 mod tests {
     use super::*;
 
-    const LIMIT: Duration = Duration::from_secs(5);
+    const LIMIT: Duration = Duration::from_secs(30);
 
     fn shell(script: &str) -> Child {
         Child::spawn(Command::new("sh").args(["-c", script]))
@@ -215,16 +215,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn prints_nothing_while_paused() {
-        let child = shell("while :; do echo tick; sleep 0.01; done");
-        child.line_matching("tick", LIMIT).await;
+    async fn writes_nothing_while_paused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let length = || file.as_file().metadata().unwrap().len();
+        let child =
+            shell(&format!("while :; do echo >>{}; sleep 0.01; done", file.path().display()));
+        eventually("the process writes", LIMIT, async || length() > 0).await;
         child.pause();
-        tokio::time::sleep(Duration::from_millis(50)).await; // until the pipe is empty
-        let before = child.lines().len();
+        let before = length();
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_eq!(child.lines().len(), before);
+        assert_eq!(length(), before);
         child.resume();
-        eventually("the process continues", LIMIT, async || child.lines().len() > before).await;
+        eventually("the process continues", LIMIT, async || length() > before).await;
     }
 
     #[test]

@@ -157,7 +157,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(1);
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn callers_share_an_attempt() {
         let (flight, attempts) = (SingleFlight::default(), Arc::new(AtomicU32::new(0)));
         for outcome in [Err(StoreError::refused("down")), Ok(7)] {
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!((attempts.load(Ordering::Relaxed), flight.value()), (2, Some(7)));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn attempt_does_not_depend_on_its_first_caller() {
         let flight = SingleFlight::<i32>::default();
         let attempt = || async {

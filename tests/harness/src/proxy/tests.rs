@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::*;
 use crate::{Server, eventually};
 
-const LIMIT: Duration = Duration::from_secs(5);
+const LIMIT: Duration = Duration::from_secs(30);
 const A_WHILE: Duration = Duration::from_millis(100);
 
 async fn setup() -> (Server, Proxy, MultiplexedConnection) {

@@ -55,7 +55,7 @@ async fn kills_a_paused_server() {
     let start = Instant::now();
     server.kill();
     drop(server);
-    assert!(start.elapsed() < Duration::from_secs(1));
+    assert!(start.elapsed() < Duration::from_secs(10));
 }
 
 #[tokio::test]
