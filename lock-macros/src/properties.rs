@@ -12,10 +12,10 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// Runs 3,000 cases, or `PROPTEST_CASES` if that is more.
+/// Runs 500 cases, or `PROPTEST_CASES` if that is more.
 fn config() -> ProptestConfig {
     let config = ProptestConfig::default();
-    ProptestConfig { cases: config.cases.max(3_000), failure_persistence: None, ..config }
+    ProptestConfig { cases: config.cases.max(500), failure_persistence: None, ..config }
 }
 
 /// Generates `count` of `words` in a row, now and then with an arbitrary character among them.

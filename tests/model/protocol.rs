@@ -11,13 +11,14 @@ use crate::world::{Fault, World};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// Checks every state that can be reached.
+/// Checks the first states. `.ci/nightly` sets `STEPS` so high that this checks every state that can be reached.
 fn check(world: World) {
-    check_first(world, usize::MAX);
+    check_first(world, 100_000);
 }
 
-/// Checks the states that the fewest steps reach.
+/// Checks the states that the fewest steps reach, until the search has taken `limit` steps, or as many as `STEPS` says.
 fn check_first(world: World, limit: usize) {
+    let limit = std::env::var("STEPS").map_or(limit, |steps| steps.parse().unwrap());
     let what = format!("{world:?}");
     let checker = world.checker().threads(2).target_state_count(limit).spawn_bfs().join();
     let (states, depth) = (checker.unique_state_count(), checker.max_depth());
@@ -172,12 +173,8 @@ fn lease_ends_before_its_key_if_the_clocks_drift() {
 mod nightly {
     use super::*;
 
-    /// How many steps a search takes by default; `STEPS` sets another number.
-    const STEPS: usize = 30_000_000;
-
     fn check(world: World) {
-        let steps = std::env::var("STEPS").map_or(STEPS, |steps| steps.parse().unwrap());
-        check_first(world, steps);
+        check_first(world, 30_000_000);
     }
 
     #[test]

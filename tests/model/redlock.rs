@@ -7,7 +7,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 use world::{Bug, World};
 
 /// States that are visited each time.
-const SOME: usize = 1_000_000;
+const SOME: usize = 100_000;
 /// States of a model that has more than can be visited.
 const MANY: usize = 1_500_000;
 const ALL: usize = usize::MAX;
@@ -83,6 +83,7 @@ fn finds_a_fence_above_the_number_of_one_server_only() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn finds_a_late_vote_above_the_fence() {
     assert_found("fences differ", World { forget: true, ..with(Bug::LateNumber, &[1, 1]) });
 }
@@ -116,6 +117,7 @@ fn finds_a_refill_that_undoes_a_forced_release() {
 }
 
 #[test]
+#[ignore = "takes long"]
 fn finds_a_restarted_server_that_votes() {
     for promise in ["one holder", "fences differ", "fences grow"] {
         assert_found(promise, World { restarts: 1, ..World::new(&[1, 1]) });

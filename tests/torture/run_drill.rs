@@ -1,13 +1,15 @@
-//! Short drills. They are a test program of their own, so that the bursts of `run.rs` do not starve their clients.
+//! Two drills, whose tables have to fit into the page for operators.
 
 use std::process::Command;
 
 #[test]
+#[ignore = "the nightly part `drill` runs it"]
 fn serves_calls_through_a_sentinel_failover() {
     passes("sentinel-failover");
 }
 
 #[test]
+#[ignore = "the nightly part `drill` runs it"]
 fn serves_calls_through_restarts_of_postgres() {
     passes("postgres-restart");
 }

@@ -322,12 +322,22 @@ mod tests {
         }
     }
 
-    /// Compares random histories with the invariants of a waiter.
     #[test]
     fn random_histories_keep_the_invariants() {
+        check_random_histories(20_000);
+    }
+
+    #[test]
+    #[ignore = "nightly: a million histories"]
+    fn nightly_random_histories_keep_the_invariants() {
+        check_random_histories(1_000_000);
+    }
+
+    /// Compares random histories with the invariants of a waiter.
+    fn check_random_histories(count: u32) {
         let mut random = fastrand::Rng::with_seed(42);
         let mut below = |limit: u64| random.u64(..limit);
-        for _ in 0..1_000_000 {
+        for _ in 0..count {
             let ttl = MS * 100 + MS * u32::try_from(below(5_000)).unwrap();
             let (start, fenced) = (Instant::now(), below(2) == 0);
             let until = (below(3) == 0).then(|| start + Duration::from_millis(below(3_000)));

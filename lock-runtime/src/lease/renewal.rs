@@ -572,11 +572,21 @@ mod tests {
         assert_eq!(lease.step(Event::Tick, end), Action::Stop(LossCause::Expired));
     }
 
-    /// Compares random histories with the invariants of a lease.
     #[test]
     fn random_histories_keep_the_invariants() {
+        check_random_histories(20_000);
+    }
+
+    #[test]
+    #[ignore = "nightly: a million histories"]
+    fn nightly_random_histories_keep_the_invariants() {
+        check_random_histories(1_000_000);
+    }
+
+    /// Compares random histories with the invariants of a lease.
+    fn check_random_histories(count: u32) {
         let mut random = Jitter::new(42);
-        for number in 1..=1_000_000 {
+        for number in 1..=count {
             let (mut lease, start) = lease(Terms {
                 ttl: MS * 250 + random.up_to(MS * 5_000),
                 renew: number % 4 != 0,
