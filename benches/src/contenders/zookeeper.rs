@@ -1,12 +1,11 @@
 //! Locks in ZooKeeper by hand, and those of its client.
 
-use std::time::Duration;
-
 use anyhow::Result;
-use tokio::time::sleep;
+use harness::eventually;
 use zookeeper_client::{Acls, Client, CreateMode, LockOptions, LockPrefix};
 
 use super::lock::{Body, Call, Lock, Settings};
+use crate::worker::LIMIT;
 
 pub(super) async fn connect(url: &str, settings: Settings) -> Result<Client> {
     let hosts = url.trim_start_matches("zookeeper://");
@@ -46,10 +45,9 @@ impl Lock for Recipe {
 
     fn finish(&self) -> Call<'_> {
         Box::pin(async {
-            // If a node is never deleted, the worker's timeout (`worker::LIMIT`) ends this loop.
-            while !self.0.list_ephemerals("/").await?.is_empty() {
-                sleep(Duration::from_millis(1)).await;
-            }
+            let is_done =
+                async || self.0.list_ephemerals("/").await.is_ok_and(|nodes| nodes.is_empty());
+            eventually("the nodes are deleted", LIMIT, is_done).await;
             Ok(())
         })
     }
