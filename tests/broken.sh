@@ -15,6 +15,7 @@ cd "$tree"
 sed -i 's/^version = "\(.*\)"/version = "\1+broken"/' Cargo.toml
 export CARGO_TARGET_DIR=$target CARGO_INCREMENTAL=1
 
+verdict="faults, |^ +Summary .* (failed|timed out)"
 missed=()
 for patch in tests/broken/*.patch; do
     name=$(basename "$patch" .patch)
@@ -24,16 +25,16 @@ for patch in tests/broken/*.patch; do
     if [ "$tests" = torture ]; then
         see=(cargo run --release --package torture -- --seconds 60)
     else
-        see=(cargo test --workspace --all-features --test integration "$tests")
+        see=(bash tests/run.sh --test integration "$tests")
     fi
     log=$name.log
     if "${see[@]}" >"$log" 2>&1; then
         missed+=("$name")
-    elif ! grep -qE "faults, |test result: FAILED" "$log"; then
+    elif ! grep -qE "$verdict" "$log"; then
         cat "$log"
-        exit 1 # the build failed
+        exit 1 # the build failed, or no test has that name
     fi
-    echo "$name: $(grep -E "faults, |test result: FAILED" "$log" | tail -1)"
+    echo "$name: $(grep -E "$verdict" "$log" | tail -1)"
     patch --quiet --strip 1 --reverse <"$patch"
 done
 if [ "${#missed[@]}" != 0 ]; then

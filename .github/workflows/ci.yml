@@ -19,6 +19,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD" # the checkout belongs to the runner's user
       - uses: ./.github/actions/rust
+      - uses: mamba-org/setup-micromamba@v2 # installs nextest and cargo-deny, which would otherwise be built
       - run: bash .ci/run
   without-servers:
     strategy:

@@ -8,7 +8,20 @@ permissions:
   contents: read
 
 jobs:
+  list:
+    runs-on: ubuntu-latest
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "parts=$(bash .ci/nightly --list | jq --raw-input . | jq --slurp --compact-output .)" >>"$GITHUB_OUTPUT"
   nightly:
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
     runs-on: ubuntu-latest
     timeout-minutes: 350
     container: # as in ci.yml
@@ -20,7 +33,10 @@ jobs:
           fetch-depth: 0 # `.ci/compat` builds the last release
       - run: git config --global --add safe.directory "$PWD"
       - uses: ./.github/actions/rust
+        with:
+          cache-key: ${{ matrix.part }}
+      - uses: mamba-org/setup-micromamba@v2 # for nextest, other servers and other compilers
       - run: bash tests/run.sh --install --no-run
-      - run: apt-get update && apt-get install -y locales # for PostgreSQL's errors in other languages
-      - uses: mamba-org/setup-micromamba@v2 # for other servers and compilers
-      - run: bash .ci/nightly
+      # For PostgreSQL's errors in other languages, for the clients of `interop`, and for the browser test.
+      - run: apt-get update && apt-get install -y --no-install-recommends locales python3-pip npm chromium chromium-driver
+      - run: bash .ci/nightly ${{ matrix.part }}
