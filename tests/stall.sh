@@ -1,8 +1,16 @@
 #!/usr/bin/env bash
-# Runs one test, and stops its process for half a second at a random moment, as a busy machine does.
+# Runs one test, and stops its process for half a second at random moments, as a busy machine does.
 # `.ci/nightly stalls` sets this as the runner of all tests.
+
+stall_within() { # seconds
+    local millis=$((RANDOM % ($1 * 1000)))
+    sleep "$((millis / 1000)).$(printf %03d $((millis % 1000)))"
+    # `exec` keeps the id of this process. If the test has ended by now, there is nothing to stop.
+    kill -STOP $$ && sleep 0.5 && kill -CONT $$
+}
+
 if [[ " $* " != *" --list "* ]]; then
-    # `exec` keeps the id of this process. If the test has ended by then, there is nothing to stop.
-    (sleep "$(printf '0.%02d' $((RANDOM % 100)))" && kill -STOP $$ && sleep 0.5 && kill -CONT $$) >/dev/null 2>&1 &
+    # Most tests end within a second. The others get a second stall, at about the time when they renew a lease.
+    (stall_within 1 && sleep 1 && stall_within 3) >/dev/null 2>&1 &
 fi
 exec "$@"
