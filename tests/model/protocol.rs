@@ -10,20 +10,30 @@ use stateright::{Checker, Expectation, Model};
 use crate::world::{Fault, World};
 
 const MS: Duration = Duration::from_millis(1);
+/// The steps of a search that runs for every change.
+const QUICK: usize = 100_000;
 
 /// Checks the first states. `.ci/nightly` sets `STEPS` so high that this checks every state that can be reached.
 fn check(world: World) {
-    check_first(world, 100_000);
+    check_first(world, QUICK);
 }
 
-/// Checks the states that the fewest steps reach, until the search has taken `limit` steps, or as many as `STEPS` says.
+/// Checks states until the search has taken `limit` steps, or as many as `STEPS` says.
 fn check_first(world: World, limit: usize) {
     let limit = std::env::var("STEPS").map_or(limit, |steps| steps.parse().unwrap());
-    let what = format!("{world:?}");
-    let checker = world.checker().threads(2).target_state_count(limit).spawn_bfs().join();
+    let search = world.checker().target_state_count(limit);
+    if limit == QUICK {
+        // So short a search has to go deep first, or it would end before any waiter gets the lock.
+        assert_rules(&search.spawn_dfs().join(), limit);
+    } else {
+        assert_rules(&search.threads(2).spawn_bfs().join(), limit);
+    }
+}
+
+fn assert_rules(checker: &impl Checker<World>, limit: usize) {
     let (states, depth) = (checker.unique_state_count(), checker.max_depth());
     let extent = if checker.state_count() < limit { "all" } else { "the first" };
-    println!("{extent} {states} states, up to {depth} steps deep: {what}");
+    println!("{extent} {states} states, up to {depth} steps deep: {:?}", checker.model());
     for property in checker.model().properties() {
         if property.expectation == Expectation::Always {
             checker.assert_no_discovery(property.name);

@@ -16,7 +16,7 @@ use crate::steps::Step;
 use text::{FOREIGN, KEYS};
 
 /// How many histories are compared by default; `HISTORIES` sets another number.
-const HISTORIES: u64 = 3_000;
+const HISTORIES: u64 = 8_000;
 /// Histories that are sent together.
 const BATCH: u64 = 100;
 /// The first instant of the year 2100, in microseconds.
