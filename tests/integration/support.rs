@@ -31,4 +31,5 @@ pub(crate) use setup::{
 };
 pub(crate) use time::{
     AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, millis, ms, next_renewal, poll_once,
+    woken_within,
 };

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::through_proxies;
 use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, connect, wait_until};
-use crate::support::{Group, ms, next_renewal, occupy};
+use crate::support::{Group, ms, next_renewal, occupy, woken_within};
 
 /// Takes `k` while the last server has another client's vote, which is then given back. The proxy still holds the
 /// refusal of that server back.
@@ -85,7 +85,7 @@ async fn loses_a_lock_if_a_server_dies_before_the_refill() {
     let has_given_up = async || log.count(|entry| entry.is("EXISTS")) == 10 || guard.is_lost();
     wait_until("the refills after the grant are over", has_given_up).await;
     group.redis[2].del("k").await.unwrap();
-    assert_eq!(timeout(PATIENCE, guard.lost()).await.unwrap(), LossCause::Expired);
+    assert_eq!(woken_within(PATIENCE, guard.lost()).await, LossCause::Expired);
 }
 
 /// The servers forget all locks, and each may vote again a second after the ttl.

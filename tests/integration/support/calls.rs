@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use lock_runtime::{LockError, LockGuard, LockManager, LockRequest, LossCause, redis_lock};
 use tokio::time::timeout;
 
-use super::AT_ONCE;
+use super::{AT_ONCE, woken_within};
 
 /// Runs `body` as the body of a locked function. A test that acts inside it need not guess when the lock is held.
 #[redis_lock(key = "<key>", ttl = ttl, manager = locks)]
@@ -37,8 +37,7 @@ pub(crate) async fn fails_at_once(request: LockRequest) -> LockError {
 /// Checks that a body is stopped at the deadline of its lease. The caller has made sure that renewals fail.
 pub(crate) async fn assert_stopped_at_deadline(guard: &LockGuard) {
     let (began, left) = (Instant::now(), guard.remaining());
-    let end =
-        timeout(left + AT_ONCE, guard.run(pending::<()>())).await.expect("the body is stopped");
+    let end = woken_within(left + AT_ONCE, guard.run(pending::<()>())).await;
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{end:?}");
     assert!(began.elapsed() >= left, "stopped after {:?} of {left:?}", began.elapsed());
 }

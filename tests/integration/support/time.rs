@@ -35,6 +35,18 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap()
 }
 
+/// Awaits the end of a lease, or of a call that holds one, and panics after `limit`.
+///
+/// Tokio's `timeout` polls its future once more when the time is up, and a lease then notices by itself that it is over.
+/// So `timeout` would pass although the holder was never woken.
+pub(crate) async fn woken_within<F: Future>(limit: Duration, end: F) -> F::Output {
+    tokio::select! {
+        biased;
+        () = sleep(limit) => panic!("the holder was not woken within {limit:?}"),
+        end = end => end,
+    }
+}
+
 /// Polls a future once, as `select!` does when another branch is ready.
 pub(crate) async fn poll_once<F: Future>(future: Pin<&mut F>) {
     tokio::select! {

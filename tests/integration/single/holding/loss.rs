@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, assert_stopped_at_deadline, is_grant,
-    is_renewal, locked, ms, next_renewal, setup, setup_with_proxy, wait_until_absent,
+    is_renewal, locked, ms, next_renewal, setup, setup_with_proxy, wait_until_absent, woken_within,
 };
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn ends_an_unrenewable_lease_at_its_deadline() {
         proxy.both_ways(Mode::Hold);
         pending::<()>().await;
     });
-    let end = timeout(EXPIRING_TTL + AT_ONCE, call).await.expect("the call ends");
+    let end = woken_within(EXPIRING_TTL + AT_ONCE, call).await;
 
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{end:?}");
     proxy.both_ways(Mode::Pass);

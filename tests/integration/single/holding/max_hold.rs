@@ -8,11 +8,11 @@ use std::time::Instant;
 
 use harness::eventually;
 use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::support::{
     AT_ONCE, LONG, RENEWED_TTL, SOON, is_grant, is_renewal, locked, ms, pttl, setup,
-    wait_until_absent, words,
+    wait_until_absent, woken_within, words,
 };
 
 static BLOCKING: AtomicBool = AtomicBool::new(false);
@@ -68,7 +68,7 @@ async fn f28_stops_a_stuck_body_at_max_hold() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     let start = Instant::now();
-    let end = timeout(ms(4_500) + AT_ONCE, stuck(&locks)).await.expect("the hold ends");
+    let end = woken_within(ms(4_500) + AT_ONCE, stuck(&locks)).await;
     let held = start.elapsed();
 
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::MaxHold, .. })), "{end:?}");
@@ -108,7 +108,7 @@ async fn f16_ends_a_leaked_guard_at_max_hold() {
     let lease = bounded.lease();
     mem::forget((bounded, unbounded));
 
-    let cause = timeout(SOON * 2, lease.lost()).await.expect("the hold ends");
+    let cause = woken_within(SOON * 2, lease.lost()).await;
     assert_eq!(cause, LossCause::MaxHold);
     wait_until_absent(&mut redis, "bounded", RENEWED_TTL + AT_ONCE).await;
     locks.lock("bounded").await.unwrap().release().await.unwrap();

@@ -3,7 +3,6 @@
 
 use std::pin::pin;
 
-use harness::Entry;
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::Instant;
@@ -24,26 +23,29 @@ async fn keeps_the_key_for_min_hold() {
     guard.release().await.unwrap();
 }
 
+/// Without the message of the release, the waiter would poll after a second at the earliest. A busy machine can delay a
+/// round but not hasten it, so the quickest round decides.
 #[tokio::test]
 async fn wakes_a_waiter_at_the_end_of_min_hold() {
     let (server, locks, mut redis) = setup().await;
-    let log = server.log();
-    let began = Instant::now();
-    let guard = locks.lock("k").min_hold(ms(2_000)).await.unwrap();
-    let waiting = tokio::spawn(locks.lock("k").wait(SOON).into_future());
-    wait_for_waiters(&mut redis, "k", 1).await;
-    guard.release().await.unwrap();
-    let guard = waiting.await.unwrap().unwrap();
-    let waited = began.elapsed();
-    assert!(waited >= ms(2_000), "{waited:?}");
-    guard.release().await.unwrap();
+    let mut rounds = Vec::new();
+    for _ in 0..6 {
+        let (log, began) = (server.log(), Instant::now());
+        let guard = locks.lock("k").min_hold(ms(400)).await.unwrap();
+        let waiting = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+        wait_for_waiters(&mut redis, "k", 1).await;
+        guard.release().await.unwrap();
+        let guard = waiting.await.unwrap().unwrap();
+        let waited = began.elapsed();
+        guard.release().await.unwrap();
+        log.settle().await;
+        rounds.push((waited, log.count(|entry| is_acquire(entry, "k"))));
+    }
 
-    log.settle().await;
-    let is_notice = |entry: &Entry| entry.is("PUBLISH") && entry.args[2].contains(" free ");
-    assert_eq!(log.count(is_notice), 1, "the release tells the waiter when to poll");
-    // By the waiter: on arrival, once a second, and when the key is due to expire.
-    let requests = log.count(|entry| is_acquire(entry, "k"));
-    assert!((2..=2 + waited.as_secs()).contains(&(requests as u64)), "{requests} in {waited:?}");
+    let &(waited, requests) = rounds.iter().min().unwrap();
+    assert!((ms(400)..ms(950)).contains(&waited), "{rounds:?}");
+    // By the waiter: on arrival, and when the key is due to expire.
+    assert!(requests <= 2, "{rounds:?}");
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 

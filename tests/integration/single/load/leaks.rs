@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::size::Size;
 use crate::support::{
     EXPIRING_TTL, FENCES, SOON, TIMEOUT, count_keys, is_renewal, ms, occupy, setup,
-    setup_with_proxy,
+    setup_with_proxy, woken_within,
 };
 
 /// The bytes by which tables and buffers may grow when more calls than before happen to overlap.
@@ -134,7 +134,7 @@ async fn leaks_nothing_after_waits_and_expired_leases() {
     proxy.refuse();
     proxy.cut();
     for guard in guards {
-        timeout(SOON, guard.lost()).await.expect("the lease expires while disconnected");
+        woken_within(SOON, guard.lost()).await;
     }
     sleep(EXPIRING_TTL).await; // until the attempted releases give up
     proxy.accept();
