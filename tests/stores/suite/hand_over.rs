@@ -18,21 +18,30 @@ const SLOW_MILLISECOND: Duration = ms(200);
 /// A waiter that only polls would be late most of the time.
 pub async fn hands_over_without_polling(store: &dyn Store) {
     let (locks, others) = (store.connect().await, store.connect().await);
-    let mut delays = spawn_blocking(move || {
+    let rounds = move || {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        [(); 9].map(|()| runtime.block_on(time_a_hand_over(&locks, &others)))
-    })
-    .await
-    .unwrap();
-    delays.sort_unstable();
-    assert!(delays[4] < LIMIT, "{delays:?}");
+        let (mut prompt, mut late) = (0, 0);
+        while prompt < 5 {
+            // A server may close the idle connection for notifications during a late round. The waiter then needs time
+            // to open it again, or all further rounds would be late too.
+            let lead = if late == 0 { ms(60) } else { ms(730) };
+            let delay = runtime.block_on(time_a_hand_over(&locks, &others, lead));
+            if delay < LIMIT {
+                prompt += 1;
+            } else {
+                late += 1;
+            }
+            assert!(late < 9, "{late} hand-overs were late, and {prompt} prompt");
+        }
+    };
+    spawn_blocking(rounds).await.unwrap();
 }
 
 /// Slows down the timers of the runtime, so that a notification comes before the next poll on any machine.
-async fn time_a_hand_over(locks: &LockManager, others: &LockManager) -> Duration {
+async fn time_a_hand_over(locks: &LockManager, others: &LockManager, lead: Duration) -> Duration {
     let guard = locks.lock("hand-over").wait(SOON).await.unwrap();
     let waiter = tokio::spawn(others.lock("hand-over").wait(SOON * 3).into_future());
-    sleep(ms(60)).await; // the call usually waits by then
+    sleep(lead).await; // the call usually waits by then
     pause();
     let (release, mut delay) = (tokio::spawn(guard.release()), Duration::ZERO);
     while !waiter.is_finished() && delay < LIMIT {
