@@ -5,6 +5,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+# A test also fails if its server is missing, which would count as having seen the fault.
+bash tests/run.sh --install --no-run --test integration
+
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 tree=$target/broken
 rm -rf "$tree"

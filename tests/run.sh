@@ -52,8 +52,8 @@ elif [[ ${#missing[@]} != 0 && $install ]]; then
     $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "${packages[@]}"
 fi >&2
 
-cargo_plugin cargo-nextest
-[[ " $* " != *" --no-run "* ]] || exec cargo nextest run "${quick_suite[@]}" "$@"
+cargo_plugin cargo-nextest 0.9.105
+[[ " $* " != *" --no-run "* ]] || exec cargo-nextest nextest run "${quick_suite[@]}" "$@"
 
 # Most tests wait more than they compute.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((4 * $(getconf _NPROCESSORS_ONLN)))}
@@ -61,7 +61,7 @@ export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((4 * $(getconf _NPROCESSOR
 # In CI, a skipped test would hide that nothing checks its subject. So these tests run there anyway, and fail.
 if [[ ${CI-} != true ]] && ! unshare --net --pid --fork --mount-proc ip link add type veth 2>/dev/null; then
     echo "Skipping the tests that create namespaces, which needs Linux, \`ip\` and root."
-    export NEXTEST_PROFILE=${NEXTEST_PROFILE:-unprivileged}
+    export NEXTEST_PROFILE=${NEXTEST_PROFILE:+$NEXTEST_PROFILE-}unprivileged
 fi
 
 log=$(mktemp)
@@ -72,14 +72,18 @@ status=0
 if [[ $# == 0 ]]; then
     cargo test "${quick_suite[@]}" --doc --no-fail-fast 2>&1 | tee "$log" || status=$?
 fi
-cargo nextest run "${quick_suite[@]}" "$@" 2>&1 | tee -a "$log" || status=$?
+cargo-nextest nextest run "${quick_suite[@]}" "$@" 2>&1 | tee -a "$log" || status=$?
 
 awk -v status="$status" '
     function count(word) { return match($0, "[0-9]+ " word) ? substr($0, RSTART) + 0 : 0 }
     # A test under nextest prints a `test result` of its own, which must not be counted twice.
     /^test result: / && !in_nextest { passed += count("passed"); failed += count("failed"); skipped += count("ignored") }
     /^ Nextest run ID / { in_nextest = 1 }
-    /^     Summary \[/ { passed += count("passed"); failed += count("tests? run") - count("passed"); skipped += count("skipped") }
+    /^ +Summary \[/ {
+        passed += count("passed")
+        failed += count("failed") + count("exec failed") + count("timed out")
+        skipped += count("skipped")
+    }
     END {
         if (status != 0 && !failed) {
             print "The build has failed, or no test matches; see above."

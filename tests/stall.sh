@@ -10,7 +10,7 @@ stall_within() { # seconds
 }
 
 if [[ " $* " != *" --list "* ]]; then
-    # Most tests end within a second. The others get a second stall, at about the time when they renew a lease.
-    (stall_within 1 && sleep 1 && stall_within 3) >/dev/null 2>&1 &
+    # Most tests end within a second. The others are stopped again every few seconds, until they end.
+    (stall_within 1 && while sleep 3 && stall_within 4; do :; done) >/dev/null 2>&1 &
 fi
 exec "$@"

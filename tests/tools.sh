@@ -6,16 +6,21 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 # Cargo builds the dependencies again for each other selection of packages or features, so all scripts use this one.
 quick_suite=(--workspace --all-features --exclude browser --exclude edition-2021 --exclude interop)
 
-# Makes a plugin of cargo available. A missing one is installed below `target`, which changes nothing in the system.
-cargo_plugin() { # name of the crate
-    export PATH=$PATH:$target/tools/$1/bin
-    if cargo "${1#cargo-}" --version >/dev/null 2>&1; then
+# Makes a plugin of cargo available. If it is missing or too old, it is installed below `target`, which changes nothing
+# in the system.
+cargo_plugin() { # name of the crate, oldest version
+    local folder found
+    folder=$(realpath -m "$target/tools/$1")
+    export PATH=$folder/bin:$PATH
+    found=$("$1" --version 2>/dev/null | awk 'NR == 1 { print $2 }') || true
+    if [[ $found ]] && printf '%s\n' "$2" "$found" | sort --version-sort --check=quiet; then
         return
     fi
-    echo "installing $1 in $target/tools"
+    echo "installing $1 in $folder"
+    rm -rf "$folder"
     if command -v micromamba >/dev/null; then # takes seconds, where a build takes minutes
-        micromamba create -q -y -p "$(realpath -m "$target/tools/$1")" --override-channels -c conda-forge "$1"
-    else
-        cargo install --locked --debug --root "$target/tools/$1" "$1"
+        micromamba create -q -y -p "$folder" --override-channels -c conda-forge "$1>=$2"
+    else # not the newest version, which may need a newer compiler than this project does
+        cargo install --locked --debug --root "$folder" "$1@$2"
     fi
 } >&2
