@@ -60,7 +60,8 @@ mod record;
 // `memory` is the smallest complete store, and the one to read first. The stores with servers are in `backend/`.
 pub(crate) mod memory;
 
-// What the core and the built-in stores share about failed and dropped requests.
+// What the core and the built-in stores share about failed, dropped and waiting requests.
+pub(crate) mod backpressure;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
 pub(crate) mod send_count;

@@ -33,6 +33,7 @@ use crate::key::Key;
 use crate::lease::granted::{Grant, GrantedLease};
 use crate::lease::spec::Spec;
 use crate::manager::LockManager;
+use crate::store::backpressure::Backpressure;
 use crate::store::retry::MAX_OUTAGE;
 use crate::store::{Acquired, Claim, StoreError};
 use crate::token::Token;
@@ -55,6 +56,8 @@ pub(super) struct Granted {
     pub(super) guard: LockGuard,
     /// With `once`: whether the store has confirmed with the grant that the key has no record.
     pub(super) is_unrecorded: bool,
+    /// With `once`: shows whether the connection of the grant keeps up with writing records.
+    pub(super) backpressure: Option<Backpressure>,
 }
 
 /// Why the store has not granted a lock.
@@ -190,7 +193,8 @@ impl Attempts<'_> {
             let waited = now() - started;
             tracing::debug!(key = %key.logged(), template = spec.template, ?waited, "handed over");
         }
-        Ok(Granted { guard, is_unrecorded: claim.unrecorded.get().is_some() })
+        let backpressure = spec.once.and(claim.send_count.backpressure()).cloned();
+        Ok(Granted { guard, is_unrecorded: claim.unrecorded.get().is_some(), backpressure })
     }
 
     fn busy(

@@ -10,6 +10,8 @@
 //! The second read is also made when the lock is busy. The holder may have finished meanwhile, or be just another
 //! duplicate that is reading the record, and the caller should then get `Done`, not `Busy`.
 //!
+//! No body begins while too many records wait to be written: see [`Backpressure`].
+//!
 //! A waiting call also ends as soon as another call of its manager finds the record: see `manager/duplicates.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,8 +27,9 @@ use crate::guard::LockGuard;
 use crate::guard::held::HeldKeys;
 use crate::lease::spec::Spec;
 use crate::manager::duplicates::Duplicate;
-use crate::store::Record;
-use crate::store::retry::{self, Retry};
+use crate::store::backpressure::Backpressure;
+use crate::store::retry::{self, MAX_TIMEOUTS, Retry};
+use crate::store::{Record, StoreError};
 
 /// Takes the lock, or fails with [`LockError::Done`] if its key has a record.
 pub(super) async fn acquire(attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
@@ -70,14 +73,15 @@ async fn read_and_acquire(
         if granted.as_ref().is_err_and(LockError::is_busy) {
             check_not_done(attempts, call).await?;
         }
-        let Granted { guard, is_unrecorded } = granted?;
+        let Granted { guard, is_unrecorded, backpressure } = granted?;
         let mut held = HeldKeys::new();
         held.push(guard);
         since = now();
-        let checked = if is_unrecorded {
+        let is_behind = || backpressure.as_ref().is_some_and(Backpressure::is_on);
+        let checked = if is_unrecorded && !is_behind() {
             Ok(())
         } else {
-            held.keep_during(check_not_done(attempts, call)).await
+            held.keep_during(check_before_work(attempts, call, is_behind)).await
         };
         match before_work::finish(attempts, held, checked).await {
             Ok(Some(guard)) => return Ok(guard),
@@ -88,6 +92,28 @@ async fn read_and_acquire(
                 retry::delay().await;
             }
             Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Makes the second read, and repeats it for as long as the connection `is_behind` with writing records.
+///
+/// The repeated read is how the call waits. The sender lets reads out more slowly than records, so the waiting calls go
+/// on a few at a time. A signal would wake all of them at once, or be lost on a call that is no longer polled.
+async fn check_before_work(
+    attempts: &Attempts<'_>,
+    call: &Duplicate<'_>,
+    is_behind: impl Fn() -> bool,
+) -> Result<(), LockError> {
+    let (since, limit) = (now(), attempts.manager.timeout() * MAX_TIMEOUTS);
+    loop {
+        check_not_done(attempts, call).await?;
+        if !is_behind() {
+            return Ok(());
+        }
+        if now() - since >= limit {
+            let what = format!("the store is overloaded: records have been behind for {limit:?}");
+            return Err(attempts.failed(StoreError::not_executed(what)));
         }
     }
 }

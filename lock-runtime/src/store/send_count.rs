@@ -5,13 +5,18 @@
 //! just when the store can least bear it, so the sender counts here, and the manager skips the release if nothing
 //! was sent.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::backpressure::Backpressure;
 
 /// Counts the requests of a claim that were given to a sender, and those that it never sent.
 #[derive(Debug, Default)]
 pub(crate) struct SendCount {
     submitted: AtomicU64,
     withdrawn: AtomicU64,
+    /// That of the sender which got the first request.
+    backpressure: OnceLock<Backpressure>,
 }
 
 impl SendCount {
@@ -23,8 +28,14 @@ impl SendCount {
         withdrawn > 0 && withdrawn == self.submitted.load(Ordering::Relaxed)
     }
 
+    /// Returns the flag of the claim's connection. A store without a sender has none.
+    pub(crate) fn backpressure(&self) -> Option<&Backpressure> {
+        self.backpressure.get()
+    }
+
     /// Records that a request has entered the queue of a sender.
-    pub(crate) fn note_submitted(&self) {
+    pub(crate) fn note_submitted(&self, backpressure: &Backpressure) {
+        self.backpressure.get_or_init(|| backpressure.clone());
         self.submitted.fetch_add(1, Ordering::Relaxed);
     }
 

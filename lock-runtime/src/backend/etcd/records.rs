@@ -69,7 +69,10 @@ impl RecordStore for Records {
             } else {
                 (client.first(Lane::Record, RangeRequest::one(&record)).await?, None)
             };
-            let Some(record) = record else { return Ok(None) };
+            let Some(record) = record else {
+                self.await_newest_lease().await;
+                return Ok(None);
+            };
             let value = value.filter(|_| record.value == HAS_VALUE).map(|key| key.value.into());
             // etcd rounds the time down, and reports zero in the last second of a record that still exists.
             let keep = client.time_left(Lane::Record, record.lease).await?.max(SECOND);
@@ -118,24 +121,38 @@ impl Records {
     }
 
     async fn put(&self, key: &Key, record: &Record) -> Result<(), StoreError> {
-        let Bucket { lease, end, .. } = self.reserve(record.keep);
-        let grant = || {
-            let etcd = Arc::clone(&self.etcd);
-            async move { Ok(etcd.grant(Lane::Release, end - Clock::Machine.now()).await?.0) }
-        };
-        let lease = match lease.value() {
-            Some(lease) => lease,
-            None => lease.run(self.etcd.timeout() * GRANT_TIMEOUTS, grant).await?,
-        };
+        let lease = self.lease_of(self.reserve(record.keep)).await?;
         let client = self.etcd.client().await?;
         let (record_key, value_key) = self.keys(key);
         let put =
             |key: String, value: &[u8]| PutRequest { key: key.into(), value: value.into(), lease };
         let Some(value) = &record.value else {
-            return client.put(Lane::Release, put(record_key, &[])).await;
+            return client.put(Lane::Write, put(record_key, &[])).await;
         };
         let both = [put(record_key, HAS_VALUE), put(value_key, value.as_bytes())].map(Request::Put);
         client.execute(Lane::of_write(value), TxnRequest::together(both)).await.map(drop)
+    }
+
+    /// Returns the lease of a bucket, and requests it if there is none yet.
+    async fn lease_of(&self, Bucket { lease, end, .. }: Bucket) -> Result<i64, StoreError> {
+        let grant = || {
+            let etcd = Arc::clone(&self.etcd);
+            async move { Ok(etcd.grant(Lane::Release, end - Clock::Machine.now()).await?.0) }
+        };
+        match lease.value() {
+            Some(lease) => Ok(lease),
+            None => lease.run(self.etcd.timeout() * GRANT_TIMEOUTS, grant).await,
+        }
+    }
+
+    /// Waits until the newest bucket has its lease. The sender does not see the records that wait for a lease, so it
+    /// would let any number of bodies begin and finish meanwhile.
+    async fn await_newest_lease(&self) {
+        let newest = lock(&self.buckets).front().cloned();
+        if let Some(bucket) = newest {
+            // The writes that need this lease report a failure. The read has its result without it.
+            let _ = self.lease_of(bucket).await;
+        }
     }
 
     /// Counts a record in a bucket that ends a little after `keep` from now.

@@ -36,7 +36,8 @@ pub(super) async fn set(
 ) -> Result<(), StoreError> {
     connection.require_groups().await?;
     let keep = (!keep.is_zero()).then_some(keep);
-    match connection.call(Lane::Release, Call::WriteRecord(key.clone(), keep)).await {
+    let lane = if keep.is_some() { Lane::Write } else { Lane::Release };
+    match connection.call(lane, Call::WriteRecord(key.clone(), keep)).await {
         Err(Failure::InvalidKey(_)) if keep.is_none() => Ok(()),
         sent => check_written(connection, &sent?.reply),
     }
@@ -65,7 +66,7 @@ pub(super) async fn set_with_value(
 ) -> Result<(), StoreError> {
     connection.require_values().await?;
     let write = Call::WriteValue(key.clone(), keep, value.clone());
-    check_written(connection, &connection.call(Lane::Release, write).await?.reply)
+    check_written(connection, &connection.call(Lane::Write, write).await?.reply)
 }
 
 /// The rows of records name only their key, so the row of a duplicate's read would otherwise pass for that of the

@@ -8,13 +8,16 @@
 //!   bounded number of them is in flight, or a renewal would wait behind a whole burst on the wire.
 //! - **Renewals go first, and the other kinds of request take turns** (see [`Lane`]), so that a flood of one kind holds
 //!   up no other. A release never passes its own acquire, which was either sent or withdrawn by then.
-//! - **A request that is dropped in the queue is never sent.** The exception is a release, without which the lock would
-//!   stay held until its ttl is over. A request that was sent runs to its end, even if its caller has gone.
+//! - **Records go before new calls** when they fall behind, because a crash repeats each body that has no record yet.
+//! - **A request that is dropped in the queue is never sent.** The exceptions are a release, without which the lock
+//!   would stay held until its ttl is over, and a small record. A request that was sent runs to its end, even if its
+//!   caller has gone.
 //! - **A request fails when the whole connection has been silent for one timeout.** While other replies arrive, the
-//!   server is only busy, and the request may wait [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) times as long.
+//!   server is only busy, and the request may wait [`MAX_TIMEOUTS`](crate::store::retry::MAX_TIMEOUTS) times as long.
 //!   Where replies come in any order, that holds only until the request is sent; see [`Transport::REPLIES_IN_ORDER`].
 
 mod error;
+mod lane;
 mod progress;
 mod queue;
 mod task;
@@ -32,20 +35,22 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, unconstrained};
 
 pub(crate) use self::error::SendError;
-use self::progress::{Progress, SilenceStart};
-pub(crate) use self::queue::Lane;
+pub(crate) use self::lane::Lane;
 #[cfg(feature = "redis")]
-pub(crate) use self::queue::MAX_SMALL;
-use self::queue::{EntryId, Queue, Track};
+pub(crate) use self::lane::MAX_SMALL;
+use self::lane::{Role, Track};
+use self::progress::{Progress, SilenceStart};
+use self::queue::{EntryId, Queue};
 use self::task::SenderTask;
 use crate::clock::now;
 use crate::store::BoxFuture;
+use crate::store::backpressure::Backpressure;
 use crate::sync::lock;
 
 /// How many requests may wait in one lane; this bounds the memory under overload. Each lane counts for itself, so that
-/// a flood of one kind of request does not get the others refused. Renewals and releases are accepted beyond that,
-/// because refusing them would lose locks or leave them held. The held locks bound their number, and
-/// [`MAX_TIMEOUTS`](progress::MAX_TIMEOUTS) their age.
+/// a flood of one kind of request does not get the others refused. Renewals, releases and small records are accepted
+/// beyond that, because refusing them would lose locks or leave them held. The held locks bound their number, and
+/// [`MAX_TIMEOUTS`](crate::store::retry::MAX_TIMEOUTS) their age.
 const MAX_QUEUED: usize = 100_000;
 
 /// Carries batches of requests to a server.
@@ -109,12 +114,13 @@ struct SenderInner<T: Transport> {
     state: Mutex<SenderState<T>>,
     /// Notified when the task has work.
     wake: Notify,
+    backpressure: Backpressure,
 }
 
 struct SenderState<T: Transport> {
     queue: Queue<T::Request, Caller<T>>,
     /// The batches in flight, by [`Track`].
-    in_flight: [usize; 3],
+    in_flight: [usize; Track::ALL.len()],
     /// Whether a caller awaits a direct request. That request is not counted in `in_flight`: its caller may stop
     /// polling it, and would then block the queue of a transport that allows only one batch.
     has_direct: bool,
@@ -132,13 +138,14 @@ impl<T: Transport> Sender<T> {
     pub(crate) fn new(transport: T, timeout: Duration) -> Self {
         let state = Mutex::new(SenderState {
             queue: Queue::default(),
-            in_flight: [0; 3],
+            in_flight: Default::default(),
             has_direct: false,
             orphans: Vec::new(),
             is_closed: false,
         });
         let progress = Progress::new(timeout);
-        let inner = Arc::new(SenderInner { transport, progress, state, wake: Notify::new() });
+        let (wake, backpressure) = (Notify::new(), Backpressure::default());
+        let inner = Arc::new(SenderInner { transport, progress, state, wake, backpressure });
         let task = tokio::spawn(SenderTask(Arc::clone(&inner)).run()).abort_handle();
         Self { inner, task, runtime: Handle::current().id() }
     }
@@ -152,7 +159,7 @@ impl<T: Transport> Sender<T> {
     ///
     /// # Cancel safety
     ///
-    /// A request that is still in the queue is withdrawn, unless it is a release; any other runs to its end.
+    /// A request that is still in the queue is withdrawn, unless its [`Lane`] says otherwise; any other runs to its end.
     pub(crate) async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
         match &mut self.inner.admit(lane, request)? {
             Admitted::Direct(direct) => {
@@ -212,8 +219,9 @@ impl<T: Transport> SenderInner<T> {
         if lane.may_be_refused() && state.queue.len_of(lane) >= MAX_QUEUED {
             return Err(SendError::QueueFull(MAX_QUEUED));
         }
-        lane.note_submitted();
-        let is_alone = !state.has_direct && state.queue.is_empty() && state.in_flight == [0; 3];
+        lane.note_submitted(&self.backpressure);
+        let is_alone =
+            !state.has_direct && state.queue.is_empty() && state.in_flight == [0; Track::ALL.len()];
         if is_alone {
             let at = now();
             // Also for a request that has to take the queue, or it would not be repeated if the connection is stale.
@@ -228,14 +236,26 @@ impl<T: Transport> SenderInner<T> {
             }
         }
         let (caller, reply) = oneshot::channel();
-        let is_first = !state.queue.has(lane.track());
+        let is_first = state.queue.len_of(lane) == 0;
         let entry = Some(state.queue.push(lane, request, caller));
+        if lane.place().role == Role::Records {
+            self.update_backpressure(&state);
+        }
         drop(state);
-        // If others are queued already, the task has been woken for them, or wakes when a batch finishes.
+        // If others wait in this lane already, the task has been woken for them, or wakes when a batch finishes.
         if is_first {
             self.wake.notify_one();
         }
         Ok(Admitted::Queued(QueuedRequest { inner: self, lane, entry }, reply))
+    }
+
+    /// Stops new bodies while more records wait than the replies to one window of requests can cause. With a lower limit,
+    /// most calls of an ordinary burst would be stopped, which costs each of them a request.
+    ///
+    /// A stalled connection stops none. Its records fail anyway, and the calls have moved to a new connection.
+    fn update_backpressure(&self, state: &SenderState<T>) {
+        let limit = (T::IN_FLIGHT + 1) * T::BATCH;
+        self.backpressure.set(state.queue.records() >= limit && !self.progress.is_stalled());
     }
 
     /// Returns the future that sends a batch and awaits its replies, under the timeout.
@@ -296,7 +316,7 @@ impl<T: Transport> Drop for DirectRequest<'_, T> {
     }
 }
 
-/// A request that may still be in the queue. Dropping it withdraws the request, unless it is a release.
+/// A request that may still be in the queue. Dropping it withdraws the request, unless that outlives its caller.
 struct QueuedRequest<'a, T: Transport> {
     inner: &'a SenderInner<T>,
     lane: Lane<'a>,
@@ -308,7 +328,7 @@ impl<T: Transport> QueuedRequest<'_, T> {
     /// Ends the wait for a reply. If the request can still be withdrawn, the error says that it was not executed, so
     /// the caller has nothing to clean up.
     fn fail(&mut self, error: SendError) -> SendError {
-        if !self.lane.is_release() {
+        if !self.lane.outlives_caller() {
             return if self.withdraw() { error.unsent() } else { error };
         }
         // A release normally stays queued, in case the server recovers. An overdue one has to go: Redlock's callers
@@ -328,7 +348,7 @@ impl<T: Transport> QueuedRequest<'_, T> {
 
 impl<T: Transport> Drop for QueuedRequest<'_, T> {
     fn drop(&mut self) {
-        if !self.lane.is_release() {
+        if !self.lane.outlives_caller() {
             self.withdraw();
         }
     }

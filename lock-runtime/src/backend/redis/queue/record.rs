@@ -103,6 +103,7 @@ pub(super) async fn write(
 ) -> Result<(), StoreError> {
     let record = keys::record_key(key);
     let value_key = keys::value_key(key);
+    let lane = if keep.is_zero() { Lane::Release } else { Lane::Write };
     // `millis` never returns 0.
     let keep = if keep.is_zero() { "0".to_owned() } else { millis(keep) };
     let written = if let Some(value) = value {
@@ -110,7 +111,7 @@ pub(super) async fn write(
         let call = Call { keys: &[&record, &value_key], args };
         WRITE_WITH_VALUE.write(connection, Lane::of_write(value), call).await?
     } else {
-        write_without_value(connection, &record, &value_key, keep.as_bytes()).await?
+        write_without_value(connection, lane, &record, &value_key, keep.as_bytes()).await?
     };
     match written.reply {
         Value::Int(1) => connection.acknowledged(written.acknowledgement).await.check(),
@@ -125,11 +126,12 @@ pub(super) async fn write(
 /// value is declared only in the rare case that there is one.
 async fn write_without_value(
     connection: &Connection,
+    lane: Lane<'_>,
     record: &str,
     value_key: &str,
     keep: &[u8],
 ) -> Result<Written<Value>, StoreError> {
-    let write = |call| WRITE.write(connection, Lane::Release, call);
+    let write = |call| WRITE.write(connection, lane, call);
     let checked = Call { keys: &[record], args: &[keep, b"check"] };
     let with_value = Call { keys: &[record, value_key], args: &[keep] };
     let written = write(checked).await?;

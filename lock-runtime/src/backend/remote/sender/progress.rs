@@ -22,11 +22,9 @@ use tokio::time::timeout_at;
 use super::error::SendError;
 use crate::backend::remote::reply_timer::{ReplyTimer, has_backlog};
 use crate::clock::now;
+use crate::store::retry::MAX_TIMEOUTS;
 use crate::sync::lock;
 
-/// How long a request may take while others get replies, in timeouts. Without it, an overloaded server would keep
-/// callers waiting without a bound.
-pub(super) const MAX_TIMEOUTS: u32 = 30;
 /// How often one silence is extended for a busy runtime. Once is not enough, because a request and its reply pass
 /// several tasks, and each may have to wait. Without a bound, a busy process would never notice a dead server.
 const MAX_EXTENSIONS: u8 = 10;

@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::task::yield_now;
 
-use super::queue::Track;
+use super::lane::Track;
 use super::{Caller, PendingBatch, SendError, SenderInner, Sent, Transport};
 use crate::clock::now;
 use crate::sync::lock;
@@ -52,13 +52,15 @@ impl<T: Transport> SenderTask<T> {
             }
             for track in Track::ALL {
                 let (window, size) = Self::limits(track);
-                while state.in_flight[track as usize] < window && state.queue.has(track) {
-                    let joins = |batch: &[_], next: &_| transport.joins(batch, next);
-                    let (batch, callers) = state.queue.take(track, size, joins);
+                let joins = |batch: &[_], next: &_| transport.joins(batch, next);
+                while state.in_flight[track as usize] < window
+                    && let Some((batch, callers)) = state.queue.take(track, size, joins)
+                {
                     state.in_flight[track as usize] += 1;
                     batches.push(finish(self.0.send_batch(batch, at), track, at, callers));
                 }
             }
+            self.0.update_backpressure(&state);
         }
     }
 
@@ -100,6 +102,7 @@ impl<T: Transport> Drop for SenderTask<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
         state.is_closed = true;
+        self.0.backpressure.set(false);
         // Dropped after the mutex is released, because that wakes callers and runs the destructors of requests.
         let _dropped_unlocked = (mem::take(&mut state.queue), mem::take(&mut state.orphans));
         drop(state);

@@ -55,9 +55,9 @@ async fn sends_a_burst_in_order_beyond_the_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lets_no_lane_be_passed_by_more_than_three_batches() {
+async fn lets_no_lane_be_passed_by_more_than_four_batches() {
     let count = SendCount::default();
-    let lanes = [Lane::Release, Lane::Acquire(&count), Lane::Record, Lane::Other];
+    let lanes = [Lane::Release, Lane::Write, Lane::Acquire(&count), Lane::Record, Lane::Other];
     for own in 0..lanes.len() {
         let sender = sender(SLOW);
         let flooded = lanes.into_iter().enumerate().filter(|(other, _)| *other != own);
@@ -69,7 +69,41 @@ async fn lets_no_lane_be_passed_by_more_than_three_batches() {
             batches(&sender)[before..].iter().take_while(|batch| !batch.contains(&1)).count()
         };
         let (_, passed_by) = tokio::join!(join_all(flood), late);
-        assert!(passed_by <= 3, "{:?} is passed by {passed_by} batches", lanes[own]);
+        assert!(passed_by <= 4, "{:?} is passed by {passed_by} batches", lanes[own]);
+    }
+}
+
+#[test]
+fn begins_one_call_for_every_four_records_while_those_are_behind() {
+    for write in [Lane::Write, Lane::LargeWrite] {
+        let mut queue = Queue::default();
+        for (lane, name) in [(write, "write"), (Lane::Poll, "acquire"), (Lane::Record, "read")] {
+            (0..400).for_each(|_| _ = queue.push(lane, name, ()));
+        }
+        let mut sent = Vec::new();
+        while queue.records() > 8 {
+            let batches = Track::ALL.map(|track| queue.take(track, 8, |_, _| true));
+            sent.extend(batches.into_iter().flatten().flat_map(|(batch, _)| batch));
+        }
+        for name in ["acquire", "read"] {
+            let count = sent.iter().filter(|sent| **sent == name).count();
+            assert!((90..=100).contains(&count), "{count} of {name} beside {write:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn signals_backpressure_only_while_records_wait() {
+    let (sender, claim) = (sender(SLOW), SendCount::default());
+    sender.send(Lane::Acquire(&claim), 0).await.unwrap();
+    let backpressure = claim.backpressure().unwrap();
+    for (lane, expected) in [(Lane::Release, false), (Lane::Write, true)] {
+        let mut flood = Box::pin(join_all((0..20).map(|n| sender.send(lane, n))));
+        assert!(flood.as_mut().now_or_never().is_none());
+        assert_eq!(backpressure.is_on(), expected, "{lane:?}");
+        // The callers are not polled any more, and must not keep others from beginning.
+        sleep(SLOW * 10).await;
+        assert!(!backpressure.is_on());
     }
 }
 
@@ -96,7 +130,7 @@ fn serves_large_writes_and_listings_beside_large_reads() {
             queue.push(*lane, number, ());
         }
     }
-    let taken = [(); 6].map(|()| queue.take(Track::Bulk, 1, |_, _| true).0[0]);
+    let taken = [(); 6].map(|()| queue.take(Track::Bulk, 3, |_, _| false).unwrap().0[0]);
     assert_eq!(taken, [2, 0, 1, 2, 0, 1]);
 }
 
@@ -162,7 +196,7 @@ async fn refuses_only_the_lane_that_is_full() {
     let _waiting: Vec<_> = (0..=MAX_QUEUED).map(|_| admit(Lane::Other).ok().unwrap()).collect();
     assert_eq!(admit(Lane::Other).err(), Some(SendError::QueueFull(MAX_QUEUED)));
     assert!(admit(Lane::Record).is_ok());
-    for lane in [Lane::Release, Lane::Renewal] {
+    for lane in [Lane::Release, Lane::Write, Lane::Renewal] {
         let waiting: Vec<_> = (0..=MAX_QUEUED).map(|_| admit(lane)).collect();
         assert!(waiting.iter().all(Result::is_ok));
     }
@@ -206,7 +240,7 @@ fn keeps_the_order_around_withdrawn_requests() {
         assert_eq!(queue.remove(entries[n]), Some((n, ())));
         assert_eq!(queue.remove(entries[n]), None);
     }
-    assert_eq!(queue.take(Track::Common, 10, |_, _| true).0, [2, 3, 8]);
+    assert_eq!(queue.take(Track::Common, 10, |_, _| true).unwrap().0, [2, 3, 8]);
     assert!(queue.is_empty() && !queue.has(Track::Common));
 }
 

@@ -1,0 +1,114 @@
+//! [`Lane`]: the kinds of request, and the one table that says where each of them waits.
+
+use crate::store::RecordValue;
+use crate::store::backpressure::Backpressure;
+use crate::store::send_count::SendCount;
+
+/// The size in bytes above which a value of `replay` has to use the [bulk lanes](Track::Bulk). A full window of Redis,
+/// with 2,048 requests, then carries at most 6 MiB of values. That has to stay below 8 MiB: Redis closes a connection
+/// that has subscribed to a channel if its unread replies exceed that size for a minute.
+pub(crate) const MAX_SMALL: usize = 3 * 1024;
+
+/// The kind of a request, which decides in which line it waits, and what happens when it is dropped.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Lane<'a> {
+    /// Keeps leases alive. It waits for no request of another kind, because a late renewal loses the lock.
+    Renewal,
+    /// Frees a lock, or deletes a record. It is sent even if its caller has gone.
+    Release,
+    /// Writes the record of a body that has finished. It is sent even if its caller has gone.
+    Write,
+    /// May take a lock, or join its queue. The claim counts these requests, and needs no release if all of them were
+    /// withdrawn. So a request that may leave something in the store must not use another lane.
+    Acquire(&'a SendCount),
+    /// Shows a claim whether it can have the lock, and leaves nothing that needs a release. It waits with the acquires,
+    /// or a flood of look-ups would keep a free lock from its next holder.
+    Poll,
+    /// Reads the record of `once`. Duplicates need no lock for that, so nothing limits how often they ask.
+    Record,
+    /// Anything else, such as a look-up.
+    Other,
+    /// Reads a value of `replay` that may have more than [`MAX_SMALL`] bytes.
+    LargeRead,
+    /// Writes a record with such a value.
+    LargeWrite,
+    /// Lists keys, waiters or connections.
+    Listing,
+}
+
+/// The lanes that share a window of batches in flight.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Track {
+    /// A window of their own, so that a burst cannot fill it.
+    Renewals,
+    Common,
+    /// Large requests and replies. Only few are in flight, because all other requests wait behind their bytes.
+    Bulk,
+}
+
+impl Track {
+    pub(super) const ALL: [Self; 3] = [Self::Renewals, Self::Common, Self::Bulk];
+}
+
+/// What the requests of a lane mean for the number of finished bodies that have no record.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Role {
+    /// A body may run as soon as the reply arrives.
+    Begins,
+    /// The body has run, and would run again if the process crashed before this request is sent.
+    Records,
+    #[default]
+    Neutral,
+}
+
+/// Where the requests of a lane wait.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Place {
+    pub(super) track: Track,
+    /// The position of the line in the order in which those of its track take turns.
+    pub(super) line: usize,
+    pub(super) role: Role,
+}
+
+impl Lane<'_> {
+    /// Returns the lane in which a record with this value is written.
+    pub(crate) fn of_write(value: &RecordValue) -> Self {
+        if value.as_bytes().len() > MAX_SMALL { Self::LargeWrite } else { Self::Write }
+    }
+
+    pub(super) fn place(self) -> Place {
+        let (track, line, role) = match self {
+            Self::Renewal => (Track::Renewals, 0, Role::Neutral),
+            Self::Release => (Track::Common, 0, Role::Neutral),
+            Self::Write => (Track::Common, 1, Role::Records),
+            Self::Acquire(_) | Self::Poll => (Track::Common, 2, Role::Begins),
+            Self::Record => (Track::Common, 3, Role::Begins),
+            Self::Other => (Track::Common, 4, Role::Neutral),
+            Self::LargeWrite => (Track::Bulk, 0, Role::Records),
+            Self::LargeRead => (Track::Bulk, 1, Role::Begins),
+            Self::Listing => (Track::Bulk, 2, Role::Neutral),
+        };
+        Place { track, line, role }
+    }
+
+    /// Whether the request is sent even if its caller has gone.
+    pub(super) fn outlives_caller(self) -> bool {
+        matches!(self, Self::Release | Self::Write)
+    }
+
+    pub(super) fn may_be_refused(self) -> bool {
+        !self.outlives_caller() && !matches!(self, Self::Renewal)
+    }
+
+    pub(super) fn note_submitted(self, backpressure: &Backpressure) {
+        if let Self::Acquire(send_count) = self {
+            send_count.note_submitted(backpressure);
+        }
+    }
+
+    pub(super) fn note_withdrawn(self) {
+        if let Self::Acquire(send_count) = self {
+            send_count.note_withdrawn();
+        }
+    }
+}
