@@ -258,7 +258,10 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
     };
     if let Some(Duplicate::Replay { .. }) = lock.duplicate {
         return quote_spanned! {site=>
-            __redis_lock_replay.run(__redis_lock_acquired, #on_failure, __redis_lock_body).await
+            __redis_lock_replay.run(__redis_lock_acquired, #on_failure, {
+                use #runtime::__private::{ByEquality as _, WithoutEquality as _};
+                (&#runtime::__private::Probe::of(&__redis_lock_body)).recorder()
+            }, __redis_lock_body).await
         };
     }
     if lock.duplicate.is_some() {

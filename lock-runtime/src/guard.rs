@@ -278,7 +278,10 @@ impl LockGuard {
 
     /// Declares the work done as [`mark_done_with`](Self::mark_done_with) does, and first reads the JSON back. If that
     /// fails or gives another value, as it can for an `untagged` enum, this logs an error, and the work is recorded
-    /// without its result. The attribute's `replay` uses this method.
+    /// without its result.
+    ///
+    /// The check compares what the two values show to serde. If equal values of your type can have different JSON, as
+    /// with a field that is encrypted, use `mark_done_with`.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -300,7 +303,7 @@ impl LockGuard {
     }
 
     #[cfg(feature = "serde")]
-    fn mark_done_encoded(&self, encode: impl FnOnce() -> Result<RecordValue, String>) {
+    pub(crate) fn mark_done_encoded(&self, encode: impl FnOnce() -> Result<RecordValue, String>) {
         // First, so that the work is recorded even if the application's `Serialize` panics.
         self.mark_done();
         let Some(keep) = self.lease.once else { return };

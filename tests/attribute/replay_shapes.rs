@@ -22,6 +22,15 @@ async fn call<T: Value>(locks: &LockManager, value: T) -> Result<T, LockError> {
     Ok(value)
 }
 
+/// The same where the attribute cannot use `PartialEq`.
+#[redis_lock(key = "shape", ttl = "30s", once = "1d", replay, manager = locks)]
+async fn call_without_equality<T: Serialize + DeserializeOwned>(
+    locks: &LockManager,
+    value: T,
+) -> Result<T, LockError> {
+    Ok(value)
+}
+
 /// Returns whether the value is replayed, and asserts that this is the case exactly if JSON keeps it.
 async fn is_replayed<T: Value>(locks: &LockManager, value: T) -> bool {
     locks.forget("shape").await.unwrap();
@@ -33,6 +42,10 @@ async fn is_replayed<T: Value>(locks: &LockManager, value: T) -> bool {
         Err(error) => assert!(error.is_done() && !survives, "{value:?}: {error}"),
     }
     // Without a value in the record, it was the first call that found out, and not the duplicate.
+    assert_eq!(locks.record_value("shape").await.unwrap().is_some(), survives, "{value:?}");
+
+    locks.forget("shape").await.unwrap();
+    call_without_equality(locks, value.clone()).await.unwrap();
     assert_eq!(locks.record_value("shape").await.unwrap().is_some(), survives, "{value:?}");
     survives
 }
@@ -128,6 +141,60 @@ async fn replays_a_hash_map_that_is_written_as_a_list() {
     }
     let grid = |it: &mut Rng| Grid(some(it, |it| ((it.u8(..), it.u8(..)), it.u8(..))));
     assert_eq!(replayed(grid).await, ROUNDS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replays_equal_values_whose_json_differs() {
+    values! {
+        /// Written as one text, in the order of the set.
+        #[serde(into = "String", from = "String")]
+        struct Scopes(HashSet<String>);
+        /// Written with a fresh nonce each time.
+        #[serde(into = "(u64, u64)", from = "(u64, u64)")]
+        struct Secret(u64);
+    }
+    impl From<Scopes> for String {
+        fn from(scopes: Scopes) -> Self {
+            Vec::from_iter(scopes.0).join(" ")
+        }
+    }
+    impl From<String> for Scopes {
+        fn from(text: String) -> Self {
+            Self(text.split(' ').map(str::to_owned).collect())
+        }
+    }
+    impl From<Secret> for (u64, u64) {
+        fn from(secret: Secret) -> Self {
+            let nonce = fastrand::u64(..);
+            (nonce, secret.0 ^ nonce)
+        }
+    }
+    impl From<(u64, u64)> for Secret {
+        fn from((nonce, encrypted): (u64, u64)) -> Self {
+            Self(encrypted ^ nonce)
+        }
+    }
+    for _ in 0..ROUNDS {
+        let locks = LockManager::in_memory();
+        let first = (Scopes::from("read write admin".to_owned()), Secret(7));
+        call(&locks, first.clone()).await.unwrap();
+        assert_eq!(call(&locks, (first.0.clone(), Secret(8))).await.unwrap(), first);
+
+        let locks = LockManager::in_memory();
+        call(&locks, first.0.clone()).await.unwrap();
+        assert_eq!(call(&locks, Scopes(HashSet::new())).await.unwrap(), first.0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replays_a_result_without_its_skipped_field() {
+    values! {
+        struct Receipt { number: u8, #[serde(skip)] card: u8 }
+    }
+    let locks = LockManager::in_memory();
+    call(&locks, Receipt { number: 1, card: 7 }).await.unwrap();
+    let replayed = call(&locks, Receipt { number: 2, card: 8 }).await.unwrap();
+    assert_eq!(replayed, Receipt { number: 1, card: 0 });
 }
 
 #[tokio::test(start_paused = true)]

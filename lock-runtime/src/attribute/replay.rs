@@ -6,6 +6,7 @@
 use std::future::{Future, ready};
 use std::pin::Pin;
 
+use crate::attribute::probe::Probe;
 use crate::attribute::run::{Acquiring, OnFailure, Run};
 use crate::error::LockError;
 use crate::guard::LockGuard;
@@ -51,11 +52,44 @@ impl<T: serde::Serialize + serde::de::DeserializeOwned, E> Replayable for Result
     }
 }
 
+/// Marks the work as done if the output is a success.
+type Recorder<R> = fn(&R, &LockGuard);
+
+/// A [`Probe`] for a result that implements `PartialEq`.
+pub trait ByEquality<R> {
+    /// Returns a replacement for [`Replayable::record`] that accepts each result which comes back equal.
+    fn recorder(&self) -> Option<Recorder<R>>;
+}
+
+#[cfg(feature = "serde")]
+impl<T, E> ByEquality<Result<T, E>> for Probe<Result<T, E>>
+where
+    T: serde::Serialize + serde::de::DeserializeOwned + PartialEq,
+{
+    fn recorder(&self) -> Option<Recorder<Result<T, E>>> {
+        Some(|output, guard| {
+            if let Ok(value) = output {
+                guard.mark_done_encoded(|| crate::store::RecordValue::encode_compared(value));
+            }
+        })
+    }
+}
+
+/// The fallback for all other types. It needs one more reference than [`ByEquality`], which therefore takes precedence.
+pub trait WithoutEquality<R> {
+    /// Returns no replacement.
+    fn recorder(&self) -> Option<Recorder<R>> {
+        None
+    }
+}
+
+impl<R> WithoutEquality<R> for &Probe<R> {}
+
 /// The methods of [`Replayable`] for one type. Generated code states the bound only where it makes this value, so that
 /// a wrong type is a single error.
 #[derive(Debug)]
 pub struct Replay<R> {
-    record: fn(&R, &LockGuard),
+    record: Recorder<R>,
     restore: fn(&LockError) -> Option<R>,
 }
 
@@ -88,13 +122,14 @@ impl<R> Replay<R> {
         }
     }
 
-    /// Runs `body` under the lock, and records its success.
+    /// Runs `body` under the lock, and records its success, with the `recorder` of its [`Probe`] if there is one.
     pub fn run<F: Future<Output = R>, E>(
         self,
         acquired: Acquiring,
         on_failure: OnFailure<E, R>,
+        recorder: Option<Recorder<R>>,
         body: Pin<&mut Option<F>>,
     ) -> impl Future<Output = R> {
-        Run::new(acquired, on_failure, self.record, body)
+        Run::new(acquired, on_failure, recorder.unwrap_or(self.record), body)
     }
 }

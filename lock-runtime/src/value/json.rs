@@ -33,11 +33,27 @@ impl RecordValue {
         if !is_same_variant(value, &read) || fingerprint::of(&read) != Ok(written) {
             let name = type_name::<T>();
             return Err(format!(
-                "the type `{name}` reads its JSON back as another value; look for an `untagged` enum, or a field \
-                 that is written and read in different ways"
+                "the type `{name}` seems to read its JSON back as another value; look for an `untagged` enum, or a \
+                 field that is written and read in different ways. If equal values can have different JSON, implement \
+                 `PartialEq` for the type, or without the attribute, call `mark_done_with`"
             ));
         }
         Ok(json)
+    }
+
+    /// Like [`encode_checked`](Self::encode_checked), but also accepts a value that comes back equal, whatever it shows
+    /// to serde. Equal values may have different JSON, as a set that is joined into one text does, or a field that is
+    /// encrypted with a fresh nonce.
+    ///
+    /// An unequal value is not refused for that alone. A field with `#[serde(skip)]`, or a time that is written in
+    /// whole seconds, makes every value unequal, and the duplicates of such a function would never get a result.
+    pub(crate) fn encode_compared<T: Serialize + DeserializeOwned + PartialEq>(
+        value: &T,
+    ) -> Result<Self, String> {
+        match Self::write(value) {
+            Ok(json) if json.decode::<T>().is_ok_and(|read| read == *value) => Ok(json),
+            _ => Self::encode_checked(value),
+        }
     }
 
     fn write<T: Serialize + ?Sized>(value: &T) -> Result<Self, String> {
