@@ -3,7 +3,7 @@
 //! Batching saves system calls and work on the server. The queue is ours, and not the socket's buffer, so that a
 //! request can still be passed or withdrawn while it waits.
 //!
-//! - **A lone request goes out directly**, from the caller's task.
+//! - **A lone request goes out directly**, from the caller's task, if that runs on the sender's own runtime.
 //! - **Any other request joins the [`queue`].** The sender's [`task`] sends what it finds there in batches. Only a
 //!   bounded number of them is in flight, or a renewal would wait behind a whole burst on the wire.
 //! - **Renewals go first, and the other kinds of request take turns** (see [`Lane`]), so that a flood of one kind holds
@@ -126,7 +126,7 @@ struct SenderState<T: Transport> {
     has_direct: bool,
     /// Direct requests whose callers have gone. The task takes them over and polls them to their end.
     orphans: Vec<PendingBatch<T>>,
-    /// Whether the task has ended with its runtime.
+    /// Whether the task has ended, or is about to.
     is_closed: bool,
 }
 
@@ -150,7 +150,8 @@ impl<T: Transport> Sender<T> {
         Self { inner, task, runtime: Handle::current().id() }
     }
 
-    /// Whether a request has waited for a timeout without any reply on the connection, and none has come since.
+    /// Whether a request has waited for a timeout without any reply on the connection, and none has come since. A
+    /// sender whose task has ended is stalled for good.
     pub(crate) fn is_stalled(&self) -> bool {
         self.inner.progress.is_stalled()
     }
@@ -161,7 +162,8 @@ impl<T: Transport> Sender<T> {
     ///
     /// A request that is still in the queue is withdrawn, unless its [`Lane`] says otherwise; any other runs to its end.
     pub(crate) async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
-        match &mut self.inner.admit(lane, request)? {
+        let is_local = Handle::try_current().is_ok_and(|current| current.id() == self.runtime);
+        match &mut self.inner.admit(lane, request, is_local)? {
             Admitted::Direct(direct) => {
                 let reply = poll_fn(|cx| direct.poll(cx)).await?.pop();
                 Ok(Sent { at: direct.at, reply: reply.ok_or(SendError::NoReply)? })
@@ -169,8 +171,12 @@ impl<T: Transport> Sender<T> {
             Admitted::Queued(queued, reply) => {
                 let at = now();
                 self.inner.progress.record_queued(at);
+                // On the sender's runtime, a batch that is not sent yet only means that we are busy. A caller on
+                // another runtime cannot wait for the send: the sender's runtime may be blocked for good.
+                let start =
+                    if is_local { SilenceStart::FirstSend } else { SilenceStart::LastReply };
                 // Boxed, so that the timer does not enlarge the future of every request.
-                let reply = Box::pin(self.inner.await_reply(at, self.silence_start(), reply)).await;
+                let reply = Box::pin(self.inner.await_reply(at, start, reply)).await;
                 let reply = reply.map_err(|error| queued.fail(error))?;
                 // The request has left the queue, so the drop need not lock it and search.
                 queued.entry = None;
@@ -178,18 +184,12 @@ impl<T: Transport> Sender<T> {
             }
         }
     }
-
-    /// Returns from when the current caller counts silence. On the sender's runtime, a batch that is not sent yet only
-    /// means that we are busy. A caller on another runtime cannot wait for the send: the sender's runtime may be
-    /// blocked for good.
-    fn silence_start(&self) -> SilenceStart {
-        let is_local = Handle::try_current().is_ok_and(|current| current.id() == self.runtime);
-        if is_local { SilenceStart::FirstSend } else { SilenceStart::LastReply }
-    }
 }
 
 impl<T: Transport> Drop for Sender<T> {
     fn drop(&mut self) {
+        // Tells the task that this end is no failure of the connection.
+        lock(&self.inner.state).is_closed = true;
         self.task.abort();
     }
 }
@@ -206,11 +206,12 @@ enum Admitted<'a, T: Transport> {
 }
 
 impl<T: Transport> SenderInner<T> {
-    /// Decides whether a request is refused, sent directly or queued.
+    /// Decides whether a request is refused, sent directly or queued. `is_local`: its caller is on the sender's runtime.
     fn admit<'a>(
         self: &'a Arc<Self>,
         lane: Lane<'a>,
         request: T::Request,
+        is_local: bool,
     ) -> Result<Admitted<'a, T>, SendError> {
         let mut state = lock(&self.state);
         if state.is_closed {
@@ -228,7 +229,10 @@ impl<T: Transport> SenderInner<T> {
             self.progress.resume(at);
             // Going directly saves two task switches. Measured on a local Redis with one task, whose body sends one
             // request: 32 % more calls per second.
-            if self.transport.may_go_directly(lane, &request) {
+            //
+            // The timer of a direct request belongs to its caller's runtime. If another runtime ended, the sender's task
+            // would take the request over, and panic when it polls that timer.
+            if is_local && self.transport.may_go_directly(lane, &request) {
                 state.has_direct = true;
                 drop(state);
                 let pending = Some(self.send_batch(vec![request], at));

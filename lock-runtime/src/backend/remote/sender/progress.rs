@@ -44,6 +44,8 @@ pub(super) struct Progress {
     timeout: Duration,
     silence: Mutex<Silence>,
     is_stalled: AtomicBool,
+    /// Apart from `is_stalled`, which the reply to a direct request could still clear.
+    has_ended: AtomicBool,
     /// The timers of [`Self::limit`], in the order in which their batches were sent.
     timers: Mutex<Vec<Weak<ReplyTimer>>>,
 }
@@ -113,12 +115,18 @@ impl Progress {
             timeout,
             silence: Mutex::new(Silence::begin()),
             is_stalled: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
             timers: Mutex::default(),
         }
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        self.is_stalled.load(Ordering::Relaxed)
+        self.is_stalled.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
+    }
+
+    /// Marks the connection as stalled for good, because the sender's task has ended.
+    pub(super) fn record_end(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
     }
 
     /// Records a request on an idle connection. On a stalled one, the time without replies was an outage and no idle

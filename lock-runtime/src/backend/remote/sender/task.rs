@@ -1,8 +1,8 @@
 //! [`SenderTask`]: sends what is in the queue in batches, and passes the replies to the callers.
 
-use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
+use std::{mem, thread};
 
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -97,14 +97,22 @@ async fn finish<T: Transport>(
     FinishedBatch { replies: pending.await, track, at, callers }
 }
 
-/// Fails the queued requests when the task ends, as with its runtime. Callers on other runtimes would wait in vain.
+/// Fails the queued requests when the task ends, with its runtime or by a panic. Callers on other runtimes would wait in
+/// vain. It also gives the connection up, which would otherwise look healthy, and fail each request for ever.
 impl<T: Transport> Drop for SenderTask<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
-        state.is_closed = true;
+        let is_expected = mem::replace(&mut state.is_closed, true);
         self.0.backpressure.set(false);
         // Dropped after the mutex is released, because that wakes callers and runs the destructors of requests.
         let _dropped_unlocked = (mem::take(&mut state.queue), mem::take(&mut state.orphans));
         drop(state);
+        if thread::panicking() {
+            tracing::error!("the sender of a connection has panicked; the connection is replaced");
+        }
+        if !is_expected {
+            self.0.progress.record_end();
+            self.0.transport.stalled();
+        }
     }
 }

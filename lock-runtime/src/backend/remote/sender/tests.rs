@@ -10,12 +10,15 @@ use crate::store::send_count::SendCount;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW: Duration = Duration::from_millis(400);
 const SILENT: Duration = Duration::from_secs(3600);
+/// The request at which [`Echo`] panics.
+const PANIC: usize = usize::MAX;
 
 #[derive(Default)]
 struct Echo {
     delay: Duration,
     batches: Mutex<Vec<Vec<usize>>>,
     finished: Mutex<Vec<usize>>,
+    stalls: Arc<Mutex<usize>>,
 }
 
 impl Transport for Echo {
@@ -26,10 +29,15 @@ impl Transport for Echo {
     const IN_FLIGHT: usize = 1;
 
     async fn send(&self, batch: Vec<usize>) -> Vec<usize> {
+        assert!(!batch.contains(&PANIC), "a bug in the transport");
         lock(&self.batches).push(batch.clone());
         sleep(self.delay).await;
         lock(&self.finished).extend(&batch);
         batch
+    }
+
+    fn stalled(&self) {
+        *lock(&self.stalls) += 1;
     }
 }
 
@@ -192,7 +200,7 @@ async fn limits_the_time_in_the_queue() {
 #[tokio::test(start_paused = true)]
 async fn refuses_only_the_lane_that_is_full() {
     let sender = sender(SLOW);
-    let admit = |lane| sender.inner.admit(lane, 0);
+    let admit = |lane| sender.inner.admit(lane, 0, true);
     let _waiting: Vec<_> = (0..=MAX_QUEUED).map(|_| admit(Lane::Other).ok().unwrap()).collect();
     assert_eq!(admit(Lane::Other).err(), Some(SendError::QueueFull(MAX_QUEUED)));
     assert!(admit(Lane::Record).is_ok());
@@ -230,6 +238,37 @@ async fn forgets_releases_that_are_overdue() {
     let sent = join_all((0..1_000).map(|n| sender.send(Lane::Release, n))).await;
     assert!(matches!(sent[999], Err(SendError::Overdue(_))));
     assert!(lock(&sender.inner.state).queue.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn outlives_the_runtime_of_a_caller() {
+    let sender = sender(SLOW);
+    let end_during_a_request = || {
+        let runtime = runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime.block_on(async { assert!(sender.send(Lane::Other, 1).now_or_never().is_none()) });
+    };
+    std::thread::scope(|scope| scope.spawn(end_during_a_request).join()).unwrap();
+    assert_eq!(sender.send(Lane::Other, 2).await.unwrap().reply, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn gives_the_connection_up_when_its_task_ends() {
+    let sender = sender(SLOW);
+    let (direct, queued) =
+        tokio::join!(sender.send(Lane::Other, 1), sender.send(Lane::Other, PANIC));
+    assert_eq!((direct.unwrap().reply, queued.unwrap_err()), (1, SendError::Closed));
+    assert!(sender.is_stalled());
+    assert_eq!(*lock(&sender.inner.transport.stalls), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_no_stall_when_it_is_dropped() {
+    let sender = sender(SLOW);
+    burst(&sender, 2).await;
+    let stalls = Arc::clone(&sender.inner.transport.stalls);
+    drop(sender);
+    sleep(SLOW).await;
+    assert_eq!((Arc::strong_count(&stalls), *lock(&stalls)), (1, 0));
 }
 
 #[test]
