@@ -1,5 +1,6 @@
 //! [`SenderTask`]: sends what is in the queue in batches, and passes the replies to the callers.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 use std::{mem, thread};
@@ -32,13 +33,24 @@ impl<T: Transport> SenderTask<T> {
     pub(super) async fn run(self) {
         let SenderInner { transport, state, wake, .. } = &*self.0;
         let mut batches = FuturesUnordered::new();
+        let mut finished = VecDeque::new();
         loop {
-            tokio::select! {
-                biased;
-                Some(batch) = batches.next() => self.deliver(batch),
-                () = wake.notified() => {}
+            if finished.is_empty() {
+                tokio::select! {
+                    biased;
+                    Some(batch) = batches.next() => finished.push_back(batch),
+                    () = wake.notified() => {}
+                }
             }
+            // This also starts the batches of the last pass.
             while let Some(Some(batch)) = batches.next().now_or_never() {
+                finished.push_back(batch);
+            }
+            // If all replies have come at once, the server is idle. If we woke all callers, it would stay idle until the
+            // last of them had queued its next request, and then the client would be idle while the server works. So
+            // half of the batches wait for the next pass. Their callers then run while the server works for the others.
+            let held_back = if batches.is_empty() { finished.len() / 2 } else { 0 };
+            for batch in finished.drain(..finished.len() - held_back) {
                 self.deliver(batch);
             }
             // Tokio runs a woken task next, ahead of the other callers that are about to send. Without this yield, most

@@ -14,19 +14,19 @@ const SILENT: Duration = Duration::from_secs(3600);
 const PANIC: usize = usize::MAX;
 
 #[derive(Default)]
-struct Echo {
+struct Echo<const IN_FLIGHT: usize = 1> {
     delay: Duration,
     batches: Mutex<Vec<Vec<usize>>>,
     finished: Mutex<Vec<usize>>,
     stalls: Arc<Mutex<usize>>,
 }
 
-impl Transport for Echo {
+impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
     type Request = usize;
     type Reply = usize;
 
     const BATCH: usize = 3;
-    const IN_FLIGHT: usize = 1;
+    const IN_FLIGHT: usize = IN_FLIGHT;
 
     async fn send(&self, batch: Vec<usize>) -> Vec<usize> {
         assert!(!batch.contains(&PANIC), "a bug in the transport");
@@ -45,7 +45,7 @@ fn sender(delay: Duration) -> Sender<Echo> {
     Sender::new(Echo { delay, ..Echo::default() }, TIMEOUT)
 }
 
-fn batches(sender: &Sender<Echo>) -> Vec<Vec<usize>> {
+fn batches<const N: usize>(sender: &Sender<Echo<N>>) -> Vec<Vec<usize>> {
     lock(&sender.inner.transport.batches).clone()
 }
 
@@ -60,6 +60,25 @@ async fn sends_a_burst_in_order_beyond_the_timeout() {
     assert!(sent.iter().map(|sent| sent.reply).eq(0..12));
     assert_eq!(batches(&sender), [&[0][..], &[1, 2, 3], &[4, 5, 6], &[7, 8, 9], &[10, 11]]);
     assert_eq!(sent[11].at - began, SLOW * 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn keeps_the_server_busy_while_half_of_the_callers_run() {
+    let sender = Arc::new(Sender::new(Echo::<2> { delay: SLOW, ..Echo::default() }, TIMEOUT));
+    // Not polled again, so that no other request goes directly.
+    let mut direct = Box::pin(sender.send(Lane::Other, 99));
+    assert!(direct.as_mut().now_or_never().is_none());
+    let callers = (0..6).map(|n| {
+        let sender = Arc::clone(&sender);
+        tokio::spawn(async move {
+            sender.send(Lane::Other, n).await.unwrap();
+            let last_sent = batches(&sender).pop().unwrap();
+            sender.send(Lane::Other, 10 + n).await.unwrap();
+            last_sent
+        })
+    });
+    let seen: Vec<_> = join_all(callers).await.into_iter().map(Result::unwrap).collect();
+    assert_eq!([&seen[0], &seen[5]], [&[3, 4, 5], &[10, 11, 12]]);
 }
 
 #[tokio::test(start_paused = true)]
