@@ -39,12 +39,24 @@ macro_rules! any_store {
     };
 }
 
+/// Defines the tests of a store whose records outlive a process.
+macro_rules! with_records {
+    ($backend:ty) => {
+        alone! { $backend:
+            bounds_the_bodies_that_a_crash_repeats
+            #[ignore = "nightly: bursts of 100,000 calls"]
+            nightly_bounds_the_bodies_that_a_crash_repeats
+        }
+    };
+}
+
 /// Defines the tests of a store with servers, in both profiles.
 macro_rules! with_servers {
     ($backend:ty) => {
         any_store!($backend);
         alone! { $backend:
             outlasts_an_outage_at_each_request
+            outlasts_a_runtime_that_ends_at_each_point
             serves_all_calls_in_a_flood
             #[ignore = "nightly: 20,000 tasks"]
             nightly_serves_all_calls_in_a_large_flood
@@ -72,18 +84,23 @@ mod memory {
 }
 mod redis {
     with_servers!(stores::backends::Redis);
+    with_records!(stores::backends::Redis);
 }
 mod sentinel {
     with_servers!(stores::backends::Sentinel);
+    with_records!(stores::backends::Sentinel);
 }
 mod cluster {
     with_servers!(stores::backends::Cluster);
+    with_records!(stores::backends::Cluster);
 }
 mod etcd {
     with_servers!(stores::backends::Etcd);
+    with_records!(stores::backends::Etcd);
 }
 mod postgres {
     with_servers!(stores::backends::Postgres);
+    with_records!(stores::backends::Postgres);
 }
 mod redlock {
     with_servers!(stores::backends::Redlock);
