@@ -160,7 +160,8 @@ impl<T: Transport> Sender<T> {
     ///
     /// # Cancel safety
     ///
-    /// A request that is still in the queue is withdrawn, unless its [`Lane`] says otherwise; any other runs to its end.
+    /// A request that is still in the queue is withdrawn, unless its [`Lane`] says otherwise. Any other request runs
+    /// to its end.
     pub(crate) async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
         let is_local = Handle::try_current().is_ok_and(|current| current.id() == self.runtime);
         match &mut self.inner.admit(lane, request, is_local)? {
@@ -206,7 +207,8 @@ enum Admitted<'a, T: Transport> {
 }
 
 impl<T: Transport> SenderInner<T> {
-    /// Decides whether a request is refused, sent directly or queued. `is_local`: its caller is on the sender's runtime.
+    /// Decides whether a request is refused, sent directly or queued. `is_local` says whether its caller is on the
+    /// sender's runtime.
     fn admit<'a>(
         self: &'a Arc<Self>,
         lane: Lane<'a>,
@@ -230,8 +232,8 @@ impl<T: Transport> SenderInner<T> {
             // Going directly saves two task switches. Measured on a local Redis with one task, whose body sends one
             // request: 32 % more calls per second.
             //
-            // The timer of a direct request belongs to its caller's runtime. If another runtime ended, the sender's task
-            // would take the request over, and panic when it polls that timer.
+            // The timer of a direct request belongs to its caller's runtime. If another runtime ended, the sender's
+            // task would take the request over, and panic when it polls that timer.
             if is_local && self.transport.may_go_directly(lane, &request) {
                 state.has_direct = true;
                 drop(state);
@@ -253,8 +255,8 @@ impl<T: Transport> SenderInner<T> {
         Ok(Admitted::Queued(QueuedRequest { inner: self, lane, entry }, reply))
     }
 
-    /// Stops new bodies while more records wait than the replies to one window of requests can cause. With a lower limit,
-    /// most calls of an ordinary burst would be stopped, which costs each of them a request.
+    /// Stops new bodies while more records wait than the replies to one window of requests can cause. With a lower
+    /// limit, most calls of an ordinary burst would be stopped, which costs each of them a request.
     ///
     /// A stalled connection stops none. Its records fail anyway, and the calls have moved to a new connection.
     fn update_backpressure(&self, state: &SenderState<T>) {

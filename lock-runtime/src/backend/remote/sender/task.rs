@@ -46,9 +46,10 @@ impl<T: Transport> SenderTask<T> {
             while let Some(Some(batch)) = batches.next().now_or_never() {
                 finished.push_back(batch);
             }
-            // If all replies have come at once, the server is idle. If we woke all callers, it would stay idle until the
-            // last of them had queued its next request, and then the client would be idle while the server works. So
-            // half of the batches wait for the next pass. Their callers then run while the server works for the others.
+            // If all replies have come at once, the server is idle. If we woke all callers, it would stay idle until
+            // the last of them had queued its next request, and then the client would be idle while the server works.
+            // So half of the batches wait for the next pass. Their callers then run while the server works for the
+            // others.
             let held_back = if batches.is_empty() { finished.len() / 2 } else { 0 };
             for batch in finished.drain(..finished.len() - held_back) {
                 self.deliver(batch);
@@ -109,8 +110,8 @@ async fn finish<T: Transport>(
     FinishedBatch { replies: pending.await, track, at, callers }
 }
 
-/// Fails the queued requests when the task ends, with its runtime or by a panic. Callers on other runtimes would wait in
-/// vain. It also gives the connection up, which would otherwise look healthy, and fail each request for ever.
+/// Fails the queued requests when the task ends, with its runtime or by a panic. Callers on other runtimes would wait
+/// in vain. It also gives the connection up, which would otherwise look healthy, and fail each request for ever.
 impl<T: Transport> Drop for SenderTask<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
