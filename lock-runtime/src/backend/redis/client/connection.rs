@@ -153,7 +153,7 @@ impl Connection {
         read(reply).inspect_err(|_| self.state().record_misfit())
     }
 
-    /// Waits until the connection is unusable, and push messages no longer arrive.
+    /// Waits until the connection is unusable or falls silent, so that push messages no longer arrive.
     ///
     /// # Cancel safety
     ///

@@ -84,7 +84,18 @@ impl Connect for Connector {
             Target::Resolved(resolver) => {
                 // The resolver and the check of the role have timeouts of their own.
                 let (info, epoch) = timer.suspend(resolver.resolve()).await?;
-                let connection = self.connect_to(&info, epoch, timer).await?;
+                let mut newest_epoch = self.config.newest_epoch.clone();
+                let replaced = async { newest_epoch.wait_for(|new| *new != epoch).await.is_ok() };
+                let connection = tokio::select! {
+                    biased;
+                    connection = self.connect_to(&info, epoch, timer) => connection?,
+                    // A silent master would keep the callers waiting, although another has taken its place. This kind of
+                    // error makes them try again at once.
+                    true = replaced => {
+                        let address = info.addr();
+                        return Err(StoreError::disconnected(format!("{address} is no longer the master")));
+                    }
+                };
                 timer.suspend(checks::require_master(&connection)).await.map(|()| connection)
             }
         }
@@ -224,10 +235,16 @@ impl Connector {
 
 /// Turns Nagle's algorithm off, because requests are batched already, and keep-alive on, unless the application
 /// has configured it.
+///
+/// The linger time of zero makes the kernel discard what a closed socket has not delivered. It would otherwise
+/// retransmit an acquire after the network has healed, and that lock would have no holder. The `redis` crate keeps its
+/// socket to itself, so this cannot be limited to the connections that fail. An orderly end loses nothing by it, because
+/// it awaits the replies to its releases.
 pub(crate) fn with_tcp_settings(info: &ConnectionInfo) -> ConnectionInfo {
     let tcp = info.tcp_settings().clone();
     let keep_alive = tcp.keepalive().cloned().unwrap_or(TcpKeepalive::new().with_time(KEEP_ALIVE));
-    info.clone().set_tcp_settings(tcp.set_nodelay(true).set_keepalive(keep_alive))
+    let tcp = tcp.set_nodelay(true).set_keepalive(keep_alive).set_linger_time(Duration::ZERO);
+    info.clone().set_tcp_settings(tcp)
 }
 
 /// Receives the push messages of one connection, and the report of its end.

@@ -182,6 +182,12 @@ impl ConnectionState {
     /// Records that the connection is broken.
     pub(super) fn disconnect(&self) {
         self.broken.store(true, Ordering::Release);
+        self.wake_waiters();
+    }
+
+    /// Ends the waits for a push message, because the connection is broken or silent. After a failover, its waiters would
+    /// otherwise not ask the new master until their next poll, and lose their positions there.
+    pub(super) fn wake_waiters(&self) {
         self.disconnected.notify_waiters();
     }
 
@@ -189,7 +195,7 @@ impl ConnectionState {
         !self.broken.load(Ordering::Acquire) && !self.is_stale()
     }
 
-    /// Waits until the connection is broken or stale.
+    /// Waits until the connection is broken or stale, or falls silent.
     pub(super) async fn unusable(&self) {
         let Self { epoch, disconnected, broken, .. } = self;
         let mut newest_epoch = self.config.newest_epoch.clone();

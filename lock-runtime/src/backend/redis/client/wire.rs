@@ -97,6 +97,10 @@ impl Transport for Wire {
         let reply = self.note_outcome(multiplexed.send_packed_command(command).await);
         vec![reply.inspect(|reply| self.notice_message(reply))]
     }
+
+    fn stalled(&self) {
+        self.state.wake_waiters();
+    }
 }
 
 impl Wire {

@@ -33,6 +33,8 @@ use crate::sync::lock;
 const TRY_AGAIN_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(20));
 /// The shortest time between two refreshes of the slot map. While a node is down, every failed request asks for one.
 const REFRESH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
+/// How often a caller that waits for a connection looks whether its slot has another owner.
+const SLOW_CONNECT: Backoff = Backoff::constant(Duration::from_millis(200));
 
 /// The nodes of a cluster, and the slot map.
 pub(crate) struct Cluster {
@@ -80,7 +82,11 @@ impl Cluster {
                 StoreError::not_executed(format!("no node of the cluster owns slot {number}"))
             })?
         };
-        let connection = self.connection_to(&known, max_age).await;
+        let connection = tokio::select! {
+            biased;
+            connection = self.connection_to(&known, max_age) => connection,
+            successor = self.successor(slot, &known) => self.connection_to(&successor, max_age).await,
+        };
         if connection.is_err() {
             // The error may be that there is no runtime, in which case `timeout` would panic.
             current_runtime()?;
@@ -91,6 +97,19 @@ impl Cluster {
             }
         }
         connection
+    }
+
+    /// Refreshes the slot map until another node owns the slot. A silent master refuses no connection, so its callers would
+    /// otherwise sit out their timeout although its replica has taken over.
+    async fn successor(self: &Arc<Self>, slot: Slot, owner: &Arc<str>) -> Arc<str> {
+        loop {
+            sleep(SLOW_CONNECT.delay(0)).await;
+            let current = lock(&self.map).owner(slot).cloned();
+            match current.filter(|current| current != owner) {
+                Some(successor) => return successor,
+                None => self.refresh_soon(),
+            }
+        }
     }
 
     /// Refreshes the slot map unless each node still serves one of its slots. A demoted master keeps its connections
