@@ -12,7 +12,7 @@
 //! | [`records`], [`inspect`] | the records of `once`, and the locks of other processes |
 //! | [`connector`], [`client`], [`batches`] | find a working member, send requests to it, and combine writes |
 //! | [`version`], [`diagnosis`] | check a member's version, and find out why it breaks new connections |
-//! | [`grpc`], [`messages`], [`txn`], [`error`] | the wire format, and what etcd's errors mean |
+//! | [`socket`], [`grpc`], [`messages`], [`txn`], [`error`] | the wire format, and what etcd's errors mean |
 //!
 //! The client is our own, on top of tonic, because the `etcd-client` crate needs `protoc` to build.
 
@@ -28,6 +28,7 @@ mod keys;
 mod lease;
 mod messages;
 mod records;
+mod socket;
 mod txn;
 mod version;
 

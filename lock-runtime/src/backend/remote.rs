@@ -9,6 +9,8 @@
 //! | [`sender`] | queues the requests of one connection, batches them, and fails them if the server is silent |
 //! | [`single_flight`] | runs work that many callers need, such as connecting, once and in a task of its own |
 //! | [`reply_timer`] | limits the steps of connecting, where there is no sender yet |
+//! | [`silence`] | lets all connections to a server know that one of them has found it silent |
+//! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
 //! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
 //! | [`address`], `certificates` | split URLs; check certificates |
 //!
@@ -29,9 +31,10 @@ pub(crate) mod members;
 pub(crate) mod pool;
 pub(crate) mod reply_timer;
 pub(crate) mod sender;
-#[cfg(feature = "redis")]
 pub(crate) mod silence;
 pub(crate) mod single_flight;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+pub(crate) mod socket;
 
 use std::time::Duration;
 

@@ -13,6 +13,8 @@ use super::error::{classify, is_lease_gone, require_own};
 use super::grpc::{Grpc, TXN};
 use super::txn::{TxnRequest, TxnResponse};
 use crate::backend::remote::sender::Transport;
+use crate::backend::remote::silence::SilenceWatch;
+use crate::backend::remote::socket::Sockets;
 use crate::backend::sessions::creation::Creation;
 use crate::store::{BoxFuture, StoreError};
 
@@ -42,7 +44,11 @@ impl Write {
 }
 
 /// Sends requests to one member.
-pub(super) struct Batches(pub(super) Grpc);
+pub(super) struct Batches {
+    pub(super) grpc: Grpc,
+    pub(super) sockets: Sockets,
+    pub(super) silence: SilenceWatch,
+}
 
 type Reply = Result<TxnResponse, StoreError>;
 
@@ -106,6 +112,12 @@ impl Transport for Batches {
         }
         done
     }
+
+    /// Gives the connection up, which also fails the requests that would each wait for a timeout of their own.
+    fn stalled(&self) {
+        self.silence.report();
+        self.sockets.reset();
+    }
 }
 
 impl Batches {
@@ -124,7 +136,7 @@ impl Batches {
     }
 
     async fn txn(&self, txn: TxnRequest) -> Reply {
-        let reply = self.0.unary(TXN, txn.clone()).await;
+        let reply = self.grpc.unary(TXN, txn.clone()).await;
         let checked = reply.and_then(|reply| require_own(txn.owns(&reply)).map(|()| reply));
         checked.map_err(|status| classify(&status))
     }

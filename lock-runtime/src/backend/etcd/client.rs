@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::batches::{Batches, Job, Write};
@@ -34,6 +35,8 @@ pub(super) struct Client {
     /// first one, waiters could leave none for the release that they are waiting for.
     watches: Grpc,
     sender: Sender<Batches>,
+    /// Cancelled when the client of any runtime finds this member silent.
+    silent: CancellationToken,
     /// Counts failures, and is shared by the clients of all runtimes. One failure makes all of them unhealthy, because
     /// logins expire together, and a load balancer forgets idle connections together.
     failures: Arc<AtomicU64>,
@@ -45,19 +48,20 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(
-        grpc: Grpc,
+        batches: Batches,
         watches: Grpc,
         failures: Arc<AtomicU64>,
         timeout: Duration,
         has_unused_login: bool,
     ) -> Self {
-        let sender = Sender::new(Batches(grpc.clone()), timeout);
+        let (grpc, silent) = (batches.grpc.clone(), batches.silence.reported.clone());
+        let sender = Sender::new(batches, timeout);
         let failures_before = failures.load(Ordering::Relaxed);
-        Self { grpc, watches, sender, failures, failures_before, has_unused_login }
+        Self { grpc, watches, sender, silent, failures, failures_before, has_unused_login }
     }
 
     pub(super) fn is_healthy(&self) -> bool {
-        !self.sender.is_stalled() && self.failures.load(Ordering::Relaxed) == self.failures_before
+        !self.silent.is_cancelled() && self.failures.load(Ordering::Relaxed) == self.failures_before
     }
 
     /// Executes a write together with others. Returns an instant before it was sent, and its reply.
@@ -162,7 +166,7 @@ impl Client {
     }
 
     /// Passes each key that is deleted in these ranges after `revision` to `is_last`, until that returns true. A range
-    /// with an empty end is a single key.
+    /// with an empty end is a single key. Returns early if the member is found silent, so the caller has to read again.
     pub(super) async fn watch_deletions(
         &self,
         ranges: Vec<(Vec<u8>, Vec<u8>)>,
@@ -194,7 +198,11 @@ impl Client {
                 }
             }
         };
-        deletion.await.map_err(|status| classify(&status))
+        tokio::select! {
+            biased;
+            () = self.silent.cancelled() => Ok(()),
+            deleted = deletion => deleted.map_err(|status| classify(&status)),
+        }
     }
 
     /// Sends a request, and fails unless it `owns` the reply.

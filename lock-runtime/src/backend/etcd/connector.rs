@@ -11,6 +11,7 @@ use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 
+use super::batches::Batches;
 use super::client::Client;
 use super::diagnosis::Diagnosis;
 use super::error::{BrokenConnection, are_logins_off, classify, is_denied, root_cause};
@@ -18,14 +19,17 @@ use super::grpc::{Grpc, RANGE};
 use super::messages::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, StatusResponse,
 };
+use super::socket::SocketOpener;
 use super::version::VersionCheck;
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
-use crate::backend::remote::members::first_to_connect;
+use crate::backend::remote::members::{first_to_connect, in_order};
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::{ReplyTimer, timeout};
-use crate::backend::remote::{KEEP_ALIVE, authority, rejects_certificate};
+use crate::backend::remote::silence::{Silence, SilenceWatch};
+use crate::backend::remote::socket::Sockets;
+use crate::backend::remote::{authority, rejects_certificate};
 use crate::clock::now;
 use crate::jitter::Jitter;
 use crate::store::StoreError;
@@ -56,6 +60,7 @@ struct Member {
     host: String,
     port: u16,
     endpoint: Endpoint,
+    silence: Arc<Silence>,
 }
 
 /// Omits the login.
@@ -77,8 +82,6 @@ impl Connector {
             let endpoint = Endpoint::from_shared(endpoint);
             let endpoint = endpoint
                 .map_err(|error| error.to_string())?
-                .connect_timeout(options.timeout)
-                .tcp_keepalive(Some(KEEP_ALIVE))
                 // Watches have no timeout, so only pings reveal that their member no longer replies.
                 .http2_keep_alive_interval((options.timeout * 2).max(SHORTEST_PING_INTERVAL))
                 .keep_alive_timeout(options.timeout);
@@ -86,6 +89,7 @@ impl Connector {
                 host: host.clone(),
                 port: *port,
                 endpoint: secure(scheme, endpoint, options)?,
+                silence: Arc::default(),
             })
         };
         Ok(Self {
@@ -114,12 +118,15 @@ impl Connector {
 
     async fn connect_to(
         &self,
-        member: &Endpoint,
+        member: &Member,
         login: Option<&(String, String)>,
         timer: &ReplyTimer,
     ) -> Result<Arc<Client>, StoreError> {
         let began = now();
-        let mut grpc = Grpc::new(member.connect().await.map_err(|error| {
+        let sockets = Sockets::default();
+        let opener = SocketOpener::new(sockets.clone(), self.timeout);
+        let channel = member.endpoint.connect_with_connector(opener.clone()).await;
+        let mut grpc = Grpc::new(channel.map_err(|error| {
             let cause = root_cause(&error);
             if rejects_certificate(&error) {
                 return StoreError::refused(cause);
@@ -158,9 +165,9 @@ impl Connector {
             Err(error) => return Err(error),
         }
         // Lazy, so that the second connection is opened only when something is watched.
-        let watches = grpc.on(member.connect_lazy());
+        let watches = grpc.on(member.endpoint.connect_with_connector_lazy(opener));
         Ok(Arc::new(Client::new(
-            grpc,
+            Batches { grpc, sockets, silence: SilenceWatch::connected(&member.silence) },
             watches,
             Arc::clone(&self.failures),
             self.timeout,
@@ -231,12 +238,13 @@ impl Connect for Connector {
         };
         let random = Jitter::random().up_to(Duration::from_secs(1)).as_millis();
         let first = usize::try_from(random).unwrap_or(0);
-        let count = self.members.len();
-        let attempts = (0..count).map(|offset| {
-            let member = &self.members[(first + offset) % count];
+        let is_silent = |member: usize| self.members[member].silence.is_known();
+        let order = in_order(first, self.members.len(), is_silent);
+        let attempts = order.into_iter().zip(0..).map(|(member, offset)| {
+            let member = &self.members[member];
             async move {
-                tokio::time::sleep(STAGGER * u32::try_from(offset).unwrap_or(0)).await;
-                match self.connect_to(&member.endpoint, login.as_ref(), timer).await {
+                tokio::time::sleep(STAGGER * offset).await;
+                match self.connect_to(member, login.as_ref(), timer).await {
                     Err(error) => Err(self.explain(member, error).await),
                     connected => connected,
                 }

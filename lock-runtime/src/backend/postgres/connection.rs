@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 use tokio_postgres::Row;
+use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batcher, Reply, Request};
 use super::call::{BatchRules, Call};
@@ -57,6 +58,11 @@ impl Connection {
 
     pub(super) fn is_healthy(&self) -> bool {
         self.session.is_healthy() && !self.sender.is_stalled()
+    }
+
+    /// Returns a token that is cancelled when any connection of the manager finds this host silent.
+    pub(super) fn host_silent(&self) -> CancellationToken {
+        self.session.silence.reported.clone()
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {

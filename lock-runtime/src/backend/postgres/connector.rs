@@ -11,15 +11,16 @@ use std::time::Duration;
 use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
-use tokio_postgres::config::SslMode as Encryption;
+use tokio_postgres::Config;
+use tokio_postgres::config::{SslMode as Encryption, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config};
 
 use super::connection::Connection;
 use super::error::refuse_if_read_only;
 use super::schema::Migrator;
-use super::session::{Driver, Session};
+use super::session::Session;
 use super::settings::{Settings, SettingsReader};
+use super::socket::{self, OpenError, Opened};
 use super::tls::Tls;
 use super::url::{SslMode, Url, UrlOptions, is_tcp};
 use super::{inspect, login};
@@ -28,16 +29,16 @@ use crate::backend::options::Options;
 use crate::backend::remote::KEEP_ALIVE;
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
+use crate::backend::remote::silence::{Silence, SilenceWatch};
 use crate::store::StoreError;
 use crate::token::names::connection_name;
-
-/// A client, and the connection that its caller has to drive.
-type Opened = (Client, Driver);
 
 /// Connects to a database.
 #[derive(Clone)]
 pub(super) struct Connector {
     settings: Arc<SettingsReader>,
+    /// For each host of the settings, whether it was found silent.
+    silences: Arc<[Arc<Silence>]>,
     credentials: Option<Credentials>,
     /// How long a caller waits for a silent server.
     timeout: Duration,
@@ -63,8 +64,8 @@ impl Connector {
     pub(super) fn new(url: &str, options: &Options) -> Result<Self, String> {
         let mut url = Url::parse(url)?;
         for host in &mut url.hosts {
-            // The driver tries the addresses of a host in order, each for this long. Half a timeout leaves time for a
-            // second one.
+            // The addresses of a host are tried in order, each for this long. Half a timeout leaves time for a second
+            // one.
             host.connect_timeout(options.timeout / 2);
             // The driver's default is two hours. A balancer would have forgotten an idle connection long before.
             if host.get_keepalives_idle() == Config::new().get_keepalives_idle() {
@@ -80,6 +81,7 @@ impl Connector {
         let limit = options.connect_limit();
         let migrator = Arc::new(Migrator::new(url.name.clone(), timeout));
         Ok(Self {
+            silences: url.hosts.iter().map(|_| Arc::default()).collect(),
             settings: Arc::new(SettingsReader::new(url, &options.certificates)?),
             credentials,
             timeout,
@@ -113,15 +115,16 @@ impl Connector {
                 }
             }
         };
-        tokio::select! {
+        let opened = tokio::select! {
             opened = attempt(self.limit) => {
                 opened.map_err(|_| StoreError::no_connection())?
             }
             opened = further => opened,
-        }
+        };
+        opened.map(|(opened, _)| opened)
     }
 
-    async fn log_in(&self, timer: &ReplyTimer) -> Result<Opened, StoreError> {
+    async fn log_in(&self, timer: &ReplyTimer) -> Result<(Opened, SilenceWatch), StoreError> {
         let Settings { mut hosts, tls, .. } = self.settings.read();
         if let Some(credentials) = &self.credentials {
             let (user, password) = credentials.provide(timer).await?;
@@ -134,44 +137,54 @@ impl Connector {
     }
 
     /// Returns the first connection that succeeds. The hosts are started in order, each when the one before it has
-    /// failed or has used up its head start.
+    /// failed or has used up its head start. A host that is known to be silent has none.
     async fn open_first(
         &self,
         hosts: &[Config],
         tls: &Tls,
-    ) -> Result<Opened, tokio_postgres::Error> {
+    ) -> Result<(Opened, SilenceWatch), OpenError> {
         // Even the last host starts early enough to reply within the caller's timeout.
         let head_start = self.timeout / u32::try_from(hosts.len() + 1).unwrap_or(u32::MAX);
-        let mut left = hosts.iter();
+        // Without `read-write`, only the order of the hosts keeps a connection from a standby, so none may be passed over.
+        let may_pass = hosts[0].get_target_session_attrs() == TargetSessionAttrs::ReadWrite;
+        let mut left = 0..hosts.len();
         let mut attempts = FuturesUnordered::new();
-        let mut failure: Option<tokio_postgres::Error> = None;
+        let mut has_failed = vec![false; hosts.len()];
+        let mut failure: Option<OpenError> = None;
         loop {
-            attempts.extend(left.next().map(|host| self.open_host(host.clone(), tls)));
+            let next = left.next();
+            attempts.extend(next.map(|index| async move {
+                (index, self.open_host(hosts[index].clone(), tls).await)
+            }));
+            let is_passed = may_pass && next.is_some_and(|index| self.silences[index].is_known());
+            let head_start = if is_passed { Duration::ZERO } else { head_start };
             tokio::select! {
-                Some(opened) = attempts.next() => {
+                Some((index, opened)) = attempts.next() => {
                     let error = match opened {
-                        Ok(opened) => return Ok(opened),
+                        Ok(opened) => {
+                            // These hosts began earlier, and have still not replied.
+                            let silent = (0..index).filter(|earlier| may_pass && !has_failed[*earlier]);
+                            silent.for_each(|earlier| self.silences[earlier].report());
+                            return Ok((opened, SilenceWatch::connected(&self.silences[index])));
+                        }
                         Err(error) => error,
                     };
+                    has_failed[index] = true;
                     // Keep an error that a server has sent, such as a wrong password. It says more than the fact that
                     // another host is down.
                     let error = failure.take().filter(|first| first.code().is_some()).unwrap_or(error);
-                    if attempts.is_empty() && left.len() == 0 {
+                    if attempts.is_empty() && left.is_empty() {
                         return Err(error);
                     }
                     failure = Some(error);
                 }
-                () = sleep(head_start), if left.len() > 0 => {}
+                () = sleep(head_start), if !left.is_empty() => {}
             }
         }
     }
 
     /// Connects to one host. Where TLS is optional and the server rejects the first choice, tries the other.
-    async fn open_host(
-        &self,
-        mut host: Config,
-        tls: &Tls,
-    ) -> Result<Opened, tokio_postgres::Error> {
+    async fn open_host(&self, mut host: Config, tls: &Tls) -> Result<Opened, OpenError> {
         // The server has no line in `pg_hba.conf` for this connection. It may have one with or without TLS.
         const NO_RULE: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
         let has_tls = cfg!(feature = "postgres-tls") && is_tcp(&host);
@@ -181,7 +194,7 @@ impl Connector {
             SslMode::Prefer => Encryption::Prefer,
             SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => Encryption::Require,
         });
-        let first = match host.connect(Tls::clone(tls)).await {
+        let first = match socket::open(&host, tls).await {
             Ok(opened) => return Ok(opened),
             Err(error) => error,
         };
@@ -190,7 +203,7 @@ impl Connector {
             (SslMode::Prefer, Some(&NO_RULE)) => Encryption::Disable,
             _ => return Err(first),
         });
-        let second = host.connect(Tls::clone(tls)).await;
+        let second = socket::open(&host, tls).await;
         // If the second choice has no rule, the first error is the one to mend.
         second.map_err(|second| if second.code() == Some(&NO_RULE) { first } else { second })
     }
@@ -208,8 +221,9 @@ impl Connect for Connector {
     }
 
     async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
-        let (client, driver) = self.log_in(timer).await?;
-        let mut session = Session::new(client, driver, self.settings.last().tls);
+        let (opened, silence) = self.log_in(timer).await?;
+        let mut session = Session::new(opened, silence);
+        session.has_other_hosts = self.silences.len() > 1;
         // Both are sent at once, and share a round trip.
         let is_named = timeout(self.timeout, inspect::is_named(&session.client));
         let handshake = join(is_named, self.migrator.handshake(&session.client));

@@ -19,6 +19,7 @@ use tokio_postgres::{AsyncMessage, Client, Row};
 use super::connection::Connection;
 use super::connector::Connector;
 use super::error::explain;
+use super::socket::Opened;
 use super::statement::{Statement, only_row, read};
 use crate::backend::remote::pool::{Connect as _, Pool};
 use crate::backend::remote::sender::Lane;
@@ -187,7 +188,7 @@ impl Listener {
     /// they do not arrive. Returns `true` or an error when the connection ends, even during the test: a broken
     /// connection is no sign of a pooler, so the next attempt follows after `RECONNECT`, and not after `TEST_AGAIN`.
     async fn listen(&self, pool: &Pool<Connector>) -> Result<bool, StoreError> {
-        let (client, mut connection) = self.connector.open().await?;
+        let Opened { client, driver: mut connection, .. } = self.connector.open().await?;
         let mut delivering = pin!(async {
             while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
                 match message {
@@ -203,13 +204,20 @@ impl Listener {
             Ok(true)
         });
         // The test gets its replies only while `delivering` drives the connection.
-        let arrives = tokio::select! {
+        let probe = async {
+            let other = pool.connection().await?;
+            Ok::<_, StoreError>((self.probe(&client, &other).await?, other.host_silent()))
+        };
+        let (arrives, host_silent) = tokio::select! {
             ended = &mut delivering => return ended,
-            arrives = self.probe(&client, pool) => arrives?,
+            probed = probe => probed?,
         };
         if arrives {
             self.state.send_replace(ListenerState::Listening);
-            return delivering.await;
+            // This connection sends nothing more, so it would never find out by itself that its server is silent. After a
+            // failover, the waiters would then get no notification again.
+            let ended = host_silent.run_until_cancelled(delivering).await;
+            return ended.unwrap_or_else(|| Err(StoreError::no_reply()));
         }
         tracing::warn!(
             store = self.connector.name(),
@@ -220,9 +228,8 @@ impl Listener {
     }
 
     /// Subscribes to the channel, and returns whether a notification from another connection arrives.
-    async fn probe(&self, client: &Client, pool: &Pool<Connector>) -> Result<bool, StoreError> {
-        let other = pool.connection().await?;
-        if self.is_pooled(client, &other).await? {
+    async fn probe(&self, client: &Client, other: &Connection) -> Result<bool, StoreError> {
+        if self.is_pooled(client, other).await? {
             return Ok(false);
         }
         let arrived = Arc::new(Notify::new());

@@ -3,13 +3,13 @@
 //! The server gives each cause a SQLSTATE. The driver has no code for its own errors, and PgBouncer has one code for
 //! all of them, so there the text has to decide. Those two never translate their messages, whereas the server does.
 
-use std::error::Error as _;
 use std::io;
 
+use tokio_postgres::Config;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Config, Error};
 
 use super::error::text;
+use super::socket::OpenError;
 use super::tls;
 use crate::backend::remote::rejects_certificate;
 use crate::store::StoreError;
@@ -43,10 +43,12 @@ const POOLER_REFUSALS: [(&str, &str); 9] = [
 const MAX_NAME: usize = 63;
 
 /// Converts the error of a login. A mistake in the configuration becomes `Refused`, so that callers stop retrying.
-pub(super) fn explain(error: &Error, login: &Config) -> StoreError {
-    if is_connect_timeout(error) {
-        return StoreError::no_connection();
-    }
+pub(super) fn explain(error: &OpenError, login: &Config) -> StoreError {
+    let error = match error {
+        OpenError::Host(error) if is_connect_timeout(error) => return StoreError::no_connection(),
+        OpenError::Host(error) => return StoreError::not_executed(error.to_string()),
+        OpenError::Login(error) => error,
+    };
     let text = text(error);
     let advice = match error.code() {
         Some(&SqlState::PROTOCOL_VIOLATION) => advice_for_pooler(&text, login),
@@ -61,12 +63,9 @@ pub(super) fn explain(error: &Error, login: &Config) -> StoreError {
     }
 }
 
-/// Whether the driver's `connect_timeout` has run out. A timeout of the operating system keeps its own message.
-fn is_connect_timeout(error: &Error) -> bool {
-    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
-    cause.is_some_and(|cause| {
-        cause.kind() == io::ErrorKind::TimedOut && cause.raw_os_error().is_none()
-    })
+/// Whether our limit for connecting has run out. A timeout of the operating system keeps its own message.
+fn is_connect_timeout(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none()
 }
 
 /// Returns the advice for a mistake, or `None` if the server may accept the same login later.

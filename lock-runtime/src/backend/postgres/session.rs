@@ -16,20 +16,17 @@ use std::time::Duration;
 use futures_util::future::join3;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tokio_postgres::tls::MakeTlsConnect;
-use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row, Socket};
+use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row};
 
 use super::error::{Failure, explain, is_stale, refuse_if_read_only};
+use super::socket::{Driver, Opened, Route};
 use super::statement::{Statement, unexpected};
-use super::tls::Tls;
+use crate::backend::remote::silence::SilenceWatch;
+use crate::backend::remote::socket::Sockets;
 use crate::backoff::Backoff;
 use crate::store::StoreError;
 use crate::sync::lock;
 use crate::token::names::process_label;
-
-/// The half of a connection that has to be polled.
-pub(super) type Driver =
-    tokio_postgres::Connection<Socket, <Tls as MakeTlsConnect<Socket>>::Stream>;
 
 /// The functions need `read committed`: after locking a row, their next statement has to see what was committed
 /// meanwhile. The timeout frees the rows if the network fails just before the `COMMIT`.
@@ -55,6 +52,9 @@ pub(super) struct Session {
     pub(super) reads_committed: bool,
     /// Whether the server is read-only, and the URL has never led to one that is not.
     pub(super) is_wrong_server: bool,
+    /// Whether the URL names further hosts, to which a new connection could go.
+    pub(super) has_other_hosts: bool,
+    pub(super) silence: SilenceWatch,
     is_stale: AtomicBool,
     /// Held while a transaction is handed to the driver. A block is three messages, and the statement of another thread
     /// must not get between them.
@@ -71,18 +71,22 @@ struct Signals {
     unconfirmed: AtomicU64,
     given_up: Notify,
     dropped: Notify,
+    sockets: Sockets,
 }
 
 impl Session {
     /// Drives the connection in a task of its own.
-    pub(super) fn new(client: Client, driver: Driver, tls: Tls) -> Self {
-        let signals = Arc::new(Signals::default());
+    pub(super) fn new(opened: Opened, silence: SilenceWatch) -> Self {
+        let Opened { client, driver, sockets, route } = opened;
+        let signals = Arc::new(Signals { sockets, ..Signals::default() });
         let comment = format!(" -- {}", process_label());
-        tokio::spawn(drive(driver, Arc::clone(&signals), client.cancel_token(), tls));
+        tokio::spawn(drive(driver, Arc::clone(&signals), client.cancel_token(), route));
         Self {
             client,
             reads_committed: false,
             is_wrong_server: false,
+            has_other_hosts: false,
+            silence,
             is_stale: AtomicBool::new(false),
             sending: Mutex::new(()),
             signals,
@@ -91,7 +95,9 @@ impl Session {
     }
 
     pub(super) fn is_healthy(&self) -> bool {
-        !self.client.is_closed() && !self.is_stale.load(Ordering::Relaxed)
+        // With a single host, a new connection would lead to the same server, which may have none to spare.
+        let should_move = self.has_other_hosts && self.silence.reported.is_cancelled();
+        !self.client.is_closed() && !self.is_stale.load(Ordering::Relaxed) && !should_move
     }
 
     /// Makes the pool replace the connection. Its statements go on.
@@ -106,9 +112,11 @@ impl Session {
         unexpected(what)
     }
 
-    /// Closes the connection, and cancels its statements.
+    /// Resets a silent connection, and cancels its statements.
     pub(super) fn give_up(&self) {
         self.retire();
+        self.silence.report();
+        self.signals.sockets.reset();
         self.signals.given_up.notify_one();
     }
 
@@ -182,18 +190,24 @@ impl Drop for Session {
 /// Drives a connection until it ends or is given up. In the latter case, its statements are cancelled. A backend that
 /// is stuck in a statement does not notice a closed socket, so each reconnect would use up another of the server's
 /// connections.
-async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, tls: Tls) {
+async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, route: Route) {
     let closing = async {
         signals.dropped.notified().await;
         sleep(CLOSE_LIMIT).await;
+        signals.sockets.reset();
     };
     tokio::select! {
-        () = receive(driver, &signals) => return,
+        () = receive(driver, &signals) => {
+            // A reset ends the driver too.
+            if !signals.sockets.is_reset() {
+                return;
+            }
+        }
         () = signals.given_up.notified() => {}
         () = closing => {}
     }
     for cancel in 0..CANCELS {
-        let cancelled = timeout(CANCEL_LIMIT, statement.cancel_query(Tls::clone(&tls))).await;
+        let cancelled = timeout(CANCEL_LIMIT, route.cancel(&statement)).await;
         // No warning, because the requests that made us give up have reported the same outage.
         if !matches!(cancelled, Ok(Ok(()))) {
             tracing::debug!("the statement of a closed connection was not cancelled");

@@ -14,6 +14,18 @@ use crate::store::StoreError;
 /// The first bytes of a TLS alert. A server that requires TLS may send one in reply to anything else.
 pub(crate) const TLS_ALERT: &[u8] = &[21, 3];
 
+/// Returns the numbers of `count` members in the order in which to try them: beginning with `first`, but with the silent
+/// ones last. Each member has a head start over the next, which a silent one would use up.
+pub(crate) fn in_order(
+    first: usize,
+    count: usize,
+    is_silent: impl Fn(usize) -> bool,
+) -> Vec<usize> {
+    let all = (first..first + count).map(|member| member % count);
+    let (silent, others): (Vec<_>, Vec<_>) = all.partition(|member| is_silent(*member));
+    [others, silent].concat()
+}
+
 /// Runs an attempt for each member side by side, and returns the first connection.
 ///
 /// A refusal by a minority may be a fault of those members, such as an expired certificate, so it must not end a call
@@ -70,6 +82,13 @@ mod tests {
             }
         });
         first_to_connect(attempts, SECOND * 5).await
+    }
+
+    #[test]
+    fn tries_silent_members_last() {
+        assert_eq!(in_order(7, 3, |_| false), [1, 2, 0]);
+        assert_eq!(in_order(7, 3, |member| member == 1), [2, 0, 1]);
+        assert_eq!(in_order(7, 3, |_| true), [1, 2, 0]);
     }
 
     #[tokio::test(start_paused = true)]

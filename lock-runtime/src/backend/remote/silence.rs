@@ -56,3 +56,45 @@ impl Silence {
         }
     }
 }
+
+/// The [`Silence`] of a server, as one of its connections sees it.
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+#[derive(Debug, Clone)]
+pub(crate) struct SilenceWatch {
+    silence: std::sync::Arc<Silence>,
+    /// Cancelled when any connection finds the server silent after this one was opened.
+    pub(crate) reported: CancellationToken,
+}
+
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
+impl SilenceWatch {
+    /// Records that the server has completed the handshake of a new connection.
+    pub(crate) fn connected(silence: &std::sync::Arc<Silence>) -> Self {
+        silence.clear();
+        Self { silence: std::sync::Arc::clone(silence), reported: silence.next_report() }
+    }
+
+    /// Reports the server as silent, unless this connection is out of date already. The server may be back by then, and
+    /// a second report would end the connections that have replaced this one.
+    pub(crate) fn report(&self) {
+        if !self.reported.is_cancelled() {
+            self.silence.report();
+        }
+    }
+}
+
+#[cfg(all(test, any(feature = "etcd", feature = "postgres", feature = "zookeeper")))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_report_spares_a_newer_connection() {
+        let silence = std::sync::Arc::default();
+        let [first, second] = [(); 2].map(|()| SilenceWatch::connected(&silence));
+        first.report();
+        assert!(silence.is_known() && second.reported.is_cancelled());
+        let newer = SilenceWatch::connected(&silence);
+        second.report();
+        assert!(!silence.is_known() && !newer.reported.is_cancelled());
+    }
+}

@@ -28,7 +28,8 @@ use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
 use crate::backend::remote::authority;
-use crate::backend::remote::members::first_to_connect;
+use crate::backend::remote::members::{first_to_connect, in_order};
+use crate::backend::remote::silence::Silence;
 use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::jitter::Jitter;
@@ -46,6 +47,8 @@ const RESUME_STAGGER: Duration = Duration::from_millis(20);
 /// Connects to the servers of an ensemble.
 pub(super) struct Connector {
     hosts: Vec<String>,
+    /// For each host, whether a session has found it silent.
+    silences: Vec<Arc<Silence>>,
     /// The index of the host that accepted the last connection. It begins at random, so that clients spread.
     preferred: AtomicUsize,
     /// Cancelled when the most recent connection of any session is lost. Until then, the servers are known to be alive.
@@ -74,6 +77,7 @@ impl Connector {
         let random = Jitter::random().up_to(Duration::from_secs(1)).subsec_millis();
         Self {
             hosts: servers.hosts.iter().map(|(host, port)| authority(host, *port)).collect(),
+            silences: servers.hosts.iter().map(|_| Arc::default()).collect(),
             preferred: AtomicUsize::new(random as usize),
             latest_lost: Mutex::default(),
             tree: Arc::new(Tree::new(root, login.is_some() || credentials.is_some())),
@@ -113,15 +117,14 @@ impl Connector {
         let first = self.preferred.load(Ordering::Relaxed);
         // Why the last server has failed, for the message of a timeout.
         let cause = &Mutex::new(String::new());
-        let attempts =
-            (first..first + self.hosts.len()).zip(0..).map(|(host, offset)| async move {
-                sleep(self.timeout / 10 * offset).await;
-                tokio::select! {
-                    biased;
-                    connected = self.begin_at(host, length, logins) => connected,
-                    refusal = self.find_mistake(host, cause) => Err(refusal),
-                }
-            });
+        let attempts = self.hosts_from(first).zip(0..).map(|(host, offset)| async move {
+            sleep(self.timeout / 10 * offset).await;
+            tokio::select! {
+                biased;
+                connected = self.begin_at(host, length, logins) => connected,
+                refusal = self.find_mistake(host, cause) => Err(refusal),
+            }
+        });
         tokio::select! {
             biased;
             connected = first_to_connect(attempts, self.timeout / 4) => connected,
@@ -129,6 +132,11 @@ impl Connector {
                 Err(StoreError::no_connection().map_message(|message| message + &lock(cause)))
             }
         }
+    }
+
+    /// Returns the indices of the hosts in the order in which to try them.
+    fn hosts_from(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
+        in_order(first, self.hosts.len(), |host| self.silences[host].is_known()).into_iter()
     }
 
     /// Begins a session at one server.
@@ -158,7 +166,7 @@ impl Connector {
     /// other finding in `cause`.
     async fn find_mistake(&self, host: usize, cause: &Mutex<String>) -> StoreError {
         sleep(self.timeout / 4).await;
-        match diagnose(&self.hosts[host % self.hosts.len()]).await {
+        match diagnose(&self.hosts[host]).await {
             Some(error) if error.is_refused() => return error,
             Some(error) => *lock(cause) = format!(": {error}"),
             None => {}
@@ -191,13 +199,12 @@ impl Connector {
         let logins = &logins;
         let turn = &AsyncMutex::new(());
         // The server that was lost comes last.
-        let attempts =
-            (lost.host + 1..=lost.host + self.hosts.len()).zip(0..).map(|(host, offset)| {
-                Box::pin(async move {
-                    sleep(RESUME_STAGGER * offset).await;
-                    self.resume_at(host % self.hosts.len(), ticket, logins, turn).await
-                })
-            });
+        let attempts = self.hosts_from(lost.host + 1).zip(0..).map(|(host, offset)| {
+            Box::pin(async move {
+                sleep(RESUME_STAGGER * offset).await;
+                self.resume_at(host, ticket, logins, turn).await
+            })
+        });
         select_all(attempts).await.0
     }
 
@@ -239,9 +246,11 @@ impl Connector {
         host: usize,
         logins: &[String],
     ) -> Result<Connection, Error> {
-        let host = host % self.hosts.len();
+        // With a single host, the other sessions have nowhere to go, so each keeps its own limit for a silence.
+        let silence =
+            if self.hosts.len() > 1 { Arc::clone(&self.silences[host]) } else { Arc::default() };
         let began = now();
-        let socket = Socket::open(&self.hosts[host], ticket, logins).await?;
+        let socket = Socket::open(&self.hosts[host], ticket, logins, &silence).await?;
         *lock(&self.last_connect_time) = now() - began;
         self.preferred.store(host, Ordering::Relaxed);
         *lock(&self.latest_lost) = Some(socket.stop.clone());

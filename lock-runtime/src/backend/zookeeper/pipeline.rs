@@ -96,7 +96,7 @@ impl Transport for Pipeline {
 
     /// Gives up a silent connection, so that the session can move to another server before it expires.
     fn stalled(&self) {
-        self.stop.cancel();
+        self.client.0.silence.report();
     }
 }
 

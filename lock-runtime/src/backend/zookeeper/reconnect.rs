@@ -2,7 +2,8 @@
 //!
 //! A connection counts as lost when its socket fails, when the server has been silent for one timeout or for half of
 //! the session, or when a claim finds that the login has changed. All three cancel `socket.stop`. The session pings all
-//! the time, so a silent server is noticed even while no lock is used.
+//! the time, so a silent server is noticed even while no lock is used. The first session to notice stops the others at
+//! that server too.
 //!
 //! [`keep_connected`] then resumes the session on a server that replies, and requests wait up to one timeout for that.
 //! It goes on trying until a server reports that the session has ended, or the session is dropped. Holders do not

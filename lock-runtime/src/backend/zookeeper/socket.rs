@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use socket2::SockRef;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -25,6 +26,7 @@ use super::error::Error;
 use super::watches::Watches;
 use super::wire::{Reader, Writer, op};
 use crate::backend::remote::reply_timer;
+use crate::backend::remote::silence::{Silence, SilenceWatch};
 
 /// The `xid`s that the protocol reserves. Those of other requests are positive.
 const EVENT_XID: i32 = -1;
@@ -61,6 +63,8 @@ pub(super) struct Socket {
     pub(super) ticket: Ticket,
     /// Cancelled when the connection has ended. Cancelling it ends the connection, and leaves the session open.
     pub(super) stop: CancellationToken,
+    /// Reports the server as silent, which stops this socket and the others to the same server.
+    pub(super) silence: SilenceWatch,
     pub(super) watches: Arc<Watches>,
     /// The sender's window bounds the length of this queue.
     requests: mpsc::UnboundedSender<Request>,
@@ -76,6 +80,7 @@ impl Socket {
         host: &str,
         ticket: &Ticket,
         logins: &[String],
+        server: &Arc<Silence>,
     ) -> Result<Self, Error> {
         let (reader, mut writer) = connect(host).await.map_err(|_| Error::NoSession)?.into_split();
         let mut reader = BufReader::new(reader);
@@ -84,11 +89,18 @@ impl Socket {
             granted => granted.map_err(|_| Error::NoSession)?,
         };
         let (requests, submitted) = mpsc::unbounded_channel();
-        let stop = CancellationToken::new();
+        let silence = SilenceWatch::connected(server);
+        let stop = silence.reported.clone();
         let watches = Arc::default();
         let length = ticket.length;
         let max_silence = ticket.max_silence();
-        let socket = Self { ticket, stop: stop.clone(), watches: Arc::clone(&watches), requests };
+        let socket = Self {
+            ticket,
+            stop: stop.clone(),
+            silence: silence.clone(),
+            watches: Arc::clone(&watches),
+            requests,
+        };
         tokio::spawn(async move {
             // A guard, so that the session gets a new socket even if this task panics.
             let _stop = stop.clone().drop_guard();
@@ -96,7 +108,7 @@ impl Socket {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
-                _ = read_replies(reader, unanswered, &watches, max_silence) => {}
+                _ = read_replies(reader, unanswered, &watches, &silence, max_silence) => {}
                 _ = write_requests(writer, submitted, sent, &stop, length) => {}
             }
         });
@@ -120,6 +132,9 @@ async fn connect(host: &str) -> std::io::Result<TcpStream> {
     // Nagle's algorithm holds a request back until the server has acknowledged the one before. A claim sends two or
     // three requests in a row, and would take a round trip more.
     stream.set_nodelay(true)?;
+    // The kernel would otherwise retransmit the last bytes of a closed socket after the network has healed. A late
+    // creation takes a lock that has no holder, and a late handshake takes the session from its new connection.
+    stream.set_zero_linger()?;
     Ok(stream)
 }
 
@@ -176,11 +191,6 @@ async fn write_requests(
     stop: &CancellationToken,
     length: Duration,
 ) -> Result<(), Error> {
-    // Once the socket is dropped, no sender is left to notice a server that hangs. So the length of the session limits
-    // each wait here.
-    let mut write = async |frames| {
-        timeout(length, write(&mut writer, &frames)).await.unwrap_or(Err(Error::ConnectionLoss))
-    };
     let mut requests = Vec::new();
     let mut xid = 0;
     while submitted.recv_many(&mut requests, usize::MAX).await > 0 {
@@ -190,12 +200,15 @@ async fn write_requests(
             frames = frames.request(xid, op, &fields);
             let _ = sent.send((xid, caller));
         }
-        write(frames).await?;
+        write_within(length, &mut writer, &frames).await?;
     }
     // Another thread may have stopped and dropped the socket since the task last checked `stop`. The session then has
     // to stay open, because its holders may still be at work.
     if !stop.is_cancelled() {
-        write(Writer::default().request(0, op::CLOSE_SESSION, &Writer::default())).await?;
+        // This request should arrive however late, even if the process ends now.
+        let _ = SockRef::from(AsRef::<TcpStream>::as_ref(&writer)).set_linger(None);
+        let close = Writer::default().request(0, op::CLOSE_SESSION, &Writer::default());
+        write_within(length, &mut writer, &close).await?;
         // A server may discard the requests of a closed connection, so we leave it to the server to close this one.
         sleep(length).await;
     }
@@ -207,12 +220,14 @@ async fn read_replies(
     mut reader: BufReader<OwnedReadHalf>,
     mut unanswered: mpsc::UnboundedReceiver<(i32, Caller)>,
     watches: &Watches,
+    silence: &SilenceWatch,
     max_silence: Duration,
 ) -> Result<(), Error> {
     loop {
         // A session pings, so a working server is never silent for long. This limits only the wait for the first byte,
         // because a long list may take a while on a slow network.
-        if !matches!(reply_timer::timeout(max_silence, reader.fill_buf()).await, Ok(Ok(_))) {
+        let first_byte = reply_timer::timeout(max_silence, reader.fill_buf()).await;
+        if !matches!(first_byte.inspect_err(|_| silence.report()), Ok(Ok(_))) {
             return Err(Error::ConnectionLoss);
         }
         let mut reply = Reader::receive(&mut reader, u32::MAX).await?;
@@ -230,6 +245,15 @@ async fn read_replies(
             _ => return Err(Error::InvalidReply),
         }
     }
+}
+
+/// Limits a write. Once the socket is dropped, no sender is left to notice a server that hangs.
+async fn write_within(
+    limit: Duration,
+    writer: &mut OwnedWriteHalf,
+    frames: &Writer,
+) -> Result<(), Error> {
+    timeout(limit, write(writer, frames)).await.unwrap_or(Err(Error::ConnectionLoss))
 }
 
 async fn write(writer: &mut OwnedWriteHalf, frames: &Writer) -> Result<(), Error> {
@@ -256,7 +280,8 @@ mod tests {
             server
         };
         let ticket = Ticket::for_new_session(Duration::from_secs(60));
-        let (socket, server) = tokio::join!(Socket::open(&host, &ticket, &[]), server);
+        let silence = Arc::default();
+        let (socket, server) = tokio::join!(Socket::open(&host, &ticket, &[], &silence), server);
         (socket.unwrap(), server)
     }
 
