@@ -16,6 +16,7 @@ mod redlock;
 mod replicas;
 mod sentinel;
 mod sessions;
+mod silence;
 mod single;
 mod support;
 mod topologies;

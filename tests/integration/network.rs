@@ -1,6 +1,7 @@
 //! Network partitions: a holder and a server on one side, all other nodes on the other side.
 
 mod cluster;
+mod lost_packets;
 mod redlock;
 mod sentinel;
 

@@ -2,7 +2,8 @@
 //!
 //! - [`Server`] is a `redis-server` process for one test, [`Twemproxy`] a proxy in front of it.
 //! - [`Sentinels`] is a master with replicas and sentinels, [`Cluster`] a Redis Cluster.
-//! - [`Network`] gives each server a node of its own, and partitions them.
+//! - [`Network`] gives each server a node of its own, and partitions them. A [`Relay`] puts any other server
+//!   behind a node.
 //! - [`Etcd`] is a cluster of three members, [`ZooKeeper`] one server or several.
 //! - [`Postgres`] is a PostgreSQL server for one test, [PgBouncer] a pooler in front of it.
 //! - [`Proxy`] relays between a client and a server; it delays, holds or drops bytes, and cuts
@@ -62,7 +63,7 @@ pub use etcd::Etcd;
 pub use eventually::eventually;
 pub use install::{npm, pip};
 pub use locking::{holding, locking, tick};
-pub use network::{Network, Node};
+pub use network::{Network, Node, Relay};
 pub use no_runtime::without_runtime;
 pub use own_process::in_own_process;
 pub use pgbouncer::PgBouncer;

@@ -2,6 +2,7 @@
 
 mod namespace;
 mod node;
+mod relay;
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -13,6 +14,7 @@ use crate::program::find;
 use namespace::{Namespace, retry_discovery, try_ip};
 
 pub use node::Node;
+pub use relay::Relay;
 
 /// The networks of 198.18.0.0/15, which is reserved for tests: no other network uses them.
 const NETWORKS: u16 = 512;

@@ -88,6 +88,21 @@ impl Node {
         self.plug("outside", "master outside");
     }
 
+    /// Whether a socket of the test has bytes that this node has not acknowledged. That includes closed sockets.
+    ///
+    /// # Panics
+    ///
+    /// If `ss` fails.
+    #[must_use]
+    pub fn has_packets_on_the_way(&self) -> bool {
+        let ss = Command::new("ss").args(["-Htn", "dst", &self.ip().to_string()]).output();
+        let ss = ss.expect("`ss` is installed");
+        assert!(ss.status.success(), "{ss:?}");
+        // The columns are the state, the bytes to read and the bytes to send.
+        let has_bytes = |socket: &str| socket.split_whitespace().nth(2) != Some("0");
+        String::from_utf8_lossy(&ss.stdout).lines().any(has_bytes)
+    }
+
     /// Wraps `command` so that it runs on this node.
     #[must_use]
     pub fn command(&self, command: &Command) -> Command {
