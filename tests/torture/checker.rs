@@ -10,6 +10,7 @@ mod holds;
 mod orphans;
 mod outages;
 mod pauses;
+mod silence;
 #[cfg(test)]
 mod tests;
 
@@ -87,6 +88,8 @@ pub(crate) enum Kind {
     Late,
     /// In a drill, a kind of call was not served, or the procedure did not run.
     Unserved,
+    /// In a drill, calls were served much more slowly beside a silent server than beside a dead one.
+    Slow,
 }
 
 /// Checks a history, which is sorted by time.

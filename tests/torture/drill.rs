@@ -1,6 +1,7 @@
 //! The drill: an operator's procedure runs while a service keeps calling, and has to cost no more than a pause.
 //!
 //! - `drill/procedures.rs` starts the servers, and takes the operator's steps. Start there.
+//! - `drill/silence.rs` has the drills in which a server is first dead, and then silent.
 //! - `drill/service.rs` runs the client processes, whose calls are in `load.rs`.
 //! - `drill/probe.rs` writes to the store without a manager, which shows how long each pause really was.
 //! - `checker/drill.rs` has the rules.
@@ -10,6 +11,7 @@
 mod probe;
 mod procedures;
 mod service;
+mod silence;
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -38,18 +40,23 @@ pub(crate) fn parser() -> impl TypedValueParser<Value = &'static [Procedure]> {
     })
 }
 
-/// Runs the procedures, also after a failure, and returns whether all have passed. The table is printed last, so that
-/// no message comes between its rows.
+/// Runs the procedures, also after a failure, and returns whether all have passed. The tables are printed last, so that
+/// no message comes between their rows.
 pub(crate) async fn run_all(procedures: &[Procedure], seed: u64) -> bool {
-    let (mut rows, mut passed) = (Vec::new(), true);
+    let (mut rows, mut silence_rows, mut passed) = (Vec::new(), Vec::new(), true);
     for &procedure in procedures {
         eprintln!("drill {procedure}, seed {seed}");
         let figures = run(procedure, seed).await;
         passed &= figures.as_ref().is_some_and(|figures| figures.violations.is_empty());
+        let comparisons = figures.iter().flat_map(Figures::silence_cells);
+        silence_rows.extend(comparisons.map(|cells| format!("| `{procedure}` {cells}")));
         let cells = figures.map_or_else(|| "| did not finish |".to_owned(), |it| it.cells());
         rows.push(format!("| `{procedure}` {cells}"));
     }
     println!("{}\n{}", Figures::HEAD, rows.join("\n"));
+    if !silence_rows.is_empty() {
+        println!("\n{}\n{}", Figures::SILENCE_HEAD, silence_rows.join("\n"));
+    }
     passed
 }
 

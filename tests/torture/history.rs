@@ -60,10 +60,23 @@ pub(crate) enum Event {
     Lost { error: String },
     /// In a drill, the store has accepted a write that the probe began at `sent`.
     Probed { sent: Duration },
+    /// In a drill, a server is about to be taken away. With `fails_over`, its successor may lack the last writes.
+    Removed { absence: Absence, fails_over: bool },
+    /// In a drill, the calls that were served since `began` show the rate while that server is away.
+    Measured { began: Duration, absence: Absence },
     /// The clients are told to stop, so that grants may cease.
     Stopped,
     /// The clients have stopped, and any lease that they held has expired.
     Over,
+}
+
+/// How a server is away in a drill.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Absence {
+    /// It was killed, so its port refuses connections.
+    Dead,
+    /// It was stopped with `SIGSTOP`, so its connections stay open and get no reply.
+    Silent,
 }
 
 /// The limit of a shared hold.

@@ -3,6 +3,9 @@
 //! The rules for holders, fences and `once` are those of the torture test, without any tolerance for lost data. The
 //! others are about being served. They count only time in which the store was healthy, which means that the probe could
 //! write promptly. So a long procedure or a busy machine breaks none of them.
+//!
+//! The exception is a drill that takes a master away without warning. That may lose its last writes, so the rules allow
+//! what the reference admits for such a failover.
 
 #[cfg(test)]
 mod tests;
@@ -12,12 +15,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::pauses::{Pauses, length};
+use super::silence::{self, Comparison};
 use super::{Hold, Kind, Rules, Violation, deliveries, fences, holds};
-use crate::history::{Call, Entry, Event, Key};
+use crate::history::{Absence, Call, Entry, Event, Key};
 use crate::load::{CLIENTS, TTL};
 
 /// How much longer than before the procedure a manager may serve no call while the store is healthy.
 const MAX_DELAY: Duration = Duration::from_secs(1);
+/// How much longer it may take once, when a server falls silent. That is the default timeout, by which a manager finds out.
+const DETECTION: Duration = Duration::from_secs(1);
 /// The longest outage that a manager tolerates by default, however long the `wait` is.
 const MAX_OUTAGE: Duration = Duration::from_secs(5);
 /// How long a call may wait for a key without a holder. The retries of a release and the polls of a waiter can each be
@@ -37,6 +43,8 @@ pub(crate) struct Figures {
     failed_with_wait: usize,
     /// Includes the locks that a long pause excuses.
     lost: usize,
+    /// One for each step with a silent server.
+    comparisons: Vec<Comparison>,
     /// Whether the store was paused or slow for most of the drill, so that the rules about time have checked little.
     pub(crate) was_overloaded: bool,
     pub(crate) violations: Vec<Violation>,
@@ -44,7 +52,10 @@ pub(crate) struct Figures {
 
 /// Checks the history of a drill, which is sorted by time. `calls` are the kinds of call that the store has.
 pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Figures {
-    let rules = Rules { ttl: TTL, loses_locks: false, failovers: false };
+    let failovers = failovers(history);
+    let fails_over = !failovers.is_empty();
+    let rules = Rules { ttl: TTL, loses_locks: fails_over, failovers: fails_over };
+    let comparisons = silence::compare(history);
     let (holds, pauses) = (holds::all(history), Pauses::of(history));
     let (longest_delay, mut violations) = delays(history, &pauses);
     violations.extend(holds::count(&holds, &rules).violations);
@@ -54,6 +65,11 @@ pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Figures {
     violations.extend(history.iter().filter_map(|entry| failed_call(entry, &pauses)));
     violations.extend(history.iter().filter_map(|entry| lost_lock(entry, &pauses)));
     violations.extend(unserved_calls(history, calls));
+    violations.extend(comparisons.iter().filter_map(Comparison::violation));
+    // A lost release blocks its key, and a lost grant ends its lease, but neither outlasts the ttl.
+    violations.retain(|Violation { at, kind, .. }| {
+        !matches!(kind, Kind::Blocked | Kind::Lost) || !failovers.iter().any(|it| it.contains(at))
+    });
     violations.sort_by_key(|violation| violation.at);
 
     let count = |is: fn(&Event) -> bool| history.iter().filter(|entry| is(&entry.event)).count();
@@ -68,8 +84,16 @@ pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Figures {
         failed_without_wait: count(|it| matches!(it, Event::Failed { call, .. } if !call.waits())),
         failed_with_wait: count(|it| matches!(it, Event::Failed { call, .. } if call.waits())),
         lost: count(|event| matches!(event, Event::Lost { .. })),
+        comparisons,
         violations,
     }
+}
+
+/// Returns the times in which the writes that a failover has lost can show.
+fn failovers(history: &[Entry]) -> Vec<Range<Duration>> {
+    let fails_over =
+        |entry: &&Entry| matches!(entry.event, Event::Removed { fails_over: true, .. });
+    history.iter().filter(fails_over).map(|entry| entry.at..entry.at + TTL + MAX_BLOCKED).collect()
 }
 
 /// Returns the longest time for which a client got no free lock from a healthy store, and the times that are too long.
@@ -79,14 +103,25 @@ fn delays(history: &[Entry], pauses: &Pauses) -> (Duration, Vec<Violation>) {
     let mut usual = Duration::ZERO;
     let mut last_served = [None; CLIENTS];
     let (mut longest, mut violations) = (Duration::ZERO, Vec::new());
-    let mut measure = |client, time: Range<Duration>| {
+    let is_silent =
+        |entry: &&Entry| matches!(entry.event, Event::Removed { absence: Absence::Silent, .. });
+    let silences: Vec<_> = history.iter().filter(is_silent).map(|entry| entry.at).collect();
+    // The clients that have had their one pause, each with the start of that silence.
+    let mut detected = BTreeSet::new();
+    let mut measure = |client: usize, time: Range<Duration>| {
         let (at, delay) = (time.end, pauses.healthy_in(&time));
         if first_step.is_some_and(|step| at < step.at) {
             usual = usual.max(delay);
             return;
         }
         longest = longest.max(delay);
-        if delay > usual + MAX_DELAY {
+        if delay <= usual + MAX_DELAY {
+            return;
+        }
+        let silence = silences.iter().rfind(|since| (**since..**since + TTL).contains(&at));
+        let is_detection = delay <= usual + MAX_DELAY + DETECTION
+            && silence.is_some_and(|since| detected.insert((client, *since)));
+        if !is_detection {
             let text =
                 format!("client {client} got no free lock of a healthy store for {delay:.1?}");
             violations.push(Violation { at, kind: Kind::Late, text });
@@ -221,7 +256,15 @@ impl Figures {
         | locks lost | violations |\n\
         | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |";
 
-    /// Returns the cells of a row of that table, after the name of the drill.
+    /// The head of the table that compares silent servers with dead ones.
+    pub(crate) const SILENCE_HEAD: &str = Comparison::HEAD;
+
+    /// Returns the cells of the rows of that table, after the name of the drill.
+    pub(crate) fn silence_cells(&self) -> impl Iterator<Item = String> {
+        self.comparisons.iter().map(Comparison::cells)
+    }
+
+    /// Returns the cells of a row of the first table, after the name of the drill.
     pub(crate) fn cells(&self) -> String {
         let Self { steps, served, failed_without_wait, failed_with_wait, lost, .. } = self;
         let (pause, delay) = (self.longest_pause.as_secs_f64(), self.longest_delay.as_secs_f64());

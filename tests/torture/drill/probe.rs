@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use harness::{Etcd, ZooKeeper};
+use harness::{Cluster, Etcd, Server, ZooKeeper};
 use redis::aio::MultiplexedConnection;
 use redis::{FromRedisValue, RedisResult};
 use tokio::task::JoinSet;
@@ -17,6 +17,8 @@ use tokio::time::{sleep, timeout};
 use crate::history::{Event, Log, now};
 use crate::{database, millis};
 
+/// A key in the slots of each master of a cluster.
+pub(super) const CLUSTER_KEYS: [&str; 3] = ["probe:{b}", "probe:{c}", "probe:{a}"];
 /// The time between two writes to one server.
 const INTERVAL: Duration = millis(50);
 /// A server that starts or stops may never reply to a request, and yet reply to the next.
@@ -52,6 +54,19 @@ pub(super) enum Target {
 impl Probe {
     pub(super) fn new(quorum: usize, targets: impl IntoIterator<Item = Target>) -> Self {
         Self { targets: targets.into_iter().collect(), quorum }
+    }
+
+    /// Returns the probe of independent Redis servers, of which a majority has to accept a write.
+    pub(super) fn of_majority(servers: &[Server]) -> Self {
+        let target = |server: &Server| Target::Redis { addr: server.addr(), key: "probe" };
+        Self::new(servers.len() / 2 + 1, servers.iter().map(target))
+    }
+
+    /// Returns the probe of a cluster, in which each master, or its replica after a failover, has to accept a write.
+    pub(super) fn of_cluster(cluster: &Cluster) -> Self {
+        let nodes = cluster.nodes().iter().zip(CLUSTER_KEYS.into_iter().cycle());
+        let targets = nodes.map(|(node, key)| Target::Redis { addr: node.addr(), key });
+        Self::new(CLUSTER_KEYS.len(), targets)
     }
 
     /// Writes until the returned tasks are dropped.

@@ -1,7 +1,7 @@
 //! The operator's procedures, as `docs/operators/maintenance.md` describes them. Each starts its own servers.
 
 use std::time::Duration;
-use std::{fmt, mem};
+use std::{fmt, mem, slice};
 
 use clap::ValueEnum;
 use futures_util::future::join_all;
@@ -10,8 +10,9 @@ use harness::{
 };
 use tokio::time::sleep;
 
-use super::probe::{Probe, Target};
+use super::probe::{CLUSTER_KEYS, Probe, Target};
 use super::service::{Plan, Service};
+use super::silence;
 use crate::database::connect;
 use crate::ensemble::MEMBERS;
 use crate::load::TTL;
@@ -50,22 +51,36 @@ pub(crate) enum Procedure {
     EtcdRestart,
     /// A rolling restart of three servers of ZooKeeper
     ZookeeperRestart,
+    /// A sentinel and a replica, and then the master, are dead and later silent
+    SentinelSilence,
+    /// A master of a cluster is dead, and later silent
+    ClusterSilence,
+    /// One of three Redlock servers is dead, and later silent
+    RedlockSilence,
+    /// The primary is dead, and later its successor is silent
+    PostgresSilence,
+    /// A member of etcd is dead, and later each is silent in turn
+    EtcdSilence,
+    /// A server of ZooKeeper is dead, and later each is silent in turn
+    ZookeeperSilence,
 }
 
 impl Procedure {
     pub(super) fn topology(self) -> Topology {
         match self {
             Self::RedisRestart => Topology::Server,
-            Self::SentinelFailover => Topology::Sentinel,
-            Self::ClusterRestart => Topology::Cluster,
-            Self::RedlockCrash | Self::RedlockRestart | Self::RedlockRestartEmpty => {
-                Topology::Redlock
-            }
-            Self::PostgresRestart | Self::PostgresSwitchover | Self::PgbouncerPause => {
-                Topology::Postgres
-            }
-            Self::EtcdRestart => Topology::Etcd,
-            Self::ZookeeperRestart => Topology::ZooKeeper,
+            Self::SentinelFailover | Self::SentinelSilence => Topology::Sentinel,
+            Self::ClusterRestart | Self::ClusterSilence => Topology::Cluster,
+            Self::RedlockCrash
+            | Self::RedlockRestart
+            | Self::RedlockRestartEmpty
+            | Self::RedlockSilence => Topology::Redlock,
+            Self::PostgresRestart
+            | Self::PostgresSwitchover
+            | Self::PgbouncerPause
+            | Self::PostgresSilence => Topology::Postgres,
+            Self::EtcdRestart | Self::EtcdSilence => Topology::Etcd,
+            Self::ZookeeperRestart | Self::ZookeeperSilence => Topology::ZooKeeper,
         }
     }
 
@@ -83,6 +98,12 @@ impl Procedure {
             Self::PgbouncerPause => pause_pgbouncer(plan).await,
             Self::EtcdRestart => restart_etcd(plan).await,
             Self::ZookeeperRestart => restart_zookeeper(plan).await,
+            Self::SentinelSilence => silence::sentinel(plan).await,
+            Self::ClusterSilence => silence::cluster(plan).await,
+            Self::RedlockSilence => silence::redlock(plan).await,
+            Self::PostgresSilence => silence::postgres(plan).await,
+            Self::EtcdSilence => silence::etcd(plan).await,
+            Self::ZookeeperSilence => silence::zookeeper(plan).await,
         }
     }
 }
@@ -95,7 +116,8 @@ impl fmt::Display for Procedure {
 
 async fn restart_redis(plan: Plan) {
     let mut server = Server::builder().config("appendonly yes").start().await;
-    let mut service = Service::start(plan, &server.url(), Probe::new(1, [target(&server)])).await;
+    let probe = Probe::of_majority(slice::from_ref(&server));
+    let mut service = Service::start(plan, &server.url(), probe).await;
     for _ in 0..RESTARTS {
         service.step("restart", restart(&mut server)).await;
     }
@@ -120,15 +142,11 @@ async fn fail_over_sentinel(plan: Plan) {
 }
 
 async fn restart_cluster(plan: Plan) {
-    /// A key in the slots of each master.
-    const KEYS: [&str; 3] = ["probe:{b}", "probe:{c}", "probe:{a}"];
     // With the second of the harness, a busy machine causes failovers that are not planned.
     let mut cluster = Cluster::start_with(|node| node.config("cluster-node-timeout 5000")).await;
-    let nodes = cluster.nodes().iter().zip(KEYS.into_iter().cycle());
-    let targets = nodes.map(|(node, key)| Target::Redis { addr: node.addr(), key });
-    let mut service = Service::start(plan, &cluster.url(), Probe::new(KEYS.len(), targets)).await;
-    for master in 0..KEYS.len() {
-        let replica = master + KEYS.len();
+    let mut service = Service::start(plan, &cluster.url(), Probe::of_cluster(&cluster)).await;
+    for master in 0..CLUSTER_KEYS.len() {
+        let replica = master + CLUSTER_KEYS.len();
         service.step("restart of a replica", restart_node(&mut cluster, replica)).await;
         let fail_over = async {
             cluster.fail_over(replica, "").await;
@@ -178,12 +196,8 @@ async fn restart_redlock_empty(plan: Plan) {
 }
 
 async fn start_on_redlock(plan: Plan, servers: &[Server]) -> Service {
-    let majority = Probe::new(servers.len() / 2 + 1, servers.iter().map(target));
-    Service::start(plan, &redlock_url(servers.iter().map(Server::addr)), majority).await
-}
-
-fn target(server: &Server) -> Target {
-    Target::Redis { addr: server.addr(), key: "probe" }
+    let url = redlock_url(servers.iter().map(Server::addr));
+    Service::start(plan, &url, Probe::of_majority(servers)).await
 }
 
 async fn restart(server: &mut Server) {

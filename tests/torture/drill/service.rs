@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::probe::Probe;
 use crate::checker::drill::served;
 use crate::client::{Options, STOP};
-use crate::history::{self, Event, Log};
+use crate::history::{self, Absence, Event, Log};
 use crate::load::{self, CLIENTS, LONG_HELD, TTL};
 use crate::testbed::Process;
 use crate::topology::Topology;
@@ -20,6 +20,10 @@ use crate::topology::Topology;
 /// The least time between two steps. A waiter polls about once a second, so it could miss a shorter time in which the
 /// store is back, and take two pauses for one long outage.
 const BETWEEN_STEPS: Duration = Duration::from_secs(3);
+/// How long after a server was taken away the managers have to be back at their pace.
+const SETTLING: Duration = Duration::from_secs(4);
+/// For how long the calls are counted then.
+const MEASURING: Duration = Duration::from_secs(8);
 /// How long the clients may take to get going.
 const MAX_WARM_UP: Duration = Duration::from_secs(60);
 
@@ -81,12 +85,40 @@ impl Service {
 
     /// Takes one step of a procedure, and records when it began and ended.
     pub(super) async fn step(&mut self, what: &str, step: impl Future<Output = ()>) {
-        sleep(BETWEEN_STEPS.saturating_sub(self.last_step_ended.elapsed())).await;
-        let fault = self.steps;
-        self.steps += 1;
-        self.log.record(Event::Faulty { fault, what: what.to_owned(), of_server: true });
+        self.begin_step(what).await;
         step.await;
-        self.log.record(Event::Healed { fault });
+        self.end_step();
+    }
+
+    /// Takes a step in which `remove` takes a server away, and measures the pace of the calls without that server. With
+    /// `fails_over`, `remove` returns when another server has taken its place.
+    pub(super) async fn measure_without(
+        &mut self,
+        server: &str,
+        absence: Absence,
+        fails_over: bool,
+        remove: impl Future<Output = ()>,
+    ) {
+        self.begin_step(server).await;
+        self.log.record(Event::Removed { absence, fails_over });
+        remove.await;
+        // A failover may lose a release, and the calls for that key then wait until it has expired.
+        sleep(if fails_over { TTL } else { SETTLING }).await;
+        let began = history::now();
+        sleep(MEASURING).await;
+        self.log.record(Event::Measured { began, absence });
+        self.end_step();
+    }
+
+    async fn begin_step(&self, what: &str) {
+        sleep(BETWEEN_STEPS.saturating_sub(self.last_step_ended.elapsed())).await;
+        let (fault, what) = (self.steps, what.to_owned());
+        self.log.record(Event::Faulty { fault, what, of_server: true });
+    }
+
+    fn end_step(&mut self) {
+        self.log.record(Event::Healed { fault: self.steps });
+        self.steps += 1;
         self.last_step_ended = Instant::now();
     }
 

@@ -204,3 +204,45 @@ fn counts_excused_failures_in_the_figures() {
     let drill = drill.with_failure(Call::Wait, STEP..15_000).with_failure(Call::Check, STEP..STEP);
     assert_eq!(drill.figures().cells(), "| 1 | 1446 | 6.0 s | 0.1 s | 1 | 1 | 1 | 0 |");
 }
+
+/// Returns a drill that measures beside a dead server from second 1 to 5, and beside a silent one from 21 to 25.
+fn with_silence() -> Drill {
+    let measured = |began, absence| Event::Measured { began: millis(began), absence };
+    Drill::with_pause(0)
+        .with(5_000, measured(1_000, Absence::Dead))
+        .with(15_000, Event::Removed { absence: Absence::Silent, fails_over: false })
+        .with(25_000, measured(21_000, Absence::Silent))
+}
+
+#[test]
+fn finds_one_kind_of_call_that_a_silent_server_slows() {
+    let without_checks = |time: Range<u64>| {
+        let served = |client| Event::Served { client, call: Call::Check };
+        (0..CLIENTS).fold(with_silence(), |drill, it| drill.without(time.clone(), &served(it)))
+    };
+    assert_eq!(without_checks(21_000..22_200).violations(), []);
+    assert_eq!(without_checks(21_000..22_500).violations(), [Kind::Slow]);
+}
+
+#[test]
+fn finds_a_silent_server_without_a_comparison() {
+    let dead = Event::Measured { began: millis(1_000), absence: Absence::Dead };
+    assert_eq!(with_silence().without(0..END, &dead).violations(), [Kind::Unserved]);
+}
+
+#[test]
+fn allows_one_pause_for_a_silent_server() {
+    let free = &Event::Served { client: 0, call: Call::Free };
+    let paused = || with_silence().without(15_000..16_500, free);
+    assert_eq!(paused().violations(), []);
+    assert_eq!(paused().without(18_000..19_500, free).violations(), [Kind::Late]);
+    assert_eq!(paused().without(16_500..17_500, free).violations(), [Kind::Late]);
+}
+
+#[test]
+fn excuses_a_lost_lock_only_soon_after_a_failover() {
+    let failover = Event::Removed { absence: Absence::Dead, fails_over: true };
+    let drill = || Drill::with_pause(0).with(STEP, failover.clone());
+    assert_eq!(drill().with_loss(STEP + 7_000).violations(), []);
+    assert_eq!(drill().with_loss(STEP + 15_000).violations(), [Kind::Lost]);
+}
