@@ -9,7 +9,7 @@
 //! | retries | [`connection`] | repeats a request while another transaction is in its way |
 //! | batches | [`batch`], [`call`], [`dialect`] | make one statement of the requests that arrive together |
 //! | transactions | [`session`], [`statement`], [`error`] | execute a statement, and classify its failure |
-//! | connecting | [`connector`], [`socket`], [`login`], [`url`], `tls`, [`schema`] | open a connection, and upgrade the schema |
+//! | connecting | [`connector`], [`socket`], [`login`], [`url`], `tls`, [`schema`] | connect, and upgrade the schema |
 //!
 //! Three tasks run on the manager's thread: [`listener`] wakes waiters, [`sweeper`] deletes expired rows, and
 //! [`unanswered`] cleans up after acquires whose reply was lost.

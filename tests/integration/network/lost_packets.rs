@@ -21,8 +21,8 @@ const KEY: &str = "{lost}orphan";
 /// The hash tag puts it on the same node of a cluster.
 const OTHER_KEY: &str = "{lost}other";
 const TTL: Duration = ms(60_000);
-/// Linux retransmits after about 3.3 and 6.6 seconds. An outage of this length ends early in that gap, so the manager has
-/// reconnected long before the request would arrive.
+/// Linux retransmits after about 3.3 and 6.6 seconds. An outage of this length ends early in that gap, so the manager
+/// has reconnected long before the request would arrive.
 const OUTAGE: Duration = ms(4_000);
 
 async fn call(locks: &LockManager, key: &str) {
@@ -47,8 +47,8 @@ async fn heal(locks: &LockManager, nodes: &[Node]) {
     .await;
 }
 
-/// A connection to Redis stays open until it is replaced, with the release behind the request. So the request may arrive,
-/// but it must not leave its key.
+/// A connection to Redis stays open until it is replaced, with the release behind the request. So the request may
+/// arrive, but it must not leave its key.
 async fn leaves_no_key(url: String, servers: &[Server]) {
     let nodes: Vec<_> = servers.iter().map(|server| server.node().clone()).collect();
     let locks = LockManager::connect(url).await.unwrap();

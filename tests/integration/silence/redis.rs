@@ -74,7 +74,8 @@ async fn moves_all_waiters_away_from_a_silent_connection() {
     let log = server.log();
     proxy.forget_connections();
     call(&locks, "finds-out").await.unwrap();
-    // The polls are spread over a tenth of their interval. Their timers are on this runtime, so they fire before this one.
+    // The polls are spread over a tenth of their interval. Their timers are on this runtime, so they fire before this
+    // one.
     sleep(ms(1_000)).await;
     call(&locks, "follows-the-polls").await.unwrap();
     log.settle().await;

@@ -22,7 +22,8 @@ use crate::load::{CLIENTS, TTL};
 
 /// How much longer than before the procedure a manager may serve no call while the store is healthy.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// How much longer it may take once, when a server falls silent. That is the default timeout, by which a manager finds out.
+/// How much longer it may take once, when a server falls silent. That is the default timeout, by which a manager finds
+/// out.
 const DETECTION: Duration = Duration::from_secs(1);
 /// The longest outage that a manager tolerates by default, however long the `wait` is.
 const MAX_OUTAGE: Duration = Duration::from_secs(5);

@@ -145,7 +145,8 @@ impl Connector {
     ) -> Result<(Opened, SilenceWatch), OpenError> {
         // Even the last host starts early enough to reply within the caller's timeout.
         let head_start = self.timeout / u32::try_from(hosts.len() + 1).unwrap_or(u32::MAX);
-        // Without `read-write`, only the order of the hosts keeps a connection from a standby, so none may be passed over.
+        // Without `read-write`, only the order of the hosts keeps a connection from a standby, so none may be passed
+        // over.
         let may_pass = hosts[0].get_target_session_attrs() == TargetSessionAttrs::ReadWrite;
         let mut left = 0..hosts.len();
         let mut attempts = FuturesUnordered::new();

@@ -214,8 +214,8 @@ impl Listener {
         };
         if arrives {
             self.state.send_replace(ListenerState::Listening);
-            // This connection sends nothing more, so it would never find out by itself that its server is silent. After a
-            // failover, the waiters would then get no notification again.
+            // This connection sends nothing more, so it would never find out by itself that its server is silent. After
+            // a failover, the waiters would then get no notification again.
             let ended = host_silent.run_until_cancelled(delivering).await;
             return ended.unwrap_or_else(|| Err(StoreError::no_reply()));
         }

@@ -168,7 +168,10 @@ async fn check_role(
             return Err(io::Error::other("connection closed").into());
         }
     };
-    let is_wrong = |message: &SimpleQueryMessage| matches!(message, SimpleQueryMessage::Row(row) if row.try_get(0).is_ok_and(|it| it == Some(wrong)));
+    let is_wrong = |message: &SimpleQueryMessage| match message {
+        SimpleQueryMessage::Row(row) => row.try_get(0).is_ok_and(|value| value == Some(wrong)),
+        _ => false,
+    };
     if reply.iter().any(is_wrong) {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, problem).into());
     }

@@ -14,8 +14,8 @@ use crate::store::StoreError;
 /// The first bytes of a TLS alert. A server that requires TLS may send one in reply to anything else.
 pub(crate) const TLS_ALERT: &[u8] = &[21, 3];
 
-/// Returns the numbers of `count` members in the order in which to try them: beginning with `first`, but with the silent
-/// ones last. Each member has a head start over the next, which a silent one would use up.
+/// Returns the numbers of `count` members in the order in which to try them: beginning with `first`, but with the
+/// silent ones last. Each member has a head start over the next, which a silent one would use up.
 pub(crate) fn in_order(
     first: usize,
     count: usize,

@@ -1,8 +1,8 @@
 //! [`Sockets`]: resets the TCP sockets of a connection that was given up, while a client library still owns them.
 //!
-//! Closing a socket does not take back what was written to it. The kernel goes on retransmitting those bytes for minutes,
-//! and delivers them when the network has healed. An acquire would then arrive after its release, and take a lock that
-//! has no holder. A socket that is closed with a linger time of zero discards those bytes instead.
+//! Closing a socket does not take back what was written to it. The kernel goes on retransmitting those bytes for
+//! minutes, and delivers them when the network has healed. An acquire would then arrive after its release, and take a
+//! lock that has no holder. A socket that is closed with a linger time of zero discards those bytes instead.
 //!
 //! A connection that ends in order is closed as usual, because the servers log each reset as an error.
 

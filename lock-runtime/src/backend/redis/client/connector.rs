@@ -89,8 +89,8 @@ impl Connect for Connector {
                 let connection = tokio::select! {
                     biased;
                     connection = self.connect_to(&info, epoch, timer) => connection?,
-                    // A silent master would keep the callers waiting, although another has taken its place. This kind of
-                    // error makes them try again at once.
+                    // A silent master would keep the callers waiting, although another has taken its place. This kind
+                    // of error makes them try again at once.
                     true = replaced => {
                         let address = info.addr();
                         return Err(StoreError::disconnected(format!("{address} is no longer the master")));
@@ -238,8 +238,8 @@ impl Connector {
 ///
 /// The linger time of zero makes the kernel discard what a closed socket has not delivered. It would otherwise
 /// retransmit an acquire after the network has healed, and that lock would have no holder. The `redis` crate keeps its
-/// socket to itself, so this cannot be limited to the connections that fail. An orderly end loses nothing by it, because
-/// it awaits the replies to its releases.
+/// socket to itself, so this cannot be limited to the connections that fail. An orderly end loses nothing by it,
+/// because it awaits the replies to its releases.
 pub(crate) fn with_tcp_settings(info: &ConnectionInfo) -> ConnectionInfo {
     let tcp = info.tcp_settings().clone();
     let keep_alive = tcp.keepalive().cloned().unwrap_or(TcpKeepalive::new().with_time(KEEP_ALIVE));

@@ -185,8 +185,8 @@ impl ConnectionState {
         self.wake_waiters();
     }
 
-    /// Ends the waits for a push message, because the connection is broken or silent. After a failover, its waiters would
-    /// otherwise not ask the new master until their next poll, and lose their positions there.
+    /// Ends the waits for a push message, because the connection is broken or silent. After a failover, its waiters
+    /// would otherwise not ask the new master until their next poll, and lose their positions there.
     pub(super) fn wake_waiters(&self) {
         self.disconnected.notify_waiters();
     }

@@ -38,7 +38,7 @@ impl<'a, T: Send + 'static> Replies<'a, T> {
         Self { nodes, running, missing: (0..nodes.len()).collect(), replied: 0, is_over: false }
     }
 
-    /// Returns the next outcome, or `None` after the last. A silent server that is not awaited has a timeout as its outcome.
+    /// Returns the next outcome, or `None` after the last. A server that is not awaited counts as a timeout.
     pub(super) async fn next(&mut self) -> Option<Reply<T>> {
         if !self.is_over {
             let has_majority = self.replied >= self.nodes.quorum();

@@ -99,8 +99,8 @@ impl Cluster {
         connection
     }
 
-    /// Refreshes the slot map until another node owns the slot. A silent master refuses no connection, so its callers would
-    /// otherwise sit out their timeout although its replica has taken over.
+    /// Refreshes the slot map until another node owns the slot. A silent master refuses no connection, so its callers
+    /// would otherwise sit out their timeout although its replica has taken over.
     async fn successor(self: &Arc<Self>, slot: Slot, owner: &Arc<str>) -> Arc<str> {
         loop {
             sleep(SLOW_CONNECT.delay(0)).await;
