@@ -26,8 +26,16 @@ groups:
         annotations:
           summary: "More and more callers wait for {{ $labels.lock }}"
       - alert: LockHeldTooLong
-        # Exclude locks that are held for long by design, such as `leader`: sum by (lock) (lock_held{lock!="leader"})
-        expr: sum by (lock) (lock_held) > 0 and sum by (lock) (increase(lock_requests_total{outcome="granted"}[10m])) == 0
+        # Jobs and leaders hold their locks for long by design. If other locks of yours do, add them to the pattern.
+        expr: >
+          sum by (lock) (lock_held{lock!~"<leader>|<job>|<job>:<due>"}) > 0
+          and sum by (lock) (increase(lock_requests_total{outcome="granted"}[10m])) == 0
+          unless on (lock) (lock_leader_candidates or lock_job_overdue_timestamp_seconds)
         for: 10m
         annotations:
           summary: "{{ $labels.lock }} has been held for more than ten minutes"
+      - alert: LockJobOverdue
+        expr: time() - max by (lock) (lock_job_overdue_timestamp_seconds) > 0
+        for: 15m
+        annotations:
+          summary: "The job {{ $labels.lock }} has not succeeded in time"

@@ -10,11 +10,12 @@
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use chrono::{DateTime, Utc};
 use clap::Parser;
 use cron::Schedule;
+use lock_runtime::LockManager;
 use lock_runtime::tasks::Run;
-use lock_runtime::{LockError, LockManager};
 use tokio::time::sleep;
 use tokio::{select, spawn};
 
@@ -63,15 +64,19 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Sends the report at the times that the arguments name.
-async fn run_reports(args: Args, locks: LockManager) -> Result<(), LockError> {
+async fn run_reports(args: Args, locks: LockManager) -> anyhow::Result<()> {
     let job = locks.job("nightly:report").max_hold(HOUR * 6);
     if let Some(due) = args.at {
-        return job.catch_up(HOUR * 24).at([due], send_report).await;
+        job.catch_up(HOUR * 24).at([due], send_report).await?;
+        // A job outlasts the failures of its runs, so only the record shows that this one has succeeded.
+        let record = locks.record(format!("nightly:report:{}", due.timestamp())).await?;
+        ensure!(record.is_some(), "the report of {due} was not sent: it has failed, or is too old");
+        return Ok(());
     }
     if let Some(due) = args.schedule.upcoming(Utc).next() {
         println!("nightly: next run at {}", due.format("%F %T"));
     }
-    job.at(args.schedule.upcoming_owned(Utc).take(args.runs), send_report).await
+    Ok(job.at(args.schedule.upcoming_owned(Utc).take(args.runs), send_report).await?)
 }
 
 async fn send_report(run: Run) -> anyhow::Result<()> {

@@ -52,3 +52,13 @@ async fn skips_job_on_machine_with_slow_clock() {
     assert_eq!(at(due).await, 0);
     assert_eq!(at(due + Duration::from_secs(3_600)).await, 1);
 }
+
+#[tokio::test]
+async fn fails_to_make_up_for_a_time_that_is_too_old() {
+    let due = Utc::now() - Duration::from_secs(2 * 24 * 3_600);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_nightly"));
+    let process =
+        Child::spawn(command.args(["--redis-url", "memory://", "--at", &due.to_rfc3339()]));
+    process.line_matching("the job has failed", LIMIT).await;
+    assert_eq!(process.exited(LIMIT).await.code(), Some(1));
+}

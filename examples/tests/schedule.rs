@@ -72,13 +72,10 @@ async fn runs_when_the_clock_jumps_to_its_time() {
     let instance = Child::spawn(command.env(DUE, (Utc::now().timestamp() + 3_600).to_string()));
     let is_waiting = async || JOBS.iter().all(|job| times(&instance, job, "reached").len() == 1);
     eventually("both jobs wait for their time", LIMIT, is_waiting).await;
+    let grants = || log.count(|entry| entry.is("SET") && entry.has("sync"));
+    eventually("the job has made its trial", LIMIT, async || grants() > 0).await;
     log.settle().await;
-    let grants = log.commands_on("sync").into_iter().filter(|entry| entry.is("SET"));
-    assert_eq!(
-        grants.count(),
-        1,
-        "a job takes its key once as a trial, and then waits for its time"
-    );
+    assert_eq!(grants(), 1, "a job takes its key once as a trial, and then waits for its time");
     assert!(JOBS.iter().all(|job| times(&instance, job, "began").is_empty()));
 
     clock.set(3_600);

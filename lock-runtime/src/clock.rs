@@ -1,9 +1,10 @@
 //! The clock of Tokio's timers, which a runtime may lack and a test may pause.
 //!
 //! Waits and timeouts use [`now`] of this module rather than `Instant::now`, so that they follow a paused clock.
-//! Leases have a clock of their own, in [`lease`].
+//! Leases have a clock of their own, in [`lease`], and jobs follow the [`wall`] clock.
 
 pub(crate) mod lease;
+pub(crate) mod wall;
 
 use std::cell::Cell;
 use std::panic;

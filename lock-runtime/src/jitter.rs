@@ -12,6 +12,10 @@ pub struct Jitter(u64);
 impl Jitter {
     /// A sequence that differs from call to call.
     pub(crate) fn random() -> Self {
+        #[cfg(any(test, feature = "internals"))]
+        if let Some(bits) = crate::simulated::random_bits() {
+            return Self::new(bits);
+        }
         Self::new(getrandom::u64().unwrap_or(0))
     }
 

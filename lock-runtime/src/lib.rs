@@ -53,6 +53,8 @@ pub mod postgres;
 mod request;
 #[cfg(any(feature = "tower", feature = "actix-web"))]
 mod run_to_end;
+#[cfg(any(test, feature = "internals"))]
+mod simulated;
 pub mod store;
 mod sync;
 pub mod tasks;
@@ -65,21 +67,25 @@ mod value;
 #[doc(hidden)]
 pub use attribute::private as __private;
 
-/// What the model and the fuzzers of this repository need. Not part of the public interface.
+/// What the model, the simulation and the fuzzers of this repository need. Not part of the public interface.
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals {
+    #[cfg(feature = "redis")]
     pub use crate::backend::redis::reply::{Acquisition, NodeEpoch};
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub use crate::backend::sessions::blockers::Blockers;
     pub use crate::jitter::Jitter;
+    pub use crate::simulated::{seed_random_bits, set_wall_clock};
 
     /// Reads the reply of a script that acquires a lock.
+    #[cfg(feature = "redis")]
     pub fn read_acquisition(reply: &redis::Value) -> Result<Acquisition, crate::store::StoreError> {
         Acquisition::read(reply)
     }
 
     /// Reads the reply of a script that releases or confirms a lock.
+    #[cfg(feature = "redis")]
     pub fn read_owned(
         reply: &redis::Value,
     ) -> Result<crate::store::Owned, crate::store::StoreError> {
@@ -98,15 +104,18 @@ pub mod internals {
         pub use crate::lease::renewal::{Action, Event, LeaseState};
         pub use crate::lease::terms::{Terms, validity};
     }
+    #[cfg(feature = "redis")]
     pub mod quorum {
         pub use crate::backend::redis::redlock::quorum::{Action, Event, Round, quorum};
     }
+    #[cfg(feature = "redis")]
     pub mod scripts {
         pub use crate::backend::redis::leases::RENEW;
         pub use crate::backend::redis::queue::lua::{
             ACQUIRE, GROUP_ACQUIRE, GROUP_RELEASE, GROUP_RENEW, GROUP_UNLOCK, RELEASE, UNLOCK,
         };
     }
+    #[cfg(feature = "redis")]
     pub mod waiter {
         pub use crate::backend::waiter::{Message, Queued, WaitTerms, Waiter};
     }

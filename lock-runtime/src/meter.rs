@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use self::facade::Facade;
+pub(crate) use self::facade::{Candidate, JobMeter};
 use crate::error::{LockError, LossCause};
+use crate::key::Key;
 
 /// What a manager has done with its locks, as [`LockManager::stats`](crate::LockManager::stats) returns it.
 ///
@@ -141,6 +143,25 @@ impl Meter {
     pub(crate) fn abandoned(&self, template: Template) {
         self.facade.abandoned(template);
     }
+
+    /// Returns the metrics of a job, which are named by its template, or else by its key.
+    pub(crate) fn job(&self, template: Template, key: &Key) -> JobMeter {
+        self.facade.job(template, key)
+    }
+
+    /// Counts the manager as a candidate for a leader's lock, until the result is dropped.
+    pub(crate) fn candidate(&self, template: &'static str) -> Candidate {
+        self.facade.candidate(template)
+    }
+}
+
+/// What has become of a scheduled time on this instance.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RunOutcome {
+    Succeeded,
+    Failed,
+    Interrupted,
+    Missed,
 }
 
 /// A request under way. It is counted when this is dropped, so that a cancelled request is counted too.

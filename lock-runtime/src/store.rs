@@ -116,9 +116,10 @@ pub type Alarm = Arc<dyn Fn() + Send + Sync>;
 /// The [module](self) lists the rules that all methods follow.
 ///
 /// A store is called concurrently, and from several Tokio runtimes. [`acquire`](Self::acquire),
-/// [`release`](Self::release) and the look-ups run on the caller's runtime. [`start`](Self::start),
-/// [`renew`](Self::renew) and background releases run on the manager's own thread, so that a blocked application
-/// does not lose its locks. That works only if they use no connection that is driven by the application's runtime.
+/// [`release`](Self::release) and the look-ups usually run on the caller's runtime. [`start`](Self::start),
+/// [`renew`](Self::renew), background releases and some acquires of `hot` run on the manager's own thread, so that a
+/// blocked application does not lose its locks. That works only if they use no connection that is driven by the
+/// application's runtime.
 ///
 /// This store keeps its table in the process, and its waiters poll:
 ///

@@ -26,7 +26,7 @@
 //!
 //! Both are loops around ordinary locks, so they exclude locked functions with the same keys. They outlast failures of
 //! the work, lost locks and outages, and return `Ok` when a shutdown begins. They log and return an error only for a
-//! mistake that no retry can mend, such as an invalid option.
+//! mistake in the program, such as an invalid option.
 
 mod job;
 mod leader;
@@ -35,7 +35,7 @@ use std::any::Any;
 use std::fmt::Display;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
+use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -89,6 +89,15 @@ pub enum Failure {
     /// The run was not begun, because more than half of the job's [`once`](Job::once) has passed since its time.
     #[error("the run is too late: it may have been done, and its record may have expired")]
     TooLate,
+    /// This instance has skipped the time: the previous run was still going on, or the store or the process was away.
+    #[error(
+        "the run was skipped: an earlier one was still going on, or the store or the process was away"
+    )]
+    Missed,
+    /// The run was not begun, because five of its tries have ended with a crash or a lost lock. It may be what kills
+    /// their processes.
+    #[error("the run is given up, because its tries keep ending with a crash or a lost lock")]
+    GivenUp,
 }
 
 /// Why a loop ends before its work does.
@@ -97,50 +106,31 @@ enum End {
     Mistake(LockError),
 }
 
-/// What both loops know about their manager.
-#[derive(Debug)]
-struct Instance {
-    locks: LockManager,
-    /// Whether the store has ever granted a request of this loop, or has found its lock busy.
-    was_served: bool,
+/// Awaits a step that comes before the work, unless a shutdown begins.
+///
+/// It is not enough that a closed manager refuses locks. During a shutdown, the manager stays open until the handlers
+/// inside `RunToEnd` have finished. Work could still begin in that time, and would then be cut off.
+async fn unless_stopping<F: IntoFuture>(locks: &LockManager, step: F) -> Result<F::Output, End> {
+    let output = tokio::select! {
+        biased;
+        () = locks.stopping() => return Err(End::ShutDown),
+        output = step.into_future() => output,
+    };
+    // Another thread may have begun the shutdown during the last poll of the step.
+    locks.activity().check_serving().map(|()| output).map_err(|_| End::ShutDown)
 }
 
-impl Instance {
-    fn new(locks: &LockManager) -> Self {
-        Self { locks: locks.clone(), was_served: false }
-    }
-
-    /// Awaits a step that comes before the work, unless a shutdown begins.
-    ///
-    /// It is not enough that a closed manager refuses locks. During a shutdown, the manager stays open until the
-    /// handlers inside `RunToEnd` have finished. Work could still begin in that time, and would then be cut off.
-    async fn unless_stopping<F: IntoFuture>(&self, step: F) -> Result<F::Output, End> {
-        let output = tokio::select! {
-            biased;
-            () = self.locks.stopping() => return Err(End::ShutDown),
-            output = step.into_future() => output,
-        };
-        // Another thread may have begun the shutdown during the last poll of the step.
-        self.locks.activity().check_serving().map(|()| output).map_err(|_| End::ShutDown)
-    }
-
-    /// Decides whether the outcome of a request for a lock ends the loop. Returns `Err` for a mistake that ends it, and
-    /// `Ok(Err(_))` for an error after which the loop goes on, such as a busy lock or an outage.
-    fn judge<T>(&mut self, outcome: Result<T, LockError>) -> Result<Result<T, LockError>, End> {
-        match &outcome {
-            Ok(_) | Err(LockError::Busy { .. } | LockError::Done { .. }) => self.was_served = true,
-            Err(LockError::Lost { .. }) => {}
-            // A refusal from the start is a wrong password or a missing permission. A later one comes from a change on
-            // the server, as when a password is rotated, and the work has to go on when an operator has mended that.
-            Err(LockError::Unavailable { source, .. })
-                if self.was_served || !source.is_refused() => {}
-            Err(_) => return outcome.map(Ok).map_err(End::Mistake),
+/// Ends the loop if a request for a lock has failed for a mistake in the program. Otherwise, it returns the error.
+///
+/// An operator can mend everything else while the process runs: a store that is read-only or full, a missing
+/// permission, other data in the key. Processes are restarted during just such incidents, and one whose loop had ended
+/// would look healthy after the repair, and do nothing.
+fn end_at_mistake(error: LockError) -> Result<LockError, End> {
+    match error {
+        LockError::Unavailable { .. } | LockError::Lost { .. } | LockError::KeyOccupied { .. } => {
+            Ok(error)
         }
-        Ok(outcome)
-    }
-
-    async fn back_off(&self) -> Result<(), End> {
-        self.unless_stopping(tokio::time::sleep(BACKOFF.jittered(0))).await
+        mistake => Err(End::Mistake(mistake)),
     }
 }
 
@@ -159,13 +149,30 @@ async fn run_loop(key: &Key, work: impl Future<Output = Result<(), End>>) -> Res
 async fn catch_failure<E: Display>(
     work: impl Future<Output = Result<(), E>>,
 ) -> Result<(), Failure> {
-    let mut work = pin!(work);
-    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
-        // With `#`, the errors of `anyhow` include their causes.
-        Ok(poll) => poll.map_err(|error| Failure::Work(format!("{error:#}"))),
-        Err(panic) => Poll::Ready(Err(Failure::Panic(panic_message(&*panic).to_owned()))),
+    let mut work = Contained(Some(Box::pin(work)));
+    poll_fn(|cx| {
+        let Some(work) = &mut work.0 else { return Poll::Pending };
+        // The error's `Display` is the application's code too. With `#`, the errors of `anyhow` include their causes.
+        let poll = || work.as_mut().poll(cx).map_err(|error| Failure::Work(format!("{error:#}")));
+        catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(|panic| {
+            Poll::Ready(Err(Failure::Panic(panic_message(&*panic).to_owned())))
+        })
     })
     .await
+}
+
+/// Work whose destructors cannot end the loop with a panic, when the work is stopped half way.
+struct Contained<F>(Option<Pin<Box<F>>>);
+
+impl<F> Drop for Contained<F> {
+    fn drop(&mut self) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(self.0.take()))) {
+            tracing::error!(
+                panic = panic_message(&*panic),
+                "work has panicked while it was stopped"
+            );
+        }
+    }
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {

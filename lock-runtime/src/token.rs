@@ -201,6 +201,11 @@ fn process_part(pid: u32) -> [u8; PROCESS] {
 
 fn random_bytes<const N: usize>() -> Result<[u8; N], StoreError> {
     let mut bytes = [0; N];
+    #[cfg(any(test, feature = "internals"))]
+    if let Some(bits) = crate::simulated::random_bits() {
+        bytes.iter_mut().rev().zip(bits.to_le_bytes()).for_each(|(byte, bits)| *byte = bits);
+        return Ok(bytes);
+    }
     getrandom::fill(&mut bytes).map_err(|error| StoreError::Refused(error.into()))?;
     Ok(bytes)
 }

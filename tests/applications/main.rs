@@ -1,5 +1,6 @@
 //! The lock in applications: with web frameworks, with data stores that compare fences, and its metrics and spans.
 
+mod alerts;
 mod disconnects;
 mod fence;
 mod frameworks;

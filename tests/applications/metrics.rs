@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::OnceLock;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, future};
 
 use harness::eventually;
@@ -111,6 +112,45 @@ async fn many_keys_need_as_many_series_as_one() {
     assert_eq!(series.len(), 1, "{series:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn counts_the_runs_of_a_job_and_keeps_its_last_success() {
+    exporter();
+    let first = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 60;
+    let times = [0, 60, 120, 180].map(|later| UNIX_EPOCH + Duration::from_secs(first + later));
+    // The first run outlasts its period, and the later ones fail.
+    let job = LockManager::in_memory().job("stock").at(times, async |run| {
+        (run.due() == times[0]).then_some(()).ok_or("the supplier is down")?;
+        tokio::time::sleep(Duration::from_secs(90)).await;
+        Ok::<_, &str>(())
+    });
+    job.await.unwrap();
+    for (outcome, expected) in
+        [("succeeded", 1.0), ("missed", 1.0), ("failed", 2.0), ("interrupted", 0.0)]
+    {
+        let labels = format!(r#"lock="stock",outcome="{outcome}""#);
+        assert_eq!(value("lock_job_runs_total", &labels), Some(expected), "{outcome}");
+    }
+    let time =
+        |name| value(name, r#"lock="stock""#).map(|it| UNIX_EPOCH + Duration::from_secs_f64(it));
+    assert_eq!(time("lock_job_last_success_timestamp_seconds"), Some(times[0]));
+    assert_eq!(time("lock_job_overdue_timestamp_seconds"), Some(times[2]));
+}
+
+#[tokio::test]
+async fn uses_at_most_a_hundred_jobs_as_labels() {
+    if !harness::in_own_process().await {
+        return;
+    }
+    exporter();
+    let locks = LockManager::in_memory();
+    for customer in 0..150 {
+        let job = locks.job(format!("customer:{customer}"));
+        job.at([UNIX_EPOCH], async |_| Ok::<_, LockError>(())).await.unwrap();
+    }
+    let text = exporter().render();
+    assert_eq!(text.lines().filter(|line| line.contains(r#"outcome="missed""#)).count(), 101);
+}
+
 /// Each metric of the dashboard and of the alerts has to exist.
 #[tokio::test(start_paused = true)]
 async fn dashboard_and_alerts_know_the_metrics() {
@@ -123,6 +163,9 @@ async fn dashboard_and_alerts_know_the_metrics() {
         eventually("both calls wait", SOON, async || locks.stats().waiting == 2).await;
         holder.release().await.unwrap();
     });
+    let job =
+        locks.job("known").at([SystemTime::now() + ms(1_000)], async |_| Ok::<_, LockError>(()));
+    tokio::try_join!(job, locks.lead("known:leader", async |_| Ok::<_, LockError>(()))).unwrap();
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operators");
     let read = |name| fs::read_to_string(docs.join(name)).unwrap();
     let (guide, dashboard, alerts) = (read("metrics.md"), read("grafana.json"), read("alerts.yml"));

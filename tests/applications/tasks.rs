@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use harness::{Server, eventually, redlock_url, run};
-use lock_runtime::tasks::{Failure, Run, Term};
+use lock_runtime::tasks::{Failure, Run};
 use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
@@ -32,37 +32,6 @@ async fn returns_a_store_without_once_at_the_start() {
     let locks = LockManager::builder().connect_lazy(url).unwrap();
     let error = mistake(locks.job("sync").every(DAY, must_not_run::<Run>)).await;
     assert!(error.contains("does not support `once`"), "{error}");
-}
-
-#[tokio::test]
-async fn returns_a_wrong_password_and_a_key_with_other_data() {
-    let (server, locks, mut redis) = setup().await;
-    let stranger = LockManager::builder().connect_lazy(server.url_as("app", "wrong")).unwrap();
-    for error in [
-        mistake(stranger.job("sync").every(DAY, must_not_run::<Run>)).await,
-        mistake(stranger.lead("leader", must_not_run::<Term>)).await,
-    ] {
-        assert!(error.contains("failed at redis://"), "{error}");
-    }
-
-    run(&mut redis, "HSET occupied field value").await;
-    for error in [
-        mistake(locks.job("occupied").every(SECOND, must_not_run::<Run>)).await,
-        mistake(locks.lead("occupied", must_not_run::<Term>)).await,
-    ] {
-        assert!(error.contains("it holds a hash"), "{error}");
-    }
-}
-
-#[tokio::test]
-async fn returns_a_refusal_of_the_key_of_the_job_itself() {
-    let (server, _, mut redis) = setup().await;
-    // The pattern covers the keys of the runs, but not `sync`.
-    run(&mut redis, "ACL SETUSER app on >pass ~sync:* ~{sync:* ~lock-runtime:* &* +@all").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
-    locks.lock("sync:0").once(SECOND).await.unwrap().release().await.unwrap();
-    let error = mistake(locks.job("sync").every(SECOND, must_not_run::<Run>)).await;
-    assert!(error.contains("lock \"sync\""), "{error}");
 }
 
 #[tokio::test]

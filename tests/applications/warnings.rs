@@ -150,3 +150,22 @@ async fn names_current_when_only_the_attribute_has_a_manager() {
     let error = change(&LockManager::in_memory()).await.unwrap_err().to_string();
     assert!(error.contains("`LockManager::current`") && error.contains("directly"), "{error}");
 }
+
+#[tokio::test]
+async fn warns_of_a_leader_that_returns_and_of_two_jobs_with_one_key() {
+    if !records_warnings().await {
+        return;
+    }
+    let locks = LockManager::in_memory();
+    locks.lead("outbox", async |_| Ok::<_, LockError>(())).await.unwrap();
+    let year = std::time::Duration::from_secs(365 * 24 * 3_600);
+    let job = |key| locks.job(key).every(year, async |_| Ok::<_, LockError>(()));
+    let jobs = futures_util::future::join_all(["sync", "report", "sync"].map(job));
+    assert!(futures_util::FutureExt::now_or_never(jobs).is_none());
+    let [leader, job] = &take_warnings()[..] else { panic!("not two warnings") };
+    assert!(
+        leader.contains("no longer stands for election") && leader.contains("outbox"),
+        "{leader}"
+    );
+    assert!(job.contains("two jobs have the same key") && job.contains("key=sync"), "{job}");
+}

@@ -3,6 +3,7 @@
 //! `.ci/compat` builds each release, and runs these tests with it. Those of `cases` need only current processes.
 
 mod cases;
+mod jobs;
 mod process;
 mod promises;
 mod shapes;

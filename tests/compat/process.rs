@@ -18,6 +18,15 @@ pub(crate) enum Version {
     Shapes,
     /// The release, with the commands of `shapes_peer.rs`. Only if [`release_has_shapes`].
     ReleasedShapes,
+    /// The current version, with the commands of `job_peer.rs`.
+    Jobs,
+    /// The release, with the commands of `job_peer.rs`. Only if [`release_has_jobs`].
+    ReleasedJobs,
+}
+
+/// Whether the release under test has jobs.
+pub(crate) fn release_has_jobs() -> bool {
+    env::var_os("RELEASED_JOB_PEER").is_some()
 }
 
 /// Whether the release under test has `keys`, `once`, `permits` and `shared`.
@@ -46,6 +55,8 @@ impl Version {
         let mut command = Command::new(match self {
             Self::Released => env::var("RELEASED_PEER").expect("`.ci/compat` names the program"),
             Self::ReleasedShapes => env::var("RELEASED_SHAPES_PEER").unwrap(),
+            Self::ReleasedJobs => env::var("RELEASED_JOB_PEER").unwrap(),
+            Self::Jobs => env!("CARGO_BIN_EXE_job_peer").to_owned(),
             Self::Current => env!("CARGO_BIN_EXE_peer").to_owned(),
             Self::Shapes => env!("CARGO_BIN_EXE_shapes_peer").to_owned(),
         });

@@ -5,8 +5,9 @@ use std::time::Duration;
 use lock_runtime::LockManager;
 use stores::Backend;
 
+use crate::jobs::share_a_job;
 use crate::process::Version::{Released, ReleasedShapes, Shapes};
-use crate::process::{Peer, release_has_replay, release_has_shapes};
+use crate::process::{Peer, release_has_jobs, release_has_replay, release_has_shapes};
 
 /// Checks all that the store can do.
 pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
@@ -16,6 +17,9 @@ pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
     take_turns_with_a_run(&mut old, new_url).await;
     if B::offers("once") {
         ignore_a_record(&mut old, &mut new[0]).await;
+    }
+    if B::offers("once") && release_has_jobs() {
+        share_a_job(new_url).await;
     }
     if B::offers("permits") {
         take_turns_with_a_group(&mut old, &mut new, "shared").await;

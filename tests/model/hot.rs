@@ -1,6 +1,8 @@
 //! `hot` on any store with a queue: three calls of one manager share the runtime's own [`Line`], beside a plain call of
 //! another process.
 //!
+//! When a call that asks is dropped, the line gets a proxy, which acts at any time.
+//!
 //! A call may be dropped at any step, and may go without a poll for any time. Leases do not expire here, so a lock
 //! that nothing releases stays taken, and shows as a leak.
 
@@ -15,7 +17,8 @@ const EXCLUSION: &str = "a body runs alone, under the token that the store holds
 const NO_LEAK: &str = "the lock is free when all calls have ended";
 const SHORT_RUNS: &str =
     "the lock is passed on only in time, and to calls that waited at the grant";
-const NOT_BLOCKED: &str = "a call that is polled gets to ask the store, whatever the others do";
+const NOT_BLOCKED: &str =
+    "a call that is polled gets to ask the store or has a proxy, whatever the others do";
 
 const CALLS: usize = 3;
 /// The number of the plain call.
@@ -30,6 +33,7 @@ enum Mistake {
     ForgetsAPassedGrant,
     BeginsARunWhenPassedTheLock,
     ChecksInForOthers,
+    ProxyKeepsItsGrant,
 }
 
 struct World {
@@ -37,7 +41,7 @@ struct World {
     mistake: Option<Mistake>,
 }
 
-/// The number of the call that has asked the store.
+/// The number of the call that has asked the store. Those of proxies are greater than that of the plain call.
 type Token = usize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Hash)]
@@ -54,8 +58,11 @@ struct State {
     line: Line<Token>,
     now: Instant,
     jumps: u8,
-    /// The `hot` calls arrive in order, so their numbers are their tickets.
+    /// The `hot` calls arrive in order.
     calls: [Phase; CALLS + 1],
+    tickets: [Ticket; CALLS + 1],
+    /// The proxy that waits in the store.
+    proxy: Option<(Ticket, Token)>,
     /// The store's holder, and then its waiters.
     store: Vec<Token>,
     /// The tokens that the watchdog has yet to release.
@@ -69,23 +76,29 @@ struct State {
 enum Action {
     Poll(usize),
     Drop(usize),
+    PollProxy,
     Release(Token),
     Jump(Duration),
 }
 
 impl World {
     fn poll(&self, state: &mut State, call: usize) {
-        let ticket = call as Ticket;
+        let ticket = state.tickets[call];
         match state.calls[call] {
             Phase::New if call == PLAIN => state.ask(call),
             Phase::New => {
-                assert_eq!(state.line.draw_ticket(), ticket);
+                state.tickets[call] = state.line.draw_ticket();
                 state.calls[call] = Phase::InLine;
                 self.poll(state, call);
             }
             Phase::InLine => match state.line.check_in(ticket, TTL, state.now) {
                 Step::Wait => {}
                 Step::Ask => state.ask(call),
+                Step::StartProxy(ticket) => {
+                    let token = PLAIN + usize::try_from(ticket).unwrap();
+                    assert_eq!(state.proxy.replace((ticket, token)), None);
+                    state.store.push(token);
+                }
                 Step::Release(token) => state.releases.push(token),
                 Step::Take(token) => {
                     state.calls[call] = Phase::Runs(token);
@@ -98,8 +111,7 @@ impl World {
             Phase::Asks if state.store[0] == call => {
                 state.calls[call] = Phase::Runs(call);
                 if call != PLAIN {
-                    state.releases.extend(state.line.begin_run(ticket, TTL, state.now));
-                    state.granted = (state.now, [0, 1, 2].map(|it| state.calls[it] != Phase::New));
+                    state.begin_run(ticket);
                 }
             }
             Phase::Asks if call != PLAIN => state.line.note_asking(ticket, TTL, state.now),
@@ -115,9 +127,26 @@ impl World {
         }
     }
 
+    fn poll_proxy(&self, state: &mut State) -> Option<()> {
+        let (ticket, token) = state.proxy.take()?;
+        let is_passed = if state.line.idle_proxy() == Some(ticket) {
+            false
+        } else if state.store[0] == token {
+            state.begin_run(ticket);
+            state.line.pass_on(ticket, token, state.now)
+        } else {
+            return None;
+        };
+        if !is_passed && self.mistake != Some(Mistake::ProxyKeepsItsGrant) {
+            state.releases.push(token);
+        }
+        state.releases.extend(state.line.leave(ticket));
+        Some(())
+    }
+
     fn end(&self, state: &mut State, call: usize) {
         state.calls[call] = Phase::Ended;
-        let passed = (call != PLAIN).then(|| state.line.leave(call as Ticket)).flatten();
+        let passed = (call != PLAIN).then(|| state.line.leave(state.tickets[call])).flatten();
         if self.mistake != Some(Mistake::ForgetsAPassedGrant) {
             state.releases.extend(passed);
         }
@@ -135,7 +164,7 @@ impl World {
         if state.calls[call] == Phase::InLine {
             self.poll(&mut state, call);
         }
-        state.calls[call] != Phase::InLine
+        state.calls[call] != Phase::InLine || state.proxy.is_some()
     }
 }
 
@@ -143,6 +172,11 @@ impl State {
     fn ask(&mut self, call: usize) {
         self.calls[call] = Phase::Asks;
         self.store.push(call);
+    }
+
+    fn begin_run(&mut self, holder: Ticket) {
+        self.releases.extend(self.line.begin_run(holder, TTL, self.now));
+        self.granted = (self.now, [0, 1, 2].map(|it| self.calls[it] != Phase::New));
     }
 
     fn running(&self) -> Vec<Token> {
@@ -161,6 +195,8 @@ impl Model for World {
             now: self.start,
             jumps: 0,
             calls: [Phase::New; CALLS + 1],
+            tickets: [0; CALLS + 1],
+            proxy: None,
             store: Vec::new(),
             releases: Vec::new(),
             granted: (self.start, [false; CALLS]),
@@ -177,6 +213,7 @@ impl Model for World {
                 _ => actions.extend([Action::Poll(call), Action::Drop(call)]),
             }
         }
+        actions.extend(state.proxy.map(|_| Action::PollProxy));
         actions.extend(state.releases.iter().copied().map(Action::Release));
         if state.jumps < JUMPS {
             actions.extend([MAX_RUN, MAX_UNPOLLED].map(Action::Jump));
@@ -195,6 +232,7 @@ impl Model for World {
                 }
                 self.end(&mut state, call);
             }
+            Action::PollProxy => self.poll_proxy(&mut state)?,
             Action::Release(token) => {
                 state.releases.retain(|other| *other != token);
                 state.store.retain(|other| *other != token);
@@ -217,12 +255,16 @@ impl Model for World {
             }),
             Property::always(NO_LEAK, |_, state: &State| {
                 let is_over = state.calls == [Phase::Ended; CALLS + 1] && state.releases.is_empty();
-                !is_over || state.store.is_empty()
+                let ends_proxy = |(ticket, _)| state.line.idle_proxy() == Some(ticket);
+                !is_over || state.store.is_empty() || state.proxy.is_some_and(ends_proxy)
             }),
             Property::always(SHORT_RUNS, |_, state: &State| !state.is_run_too_long),
             Property::always(NOT_BLOCKED, |world: &Self, state: &State| {
                 let waits = |call: &usize| state.calls[*call] == Phase::InLine;
                 (0..CALLS).filter(waits).all(|call| world.gets_further(state, call))
+            }),
+            Property::sometimes("a call runs under the grant of a proxy", |_, state: &State| {
+                state.running().iter().any(|token| *token > PLAIN)
             }),
             Property::sometimes("all calls run under one grant", |_, state: &State| {
                 state.calls[CALLS - 1] == Phase::Runs(0)
@@ -241,6 +283,7 @@ fn finds_each_mistake() {
     for (promise, mistake) in [
         (EXCLUSION, Mistake::ReleasesAfterPassingOn),
         (NO_LEAK, Mistake::ForgetsAPassedGrant),
+        (NO_LEAK, Mistake::ProxyKeepsItsGrant),
         (SHORT_RUNS, Mistake::BeginsARunWhenPassedTheLock),
         (NOT_BLOCKED, Mistake::ChecksInForOthers),
     ] {

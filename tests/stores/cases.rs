@@ -5,7 +5,7 @@
 //! their servers, so each uses keys of its own.
 
 use futures_util::future::LocalBoxFuture;
-use stores::{Backend, Store, list_cases};
+use stores::{Backend, Store, is_exception, list_cases};
 
 /// Turns names into an array of [`Case`]s. `name(argument)` passes a second argument.
 macro_rules! cases {
@@ -41,11 +41,20 @@ pub(crate) const ON_THREADS: &[Case] = &cases! {
     frees_the_permit_of_a_member_that_hangs
     hands_over_without_polling
     names_a_missing_runtime
+    passes_a_hot_lock_on_from_a_busy_thread
 };
 
 /// Returns the cases for servers with their usual settings. The slow ones come first.
 pub(crate) fn standard<B: Backend>() -> Cases {
     let (mut all, mut last) = (Vec::new(), Vec::new());
+    if B::HAS_SERVERS && B::offers("once") {
+        all.extend(cases! {
+            records_a_run_before_it_is_repeated
+            stands_by_again_after_an_outage
+            repeats_a_run_after_a_deployment
+            reports_the_times_behind_a_run_that_hangs
+        });
+    }
     if B::HAS_SERVERS {
         all.extend(cases! {
             renews_the_first_lease_after_a_black_hole
@@ -63,7 +72,11 @@ pub(crate) fn standard<B: Backend>() -> Cases {
         hands_over_without_polling
         refuses_only_what_it_cannot_do
         names_a_missing_runtime
+        passes_a_hot_lock_on_from_a_busy_thread
     });
+    if !is_exception::<B>("serves_waiters_in_order") {
+        all.extend(cases! { keeps_the_position_of_a_hot_line });
+    }
     if B::offers("permits") {
         all.extend(
             cases! { serves_a_group_after_a_kill(VICTIM) }.iter().filter(|_| B::HAS_SERVERS),
@@ -126,6 +139,7 @@ pub(crate) fn restricted<B: Backend>() -> Cases {
     }
     if B::offers("once") {
         all.extend(cases! {
+            repeats_a_run_after_a_deployment
             records_only_a_success
             shows_and_forgets_a_record
             lists_records

@@ -8,6 +8,7 @@ mod cases;
 mod foreign_replies;
 mod runner;
 mod table;
+mod tasks;
 
 /// Defines tests that each run one case, on servers of their own.
 macro_rules! alone {

@@ -4,7 +4,9 @@
 //! the safety net below it. `release_on_drop` is cleared only when the store has replied, so after a failure or a
 //! cancellation, the watchdog takes over what is left.
 
-use std::iter;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::{iter, mem};
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -114,6 +116,7 @@ impl LockGuard {
     async fn release_own(&mut self) -> Result<(), LockError> {
         self.lease.end().map_err(|cause| self.lease.lost_error(cause))?;
         if self.pass_on() {
+            yield_once().await;
             return Ok(());
         }
         // Renewals travel on the watchdog's connection, so this release could overtake one. A store may keep the token
@@ -151,6 +154,23 @@ impl LockGuard {
             }
         }
     }
+}
+
+/// Lets the call run that was just passed the lock.
+///
+/// Tokio keeps a task that was woken last for the thread that woke it, where no other thread can take it. So the next
+/// call, and with it the lock, would wait for whatever the caller computes after its own call. A task that wakes itself
+/// goes to the queue that other threads take from. With `yield_now`, it would have to wait for the next body instead.
+async fn yield_once() {
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        if mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// The fallback for guards that were not [released](LockGuard::release).

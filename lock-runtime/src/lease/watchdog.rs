@@ -461,6 +461,7 @@ async fn run(worker: &Arc<Worker>) {
     let leases = async {
         while let Some(next) = worker.start_due() {
             tokio::select! {
+                biased;
                 () = worker.wake.notified() => {}
                 () = next.sleep() => {}
             }

@@ -9,12 +9,12 @@
 //! | --- | --- |
 //! | [`line`](mod@line) | decides which call acts next; start reading there |
 //! | this file | keeps a line for each key, wakes its calls, and releases a grant that no call takes |
-//! | `request/attempts/hot.rs` | waits in the line, and takes the lock from it or from the store |
+//! | `request/attempts/hot.rs` | waits in the line, takes the lock from it or from the store, and runs the proxy |
 //! | `guard/release.rs` | passes the lock on, instead of releasing it |
 
 pub(crate) mod line;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -37,8 +37,8 @@ pub(crate) struct HotLines(Mutex<HashMap<Key, KeyLine>>);
 #[derive(Debug, Default)]
 struct KeyLine {
     line: Line<Passed>,
-    /// Wakes each call that has a [`Place`].
-    wakers: HashMap<Ticket, Arc<Notify>>,
+    /// Wakes each call that has a [`Place`]. Sorted, so that an outage sends them to the store in order of arrival.
+    wakers: BTreeMap<Ticket, Arc<Notify>>,
     /// The last time that a call has found the store unavailable.
     outage: Option<Outage>,
 }
@@ -62,6 +62,8 @@ pub(crate) enum Next {
     Wait,
     /// Ask the store. If that fails, the outage counts from this instant.
     Ask(Instant),
+    /// Start a proxy that has this place, and go on waiting.
+    StartProxy(Place),
     Take(Grant),
 }
 
@@ -102,10 +104,32 @@ impl Place {
             match (step, outage) {
                 (Step::Take(passed), _) => return Next::Take(passed.grant),
                 (Step::Release(passed), _) => self.release(passed),
+                (Step::StartProxy(ticket), _) => return Next::StartProxy(self.of_proxy(ticket)),
                 (_, Some(outage)) => return Next::Ask(outage.began),
                 (Step::Ask, None) => return Next::Ask(now()),
                 (Step::Wait, None) => return Next::Wait,
             }
+        }
+    }
+
+    fn of_proxy(&self, ticket: Ticket) -> Self {
+        let waker = Arc::new(Notify::new());
+        self.change(|it, _| it.wakers.insert(ticket, Arc::clone(&waker)));
+        Self { manager: self.manager.clone(), key: self.key.clone(), ticket, waker, ..*self }
+    }
+
+    /// Waits until no call is left for this proxy to serve.
+    pub(crate) async fn idle(&self) {
+        while self.change(|it, _| it.line.idle_proxy()) != Some(self.ticket) {
+            self.woken().await;
+        }
+    }
+
+    /// Leaves the line for a last try at the store. In the line, the call would end each run that reaches it, because a
+    /// call that asks cannot be passed the lock.
+    pub(crate) fn step_aside(&self) {
+        if let Some(passed) = self.change(|it, _| it.line.leave(self.ticket)) {
+            self.release(passed);
         }
     }
 
@@ -156,21 +180,21 @@ impl Place {
         self.change(|it, _| it.line.leave(self.ticket));
     }
 
-    /// Changes the line, and wakes the call that has something to do afterwards.
+    /// Changes the line, and wakes the call or the proxy that has something to do afterwards.
     fn change<T>(&self, change: impl FnOnce(&mut KeyLine, Instant) -> T) -> T {
         let mut lines = lock(&self.manager.0.hot_lines.0);
         let key_line = lines.entry(self.key.clone()).or_default();
         let now = now();
         let result = change(key_line, now);
-        let next = key_line.line.next_to_wake(now);
-        let waker = next.and_then(|next| key_line.wakers.get(&next)).cloned();
+        let next = [key_line.line.next_to_wake(now), key_line.line.idle_proxy()];
+        let wakers = next.map(|next| key_line.wakers.get(&next?).cloned());
         // Otherwise, the map would grow with every key that was ever hot.
         if key_line.wakers.is_empty() {
             lines.remove(&self.key);
         }
         // Waking a task runs the application's code, so the mutex is unlocked first.
         drop(lines);
-        if let Some(waker) = waker {
+        for waker in wakers.into_iter().flatten() {
             waker.notify_one();
         }
         result

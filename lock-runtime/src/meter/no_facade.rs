@@ -2,10 +2,11 @@
 
 #![expect(clippy::unused_self, reason = "the same interface as with the feature")]
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use super::Template;
+use super::{RunOutcome, Template};
 use crate::error::LossCause;
+use crate::key::Key;
 
 #[derive(Debug)]
 pub(super) struct Facade;
@@ -23,4 +24,22 @@ impl Facade {
     pub(super) fn renewed(&self, _: Template, _margin: Option<Duration>) {}
     pub(super) fn passed_on(&self, _: Template) {}
     pub(super) fn abandoned(&self, _: Template) {}
+
+    pub(super) fn job(&self, _: Template, _: &Key) -> JobMeter {
+        JobMeter
+    }
+
+    pub(super) fn candidate(&self, _template: &'static str) -> Candidate {
+        Candidate
+    }
+}
+
+pub(crate) struct Candidate;
+
+pub(crate) struct JobMeter;
+
+impl JobMeter {
+    pub(crate) fn count(&self, _: RunOutcome) {}
+    pub(crate) fn set_last_success(&self, _due: SystemTime) {}
+    pub(crate) fn set_overdue_at(&self, _: Option<SystemTime>) {}
 }

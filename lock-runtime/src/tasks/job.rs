@@ -1,37 +1,42 @@
 //! [`Job`]: runs work once for each scheduled time, on whichever instance comes first.
 //!
-//! A run takes two locks. All instances queue for the job's own key, `sync`, so that no two runs overlap. The holder
-//! then takes `sync:<Unix time of the run>` with `once`, whose record makes the instances behind it skip that run.
-//! Applications also take these keys with the attribute, so their form must never change.
+//! This file has the public types and the options.
+//!
+//! | part | job |
+//! | --- | --- |
+//! | [`plan`] | decides what an instance does next; start reading there |
+//! | [`runner`] | the loop, which follows the clock, carries out the plan, and reports |
+//! | [`attempt`] | takes the two locks of a run, and runs the work |
+//! | [`note`] | stores which run has begun |
+//! | [`times`] | the scheduled times of `every` and `at` |
 
+mod attempt;
+mod note;
+mod plan;
+mod runner;
 #[cfg(all(test, feature = "test-util"))]
 mod tests;
+mod times;
 
 use std::fmt::{self, Display};
-use std::iter::{self, Peekable};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::iter;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, SystemTime};
 
-use tokio::task::coop::consume_budget;
-use tokio::time::sleep;
-
-use super::{End, Failure, Instance, catch_failure, run_loop};
-use crate::clock;
+use self::runner::Runner;
+use self::times::Times;
+use super::{End, Failure, run_loop};
 use crate::error::LockError;
-use crate::guard::LockGuard;
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::manager::LockManager;
-use crate::request::LockRequest;
-
-/// How often a job that sleeps reads the wall clock. Timers notice neither a jump of it nor a suspension of the
-/// machine.
-const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
 /// A scheduled job: set its options, and then spawn [`every`](Self::every) or [`at`](Self::at) on every instance.
 ///
-/// The work runs once for each scheduled time, and never beside another run of the job. If it fails, or its instance
-/// crashes, the next instance repeats it. Each instance tries once. The store has to support
-/// [`once`](LockRequest::once).
+/// The work runs once for each scheduled time, and never beside another run of the job. A run that has begun, and has
+/// not succeeded, is repeated until the next run is due. An instance whose work has failed leaves it to the others. A
+/// run that was interrupted, as by a crash or a deployment, is repeated by any instance, even one that starts later.
+/// The store has to support [`once`](crate::LockRequest::once).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -50,16 +55,16 @@ const CLOCK_CHECK: Duration = Duration::from_secs(1);
 /// ```
 #[must_use = "a job runs only when `every` or `at` is spawned or awaited"]
 pub struct Job {
-    instance: Instance,
+    locks: LockManager,
     key: Key,
-    template: &'static str,
+    template: Option<&'static str>,
     ttl: Duration,
     max_hold: Option<Duration>,
     once: Duration,
     catch_up: Duration,
     on_failure: Box<OnFailure>,
-    /// The wall clock. Tests replace it with one that jumps.
-    now: fn() -> SystemTime,
+    /// Whether the job has logged that the store refuses its note.
+    has_warned: AtomicBool,
 }
 
 type OnFailure = dyn Fn(SystemTime, &Failure) + Send + Sync;
@@ -161,15 +166,15 @@ impl LockManager {
     /// ```
     pub fn job(&self, key: impl Into<Key>) -> Job {
         Job {
-            instance: Instance::new(self),
+            locks: self.clone(),
             key: key.into(),
-            template: "<job>",
+            template: None,
             ttl: Duration::from_secs(30),
             max_hold: None,
             once: Duration::from_secs(2 * 24 * 60 * 60),
             catch_up: Duration::ZERO,
             on_failure: Box::new(|_, _| {}),
-            now: wall_clock,
+            has_warned: AtomicBool::new(false),
         }
     }
 }
@@ -222,8 +227,8 @@ impl Job {
         self
     }
 
-    /// Calls `report` with the scheduled time whenever a run fails on this instance, or cannot begin. A warning is
-    /// logged in any case. `report` must neither block nor panic.
+    /// Calls `report` with the scheduled time whenever a run fails on this instance, cannot begin, or is skipped. A
+    /// warning is logged in any case. `report` must not block.
     ///
     /// ```
     /// # use std::time::{Duration, SystemTime};
@@ -270,7 +275,8 @@ impl Job {
         self
     }
 
-    /// Sets for how long an instance that has crashed keeps the locks: 30 seconds by default. See [`LockRequest::ttl`].
+    /// Sets for how long an instance that has crashed keeps the locks: 30 seconds by default. See
+    /// [`LockRequest::ttl`](crate::LockRequest::ttl).
     ///
     /// ```
     /// # use std::time::{Duration, SystemTime};
@@ -293,7 +299,8 @@ impl Job {
         self
     }
 
-    /// Names the job's lock in metrics and log events: `<job>` by default. The lock of a run is always `<job>:<due>`.
+    /// Names the job in metrics and log events. By default, its lock is `<job>`, and the metrics of its runs have its
+    /// key. The lock of a run is always `<job>:<due>`.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -308,7 +315,7 @@ impl Job {
     /// # }
     /// ```
     pub fn template(mut self, template: &'static str) -> Self {
-        self.template = template;
+        self.template = Some(template);
         self
     }
 
@@ -343,13 +350,13 @@ impl Job {
         period: Duration,
         work: impl AsyncFnMut(Run) -> Result<(), E>,
     ) -> Result<(), LockError> {
-        run_loop(&self.key.clone(), async move {
+        run_loop(&self.key, async {
             if period.is_zero() || period.subsec_nanos() != 0 {
                 let reason =
                     format!("a period has to be one or more whole seconds, not {period:?}");
                 return Err(self.invalid(reason));
             }
-            let times = multiples(period.as_secs(), self.now);
+            let times = Times::<iter::Empty<_>>::Every { period: period.as_secs(), next: 0 };
             self.follow(times, work).await
         })
         .await
@@ -358,7 +365,9 @@ impl Job {
     /// Runs `work` at each of the `times`, until they end or a shutdown begins.
     ///
     /// The times have to ascend, and to be the same on every instance. Times within one second count as one. A time
-    /// that has passed is skipped, unless [`catch_up`](Self::catch_up) covers it.
+    /// that has passed is skipped, unless its run was interrupted, or [`catch_up`](Self::catch_up) covers it.
+    ///
+    /// `Ok` does not mean that the runs have succeeded. [`on_failure`](Self::on_failure) reports those that have not.
     ///
     /// ```
     /// # use std::time::{Duration, SystemTime};
@@ -379,9 +388,9 @@ impl Job {
     ///
     /// # Errors
     ///
-    /// A mistake that no retry can mend: an invalid key or option, a store without `once`, a key that holds other data,
-    /// or a store that refuses the login or the request before it has served this job once. The job tries out the lock
-    /// `key:0` when it starts, so that most mistakes show long before the first run.
+    /// A mistake in the program: an invalid key or option, or a store without `once`. Whatever an operator can mend in
+    /// the store, such as a missing permission, counts as an outage. The job tries out the locks `key` and `key:0` when
+    /// it starts, so that both kinds show long before the first run.
     ///
     /// # Cancel safety
     ///
@@ -391,157 +400,22 @@ impl Job {
         times: impl IntoIterator<Item: Into<SystemTime>>,
         work: impl AsyncFnMut(Run) -> Result<(), E>,
     ) -> Result<(), LockError> {
-        run_loop(&self.key.clone(), self.follow(times.into_iter().map(Into::into), work)).await
+        let times = Times::at(times.into_iter().map(Into::into));
+        run_loop(&self.key, self.follow(times, work)).await
     }
 
-    /// The loop: waits for a time, makes one attempt at its run, and skips the times that have passed meanwhile.
     async fn follow<E: Display>(
-        mut self,
-        times: impl Iterator<Item = SystemTime>,
-        mut work: impl AsyncFnMut(Run) -> Result<(), E>,
+        &self,
+        times: Times<impl Iterator<Item = SystemTime>>,
+        work: impl AsyncFnMut(Run) -> Result<(), E>,
     ) -> Result<(), End> {
-        let mut times = times.peekable();
-        // Read before the trial, so that a time that passes during it is not skipped.
-        let mut earliest = self.earliest();
-        self.try_out().await?;
-        let mut retry = None;
-        loop {
-            let next = self.await_due(&mut times, earliest, retry.take());
-            let Some(due) = self.instance.unless_stopping(next).await? else { return Ok(()) };
-            let granted = self.instance.unless_stopping(self.acquire(due)).await?;
-            match self.instance.judge(granted)? {
-                Ok(guards) => {
-                    if let Err(failure) = self.run(due, guards, &mut work).await {
-                        self.report(due, &failure);
-                    }
-                }
-                Err(LockError::Done { .. }) => {}
-                Err(error) => {
-                    self.report(due, &error.into());
-                    if due >= self.earliest() {
-                        self.instance.back_off().await?;
-                        retry = Some(due);
-                    }
-                }
-            }
-            earliest = self.earliest().max(due + Duration::from_nanos(1));
-        }
-    }
-
-    /// Returns the earliest time whose run may still be made up.
-    fn earliest(&self) -> SystemTime {
-        (self.now)().checked_sub(self.catch_up).unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH)
-    }
-
-    /// Finds mistakes now, which a nightly job would otherwise find at night.
-    async fn try_out(&mut self) -> Result<(), End> {
         if let Some(reason) = self.key.error() {
             return Err(End::Mistake(LockError::invalid_key(self.key.clone(), reason)));
         }
         if self.catch_up > self.once / 2 {
             return Err(self.invalid("`catch_up` is longer than half of `once`".into()));
         }
-        for trial in [self.limited(self.request_for(UNIX_EPOCH)), self.request_for_job()] {
-            // The user may have a permission for one of the two keys only, so the first trial excuses no refusal.
-            self.instance.was_served = false;
-            let granted = self.instance.unless_stopping(trial).await?;
-            if let Ok(guard) = self.instance.judge(granted)? {
-                let _ = guard.release().await;
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits until `retry`, or else the first time from `earliest` on. Returns the latest time that has come by then,
-    /// so that no burst of runs follows a restart or a jump of the clock.
-    async fn await_due(
-        &self,
-        times: &mut Peekable<impl Iterator<Item = SystemTime>>,
-        earliest: SystemTime,
-        retry: Option<SystemTime>,
-    ) -> Option<SystemTime> {
-        let mut due = retry.or_else(|| times.next())?;
-        while retry.is_none() && due < earliest {
-            // The iterator may have any number of past times, and must not block the thread with them.
-            consume_budget().await;
-            due = times.next()?;
-        }
-        while let Ok(left) = due.duration_since((self.now)())
-            && !left.is_zero()
-        {
-            sleep(left.min(CLOCK_CHECK)).await;
-        }
-        let now = (self.now)();
-        while let Some(later) = times.next_if(|time| *time <= now) {
-            consume_budget().await;
-            due = due.max(later);
-        }
-        Some(due)
-    }
-
-    /// Takes the lock of the job and that of the run, or fails with [`LockError::Done`].
-    async fn acquire(&self, due: SystemTime) -> Result<[LockGuard; 2], LockError> {
-        let job = self.request_for_job().wait_forever().await?;
-        // This request has to wait too: the two locks of a dead holder may expire at different times.
-        match job.run(self.request_for(due).wait_forever().into_future()).await? {
-            Ok(run) => Ok([job, run]),
-            // Awaited, because the instances behind this one are waiting, and this is how most attempts end.
-            Err(done) if done.is_done() => {
-                let _ = job.release().await;
-                Err(done)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Runs the work under both locks, and releases them.
-    async fn run<E: Display>(
-        &self,
-        due: SystemTime,
-        [job, run]: [LockGuard; 2],
-        work: &mut impl AsyncFnMut(Run) -> Result<(), E>,
-    ) -> Result<(), Failure> {
-        let attempt = async {
-            // After a long suspension or a long wait, a missing record no longer proves that the run is still to do.
-            if (self.now)().duration_since(due).is_ok_and(|late| late > self.once / 2) {
-                return Err(Failure::TooLate);
-            }
-            catch_failure(async { work(Run { due, lease: job.lease() }).await }).await?;
-            // In the poll in which the work has ended, so that neither a loss nor a drop can come between the two.
-            run.mark_done();
-            Ok(())
-        };
-        let outcome = job.run(run.run(attempt)).await;
-        // The record is written first, so the next holder of the job's lock finds it.
-        let released = [run.release().await, job.release().await];
-        outcome???;
-        // A release that the store has not confirmed goes on in the background. Only a loss puts the run in doubt.
-        let lost = released.into_iter().filter_map(Result::err).find(LockError::is_lost);
-        lost.map_or(Ok(()), |lost| Err(lost.into()))
-    }
-
-    fn request_for_job(&self) -> LockRequest {
-        let request = self.instance.locks.lock(&self.key).ttl(self.ttl).template(self.template);
-        self.limited(request).fenced()
-    }
-
-    fn request_for(&self, due: SystemTime) -> LockRequest {
-        let key = format!("{}:{}", self.key, unix_seconds(due));
-        self.instance.locks.lock(key).ttl(self.ttl).once(self.once).template("<job>:<due>")
-    }
-
-    fn limited(&self, request: LockRequest) -> LockRequest {
-        match self.max_hold {
-            Some(limit) => request.max_hold(limit),
-            None => request,
-        }
-    }
-
-    fn report(&self, due: SystemTime, error: &Failure) {
-        let key = self.key.logged();
-        let template = self.template;
-        tracing::warn!(%key, template, due = unix_seconds(due), %error, "the job has failed on this instance");
-        (self.on_failure)(due, error);
+        Runner::follow(self, times, work).await
     }
 
     fn invalid(&self, reason: String) -> End {
@@ -553,30 +427,4 @@ impl fmt::Debug for Job {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Job").field("key", &self.key).finish_non_exhaustive()
     }
-}
-
-/// Returns the multiples of `period` seconds since the Unix epoch. Of those that have passed, it yields only the
-/// latest. A clock that is set for the first time jumps by decades, and the job would otherwise step through every
-/// period in between.
-fn multiples(period: u64, now: fn() -> SystemTime) -> impl Iterator<Item = SystemTime> {
-    let mut next = 0;
-    iter::from_fn(move || {
-        let due = (unix_seconds(now()) / period * period).max(next);
-        next = due.saturating_add(period);
-        UNIX_EPOCH.checked_add(Duration::from_secs(due))
-    })
-}
-
-fn unix_seconds(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
-/// Returns the time of the wall clock, moved by as much as a test has moved Tokio's clock. Otherwise, a job on a paused
-/// clock would spin until its time has really come.
-fn wall_clock() -> SystemTime {
-    // In this order, a delay between the readings makes the result too early, and so never starts a run early.
-    let wall = SystemTime::now();
-    let timers = clock::now();
-    let real = Instant::now();
-    wall + timers.saturating_duration_since(real) - real.saturating_duration_since(timers)
 }

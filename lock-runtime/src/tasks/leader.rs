@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::{End, Failure, Instance, catch_failure, run_loop};
+use tokio::time::sleep;
+
+use super::{BACKOFF, End, Failure, catch_failure, end_at_mistake, run_loop, unless_stopping};
 use crate::error::LockError;
 use crate::key::Key;
 use crate::lease::Lease;
@@ -103,8 +105,8 @@ impl LockManager {
     ///
     /// # Errors
     ///
-    /// A mistake that no retry can mend: an invalid key or ttl, a key that holds other data, or a store that refuses
-    /// the login or the request before it has served this leader once.
+    /// A mistake in the program, such as an invalid key or ttl. Whatever an operator can mend in the store, such as a
+    /// missing permission, counts as an outage.
     ///
     /// # Cancel safety
     ///
@@ -121,12 +123,12 @@ impl LockManager {
     {
         let options = Options { ttl: Duration::from_secs(10), template: "<leader>" };
         let options = Arc::new(Mutex::new(options));
-        let instance = Instance::new(self);
+        let locks = self.clone();
         let key = key.into();
         let shared = Arc::clone(&options);
         let future = async move {
             let options = *lock(&shared);
-            run_loop(&key, stand_for_election(instance, &key, options, work)).await
+            run_loop(&key, stand_for_election(&locks, &key, options, work)).await
         };
         Lead { options, future: Box::pin(future) }
     }
@@ -243,34 +245,37 @@ impl Term {
 }
 
 async fn stand_for_election<E: Display>(
-    mut instance: Instance,
+    locks: &LockManager,
     key: &Key,
     Options { ttl, template }: Options,
     mut work: impl AsyncFnMut(Term) -> Result<(), E>,
 ) -> Result<(), End> {
+    let _candidate = locks.meter().candidate(template);
     loop {
-        let request = instance.locks.lock(key).ttl(ttl).template(template).fenced();
-        // The instance asks without a wait at first, so that it gets a grant or `Busy`, which sets `was_served`. If it
-        // waited from the start and never led, it would get neither. It would then take a later refusal, as after a
-        // change of the password, for a mistake that ends the loop.
-        let request = if instance.was_served { request.wait_forever() } else { request };
-        let granted = instance.unless_stopping(request).await?;
-        let error = match instance.judge(granted)? {
+        let request = locks.lock(key).ttl(ttl).template(template).fenced().wait_forever();
+        let error = match unless_stopping(locks, request).await? {
             Ok(guard) => {
-                let term = Term { lease: guard.lease(), locks: instance.locks.clone() };
+                let term = Term { lease: guard.lease(), locks: locks.clone() };
                 let outcome = guard.run(catch_failure(async { work(term).await })).await;
                 // The work has ended, so a failure of the release changes nothing. The guard logs it.
                 let _ = guard.release().await;
                 match outcome {
-                    Ok(Ok(())) => return Ok(()),
+                    Ok(Ok(())) => break,
                     Ok(Err(failure)) => failure,
                     Err(lost) => Failure::Lock(lost),
                 }
             }
-            Err(LockError::Busy { .. }) => continue,
-            Err(error) => Failure::Lock(error),
+            Err(error) => Failure::Lock(end_at_mistake(error)?),
         };
         tracing::warn!(key = %key.logged(), template, %error, "this instance does not lead");
-        instance.back_off().await?;
+        unless_stopping(locks, sleep(BACKOFF.jittered(0))).await?;
     }
+    // Work that lacks its loop returns after one task on each instance, and the service is then left without a leader.
+    if locks.activity().check_serving().is_ok() {
+        tracing::warn!(
+            key = %key.logged(), template,
+            "the leader's work has returned before a shutdown, so this instance no longer stands for election"
+        );
+    }
+    Ok(())
 }

@@ -12,6 +12,7 @@ pub mod backends;
 mod calls;
 mod connections;
 mod crashes;
+mod fleet;
 mod floods;
 mod hand_over;
 mod kills;
@@ -31,6 +32,7 @@ use lock_store_tests::steps::{self, DAY, SHORT, SOON, TIMEOUT, builder, ms, toke
 
 pub use connections::*;
 pub use crashes::*;
+pub use fleet::*;
 pub use floods::*;
 pub use hand_over::*;
 pub use kills::*;

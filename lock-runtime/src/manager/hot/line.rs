@@ -5,6 +5,12 @@
 //! form a *run*: each passes the lock to the next, without a request. Later calls wait for the next grant, and a run
 //! lasts at most [`MAX_RUN`], or the other processes would never get the lock in a rush.
 //!
+//! A call that asks may end before its grant, because its `wait` is over or its caller is gone. It takes its position
+//! in the store's queue with it. In a line that is as old as the `wait`, each next call would do the same after a
+//! moment, and the process would never reach the front. So the line then gets a *proxy*: a request without a body or a
+//! deadline, which waits in the store for as long as the line has calls, and passes its grant to the first of them. A
+//! line begins without one, because the proxy runs on another thread, which would slow down each run.
+//!
 //! An application may keep a call's future without polling it. Two rules keep such a call from blocking the line:
 //!
 //! - Each waiting call checks in regularly. A call that has not done so for [`MAX_UNPOLLED`] is skipped until it does.
@@ -34,7 +40,17 @@ pub struct Line<G> {
     /// The calls that wait, here or in the store.
     calls: BTreeMap<Ticket, Call>,
     run: Option<Run<G>>,
+    proxy: Proxy,
     next_ticket: Ticket,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Proxy {
+    /// The first call asks the store.
+    Unneeded,
+    /// A call has given up the position of the line, so the next one starts a proxy.
+    Needed,
+    Asking(Ticket),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -63,6 +79,8 @@ pub enum Step<G> {
     Wait,
     /// Ask the store.
     Ask,
+    /// Start a proxy under this ticket. Then check in again.
+    StartProxy(Ticket),
     /// Hold the lock under this grant.
     Take(G),
     /// Release this grant, which was passed to a call that is not polled. Then check in again.
@@ -71,7 +89,7 @@ pub enum Step<G> {
 
 impl<G> Default for Line<G> {
     fn default() -> Self {
-        Self { calls: BTreeMap::new(), run: None, next_ticket: 0 }
+        Self { calls: BTreeMap::new(), run: None, proxy: Proxy::Unneeded, next_ticket: 0 }
     }
 }
 
@@ -95,6 +113,11 @@ impl<G> Line<G> {
         if self.next_to_ask(now) != Some(ticket) {
             return Step::Wait;
         }
+        if self.proxy == Proxy::Needed {
+            let proxy = self.draw_ticket();
+            self.proxy = Proxy::Asking(proxy);
+            return Step::StartProxy(proxy);
+        }
         self.note_asking(ticket, ttl, now);
         Step::Ask
     }
@@ -104,10 +127,13 @@ impl<G> Line<G> {
         self.calls.insert(ticket, Call { ttl, polled: now, is_asking: true });
     }
 
-    /// Begins a run, because the store has granted the lock to a call. Returns a grant that an earlier run has
-    /// passed on, and that now has to be released.
+    /// Begins a run, because the store has granted the lock to a call or the proxy. Returns a grant that an earlier run
+    /// has passed on, and that now has to be released.
     pub fn begin_run(&mut self, holder: Ticket, ttl: Duration, now: Instant) -> Option<G> {
         self.calls.remove(&holder);
+        if [Proxy::Needed, Proxy::Asking(holder)].contains(&self.proxy) {
+            self.proxy = Proxy::Unneeded;
+        }
         let until = now + MAX_RUN;
         self.run.replace(Run { holder, passed: None, end: self.next_ticket, until, ttl })?.passed
     }
@@ -127,11 +153,27 @@ impl<G> Line<G> {
         true
     }
 
-    /// Removes a call, and ends the run if that call is its holder. Returns a grant that was passed to the call, and
-    /// now has to be released.
+    /// Removes a call or the proxy, and ends the run if that is its holder. Returns a grant that was passed to the
+    /// call, and now has to be released.
     pub fn leave(&mut self, ticket: Ticket) -> Option<G> {
-        self.calls.remove(&ticket);
+        let was_asking = self.calls.remove(&ticket).is_some_and(|call| call.is_asking);
+        self.proxy = match self.proxy {
+            // The proxy has failed, or is no longer needed. The next call asks by itself, and so gets the error too.
+            Proxy::Asking(proxy) if proxy == ticket => Proxy::Unneeded,
+            Proxy::Unneeded | Proxy::Needed if self.calls.is_empty() => Proxy::Unneeded,
+            Proxy::Unneeded if was_asking => Proxy::Needed,
+            unchanged => unchanged,
+        };
         self.run.take_if(|run| run.holder == ticket)?.passed
+    }
+
+    /// Returns the proxy if it has to leave the store's queue, because no call waits.
+    pub fn idle_proxy(&self) -> Option<Ticket> {
+        if let Proxy::Asking(proxy) = self.proxy {
+            self.calls.is_empty().then_some(proxy)
+        } else {
+            None
+        }
     }
 
     /// Returns the call that has to be woken, because it has something to do.
@@ -144,7 +186,8 @@ impl<G> Line<G> {
 
     fn next_to_ask(&mut self, now: Instant) -> Option<Ticket> {
         let (first, call) = self.first(now)?;
-        (self.run.is_none() && !call.is_asking).then_some(first)
+        let is_asking = call.is_asking || matches!(self.proxy, Proxy::Asking(_));
+        (self.run.is_none() && !is_asking).then_some(first)
     }
 
     /// Returns the first call that is polled, and removes those before it.

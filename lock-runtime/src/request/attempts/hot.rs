@@ -5,11 +5,13 @@ use std::time::Instant;
 
 use tokio::time::timeout_at;
 
-use super::Attempts;
+use super::{Attempts, Granted};
 use crate::clock::{noting_polls, now};
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::lease::granted::{Grant, GrantedLease};
+use crate::lease::spec::Spec;
+use crate::lease::terms::Terms;
 use crate::manager::hot::line::CHECK_IN;
 use crate::manager::hot::{Next, Place};
 use crate::store::retry;
@@ -25,8 +27,13 @@ impl Attempts<'_> {
                     None => place.refuse(grant),
                 },
                 Next::Ask(since) => return self.ask_for_line(place, since.max(self.started)).await,
+                Next::StartProxy(proxy) => self.start_proxy(proxy)?,
                 // The wait is over. One try without waiting remains, because only the store can say who holds the lock.
-                Next::Wait if !self.can_wait() => return self.ask_for_line(place, now()).await,
+                Next::Wait if !self.can_wait() => {
+                    place.step_aside();
+                    let since = now();
+                    return self.conclude(place, since, Box::pin(self.run(since)).await);
+                }
                 Next::Wait => {
                     let check_in = now() + CHECK_IN;
                     let until = self.wait_until.map_or(check_in, |until| until.min(check_in));
@@ -53,7 +60,48 @@ impl Attempts<'_> {
     /// Asks the store as a plain call does. A grant begins a run.
     async fn ask_for_line(&self, place: Place, since: Instant) -> Result<LockGuard, LockError> {
         // Boxed, because most calls of a rush never get here.
-        match Box::pin(noting_polls(CHECK_IN, || place.note_asking(), self.run(since))).await {
+        let asked = Box::pin(noting_polls(CHECK_IN, || place.note_asking(), self.run(since))).await;
+        self.conclude(place, since, asked)
+    }
+
+    /// Starts a request that waits in the store for the whole line, and passes its grant to the first call.
+    ///
+    /// It runs on the watchdog's thread. The runtime of this call may end or stand still as soon as the call has
+    /// returned, and a request that is left there would be handed the lock, and keep it for a ttl.
+    fn start_proxy(&self, proxy: Place) -> Result<(), LockError> {
+        self.manager.start().map_err(|error| self.failed(error))?;
+        let (manager, key) = (self.manager.clone(), self.key.clone());
+        let spec = Spec { terms: Terms { max_hold: None, ..self.spec.terms }, ..*self.spec };
+        // A shutdown has to wait until the proxy has left the store's queue.
+        let in_use = manager.activity().add_request();
+        self.manager.watchdog().spawn(Box::pin(async move {
+            let _in_use = in_use;
+            let (manager, key, spec, started) = (&manager, &key, &spec, now());
+            let attempts = Attempts { manager, key, spec, started, wait_until: None, is_duplicate: None };
+            let asked = tokio::select! {
+                biased;
+                () = proxy.idle() => return,
+                asked = attempts.run(started) => asked,
+            };
+            match attempts.conclude(proxy, started, asked) {
+                // This passes the lock on. If it releases the lock instead, the guard logs a failure.
+                Ok(guard) => drop(guard.release().await),
+                Err(error) => {
+                    tracing::debug!(key = %key.logged(), %error, "the hot calls now ask the store themselves");
+                }
+            }
+        }));
+        Ok(())
+    }
+
+    /// Tells the line what the store has replied to a request that began at `since`.
+    fn conclude(
+        &self,
+        place: Place,
+        since: Instant,
+        asked: Result<Granted, LockError>,
+    ) -> Result<LockGuard, LockError> {
+        match asked {
             Ok(granted) => {
                 place.begin_run();
                 Ok(granted.guard.in_line(place))

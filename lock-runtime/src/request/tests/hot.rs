@@ -168,6 +168,52 @@ async fn ends_each_wait_in_the_line_with_busy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn keeps_the_position_of_a_line_whose_calls_give_up() {
+    let store = TestStore::new();
+    let (locks, others) = (store.manager(), store.peer().manager());
+    let rival = others.lock("k").await.unwrap();
+    let mut calls = Vec::new();
+    let mut later = None;
+    for n in 0..10 {
+        calls.push(line_up(hot(&locks).wait(SECOND)).await);
+        sleep(SECOND * 2 / 5).await;
+        if n == 4 {
+            later = Some(line_up(others.lock("k").wait_forever()).await);
+        }
+    }
+    rival.release().await.unwrap();
+    for (n, call) in calls.into_iter().enumerate() {
+        match call.await.unwrap() {
+            Ok(guard) if n >= 8 => guard.release().await.unwrap(),
+            result => assert!(n < 8 && result.is_err_and(|error| error.is_busy()), "{n}"),
+        }
+    }
+    later.unwrap().await.unwrap().unwrap().release().await.unwrap();
+    store.assert_free("k");
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaves_the_queue_with_the_last_call_of_a_line() {
+    for is_shutdown in [false, true] {
+        let store = TestStore::new();
+        let (locks, others) = (store.manager(), store.peer().manager());
+        let _rival = others.lock("k").await.unwrap();
+        let waiters = async || others.waiters("k").await.unwrap().unwrap().len();
+        let (first, last) = (line_up(hot(&locks).wait(SECOND)).await, line_up(hot(&locks)).await);
+        assert!(first.await.unwrap().unwrap_err().is_busy());
+        sleep(MS).await;
+        assert_eq!(waiters().await, 1);
+        if is_shutdown {
+            locks.shutdown_within(SECOND * 9).await;
+        } else {
+            last.abort();
+            sleep(MS).await;
+        }
+        assert_eq!(waiters().await, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn fails_the_whole_line_after_one_outage() {
     let store = TestStore::new();
     let (locks, began) = (store.manager(), Instant::now());

@@ -4,13 +4,17 @@ use std::cell::Cell;
 use std::future::pending;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
+use std::time::{Instant, UNIX_EPOCH};
 
 use futures_util::FutureExt as _;
 use tokio::spawn;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::times::unix_seconds;
 use super::*;
+use crate::clock;
+use crate::simulated::set_wall_clock;
 use crate::testing::TestStore;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -29,6 +33,7 @@ fn time(seconds: u64) -> SystemTime {
 
 fn set_clock(seconds: u64) {
     SETTING.set(Some((time(seconds), clock::now())));
+    set_wall_clock(now);
 }
 
 fn now() -> SystemTime {
@@ -64,7 +69,7 @@ impl Service {
 
     fn job_of(&self, locks: &LockManager) -> Job {
         let failures = Arc::clone(&self.failures);
-        Job { now, ..locks.job("sync") }.on_failure(move |due, failure| {
+        locks.job("sync").on_failure(move |due, failure| {
             failures.lock().unwrap().push((unix_seconds(due) - START, failure.to_string()));
         })
     }
@@ -78,6 +83,16 @@ impl Service {
     fn start(&self, job: Job, seconds: u32) -> Handle {
         let service = self.clone();
         spawn(job.every(MINUTE, async move |run| {
+            service.begin(&run);
+            sleep(SECOND * seconds).await;
+            Ok::<_, String>(())
+        }))
+    }
+
+    /// Does the same with `at`, from the second `first` on.
+    fn start_at(&self, job: Job, first: u64, seconds: u32) -> Handle {
+        let service = self.clone();
+        spawn(job.at((first..).step_by(60).map(time), async move |run| {
             service.begin(&run);
             sleep(SECOND * seconds).await;
             Ok::<_, String>(())
@@ -117,16 +132,18 @@ async fn skips_the_times_that_pass_during_a_run() {
     service.start(service.job(), 130);
     sleep_until(250).await;
     assert_eq!(service.runs(), [(60, 60), (240, 240)]);
+    service.assert_failures(&[(120, "skipped"), (180, "skipped")]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn queues_behind_a_run_that_outlasts_its_period() {
+async fn starts_no_run_beside_one_that_outlasts_its_period() {
     let service = Service::at(10);
     service.start(service.job(), 90);
     sleep_until(70).await;
     service.start(service.job(), 1);
     sleep_until(170).await;
-    assert_eq!(service.runs(), [(60, 60), (120, 150)]);
+    assert_eq!(service.runs(), [(60, 60)]);
+    service.assert_failures(&[(120, "skipped"), (120, "skipped")]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,16 +172,18 @@ async fn tries_once_on_each_instance_and_reports_each_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stops_a_run_at_the_loss_of_either_lock() {
+async fn repeats_a_run_after_the_loss_of_either_lock() {
     for key in ["sync", "sync:1800000060"] {
         let service = Service::at(10);
         service.start(service.job(), 20);
         sleep_until(65).await;
         service.store.take_away(key);
+        sleep_until(80).await;
+        service.store.assert_not_done("sync:1800000060");
         sleep_until(125).await;
         service.assert_failures(&[(60, "was lost")]);
-        service.store.assert_not_done("sync:1800000060");
-        assert_eq!(service.runs(), [(60, 60), (120, 120)]);
+        service.store.assert_done("sync:1800000060");
+        assert_eq!(service.runs(), [(60, 60), (60, 69), (120, 120)]);
     }
 }
 
@@ -202,7 +221,7 @@ async fn finishes_and_records_a_run_during_a_shutdown() {
 #[tokio::test(start_paused = true)]
 async fn follows_a_wall_clock_that_jumps() {
     // From second 30: forward, back, and over several periods.
-    for (set_to, expected) in [(50, (60, 60)), (10, (60, 60)), (310, (300, 311))] {
+    for (set_to, expected) in [(50, (60, 70)), (10, (60, 60)), (305, (300, 325))] {
         let service = Service::at(1);
         service.start(service.job(), 1);
         sleep_until(30).await;
@@ -215,6 +234,129 @@ async fn follows_a_wall_clock_that_jumps() {
             "{due} {began}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn ignores_a_clock_that_is_ahead_for_a_moment() {
+    let service = Service::at(10);
+    service.start(service.job(), 1);
+    sleep_until(30).await;
+    set_clock(86_430);
+    sleep(SECOND * 2).await;
+    set_clock(32);
+    sleep_until(130).await;
+    assert_eq!(service.runs(), [(60, 60), (120, 120)]);
+    service.assert_failures(&[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn goes_on_when_a_clock_returns_from_a_jump() {
+    for uses_at in [false, true] {
+        let service = Service::at(10);
+        if uses_at {
+            service.start_at(service.job(), 60, 1);
+        } else {
+            service.start(service.job(), 1);
+        }
+        sleep_until(70).await;
+        set_clock(86_405);
+        sleep(SECOND * 20).await;
+        // Back to before the first run, which must not be tried again.
+        set_clock(30);
+        service.store.manager().forget("sync:1800000060").await.unwrap();
+        sleep_until(190).await;
+        assert_eq!(service.runs(), [(60, 60), (86_400, 86_415), (120, 120), (180, 180)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeats_a_run_on_an_instance_that_starts_later() {
+    for (start, expected) in [(80, &[(60, 60), (60, 83)][..]), (125, &[(60, 60)])] {
+        let service = Service::at(10);
+        let locks = service.store.manager();
+        service.start(service.job_of(&locks), 50);
+        sleep_until(65).await;
+        locks.shutdown_within(SECOND * 9).await;
+        sleep_until(start).await;
+        // Its times begin after the run.
+        service.start_at(service.job(), start.next_multiple_of(60), 1);
+        sleep_until(start + 30).await;
+        assert_eq!(service.runs(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn gives_up_a_run_after_crashes_but_not_after_shutdowns() {
+    for (is_crash, tries) in [(true, 5), (false, 8)] {
+        let service = Service::at(59);
+        for _ in 0..8 {
+            let locks = service.store.manager();
+            let job = service.start(service.job_of(&locks), 50);
+            sleep(SECOND * 4).await;
+            if is_crash {
+                job.abort();
+            }
+            locks.shutdown_within(SECOND).await;
+        }
+        assert_eq!(service.runs().len(), tries);
+        let failures = service.failures.lock().unwrap();
+        assert_eq!(
+            failures.iter().filter(|(_, text)| text.contains("given up")).count(),
+            8 - tries
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keeps_the_note_of_the_current_run_when_an_old_one_is_made_up() {
+    let service = Service::at(119);
+    let job = service.start(service.job(), 50);
+    sleep_until(125).await;
+    job.abort();
+    let by_hand = service.job().catch_up(MINUTE * 5);
+    by_hand.at([time(60)], async |_| Ok::<_, String>(())).await.unwrap();
+    service.store.assert_done("sync:1800000060");
+    service.store.assert_not_done("sync:1800000120");
+    service.start(service.job(), 1);
+    sleep_until(140).await;
+    service.store.assert_done("sync:1800000120");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_a_time_that_is_too_old_to_make_up() {
+    let service = Service::at(200);
+    service.job().catch_up(MINUTE).at([time(60)], async |_| Err("it ran")).await.unwrap();
+    service.assert_failures(&[(60, "skipped")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lets_a_late_record_come_before_a_repetition() {
+    // The store returns at each point between two retries of the record.
+    for tenths in 0..20 {
+        let service = Service::at(50);
+        for _ in 0..3 {
+            service.start(service.job().ttl(SECOND * 10).catch_up(MINUTE), 3);
+            sleep(SECOND * 4).await;
+        }
+        service.store.disconnect();
+        sleep(SECOND * 20 + SECOND * tenths / 10).await;
+        service.store.reconnect();
+        sleep_until(110).await;
+        assert_eq!(service.runs(), [(0, 50), (60, 60)], "{tenths}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sleeps_until_its_time_on_a_paused_clock() {
+    let service = Service::at(10);
+    let mut job = Box::pin(service.job().at([time(86_400)], async |_| Ok::<_, String>(())));
+    let mut polls = 0;
+    let counted = std::future::poll_fn(|cx| {
+        polls += 1;
+        job.as_mut().poll(cx)
+    });
+    counted.await.unwrap();
+    assert!(polls < 100, "{polls}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -271,7 +413,7 @@ async fn begins_no_run_whose_record_may_have_expired() {
     sleep_until(125).await;
     other.release().await.unwrap();
     sleep_until(190).await;
-    service.assert_failures(&[(60, "too late")]);
+    service.assert_failures(&[(120, "skipped"), (60, "too late")]);
     assert_eq!(service.runs(), [(180, 180)]);
 }
 

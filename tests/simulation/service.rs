@@ -1,0 +1,264 @@
+//! The application that each instance runs. It uses the public API alone, and its code misbehaves now and then.
+
+use std::future::pending;
+use std::panic::resume_unwind;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fmt, iter, thread};
+
+use lock_runtime::tasks::{Run, Term};
+use lock_runtime::{LockError, LockManager, LockRequest};
+use tokio::select;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::fleet::{INSTANCE, Instance};
+use crate::history::{Body, COUPON, Event, JOB, LEADER, Outcome};
+use crate::link::Link;
+use crate::story::{Kind, Load, MINUTE, MS, Options, SECOND, between, one_of};
+
+/// Runs until `terminated`, and then shuts down. All tasks end with this future, as they do with a process.
+pub(crate) async fn main(instance: Instance, terminated: oneshot::Receiver<()>) {
+    let locks = LockManager::builder().store(Link(instance.clone()));
+    let service = Service { instance: instance.clone(), locks: locks.clone() };
+    let mut tasks = JoinSet::new();
+    tasks
+        .spawn(service.clone().watch(JOB, INSTANCE.scope(instance.clone(), service.clone().job())));
+    tasks.spawn(service.clone().watch(LEADER, service.clone().lead()));
+    tasks.spawn(service.serve());
+    let _ = terminated.await;
+    locks.shutdown_within(SECOND * 9).await;
+    instance.world.cut_off(instance.id);
+}
+
+#[derive(Clone)]
+struct Service {
+    instance: Instance,
+    locks: LockManager,
+}
+
+impl Service {
+    /// Runs a loop in a task of its own, and logs if it ends before the shutdown.
+    async fn watch(
+        self,
+        key: &'static str,
+        work: impl Future<Output = Result<(), LockError>> + Send + 'static,
+    ) {
+        let mut task = JoinSet::new();
+        task.spawn(work);
+        let how = select! {
+            biased;
+            () = self.locks.stopping() => pending().await,
+            Some(ended) = task.join_next() => ended.map_or("a panic".into(), |it| format!("{it:?}")),
+        };
+        self.instance.log(Event::LoopEnded(key, how));
+    }
+
+    async fn job(self) -> Result<(), LockError> {
+        let Options { ttl, catch_up, max_hold, uses_at, .. } = self.instance.options;
+        let period = self.instance.world.settings.period;
+        let service = self.clone();
+        let mut job =
+            self.locks.job(JOB).ttl(ttl).catch_up(catch_up).on_failure(move |due, why| {
+                service.instance.log(Event::Reported(unix_seconds(due), why.to_string()));
+                if service.misbehaves(50) {
+                    panic_quietly();
+                }
+            });
+        if let Some(limit) = max_hold {
+            job = job.max_hold(limit);
+        }
+        let passed = unix_seconds(self.instance.wall_clock() - catch_up) / period.as_secs();
+        let work = async move |run: Run| {
+            let body = Body { keys: &[JOB], permits: 1, once: Some(unix_seconds(run.due())) };
+            self.work(body, period / 2, period * 3 / 2, 12).await
+        };
+        if !uses_at {
+            return job.every(period, work).await;
+        }
+        let first = UNIX_EPOCH + Duration::from_secs((passed + 1) * period.as_secs());
+        job.at(iter::successors(Some(first), |time| Some(*time + period)), work).await
+    }
+
+    async fn lead(self) -> Result<(), LockError> {
+        let (locks, ttl) = (self.locks.clone(), self.instance.options.ttl);
+        let work = async move |term: Term| {
+            let body = Body { keys: &[LEADER], permits: 1, once: None };
+            let mut running = Running::begin(&self, body);
+            while timeout(MINUTE, term.stopping()).await.is_err() {
+                if self.misbehaves(20) {
+                    return running.fail();
+                }
+            }
+            running.outcome = Outcome::Succeeded;
+            Ok(())
+        };
+        locks.lead(LEADER, work).ttl(ttl).await
+    }
+
+    /// Makes calls until a shutdown begins. Each has a task of its own, which its panic ends.
+    async fn serve(self) {
+        let mut calls = JoinSet::new();
+        let make_calls = async {
+            loop {
+                match self.instance.options.load {
+                    Load::Callers(count) if calls.len() < count as usize => {}
+                    Load::Callers(_) => drop(calls.join_next().await),
+                    Load::Arrivals(gap) => {
+                        sleep(self.instance.world.draw(|rng| between(rng, MS..gap * 2))).await;
+                        while calls.try_join_next().is_some() {}
+                    }
+                }
+                calls.spawn(self.clone().call());
+            }
+        };
+        select! {
+            biased;
+            () = self.locks.stopping() => pending().await,
+            () = make_calls => {}
+        }
+    }
+
+    async fn call(self) {
+        let (request, body) = self.draw_request();
+        let (usual, slow, one_in) = match self.instance.world.settings.kind {
+            Kind::Hours => (SECOND * 5, MINUTE, 30),
+            Kind::Rush => (MS * 10, SECOND * 3, 1_500),
+        };
+        let call = async {
+            let guard = request.await.map_err(|error| match error {
+                LockError::Busy { .. } => "busy",
+                LockError::Done { .. } => "done",
+                _ => "failed",
+            })?;
+            let outcome = guard.run(self.work(body, usual, slow, one_in)).await;
+            if matches!(outcome, Ok(Ok(()))) && body.once.is_some() {
+                guard.mark_done();
+            }
+            let _ = guard.release().await;
+            Ok(())
+        };
+        let gives_up = self.misbehaves(20);
+        let patience = self.instance.world.draw(|rng| between(rng, MS..usual * 20));
+        let result =
+            if gives_up { timeout(patience, call).await.unwrap_or(Ok(())) } else { call.await };
+        if let Err(why) = result {
+            self.instance.log(Event::NotServed(body.keys[0], why));
+            // Without this pause, a caller whose calls fail at once would keep the paused clock from advancing.
+            sleep(MS * 50).await;
+        }
+    }
+
+    fn draw_request(&self) -> (LockRequest, Body) {
+        let Instance { world, options, .. } = &self.instance;
+        let plain = |keys| Body { keys, permits: 1, once: None };
+        let choice =
+            if world.settings.kind == Kind::Rush { 0 } else { world.draw(|rng| rng.u8(..5)) };
+        let (request, body) = match choice {
+            0 if options.is_hot => (self.locks.lock(COUPON).hot(), plain(&[COUPON])),
+            0 | 1 => (self.locks.lock(COUPON), plain(&[COUPON])),
+            2 => {
+                let choices: [&[_]; 3] =
+                    [&[COUPON, "pool"], &["pool", "stock"], &["stock", COUPON]];
+                let keys = world.draw(|rng| one_of(rng, &choices));
+                (self.locks.lock_all(keys.iter().copied()), plain(keys))
+            }
+            3 => {
+                let permits = world.draw(|rng| rng.u32(2..4));
+                (self.locks.lock("pool").permits(permits), Body { permits, ..plain(&["pool"]) })
+            }
+            _ => {
+                // Each event is delivered for five minutes. Different events exclude each other nowhere.
+                let event = world.now().as_secs() / 300;
+                let request = self.locks.lock(format!("event:{event}")).once(MINUTE * 600);
+                (request, Body { keys: &["event"], permits: u32::MAX, once: Some(event) })
+            }
+        };
+        (request.ttl(options.ttl).wait(options.wait), body)
+    }
+
+    /// Works for up to `usual`. Once in `one_in` times each, it fails, and it is `slow` or hangs until the quiet time.
+    async fn work(
+        &self,
+        body: Body,
+        usual: Duration,
+        slow: Duration,
+        one_in: u32,
+    ) -> Result<(), WorkError> {
+        let world = &self.instance.world;
+        let mut running = Running::begin(self, body);
+        let time = if !self.misbehaves(one_in) {
+            world.draw(|rng| between(rng, MS..usual))
+        } else if self.misbehaves(10) {
+            world.settings.kind.quiet().saturating_sub(world.now())
+        } else {
+            world.draw(|rng| between(rng, usual..slow))
+        };
+        sleep(time).await;
+        if self.misbehaves(one_in) {
+            return running.fail();
+        }
+        running.outcome = Outcome::Succeeded;
+        Ok(())
+    }
+
+    /// Returns `true` once in `one_in` calls, but never in the quiet time.
+    fn misbehaves(&self, one_in: u32) -> bool {
+        let world = &self.instance.world;
+        world.now() < world.settings.kind.quiet() && world.draw(|rng| rng.u32(..one_in) == 0)
+    }
+}
+
+/// Logs the beginning of a body, and its end when it is dropped.
+struct Running<'a> {
+    service: &'a Service,
+    body: Body,
+    outcome: Outcome,
+}
+
+impl<'a> Running<'a> {
+    fn begin(service: &'a Service, body: Body) -> Self {
+        service.instance.log(Event::Began(body));
+        Self { service, body, outcome: Outcome::Stopped }
+    }
+
+    fn fail(&mut self) -> Result<(), WorkError> {
+        self.outcome = Outcome::Failed;
+        if self.service.misbehaves(3) {
+            panic_quietly();
+        }
+        Err(WorkError { panics_when_shown: self.service.misbehaves(10) })
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.service.instance.log(Event::Ended(self.body, self.outcome));
+        // A destructor is the application's code too.
+        if self.outcome == Outcome::Stopped && !thread::panicking() && self.service.misbehaves(20) {
+            panic_quietly();
+        }
+    }
+}
+
+struct WorkError {
+    panics_when_shown: bool,
+}
+
+impl fmt::Display for WorkError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.panics_when_shown {
+            panic_quietly();
+        }
+        f.write_str("the work has failed")
+    }
+}
+
+/// Panics without the message that `panic!` would print.
+fn panic_quietly() {
+    resume_unwind(Box::new("a bug in the application"));
+}
+
+fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap().as_secs()
+}

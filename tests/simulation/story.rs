@@ -1,0 +1,245 @@
+//! [`Story`]: everything that a seed decides before the simulation begins.
+//!
+//! A story has a troubled time, with deployments and faults, and then a quiet time, in which the service has to
+//! recover. What the work does is drawn later, at each call: see `service.rs`.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+pub(crate) const MS: Duration = Duration::from_millis(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+/// The most by which the clock of an instance is wrong, unless it has jumped.
+pub(crate) const MAX_SKEW: Duration = Duration::from_secs(2);
+/// For how long a clock is wrong in a glitch. Other jumps last minutes.
+pub(crate) const GLITCH: Duration = Duration::from_secs(2);
+
+/// The two scales of time. A rush of hours would take too long to compute.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Kind {
+    /// A job, a leader, and a call of any kind now and then.
+    Hours,
+    /// Hundreds of calls a second for one key.
+    Rush,
+}
+
+impl Kind {
+    pub(crate) fn length(self) -> Duration {
+        match self {
+            Self::Hours => MINUTE * 120,
+            Self::Rush => SECOND * 30,
+        }
+    }
+
+    /// Returns when the quiet time begins.
+    pub(crate) fn quiet(self) -> Duration {
+        match self {
+            Self::Hours => MINUTE * 80,
+            Self::Rush => SECOND * 18,
+        }
+    }
+
+    /// Returns when the service has to have recovered. Slow work and dead holders last into the quiet time.
+    pub(crate) fn recovered(self) -> Duration {
+        match self {
+            Self::Hours => MINUTE * 98,
+            Self::Rush => SECOND * 26,
+        }
+    }
+}
+
+pub(crate) struct Story {
+    pub(crate) seed: u64,
+    pub(crate) settings: Settings,
+    /// In the order of their times.
+    pub(crate) steps: Vec<(Duration, Step)>,
+}
+
+/// What all instances of a story have in common.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Settings {
+    pub(crate) kind: Kind,
+    /// The period of the job.
+    pub(crate) period: Duration,
+    /// The longest time that a request or a reply is on its way.
+    pub(crate) latency: Duration,
+    /// Whether the store's user has the permission for the values of records.
+    pub(crate) may_use_values: bool,
+}
+
+/// The number of an instance. A process that restarts gets a new one.
+pub(crate) type Id = usize;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Step {
+    Start(Id, Options),
+    /// SIGTERM: the instance shuts down, and its process exits.
+    Stop(Id),
+    Crash(Id),
+    /// A fault begins for one instance, or for all.
+    Break(Option<Id>, Fault),
+    Mend(Option<Id>, Fault),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Fault {
+    /// The store refuses connections.
+    Down,
+    /// Requests vanish, and time out.
+    Silent,
+    /// The store refuses writes, as one that is full or read-only does.
+    ReadOnly,
+    /// Some requests are executed, and their replies are lost.
+    LostReplies,
+    Slow,
+    /// The wall clock is wrong by this many seconds, for a [`GLITCH`] or for minutes.
+    Clock {
+        ahead: i64,
+        is_glitch: bool,
+    },
+}
+
+/// What differs between instances, as it does between the versions of a service.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Options {
+    pub(crate) skew_millis: i64,
+    pub(crate) ttl: Duration,
+    pub(crate) catch_up: Duration,
+    pub(crate) max_hold: Option<Duration>,
+    /// Whether the job uses `at` with the times from its start on, and not `every`.
+    pub(crate) uses_at: bool,
+    pub(crate) is_hot: bool,
+    pub(crate) wait: Duration,
+    pub(crate) load: Load,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Load {
+    /// This many callers, each of which calls again when its call has ended.
+    Callers(u32),
+    /// A new call after about this time, whether or not the earlier ones have ended.
+    Arrivals(Duration),
+}
+
+pub(crate) fn between(rng: &mut Rng, range: Range<Duration>) -> Duration {
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap();
+    Duration::from_millis(rng.u64(millis(range.start)..=millis(range.end)))
+}
+
+pub(crate) fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.usize(..choices.len())]
+}
+
+impl Story {
+    pub(crate) fn draw(kind: Kind, seed: u64) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let settings = Settings {
+            kind,
+            period: MINUTE * one_of(&mut rng, &[1, 5, 10]),
+            latency: MS * one_of(&mut rng, &[0, 1, 3]),
+            may_use_values: rng.u8(..10) > 0,
+        };
+        let mut author = Author { rng, settings, steps: Vec::new(), up: Vec::new(), started: 0 };
+        let (instances, pause) = match kind {
+            Kind::Hours => (1..5, MINUTE * 8),
+            Kind::Rush => (3..6, SECOND * 8),
+        };
+        for _ in 0..author.rng.usize(instances) {
+            author.start(Duration::ZERO);
+        }
+        let mut at = between(&mut author.rng, MS..pause);
+        while at < kind.quiet() {
+            at = author.add_trouble(at, pause) + between(&mut author.rng, MS..pause);
+        }
+        let mut steps = author.steps;
+        for (at, _) in &mut steps {
+            *at = kind.quiet().min(*at);
+        }
+        steps.sort_by_key(|(at, _)| *at);
+        Self { seed, settings, steps }
+    }
+}
+
+/// A story while it is drawn.
+struct Author {
+    rng: Rng,
+    settings: Settings,
+    steps: Vec<(Duration, Step)>,
+    /// The instances that are up after the steps so far. There is always one.
+    up: Vec<Id>,
+    started: usize,
+}
+
+impl Author {
+    /// Adds one deployment, crash or fault, and returns when the next may begin. A fault lasts into the next trouble.
+    fn add_trouble(&mut self, mut at: Duration, pause: Duration) -> Duration {
+        let victim = one_of(&mut self.rng, &self.up);
+        match self.rng.u8(..12) {
+            // A rolling deployment.
+            0 | 1 => {
+                for old in self.up.clone() {
+                    self.start(at);
+                    at += between(&mut self.rng, MS..pause / 30);
+                    self.end(at, old, Step::Stop);
+                }
+            }
+            2 if self.up.len() < 5 => self.start(at),
+            3 if self.up.len() > 1 => self.end(at, victim, Step::Stop),
+            4 if self.up.len() > 1 => self.end(at, victim, Step::Crash),
+            2..=5 => {
+                self.end(at, victim, Step::Crash);
+                at += between(&mut self.rng, MS..pause / 10);
+                self.start(at);
+            }
+            6 => {
+                let ahead = one_of(&mut self.rng, &[-86_400, -3_600, 3_600, 86_400]);
+                let is_glitch = self.rng.bool();
+                let length =
+                    if is_glitch { GLITCH } else { between(&mut self.rng, pause / 8..pause) };
+                self.add_fault(at, length, Some(victim), Fault::Clock { ahead, is_glitch });
+            }
+            _ => {
+                let faults =
+                    [Fault::Down, Fault::Silent, Fault::ReadOnly, Fault::LostReplies, Fault::Slow];
+                let fault = one_of(&mut self.rng, &faults);
+                let longest = one_of(&mut self.rng, &[pause / 30, pause / 4, pause]);
+                let length = between(&mut self.rng, MS..longest);
+                let target = self.rng.bool().then_some(victim);
+                self.add_fault(at, length, target, fault);
+            }
+        }
+        at
+    }
+
+    fn add_fault(&mut self, at: Duration, length: Duration, target: Option<Id>, fault: Fault) {
+        self.steps
+            .extend([(at, Step::Break(target, fault)), (at + length, Step::Mend(target, fault))]);
+    }
+
+    fn start(&mut self, at: Duration) {
+        let (rng, Settings { kind, period, .. }) = (&mut self.rng, self.settings);
+        let skew = i64::try_from(MAX_SKEW.as_millis()).unwrap();
+        let rush =
+            [Load::Callers(4), Load::Callers(8), Load::Arrivals(MS * 40), Load::Arrivals(MS * 15)];
+        let options = Options {
+            skew_millis: rng.i64(-skew..=skew),
+            ttl: SECOND * if kind == Kind::Rush { 3 } else { one_of(rng, &[15, 30, 30]) },
+            catch_up: one_of(rng, &[Duration::ZERO, Duration::ZERO, period / 2]),
+            max_hold: rng.bool().then_some(period),
+            uses_at: rng.bool(),
+            is_hot: rng.u8(..6) > 0,
+            wait: MS * one_of(rng, &[500, 1_000, 2_000]),
+            load: if kind == Kind::Rush { one_of(rng, &rush) } else { Load::Arrivals(MINUTE) },
+        };
+        self.steps.push((at, Step::Start(self.started, options)));
+        self.up.push(self.started);
+        self.started += 1;
+    }
+
+    fn end(&mut self, at: Duration, id: Id, step: fn(Id) -> Step) {
+        self.steps.push((at, step(id)));
+        self.up.retain(|other| *other != id);
+    }
+}
