@@ -118,6 +118,9 @@ impl Transport for Batches {
         self.silence.report();
         self.sockets.reset();
     }
+
+    /// The client sees by itself that its sender has ended, and the pool then replaces it.
+    fn ended(&self) {}
 }
 
 impl Batches {

@@ -61,7 +61,9 @@ impl Client {
     }
 
     pub(super) fn is_healthy(&self) -> bool {
-        !self.silent.is_cancelled() && self.failures.load(Ordering::Relaxed) == self.failures_before
+        !self.silent.is_cancelled()
+            && !self.sender.is_stalled()
+            && self.failures.load(Ordering::Relaxed) == self.failures_before
     }
 
     /// Executes a write together with others. Returns an instant before it was sent, and its reply.

@@ -150,6 +150,10 @@ impl Transport for Batcher {
     fn stalled(&self) {
         self.session.give_up();
     }
+
+    fn ended(&self) {
+        self.session.retire();
+    }
 }
 
 impl Batcher {

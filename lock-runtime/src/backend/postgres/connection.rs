@@ -60,9 +60,9 @@ impl Connection {
         self.session.is_healthy() && !self.sender.is_stalled()
     }
 
-    /// Returns a token that is cancelled when any connection of the manager finds this host silent.
+    /// Returns a token that is cancelled when any connection of the manager next finds this host silent.
     pub(super) fn host_silent(&self) -> CancellationToken {
-        self.session.silence.reported.clone()
+        self.session.silence.next_report()
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {

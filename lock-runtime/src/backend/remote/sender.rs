@@ -84,6 +84,12 @@ pub(crate) trait Transport: Send + Sync + 'static {
 
     /// Called when the connection has become [stalled](Sender::is_stalled).
     fn stalled(&self) {}
+
+    /// Called when the sender's task has ended, with its runtime or by a panic. That says nothing about the server, so
+    /// a transport whose `stalled` reports the server as silent has to give up only its own connection here.
+    fn ended(&self) {
+        self.stalled();
+    }
 }
 
 /// The reply to a request.

@@ -74,6 +74,13 @@ impl SilenceWatch {
         Self { silence: std::sync::Arc::clone(silence), reported: silence.next_report() }
     }
 
+    /// Returns a token that only a future report cancels. With a single host, a connection stays in use after a report,
+    /// and its `reported` is then cancelled for good.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn next_report(&self) -> CancellationToken {
+        self.silence.next_report()
+    }
+
     /// Reports the server as silent, unless this connection is out of date already. The server may be back by then, and
     /// a second report would end the connections that have replaced this one.
     pub(crate) fn report(&self) {

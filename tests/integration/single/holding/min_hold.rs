@@ -44,8 +44,8 @@ async fn wakes_a_waiter_at_the_end_of_min_hold() {
 
     let &(waited, requests) = rounds.iter().min().unwrap();
     assert!((ms(400)..ms(950)).contains(&waited), "{rounds:?}");
-    // By the waiter: on arrival, and when the key is due to expire.
-    assert!(requests <= 2, "{rounds:?}");
+    // By the waiter: on arrival, and when the key is due to expire. If that is a millisecond too early, once more.
+    assert!(requests <= 3, "{rounds:?}");
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 

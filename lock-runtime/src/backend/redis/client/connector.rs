@@ -238,8 +238,9 @@ impl Connector {
 ///
 /// The linger time of zero makes the kernel discard what a closed socket has not delivered. It would otherwise
 /// retransmit an acquire after the network has healed, and that lock would have no holder. The `redis` crate keeps its
-/// socket to itself, so this cannot be limited to the connections that fail. An orderly end loses nothing by it,
-/// because it awaits the replies to its releases.
+/// socket to itself, so this cannot be limited to the connections that fail. An orderly end awaits the replies to
+/// its releases, so it frees its locks. With Redlock it awaits only a majority, and a slower server may keep its vote
+/// for a ttl.
 pub(crate) fn with_tcp_settings(info: &ConnectionInfo) -> ConnectionInfo {
     let tcp = info.tcp_settings().clone();
     let keep_alive = tcp.keepalive().cloned().unwrap_or(TcpKeepalive::new().with_time(KEEP_ALIVE));

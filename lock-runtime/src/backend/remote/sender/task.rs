@@ -125,7 +125,7 @@ impl<T: Transport> Drop for SenderTask<T> {
         }
         if !is_expected {
             self.0.progress.record_end();
-            self.0.transport.stalled();
+            self.0.transport.ended();
         }
     }
 }
