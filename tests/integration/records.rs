@@ -87,7 +87,7 @@ async fn values_need_a_permission_of_their_own() {
     assert!(locks.record_value("order:1").await.is_err());
     assert!(locks.forget("order:1").await.unwrap());
 
-    let both = format!("{for_records} {}", permissions("its values:"));
+    let both = format!("{for_records} {}", permissions("their values:"));
     let locks = connect_restricted(&server, &both).await;
     finish(&locks, "order:1", "new").await;
     assert!(locks.forget("order:1").await.unwrap());

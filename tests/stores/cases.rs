@@ -103,7 +103,6 @@ pub(crate) fn restricted<B: Backend>() -> Cases {
         lists_no_neighbouring_data
         works_after_an_idle_time
         renews_a_held_lock
-        serves_a_burst
         excludes_other_holders
         names_the_holder_of_a_busy_lock
         lists_held_locks
@@ -147,5 +146,6 @@ pub(crate) fn restricted<B: Backend>() -> Cases {
             never_replays_the_value_of_an_earlier_record
         });
     }
-    Cases { side_by_side: all, last: cases![leaves_neighbouring_data_alone].into() }
+    // Logins and idle connections last two seconds here. Beside the other cases, a burst could take longer than that.
+    Cases { side_by_side: all, last: cases![serves_a_burst leaves_neighbouring_data_alone].into() }
 }

@@ -29,23 +29,24 @@ async fn keeps_the_key_for_min_hold() {
 async fn wakes_a_waiter_at_the_end_of_min_hold() {
     let (server, locks, mut redis) = setup().await;
     let mut rounds = Vec::new();
-    for _ in 0..6 {
+    // A key for each round, because the holder would take a contended key with the script that is counted below.
+    for key in ["a", "b", "c", "d", "e", "f"] {
         let (log, began) = (server.log(), Instant::now());
-        let guard = locks.lock("k").min_hold(ms(400)).await.unwrap();
-        let waiting = tokio::spawn(locks.lock("k").wait(SOON).into_future());
-        wait_for_waiters(&mut redis, "k", 1).await;
+        let guard = locks.lock(key).min_hold(ms(400)).await.unwrap();
+        let waiting = tokio::spawn(locks.lock(key).wait(SOON).into_future());
+        wait_for_waiters(&mut redis, key, 1).await;
         guard.release().await.unwrap();
         let guard = waiting.await.unwrap().unwrap();
         let waited = began.elapsed();
         guard.release().await.unwrap();
         log.settle().await;
-        rounds.push((waited, log.count(|entry| is_acquire(entry, "k"))));
+        rounds.push((waited, log.count(|entry| is_acquire(entry, key))));
     }
 
     let &(waited, requests) = rounds.iter().min().unwrap();
     assert!((ms(400)..ms(950)).contains(&waited), "{rounds:?}");
-    // By the waiter: on arrival, and when the key is due to expire. If that is a millisecond too early, once more.
-    assert!(requests <= 3, "{rounds:?}");
+    // By the waiter: on arrival, and when the key is due to expire.
+    assert_eq!(requests, 2, "{rounds:?}");
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
