@@ -146,6 +146,8 @@ where
             let behind_acquire = timeout(unanswered.timeout() / 4, release(unanswered));
             return match tokio::join!(behind_acquire, elsewhere()) {
                 (Ok(Ok(Owned::Yes)), _) => Ok(Owned::Yes),
+                // The connection has ended after all, so a second release is needed, for the reason below.
+                (Ok(Err(_)), Ok(Owned::No)) => elsewhere().await,
                 (_, released) => released,
             };
         }
