@@ -34,7 +34,7 @@ impl Shop {
     async fn work(&self) {
         if let Some(store) = &self.losing_in {
             store.take_away("order:7");
-            pending().await
+            pending::<()>().await;
         }
     }
 }

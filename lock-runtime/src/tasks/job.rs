@@ -415,7 +415,8 @@ impl Job {
         if self.catch_up > self.once / 2 {
             return Err(self.invalid("`catch_up` is longer than half of `once`".into()));
         }
-        Runner::follow(self, times, work).await
+        // Boxed, or each future that awaits a job would grow by almost 30 kB.
+        Box::pin(Runner::follow(self, times, work)).await
     }
 
     fn invalid(&self, reason: String) -> End {
