@@ -1,11 +1,12 @@
 //! Locks in ZooKeeper by hand, and those of its client.
 
+use std::time::Duration;
+
 use anyhow::Result;
-use harness::eventually;
+use tokio::time::sleep;
 use zookeeper_client::{Acls, Client, CreateMode, LockOptions, LockPrefix};
 
 use super::lock::{Body, Call, Lock, Settings};
-use crate::worker::LIMIT;
 
 pub(super) async fn connect(url: &str, settings: Settings) -> Result<Client> {
     let hosts = url.trim_start_matches("zookeeper://");
@@ -45,9 +46,11 @@ impl Lock for Recipe {
 
     fn finish(&self) -> Call<'_> {
         Box::pin(async {
-            let is_done =
-                async || self.0.list_ephemerals("/").await.is_ok_and(|nodes| nodes.is_empty());
-            eventually("the nodes are deleted", LIMIT, is_done).await;
+            // If a node is never deleted, the worker's timeout (`worker::LIMIT`) ends this loop.
+            // `harness::eventually` does not fit, because its future is not `Send`.
+            while !self.0.list_ephemerals("/").await?.is_empty() {
+                sleep(Duration::from_millis(1)).await;
+            }
             Ok(())
         })
     }
