@@ -134,6 +134,9 @@ async fn delivers_the_last_release_to_a_server_that_is_behind() {
     let (runtime, log) = (OtherRuntime::new(), servers[2].log());
     runtime.call(&locks, "ready").await;
     log.wait_for(|entry| entry.has("lock-runtime:free:ready"), LIMIT).await;
+    // The server has to write its last reply before the pause. Afterwards, that write would meet the reset, and the
+    // server would close the connection without reading the release.
+    redis.ping().await.unwrap();
     servers[2].pause();
     runtime.0.as_ref().unwrap().spawn(guard.release()).await.unwrap().unwrap();
     locks.shutdown_within(LIMIT).await;

@@ -7,6 +7,8 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use harness::Entry;
 use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
 use redis::AsyncTypedCommands as _;
+use tokio::runtime::Builder;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::support::{
@@ -36,7 +38,7 @@ async fn f62_leaves_a_foreign_lock_alone_on_release() {
 }
 
 /// This body cannot be stopped, because it never awaits.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn leaves_a_foreign_lock_alone_at_the_end_of_a_call() {
     #[redis_lock(key = "blocked-key", ttl = EXPIRING_TTL, renew = false, manager = manager)]
     async fn block(manager: LockManager, until: mpsc::Receiver<()>) -> Result<(), LockError> {
@@ -48,7 +50,10 @@ async fn leaves_a_foreign_lock_alone_at_the_end_of_a_call() {
     let b = LockManager::connect(server.url()).await.unwrap();
     let log = server.log();
     let (unblock, until) = mpsc::channel();
-    let call = tokio::spawn(block(a.clone(), until));
+    // On a runtime of its own, because even one blocked worker can stop all sockets and timers of a runtime.
+    let (runtime, call) =
+        (Builder::new_current_thread().enable_all().build(), block(a.clone(), until));
+    let call = spawn_blocking(|| runtime.unwrap().block_on(call));
     log.wait_for(|entry| is_grant(entry, "blocked-key"), SOON).await;
     let guard = b.lock("blocked-key").wait(LONG).await.unwrap();
     let token = redis.get("blocked-key").await.unwrap();
