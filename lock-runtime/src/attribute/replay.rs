@@ -57,7 +57,7 @@ type Recorder<R> = fn(&R, &LockGuard);
 
 /// A [`Probe`] for a result that implements `PartialEq`.
 pub trait ByEquality<R> {
-    /// Returns a replacement for [`Replayable::record`] that accepts each result which comes back equal.
+    /// Returns a replacement for `Replayable::record` that accepts each result which comes back equal.
     fn recorder(&self) -> Option<Recorder<R>>;
 }
 
