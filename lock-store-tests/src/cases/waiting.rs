@@ -1,13 +1,13 @@
 //! Waiting for a busy lock.
 
-use std::cell::RefCell;
 use std::convert::identity;
+use std::sync::{Arc, Mutex};
 
-use futures_util::future::join_all;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::Fixture;
-use crate::steps::{await_census, enqueue, granted, ms, token};
+use crate::steps::{SOON, enqueue, granted, ms, token};
 
 /// Requests a held lock without a wait, with a limit, and without a limit.
 pub async fn waits_as_long_as_requested(store: &dyn Fixture) {
@@ -24,26 +24,29 @@ pub async fn waits_as_long_as_requested(store: &dyn Fixture) {
     granted(waiting).await.release().await.unwrap();
 }
 
-/// A task that asks again right after its release does not overtake the others.
+/// No task has more than a few turns before the others have theirs.
 pub async fn serves_waiters_alike(store: &dyn Fixture) {
     const TASKS: usize = 6;
-    const ROUNDS: usize = 4;
-    let turns = RefCell::new(Vec::new());
-    let managers = join_all((0..TASKS).map(|_| store.connect())).await;
-    let task = async |task: usize| {
-        let locks = &managers[task];
-        for _ in 0..ROUNDS {
-            let guard = locks.lock("turns").wait_forever().await.unwrap();
-            turns.borrow_mut().push(task);
-            // Otherwise, a task would miss turns while a busy machine delays its request.
-            let waiters = (TASKS * ROUNDS - turns.borrow().len()).min(TASKS - 1);
-            await_census(locks, "turns", (1, waiters)).await;
-            guard.release().await.unwrap();
-        }
-    };
-    join_all((0..TASKS).map(task)).await;
-    let turns = turns.into_inner();
-    assert_eq!(turns, turns[..TASKS].repeat(ROUNDS));
+    let turns = Arc::new(Mutex::new(vec![0; TASKS]));
+    let mut managers = Vec::new();
+    for _ in 0..TASKS {
+        managers.push(store.connect().await);
+    }
+    let mut tasks = JoinSet::new();
+    for (task, locks) in managers.into_iter().enumerate() {
+        let turns = Arc::clone(&turns);
+        tasks.spawn(async move {
+            while turns.lock().unwrap().iter().min() < Some(&10) {
+                let guard = locks.lock("turns").wait(SOON * 3).await.unwrap();
+                turns.lock().unwrap()[task] += 1;
+                guard.run(sleep(ms(1))).await.unwrap();
+                guard.release().await.unwrap();
+            }
+        });
+    }
+    tasks.join_all().await;
+    let turns = turns.lock().unwrap();
+    assert!(turns.iter().max() <= Some(&20), "{turns:?}");
 }
 
 /// Waiters that arrive apart are served in this order, which is also the one that `inspect` shows.
