@@ -44,6 +44,7 @@ pub fn terminated() -> io::Result<impl Future<Output = ()>> {
 #[doc = include_str!("../docs/operators/metrics.md")]
 #[doc = include_str!("../docs/operators/readiness.md")]
 #[doc = include_str!("../docs/reference/api.md")]
+#[doc = include_str!("../docs/reference/arguments.md")]
 #[doc = include_str!("../docs/reference/connecting.md")]
 #[doc = include_str!("../docs/reference/fences.md")]
 #[doc = include_str!("../docs/reference/holders.md")]
@@ -55,7 +56,7 @@ pub fn terminated() -> io::Result<impl Future<Output = ()>> {
 #[doc = include_str!("../docs/reference/postgresql.md")]
 #[doc = include_str!("../docs/reference/redis.md")]
 #[doc = include_str!("../docs/reference/replay.md")]
-#[doc = include_str!("../docs/reference/retries.md")]
+#[doc = include_str!("../docs/reference/symptoms.md")]
 #[doc = include_str!("../docs/reference/time.md")]
 #[doc = include_str!("../docs/reference/which-one.md")]
 struct Guide;
