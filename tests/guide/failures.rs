@@ -1,5 +1,5 @@
-//! Each row of `docs/reference/failure-modes.md` has a test, so that the page cannot keep a promise that
-//! nothing checks.
+//! Each row of `docs/maintainers/failure-modes.md` has a test, so that the page cannot keep a promise
+//! that nothing checks.
 //!
 //! The last section of the page links each row to its tests. A test whose name begins with the
 //! number of a row (`f01_…`, `f19_f21_…`) has to be linked there.
@@ -32,7 +32,7 @@ fn links_only_tests_that_exist() {
     let linked = Page::read().tests.into_values().flatten();
     let missing: Vec<_> =
         linked.filter(|test| !functions.contains(test)).map(|test| test.link()).collect();
-    assert_eq!(missing, [""; 0], "correct these links in docs/reference/failure-modes.md");
+    assert_eq!(missing, [""; 0], "correct these links in docs/maintainers/failure-modes.md");
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn links_each_numbered_test_to_its_row() {
             }
         }
     }
-    assert_eq!(missing, [""; 0], "add these links to docs/reference/failure-modes.md");
+    assert_eq!(missing, [""; 0], "add these links to docs/maintainers/failure-modes.md");
 }
 
 /// The tables of the page, by the number of the failure.
@@ -57,7 +57,7 @@ struct Page {
 
 impl Page {
     fn read() -> Self {
-        let text = fs::read_to_string(root().join("docs/reference/failure-modes.md")).unwrap();
+        let text = fs::read_to_string(root().join("docs/maintainers/failure-modes.md")).unwrap();
         let (failures, tests) = text.split_once("\n## The tests\n").expect("a section of tests");
         let links = |cell: String| cell.split("<br>").map(Function::from_link).collect();
         let tests = last_cells(tests).into_iter().map(|(id, cell)| (id, links(cell))).collect();
