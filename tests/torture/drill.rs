@@ -6,7 +6,7 @@
 //! - `drill/probe.rs` writes to the store without a manager, which shows how long each pause really was.
 //! - `checker/drill.rs` has the rules.
 //!
-//! This file runs the procedures one after the other, and prints the table of `docs/operators/maintenance.md`.
+//! This file runs the procedures one after the other, and prints the table of `docs/maintainers/torture.md`.
 
 mod probe;
 mod procedures;

@@ -1,4 +1,4 @@
-//! Two drills, whose tables have to fit into the page for operators.
+//! Two drills, whose tables have to fit into `docs/maintainers/torture.md`.
 
 use std::process::Command;
 
@@ -14,7 +14,7 @@ fn serves_calls_through_restarts_of_postgres() {
     passes("postgres-restart");
 }
 
-/// Runs a drill, and checks that its table fits into the guide.
+/// Runs a drill, and checks that its table fits into that page.
 fn passes(drill: &str) {
     let mut torture = Command::new(env!("CARGO_BIN_EXE_torture"));
     let output = torture.args(["--drill", drill]).output().unwrap();
@@ -22,7 +22,7 @@ fn passes(drill: &str) {
     assert!(output.status.success(), "{table}{}", String::from_utf8_lossy(&output.stderr));
 
     let (head, row) = table.trim_end().rsplit_once('\n').unwrap();
-    assert!(include_str!("../../docs/operators/maintenance.md").contains(head), "{table}");
+    assert!(include_str!("../../docs/maintainers/torture.md").contains(head), "{table}");
     assert!(row.starts_with(&format!("| `{drill}` |")) && row.ends_with("| 0 |"), "{table}");
     assert!(!row.contains("| 0.0 s |"), "the probe saw no pause: {table}");
 }

@@ -251,7 +251,7 @@ pub(crate) fn served(history: &[Entry]) -> BTreeSet<Call> {
 }
 
 impl Figures {
-    /// The head of the table in `docs/operators/maintenance.md`.
+    /// The head of the table in `docs/maintainers/torture.md`.
     pub(crate) const HEAD: &str = "\
         | drill | steps | calls served | longest pause | longest delay | failed without `wait` | failed with `wait` \
         | locks lost | violations |\n\
