@@ -13,8 +13,8 @@
 //! Two instances, with locks in Redis:
 //!
 //! ```text
-//! REDIS_URL=redis://127.0.0.1 cargo run -p examples --bin shop -- --port 3000
-//! REDIS_URL=redis://127.0.0.1 cargo run -p examples --bin shop -- --port 3001
+//! LOCK_URL=redis://127.0.0.1 cargo run -p examples --bin shop -- --port 3000
+//! LOCK_URL=redis://127.0.0.1 cargo run -p examples --bin shop -- --port 3001
 //! ```
 //!
 //! Without locks, to see what goes wrong:
@@ -29,6 +29,7 @@ mod cart;
 mod coupons;
 mod database;
 mod error;
+mod guide;
 mod items;
 mod orders;
 mod race;
@@ -75,13 +76,20 @@ struct Args {
     #[arg(long, default_value_t = 5)]
     latency: u64,
 
-    /// Redis server that stores the locks, shared by all instances
-    #[arg(long, env, hide_env_values = true, default_value = "memory://")]
+    #[arg(long, env, hide_env_values = true, default_value_t = default_url())]
+    #[arg(hide_default_value = true, help = URL_HELP)] // The URL may have a password.
     redis_url: String,
 
     /// Be the process that a scene of the page kills, with this number in its key
     #[arg(long, hide = true)]
     instance_a: Option<u128>,
+}
+
+const URL_HELP: &str = "Redis server that stores the locks [default: $LOCK_URL, or memory://]";
+
+/// Returns the URL to use without `--redis-url` and `REDIS_URL`. clap reads only one variable for an argument.
+fn default_url() -> String {
+    env::var("LOCK_URL").unwrap_or_else(|_| "memory://".to_owned())
 }
 
 #[tokio::main]
@@ -107,6 +115,7 @@ async fn main() -> anyhow::Result<()> {
         .with_state(database)
         .merge(race::routes(&args.redis_url))
         .merge(scenes::routes(&args.redis_url))
+        .route("/guide", get(guide::page()))
         .route("/metrics", get(async move || metrics.render()))
         // Otherwise, a second click on "pay" would drop the first request after the card was charged.
         .layer(RunToEnd::new(&locks));
@@ -143,7 +152,7 @@ fn print_usage(args: &Args, address: SocketAddr) {
     if args.no_lock {
         println!("shop: running without locks");
     } else if args.redis_url.starts_with("memory:") {
-        println!("shop: locks are in memory, for one instance only; set REDIS_URL to run several");
+        println!("shop: locks are in memory, for one instance only; set LOCK_URL to run several");
     } else {
         println!("shop: locks are in Redis");
     }

@@ -1,7 +1,7 @@
 //! `GET /`: a page on which 300 customers want one of 100 coupons, without the lock and with it.
 //!
 //! Both sales have two instances of the shop, which share nothing but the store of the locks and the number of
-//! coupons. `GET /guide`, to which the page links, is the first page of the guide.
+//! coupons.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +29,6 @@ pub(crate) fn routes(redis_url: &str) -> Router {
     let redis_url = (!redis_url.starts_with("memory:")).then(|| redis_url.to_owned());
     Router::new()
         .route("/", get(Html(include_str!("race.html"))))
-        .route("/guide", get(include_str!("../../docs/guide/first-lock.md")))
         .route("/race", get(progress).post(start))
         .with_state(Arc::new(Page { redis_url, race: Mutex::default() }))
 }

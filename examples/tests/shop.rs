@@ -39,6 +39,20 @@ impl Shop {
     }
 }
 
+#[tokio::test]
+async fn reads_the_url_from_either_variable() {
+    let (redis, folder) = (Server::start().await, TempDir::new().unwrap());
+    for variable in ["LOCK_URL", "REDIS_URL"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_shop"));
+        command.args(["--port", "0", "--database"]).arg(folder.path().join("shop.db"));
+        command.env_remove("LOCK_URL").env_remove("REDIS_URL").env(variable, redis.url());
+
+        let (process, url) = start(&command).await;
+
+        assert_eq!(Shop { process, url }.get("/race").await["has_redis"], true, "{variable}");
+    }
+}
+
 /// Sends `count` requests that compete, spread over the shops, and returns the status of each.
 async fn rush(shops: &[Shop], path: &str, count: usize) -> Vec<StatusCode> {
     let urls: Vec<&str> = shops.iter().map(|shop| &*shop.url).collect();

@@ -114,9 +114,16 @@ impl Browser {
         assert!(payment.ends_with("Charges: 1."), "{payment}");
     }
 
-    async fn check_nothing_is_clipped(&self) {
-        assert_eq!(self.run("return innerWidth").await, 1280);
-        assert_eq!(self.run(FIND_CLIPPED).await, json!([]), "clipped at 1,280 pixels");
+    /// Opens the shop's page, and waits for the code, which is the last thing that it loads.
+    async fn load(&self, url: &str) {
+        self.client.goto(url).await.unwrap();
+        let code = Locator::XPath("//pre[@data-code='payment'][contains(., 'replay')]");
+        self.client.wait().at_most(LIMIT).for_element(code).await.unwrap();
+    }
+
+    async fn check_nothing_is_clipped(&self, width: u32) {
+        assert_eq!(self.run("return innerWidth").await, width);
+        assert_eq!(self.run(FIND_CLIPPED).await, json!([]), "clipped at {width} pixels");
     }
 
     /// Saves a picture of the sale, without the rest of the page.
@@ -147,19 +154,19 @@ async fn page_shows_that_only_the_lock_prevents_overselling() {
     let mut command = Command::new(env!("CARGO"));
     command
         .args(["run", "--quiet", "--package", "examples", "--bin", "shop", "--"])
-        .args(["--port", "0", "--redis-url", &redis.url(), "--database"])
-        .arg(folder.path().join("shop.db"));
+        .args(["--port", "0", "--database"])
+        .arg(folder.path().join("shop.db"))
+        .env("LOCK_URL", redis.url())
+        .env_remove("REDIS_URL");
     let shop = Child::spawn(&command);
     let line = shop.line_matching("listening on ", BUILD_LIMIT).await;
     let url = line.rsplit(' ').next().unwrap().to_owned();
     let browser = Browser::open(json!({})).await;
-    browser.client.goto(&url).await.unwrap();
+    browser.load(&url).await;
 
-    // The code is the last thing that the page loads.
-    let code = Locator::XPath("//pre[@data-code='payment'][contains(., 'replay')]");
-    browser.client.wait().at_most(LIMIT).for_element(code).await.unwrap();
-    browser.check_nothing_is_clipped().await;
+    browser.check_nothing_is_clipped(1280).await;
     assert!(browser.text("h1").await.contains("a distributed lock for async Rust"));
+    assert_eq!(browser.text("#locked .waiting").await, "0");
     let handler = browser.text("[data-code=race]").await;
     assert!(handler.contains("async fn sell("), "{handler}");
     assert!(include_str!("../../examples/shop/race.rs").contains(&handler), "{handler}");
@@ -178,7 +185,7 @@ async fn page_shows_that_only_the_lock_prevents_overselling() {
     check_report(&url).await;
 
     browser.check_scenes("A is killed").await;
-    browser.check_nothing_is_clipped().await;
+    browser.check_nothing_is_clipped(1280).await;
 
     // From now on, the locks are in memory.
     browser.run("document.querySelector('button').focus()").await;
@@ -188,19 +195,20 @@ async fn page_shows_that_only_the_lock_prevents_overselling() {
     assert_eq!(browser.results().await[1], "100 sold");
     assert!(browser.text("#simulated").await.contains("the store is simulated"));
     browser.check_scenes("A dies (simulated)").await;
-    browser.check_nothing_is_clipped().await;
+    browser.check_nothing_is_clipped(1280).await;
     check_report(&url).await;
 
     browser.client.find(Locator::Css("header a")).await.unwrap().click().await.unwrap();
-    let guide = Locator::XPath("//pre[contains(., '# Your first lock')]");
+    let guide = Locator::XPath("//h1[. = 'Your first lock']");
     browser.client.wait().at_most(LIMIT).for_element(guide).await.unwrap();
     browser.close().await;
 
     let phone = json!({ "mobileEmulation": { "deviceMetrics": { "width": 360, "height": 740 } } });
     let browser = Browser::open(phone).await;
-    browser.client.goto(&url).await.unwrap();
-    let script = "return document.documentElement.scrollWidth - innerWidth";
-    assert_eq!(browser.run(script).await, 0, "the page is too wide");
+    browser.load(&url).await;
+    browser.check_nothing_is_clipped(360).await;
+    let script = "return unlocked.offsetTop - locked.offsetTop";
+    assert_eq!(browser.run(script).await, 0, "the sales are not side by side");
     browser.close().await;
 }
 
