@@ -1,6 +1,11 @@
 //! The code that `docs/guide/recipes.md`, `docs/guide/webhook.md` and `docs/reference/recipes.md` quote.
+//! A recipe that needs a fake of its own has a module, with its tests.
 
+mod jobs;
+mod leader;
 mod limit;
+mod optional_key;
+mod rush;
 mod shop;
 mod tests;
 
@@ -16,7 +21,7 @@ use lock_runtime::{LockError, LockManager, RunToEnd, key, redis_lock};
 
 use self::shop::{Error, Shop};
 
-#[redis_lock(key = "order:<id>", ttl = "30s", wait = "5s")]
+#[redis_lock(key = "order:<id>", ttl = "30s", wait = "5s", max_hold = "1m")]
 async fn pay(State(shop): State<Shop>, Path(id): Path<u64>) -> Result<(), Error> {
     if !shop.is_paid(id).await? {
         shop.charge(format!("order:{id}:charge")).await?; // the idempotency key
@@ -39,9 +44,14 @@ async fn check_out(shop: Shop, cart: Vec<String>) -> Result<(), Error> {
     shop.reserve(&cart).await
 }
 
-#[redis_lock(key = "webhook:<id>", ttl = "30s", wait = "5s", once = "3d", done = Ok(()))]
-async fn receive(shop: Shop, id: u64) -> Result<(), Error> {
-    shop.apply_event(id).await
+#[derive(serde::Deserialize)]
+struct Event {
+    id: u64,
+}
+
+#[redis_lock(key = "webhook:<event.id>", ttl = "30s", wait = "5s", once = "3d", done = Ok(()))]
+async fn receive(shop: Shop, event: Event) -> Result<(), Error> {
+    shop.apply_event(event.id).await
 }
 
 #[redis_lock(key = "export:<tenant>", ttl = "30s", permits = 3, or_else = over_limit)]

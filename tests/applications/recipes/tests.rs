@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tower::ServiceExt as _;
 
 use super::shop::{Error, Shop};
-use super::{browse, check_out, download, import, rebuild, receive, routes, transfer};
+use super::{Event, browse, check_out, download, import, rebuild, receive, routes, transfer};
 use crate::support::{SOON, setup};
 
 async fn wait_for_waiter(locks: &LockManager, key: &str) {
@@ -73,7 +73,7 @@ async fn queues_only_carts_that_share_an_item() {
 #[tokio::test]
 async fn acknowledges_all_deliveries_and_applies_one() {
     let ((_server, locks, _), shop) = (setup().await, Shop::default());
-    let deliver = |id| spawn(locks.scope(receive(shop.clone(), id)));
+    let deliver = |id| spawn(locks.scope(receive(shop.clone(), Event { id })));
     let together = [1, 1].map(deliver);
     wait_for_waiter(&locks, "webhook:1").await;
     finish(&shop, together).await;

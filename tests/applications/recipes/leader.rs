@@ -1,0 +1,74 @@
+//! The leader of `docs/guide/leader.md`, whose work cannot hang.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use lock_runtime::LockManager;
+use lock_runtime::tasks::Term;
+use lock_runtime::testing::TestStore;
+use tokio::time::{sleep, timeout};
+
+fn start_leader(locks: &LockManager, outbox: Outbox) {
+    tokio::spawn(locks.lead("leader", async move |term| process_queue(term, &outbox).await));
+}
+
+async fn process_queue(term: Term, outbox: &Outbox) -> anyhow::Result<()> {
+    loop {
+        tokio::select! {
+            biased; // A shutdown goes first.
+            () = term.stopping() => return Ok(()),
+            () = sleep(Duration::from_secs(1)) => {}
+        }
+        timeout(Duration::from_secs(5), outbox.send_batch()).await??;
+    }
+}
+
+/// One instance's view of the outbox. A batch takes two seconds, unless the instance's connection hangs.
+#[derive(Clone, Default)]
+struct Outbox {
+    hangs: bool,
+    batches: Arc<AtomicU32>,
+}
+
+impl Outbox {
+    async fn send_batch(&self) -> anyhow::Result<()> {
+        if self.hangs {
+            pending::<()>().await;
+        }
+        sleep(Duration::from_secs(2)).await;
+        self.batches.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn batches(&self) -> u32 {
+        self.batches.load(Ordering::Relaxed)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaces_a_leader_whose_batch_hangs() {
+    let (store, healthy) = (TestStore::new(), Outbox::default());
+    start_leader(&store.manager(), Outbox { hangs: true, ..Outbox::default() });
+    sleep(Duration::from_secs(1)).await;
+    start_leader(&store.peer().manager(), healthy.clone());
+
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(healthy.batches(), 0);
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(healthy.batches(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn finishes_the_batch_at_a_shutdown() {
+    let (store, outbox) = (TestStore::new(), Outbox::default());
+    let locks = store.manager();
+    start_leader(&locks, outbox.clone());
+    sleep(Duration::from_secs(2)).await;
+
+    locks.shutdown_within(Duration::from_secs(9)).await;
+
+    assert_eq!(outbox.batches(), 1);
+    store.assert_free("leader");
+}

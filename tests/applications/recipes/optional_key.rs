@@ -1,0 +1,46 @@
+//! The optional `Idempotency-Key` of `docs/guide/idempotency.md`.
+
+use std::cell::Cell;
+
+use lock_runtime::{LockError, LockManager, redis_lock};
+use tokio::task::yield_now;
+
+async fn order(shop: &Shop, customer: u64, key: Option<&str>) -> Result<u64, Error> {
+    match key {
+        Some(key) => order_once(shop, customer, key).await,
+        None => shop.place_order(customer).await,
+    }
+}
+
+#[redis_lock(key = "order:<customer>:<key>", ttl = "30s", wait = "10s", once = "1d", replay)]
+async fn order_once(shop: &Shop, customer: u64, key: &str) -> Result<u64, Error> {
+    shop.place_order(customer).await
+}
+
+type Error = LockError;
+
+#[derive(Default)]
+struct Shop {
+    orders: Cell<u64>,
+}
+
+impl Shop {
+    /// Returns the number of the new order.
+    async fn place_order(&self, _customer: u64) -> Result<u64, Error> {
+        yield_now().await;
+        self.orders.set(self.orders.get() + 1);
+        Ok(self.orders.get())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replays_only_requests_that_have_a_key() {
+    let (locks, shop) = (LockManager::in_memory(), Shop::default());
+    let mut numbers = Vec::new();
+
+    for key in [Some("a"), None, None, Some("a")] {
+        numbers.push(locks.scope(order(&shop, 7, key)).await.unwrap());
+    }
+
+    assert_eq!(numbers, [1, 2, 3, 1]);
+}
