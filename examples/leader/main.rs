@@ -1,6 +1,5 @@
 //! A web service with a worker that is started on every machine and works on one of them, the leader. If the leader
-//! ends or is lost, another machine takes over. `docs/guide/leader.md` and `docs/reference/leader.md`
-//! quote and explain this file.
+//! ends or is lost, another machine takes over. `docs/reference/leader.md` quotes and explains this file.
 //!
 //! Start it twice with the same Redis, and end the first one with Ctrl-C:
 //!
@@ -54,7 +53,10 @@ async fn process_queue(term: Term, name: &str) -> anyhow::Result<()> {
             () = term.stopping() => break,
             () = sleep(Duration::from_secs(1)) => {} // Wait for the next task here.
         }
-        println!("leader: {name} has finished task {task}"); // Do the task here.
+        // The lock is renewed even while a task hangs, so without a limit no other machine would take over.
+        let work = sleep(Duration::from_millis(10)); // Do the task here.
+        timeout(Duration::from_secs(5), work).await?;
+        println!("leader: {name} has finished task {task}");
     }
     Ok(())
 }

@@ -39,6 +39,7 @@ async fn charge(
     let receipt =
         services.charge(&payment.card, payment.cents, &format!("{customer}:{key}")).await?;
     let charge = receipt.map_or(Charge::Declined, |receipt| Charge::Paid { receipt });
+    // The payment is recorded too, so that `pay` can compare a retry with it.
     Ok((payment.clone(), charge))
 }
 
