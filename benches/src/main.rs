@@ -1,7 +1,7 @@
 //! Compares this project with other distributed locks, on servers of its own.
 //!
 //! `cargo run --release --manifest-path benches/Cargo.toml` runs everything and writes
-//! `docs/reference/performance.md`; `--help` explains how to run less.
+//! `docs/reference/performance.md` and `benches/results`; `--help` explains how to run less.
 //!
 //! The program runs in two roles. The measuring process starts the servers, and then starts itself
 //! again as worker processes, which take the locks and report their timings as JSON.
@@ -64,7 +64,7 @@ struct Args {
 /// What this program can do besides measuring.
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write docs/reference/performance.md and its charts from saved results, without measuring
+    /// Write docs/reference/performance.md and benches/results from saved results, without measuring
     Publish {
         /// Folders of runs; the scenarios of a later one replace those of an earlier one [default: benches/results]
         folders: Vec<PathBuf>,

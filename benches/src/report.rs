@@ -1,4 +1,7 @@
-//! The results as a page with charts.
+//! The results as pages with charts.
+//!
+//! A user needs only the summary, so that is all that the manual gets. The tables behind it are published on a page of
+//! their own. Each run also gets one page with both, for whoever works on the speed.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -14,7 +17,10 @@ use crate::{plot, summary};
 
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Returns the folder of the published values and charts.
+/// The link from the summary in the manual to the published tables.
+const TABLES_PAGE: &str = "../../benches/results/README.md";
+
+/// Returns the folder of the published tables, charts and values.
 pub(crate) fn published_dir() -> PathBuf {
     Path::new(HERE).join("results")
 }
@@ -24,9 +30,13 @@ pub(crate) fn default_dir() -> PathBuf {
     Path::new(HERE).join("target/results")
 }
 
-/// Writes a page with all columns as `README.md`, and a chart for each section. Returns the page.
+/// Writes the summary and all tables with all their columns as `README.md`, and a chart for each section. Returns the
+/// page.
 pub(crate) fn write(results: &Results, dir: &Path) -> Result<String> {
-    let page = page(results, Detail::Full)?;
+    let mut page = String::from("# Results of a run\n");
+    write_conditions(&mut page, results)?;
+    summary::write(&mut page, results, "")?;
+    write_tables(&mut page, results, Detail::Full)?;
     fs::write(dir.join("README.md"), &page)?;
     for section in results.sections() {
         plot::draw(&dir.join(format!("{}.svg", section.id)), section)?;
@@ -34,7 +44,7 @@ pub(crate) fn write(results: &Results, dir: &Path) -> Result<String> {
     Ok(page)
 }
 
-/// Replaces the page of figures in the guide, and the files in [`published_dir`].
+/// Replaces the summary in the manual, and the tables, charts and values in [`published_dir`].
 pub(crate) fn publish(results: &Results) -> Result<()> {
     let dir = published_dir();
     results.save(&dir)?;
@@ -43,45 +53,46 @@ pub(crate) fn publish(results: &Results) -> Result<()> {
             plot::draw(&dir.join(file), section)?;
         }
     }
-    Ok(fs::write(
-        Path::new(HERE).join("../docs/reference/performance.md"),
-        page(results, Detail::Published)?,
-    )?)
+    fs::write(dir.join("README.md"), tables_page(results)?)?;
+    fs::write(Path::new(HERE).join("../docs/reference/performance.md"), summary_page(results)?)?;
+    Ok(())
 }
 
-fn page(results: &Results, detail: Detail) -> Result<String> {
+fn summary_page(results: &Results) -> Result<String> {
     let mut text = String::from("# Performance\n");
-    write_opening(&mut text, results)?;
-    summary::write(&mut text, results)?;
-    write!(text, "\n{}", include_str!("introduction.md"))?;
-    let mut chapters = Vec::new();
-    for chapter in results.parts.iter().map(|part| part.scenario.chapter()) {
-        if !chapters.contains(&chapter) {
-            chapters.push(chapter);
-            let parts = results.parts.iter().filter(|part| part.scenario.chapter() == chapter);
-            writeln!(text, "\n## {chapter}")?;
-            tables::write_chapter(&mut text, &parts.collect::<Vec<&Part>>(), detail)?;
-        }
-    }
-    text.push_str("\n## Versions\n");
     paragraph(
         &mut text,
-        &format!("Servers: {}.", Vec::from_iter(results.servers.clone()).join(", ")),
+        "What `#[redis_lock]` costs, compared with other libraries and with a lock written by hand, \
+         which has neither renewal nor a queue. Each question links to the table that answers it.",
     );
-    paragraph(&mut text, &format!("Crates: {}.", results.packages.join(", ")));
+    summary::write(&mut text, results, TABLES_PAGE)?;
+    text.push_str("\n## How it was measured\n");
+    write_conditions(&mut text, results)?;
+    writeln!(text, "\n[All results]({TABLES_PAGE}) include further scenarios, and the versions.")?;
     Ok(text)
 }
 
-fn write_opening(text: &mut String, results: &Results) -> Result<()> {
+fn tables_page(results: &Results) -> Result<String> {
+    let mut text = String::from("# Results of the benchmarks\n");
+    paragraph(
+        &mut text,
+        "These are the tables behind the summary in [Performance](../../docs/reference/performance.md). \
+         The benchmarks write both pages, so change their text in `benches/src`.",
+    );
+    write_conditions(&mut text, results)?;
+    write_tables(&mut text, results, Detail::Published)?;
+    Ok(text)
+}
+
+/// Writes what a reader needs to judge the figures, and to repeat them.
+fn write_conditions(text: &mut String, results: &Results) -> Result<()> {
     let minutes = results.parts.iter().map(|part| part.seconds).sum::<f64>() / 60.0;
     let steal = results.parts.iter().map(|part| part.ticks).sum::<Ticks>().steal_percent();
     paragraph(
         text,
         &format!(
-            "What `#[redis_lock]` costs, compared with a lock written by hand and with other \
-             libraries. Clients and servers shared one machine: {}. Measuring took {minutes:.0} \
-             min, with {steal:.1} % steal time, which is CPU time that the host withheld from \
-             this virtual machine. To repeat the measurements:",
+            "Clients and servers shared one machine: {}. Its host withheld {steal:.1} % of the CPU \
+             time (steal time). To repeat the measurements, which take {minutes:.0} min:",
             results.machine
         ),
     );
@@ -89,5 +100,23 @@ fn write_opening(text: &mut String, results: &Results) -> Result<()> {
     if results.is_quick {
         paragraph(text, "**This was a quick run: the numbers mean little.**");
     }
+    Ok(())
+}
+
+/// Writes how to read the tables, the tables of each chapter, and the versions of what was measured.
+fn write_tables(text: &mut String, results: &Results, detail: Detail) -> Result<()> {
+    write!(text, "\n{}", include_str!("introduction.md"))?;
+    let mut chapters = Vec::new();
+    for chapter in results.parts.iter().map(|part| part.scenario.chapter()) {
+        if !chapters.contains(&chapter) {
+            chapters.push(chapter);
+            let parts = results.parts.iter().filter(|part| part.scenario.chapter() == chapter);
+            writeln!(text, "\n## {chapter}")?;
+            tables::write_chapter(text, &parts.collect::<Vec<&Part>>(), detail)?;
+        }
+    }
+    text.push_str("\n## Versions\n");
+    paragraph(text, &format!("Servers: {}.", Vec::from_iter(results.servers.clone()).join(", ")));
+    paragraph(text, &format!("Crates: {}.", results.packages.join(", ")));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The table that opens the page: the questions of a user, answered from the measured values.
+//! The summary: the questions of a user, answered from the measured values.
 //!
 //! The questions are fixed, but no answer is. Each compares this project with the best other row of a section,
 //! whichever that turns out to be.
@@ -36,6 +36,8 @@ enum Rows {
     All,
     /// This project, and the others with one retry interval.
     At(Retry),
+    /// This project with `hot`, and the others, with this number of callers.
+    Rush(usize),
     /// Each row is this project on another store, so there is nothing to compare with.
     Stores,
 }
@@ -51,6 +53,10 @@ const QUESTIONS: &[Question] = &[
     ask("… if the other locks retry after 1 ms?", HOT_KEY).among(Rows::At(Retry::Short)),
     ask("How many turns a second does a hot key allow?", HOT_KEY).of(TURNS),
     ask("… over a network link of 1 ms?", "a-hot-key-over-a-link-unpinned").of(TURNS),
+    ask("With `hot`, how many turns a second for 16 callers that update a row?", RUSH)
+        .of(REAL_TURNS)
+        .among(Rows::Rush(16)),
+    ask("… for 256 callers?", RUSH).of(REAL_TURNS).among(Rows::Rush(256)),
     ask("How soon after a release does a waiter start?", HAND_OVER).among(Rows::At(Retry::Default)),
     ask("… if the other locks retry after 1 ms?", HAND_OVER).among(Rows::At(Retry::Short)),
     ask("How many commands a second do 1,000 waiters send?", "1000-waiters-for-one-key-unpinned"),
@@ -67,7 +73,9 @@ const QUESTIONS: &[Question] = &[
 
 const HOT_KEY: &str = "a-hot-key-unpinned";
 const HAND_OVER: &str = "hand-over-to-another-process-unpinned";
+const RUSH: &str = "a-rush-in-redis-unpinned";
 const TURNS: &str = "turns a second";
+const REAL_TURNS: &str = "turns a second, real body";
 
 const fn ask(text: &'static str, section: &'static str) -> Question {
     Question { text, section, metric: None, rows: Rows::All }
@@ -81,7 +89,8 @@ enum Verdict {
     Worse(f64),
 }
 
-pub(crate) fn write(text: &mut String, results: &Results) -> Result<()> {
+/// Writes the summary. Its questions link to the tables on `page`, which is empty if they follow on the same page.
+pub(crate) fn write(text: &mut String, results: &Results, page: &str) -> Result<()> {
     let head = ["", "`redis_lock`", "by hand", "the best other library", "`redis_lock` is"];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
     // A run of a few scenarios answers a few questions. In a run of all, a missing answer has to show.
@@ -89,7 +98,7 @@ pub(crate) fn write(text: &mut String, results: &Results) -> Result<()> {
     let shows_gaps = Scenario::all().into_iter().all(has_run);
     for question in QUESTIONS {
         let gap = [question.text, "not measured", "", "", ""].map(str::to_owned).to_vec();
-        lines.extend(question.answer(results).or(shows_gaps.then_some(gap)));
+        lines.extend(question.answer(results, page).or(shows_gaps.then_some(gap)));
     }
     if lines.len() > 1 {
         write_table(text, &lines, "---")?;
@@ -143,7 +152,7 @@ impl Question {
     }
 
     /// Returns the cells of its line, unless the values are missing.
-    fn answer(&self, results: &Results) -> Option<Vec<String>> {
+    fn answer(&self, results: &Results, page: &str) -> Option<Vec<String>> {
         let (part, section) = results.parts.iter().find_map(|part| {
             Some((part, part.sections.iter().find(|section| section.id == self.section)?))
         })?;
@@ -153,19 +162,31 @@ impl Question {
         };
         let heading = if section.is_column { part.scenario.chapter() } else { &section.title };
         let answer = match self.rows {
-            Rows::All => compare(section, metric, None)?,
-            Rows::At(retry) => compare(section, metric, Some(retry))?,
+            Rows::All => compare(section, metric, our_row(section)?, |_| true),
+            Rows::At(retry) => {
+                compare(section, metric, our_row(section)?, |name| Retry::of(name) == Some(retry))
+            }
+            Rows::Rush(callers) => {
+                let suffix = format!(", {callers} callers");
+                let ours = section.row(&format!("{}{suffix}", Contender::Hot.name()))?;
+                compare(section, metric, ours, |name| name.ends_with(&suffix))
+            }
             Rows::Stores => [range(section, metric)?, NONE.into(), NONE.into(), NONE.into()],
         };
-        Some([format!("[{}](#{})", self.text, anchor(heading))].into_iter().chain(answer).collect())
+        let link = format!("[{}]({page}#{})", self.text, anchor(heading));
+        Some([link].into_iter().chain(answer).collect())
     }
 }
 
 /// Returns the cells of this project, of the best lock by hand, of the best other library, and the verdict.
-fn compare(section: &Section, metric: usize, retry: Option<Retry>) -> Option<[String; 4]> {
-    let ours = our_row(section)?;
-    let has_retry = |row: &&Row| retry.is_none() || Retry::of(&row.name) == retry;
-    let others = section.rows.iter().filter(|row| !is_ours(&row.name)).filter(has_retry);
+/// `is_comparable` chooses among the other rows by their names.
+fn compare(
+    section: &Section,
+    metric: usize,
+    ours: &Row,
+    is_comparable: impl Fn(&str) -> bool,
+) -> [String; 4] {
+    let others = section.rows.iter().filter(|row| !is_ours(&row.name) && is_comparable(&row.name));
     let (by_hand, libraries): (Vec<_>, Vec<_>) =
         others.partition(|row| row.name.starts_with(BY_HAND));
     let [by_hand, library] = [by_hand, libraries].map(|rows| best(section, metric, rows));
@@ -178,7 +199,7 @@ fn compare(section: &Section, metric: usize, retry: Option<Retry>) -> Option<[St
     };
     let [ours, by_hand, library] = [Some(ours), by_hand, library]
         .map(|row| row.map_or_else(|| NONE.to_owned(), |row| cell(section, metric, row)));
-    Some([ours, by_hand, library, verdict])
+    [ours, by_hand, library, verdict]
 }
 
 /// Returns the least and the greatest value, with the names of their rows.
@@ -192,7 +213,8 @@ fn range(section: &Section, metric: usize) -> Option<String> {
 /// Returns a value with its unit, and with that part of the row's name which the column's head does not tell.
 fn cell(section: &Section, metric: usize, row: &Row) -> String {
     let value = format!("{} {}", number(section.value(row, metric)), section.metrics[metric].unit);
-    match row.name.trim_start_matches(BY_HAND).trim_start_matches(OURS).trim_start_matches(", ") {
+    let name = row.name.trim_start_matches(BY_HAND).trim_start_matches(OURS);
+    match name.trim_start_matches([',', ' ']) {
         "" => value.trim_end().to_owned(),
         name => format!("{} ({name})", value.trim_end()),
     }

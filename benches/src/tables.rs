@@ -38,7 +38,7 @@ pub(crate) fn write_chapter(text: &mut String, parts: &[&Part], detail: Detail) 
             paragraph(text, &section.description);
         }
         if let Some((file, _)) = part.chart().filter(|_| detail == Detail::Published) {
-            writeln!(text, "\n![{}](../../benches/results/{file})", section.title)?;
+            writeln!(text, "\n![{}]({file})", section.title)?;
         }
         write_section(text, section, detail)?;
         let rounds = match (section.metrics[0].statistic, rounds(section)) {
