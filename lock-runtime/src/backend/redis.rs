@@ -33,7 +33,7 @@ use std::sync::atomic::AtomicBool;
 use redis::{Client, ConnectionInfo};
 use tokio::sync::watch;
 
-use self::client::announced::names_in_url;
+use self::client::certificate_names::names_in_url;
 use self::client::config::{Config, Epoch};
 use self::client::replication::Replication;
 #[cfg(feature = "tls")]

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | [`url`], [`config`], `tls` | the settings of a server, and those that all connections share |
 //! | [`connector`], [`handshake`], [`tls_mismatch`] | open a connection |
+//! | [`certificate_names`] | chooses the names against which the certificate of an IP address is checked |
 //! | [`checks`] | find out at the start whether a server can keep locks |
 //! | [`connection`], [`state`] | send requests, and track the health of a connection; **start here** |
 //! | [`wire`] | turns a batch of requests into one pipeline |
@@ -25,7 +26,7 @@
 //! `eval`, `write` and `pubsub` add methods to `Connection`. They stand apart from `script` and `replication`, whose
 //! types the connection itself uses, so that imports run one way.
 
-pub(super) mod announced;
+pub(super) mod certificate_names;
 pub(super) mod checks;
 mod compare_delete;
 pub(super) mod config;

@@ -20,7 +20,8 @@ pub(crate) struct Config {
     pub(crate) replication: Replication,
     /// Whether the URL is that of a cluster, so that requests follow redirections.
     pub(crate) is_cluster: bool,
-    /// With TLS and a cluster or sentinels: the names that are also accepted for [announced](super::announced) servers.
+    /// With TLS and a cluster or sentinels: the [names](super::certificate_names) that are also accepted for a server
+    /// that is announced by its IP address.
     pub(crate) names_in_url: Vec<String>,
     /// The login of each new connection, in place of that of the URL.
     pub(crate) credentials: Option<Credentials>,

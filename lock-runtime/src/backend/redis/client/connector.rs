@@ -17,7 +17,7 @@ use redis::{
     RedisConnectionInfo, RedisError,
 };
 
-use super::announced;
+use super::certificate_names;
 use super::checks;
 use super::config::{Config, Epoch, PushHandler};
 use super::connection::Connection;
@@ -188,7 +188,7 @@ impl Connector {
             if !opened.as_ref().is_err_and(|error| is_for_another_name(error)) {
                 break;
             }
-            let Some((info, config)) = announced::under_name(name, info) else { break };
+            let Some((info, config)) = certificate_names::under_name(name, info) else { break };
             timer.restart();
             opened = Box::pin(self.open(&info, config, state(), timer)).await;
         }
