@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | [`hot`] | the call has `hot`, and may be passed the lock by another call of its manager |
 //! | [`in_turn`] | so many calls are under way that they first queue inside the process |
+//! | [`try_now`] | the call has several keys, and first tries all of them without waiting |
 //! | [`recovery`] | an attempt has failed, and the retry policy may allow another one |
 //! | [`clean_up`] | an attempt has failed or was dropped, and may have taken the lock all the same |
 //!
@@ -18,6 +19,7 @@ mod clean_up;
 mod hot;
 mod in_turn;
 mod recovery;
+mod try_now;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -1,11 +1,8 @@
 //! The attempts of a call that has to respect the queue inside the process, which is `manager/turns.rs`.
 
-use std::time::Instant;
-
-use super::{Attempts, Granted, NotGranted};
+use super::{Attempts, Granted};
 use crate::clock::now;
 use crate::error::LockError;
-use crate::guard::LockGuard;
 use crate::store::{StoreError, retry};
 
 impl Attempts<'_> {
@@ -36,31 +33,5 @@ impl Attempts<'_> {
             turn.dismiss_others();
         }
         result
-    }
-
-    /// Takes the lock if that needs no waiting, neither in the process nor in the store. Returns `None` if the call has
-    /// to [`run`](Self::run) for it instead: because the lock is busy, or after a failure that is worth a retry.
-    pub(in crate::request) async fn try_now(
-        &self,
-        since: Instant,
-    ) -> Result<Option<LockGuard>, LockError> {
-        self.manager.start().map_err(|error| self.failed(error))?;
-        let turns = self.manager.turns();
-        let without_wait = Attempts { wait_until: Some(self.started), ..*self };
-        let outcome = if turns.are_needed() {
-            // The store does not know the calls that queue inside the process, and would let this one overtake them.
-            let Some(turn) = turns.try_take(self.key) else { return Ok(None) };
-            Box::pin(turn.run(without_wait.ask())).await
-        } else {
-            without_wait.ask().await
-        };
-        match outcome {
-            Ok(granted) => Ok(Some(granted.guard)),
-            Err(NotGranted::Final(LockError::Busy { .. })) => Ok(None),
-            Err(NotGranted::Final(error)) => Err(error),
-            Err(NotGranted::Failed(failure)) => {
-                self.prepare_retry(failure, since).await.map(|()| None)
-            }
-        }
     }
 }
