@@ -7,13 +7,11 @@
 //! waker, the callback for credentials, or a custom store.
 
 use std::any::Any;
-use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::Mutex;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use tokio::time::sleep;
 
 use crate::backoff::Backoff;
@@ -68,15 +66,7 @@ pub(crate) async fn restart_after_panic<F: Future<Output = ()>>(
 
 /// Returns the output of `work`, or logs its panic and returns `None`.
 pub(crate) async fn catch_panic<T>(task: &'static str, work: impl Future<Output = T>) -> Option<T> {
-    let mut work = pin!(work);
-    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
-        Ok(polled) => polled.map(Some),
-        Err(panic) => {
-            log_panic(task, &*panic);
-            Poll::Ready(None)
-        }
-    })
-    .await
+    AssertUnwindSafe(work).catch_unwind().await.map_err(|panic| log_panic(task, &*panic)).ok()
 }
 
 /// Logs a panic. The process's panic hook has printed it too, but only to standard error, where few alerts look.

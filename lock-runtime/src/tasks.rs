@@ -33,11 +33,11 @@ mod leader;
 
 use std::any::Any;
 use std::fmt::Display;
-use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
-use std::task::Poll;
 use std::time::Duration;
+
+use futures_util::FutureExt as _;
 
 pub use self::job::{Job, Run};
 pub use self::leader::{Lead, Term};
@@ -149,16 +149,12 @@ async fn run_loop(key: &Key, work: impl Future<Output = Result<(), End>>) -> Res
 async fn catch_failure<E: Display>(
     work: impl Future<Output = Result<(), E>>,
 ) -> Result<(), Failure> {
-    let mut work = Contained(Some(Box::pin(work)));
-    poll_fn(|cx| {
-        let Some(work) = &mut work.0 else { return Poll::Pending };
-        // The error's `Display` is the application's code too. With `#`, the errors of `anyhow` include their causes.
-        let poll = || work.as_mut().poll(cx).map_err(|error| Failure::Work(format!("{error:#}")));
-        catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(|panic| {
-            Poll::Ready(Err(Failure::Panic(panic_message(&*panic).to_owned())))
-        })
-    })
-    .await
+    let mut contained = Contained(None);
+    let work = contained.0.insert(Box::pin(work));
+    // The error's `Display` is the application's code too. With `#`, the errors of `anyhow` include their causes.
+    let outcome = async { work.await.map_err(|error| Failure::Work(format!("{error:#}"))) };
+    let caught = AssertUnwindSafe(outcome).catch_unwind().await;
+    caught.unwrap_or_else(|panic| Err(Failure::Panic(panic_message(&*panic).to_owned())))
 }
 
 /// Work whose destructors cannot end the loop with a panic, when the work is stopped half way.

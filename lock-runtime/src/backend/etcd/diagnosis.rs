@@ -9,15 +9,11 @@
 #[cfg(feature = "etcd-tls")]
 use std::sync::Arc;
 
-use tokio::net::TcpStream;
-
 use crate::backend::options::Options;
-use crate::backend::remote::members::{TLS_ALERT, exchange};
+use crate::backend::remote::probe::{is_tls_alert, reply_to, speaks_tls};
 
 /// What a client of HTTP/2 sends first: the preface, and a `SETTINGS` frame without settings.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// A TLS record with an empty `ClientHello`, which a TLS server rejects with an alert.
-const TLS_HELLO: &[u8] = &[22, 3, 1, 0, 4, 1, 0, 0, 0];
 
 /// A host and its port.
 type Address<'a> = (&'a str, u16);
@@ -56,13 +52,12 @@ impl Diagnosis {
 }
 
 async fn mistake_without_tls(address: Address<'_>) -> Option<&'static str> {
-    let mut reply = reply_to(HTTP2_PREFACE, address).await;
-    if reply.is_empty() {
-        reply = reply_to(TLS_HELLO, address).await;
-    } else if !is_http2(&reply) && !reply.starts_with(TLS_ALERT) {
-        return Some("the server is not etcd, or requires TLS; check the port and the scheme");
+    let reply = reply_to(HTTP2_PREFACE, address).await.unwrap_or_default();
+    if is_tls_alert(&reply) || (reply.is_empty() && speaks_tls(address).await) {
+        return Some("the server requires TLS; begin the URL with etcds://");
     }
-    reply.starts_with(TLS_ALERT).then_some("the server requires TLS; begin the URL with etcds://")
+    let is_foreign = !reply.is_empty() && !is_http2(&reply);
+    is_foreign.then_some("the server is not etcd, or requires TLS; check the port and the scheme")
 }
 
 /// Whether a reply begins with a `SETTINGS` frame, as that of any HTTP/2 server does.
@@ -70,26 +65,23 @@ fn is_http2(reply: &[u8]) -> bool {
     matches!(reply, [0, _, _, 4, ..])
 }
 
-/// Returns the first reply on a new connection, which is empty after any failure.
-async fn reply_to(request: &[u8], address: Address<'_>) -> Vec<u8> {
-    let Ok(mut socket) = TcpStream::connect(address).await else { return Vec::new() };
-    exchange(&mut socket, request).await.unwrap_or_default()
-}
-
 #[cfg(feature = "etcd-tls")]
 mod tls {
     use std::error::Error;
+    use std::io;
     use std::sync::Arc;
 
     use rustls::pki_types::pem::PemObject as _;
-    use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-    use rustls::{ClientConfig, ClientConnection, RootCertStore};
+    use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+    use rustls::{ClientConfig, ProtocolVersion, RootCertStore};
+    use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpStream;
+    use tokio_rustls::TlsConnector;
 
-    use super::{Address, HTTP2_PREFACE, is_http2, reply_to};
+    use super::{Address, HTTP2_PREFACE, is_http2};
     use crate::backend::options::Certificates;
-    use crate::backend::remote::certificates::provider;
-    use crate::backend::remote::members::exchange;
+    use crate::backend::remote::certificates::{provider, tls_error};
+    use crate::backend::remote::probe::reply_to;
     use crate::backend::remote::rejects_certificate;
 
     /// Returns the same settings as those of the real connections, which tonic keeps to itself.
@@ -116,40 +108,29 @@ mod tls {
     pub(super) async fn mistake(config: Arc<ClientConfig>, address: Address<'_>) -> Option<String> {
         const NO_TLS: &str =
             "the server does not use TLS; check the port, or begin the URL with etcd://";
-        match handshake(config, address).await.err()?.downcast_ref::<rustls::Error>() {
+        let failure = handshake(config, address).await.err()?;
+        match tls_error(&failure) {
             Some(error @ rustls::Error::AlertReceived(_)) if rejects_certificate(error) => {
                 Some(format!("the server requires a client certificate that it trusts ({error})"))
             }
             Some(rustls::Error::InvalidMessage(_)) => Some(NO_TLS.to_owned()),
             Some(_) => None,
             // Without TLS, etcd closes the connection silently.
-            None => is_http2(&reply_to(HTTP2_PREFACE, address).await).then(|| NO_TLS.to_owned()),
+            None => {
+                let reply = reply_to(HTTP2_PREFACE, address).await.ok()?;
+                is_http2(&reply).then(|| NO_TLS.to_owned())
+            }
         }
     }
 
-    /// Shakes hands, and then reads what the server sends next, without writing any request.
-    async fn handshake(
-        config: Arc<ClientConfig>,
-        address: Address<'_>,
-    ) -> Result<(), Box<dyn Error + Send + Sync>> {
-        let mut tls = ClientConnection::new(config, address.0.to_owned().try_into()?)?;
-        let mut socket = TcpStream::connect(address).await?;
-        while tls.is_handshaking() || tls.wants_write() {
-            let mut request = Vec::new();
-            while tls.wants_write() {
-                tls.write_tls(&mut request)?;
-            }
-            let reply = exchange(&mut socket, &request).await?;
-            let mut unread = &reply[..];
-            loop {
-                if tls.read_tls(&mut unread)? == 0 {
-                    return Err("the connection was closed".into());
-                }
-                tls.process_new_packets()?;
-                if unread.is_empty() {
-                    break;
-                }
-            }
+    /// Shakes hands, and waits until the server has accepted the client's certificate.
+    async fn handshake(config: Arc<ClientConfig>, address: Address<'_>) -> io::Result<()> {
+        let name = ServerName::try_from(address.0.to_owned()).map_err(io::Error::other)?;
+        let socket = TcpStream::connect(address).await?;
+        let mut stream = TlsConnector::from(config).connect(name, socket).await?;
+        // In TLS 1.3, a rejection follows the handshake. A write could fail first and hide it, so this only reads.
+        if stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_3) {
+            stream.read_u8().await?;
         }
         Ok(())
     }

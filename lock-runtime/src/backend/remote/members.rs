@@ -1,18 +1,12 @@
 //! Connects to a cluster in which any member will do, as in etcd and ZooKeeper.
 
 use std::future::ready;
-use std::io;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::reply_timer::timeout;
 use crate::store::StoreError;
-
-/// The first bytes of a TLS alert. A server that requires TLS may send one in reply to anything else.
-pub(crate) const TLS_ALERT: &[u8] = &[21, 3];
 
 /// Returns the numbers of `count` members in the order in which to try them: beginning with `first`, but with the
 /// silent ones last. Each member has a head start over the next, which a silent one would use up.
@@ -51,16 +45,6 @@ pub(crate) async fn first_to_connect<C>(
         }
     }
     Err(failure)
-}
-
-/// Sends some bytes, and returns the beginning of the reply, which is empty if the server has closed the connection.
-///
-/// The client libraries report only that a connection has failed. What a server sends back can show why.
-pub(crate) async fn exchange(socket: &mut TcpStream, request: &[u8]) -> io::Result<Vec<u8>> {
-    let mut reply = Vec::with_capacity(4_096);
-    socket.write_all(request).await?;
-    socket.read_buf(&mut reply).await?;
-    Ok(reply)
 }
 
 #[cfg(test)]

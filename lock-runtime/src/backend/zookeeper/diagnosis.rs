@@ -3,11 +3,7 @@
 //! ZooKeeper closes such a connection without a reason, and another kind of server may simply wait for more input. So
 //! we ask the server for its state, with the four-letter command `srvr`.
 
-use std::io;
-
-use tokio::net::TcpStream;
-
-use crate::backend::remote::members::{TLS_ALERT, exchange};
+use crate::backend::remote::probe::{is_tls_alert, reply_to};
 use crate::store::StoreError;
 
 /// ZooKeeper reads only the first four letters. The rest makes Redis and HTTP servers, such as etcd, reply too.
@@ -18,27 +14,22 @@ const NOT_SERVING: &str = "not currently serving";
 /// Waits for a server's reply, and returns whether a handshake is worth trying. An unknown or empty reply counts as
 /// yes, because a proxy may pass sessions but not this command. The timeout is the caller's job.
 pub(super) async fn may_be_serving(host: &str) -> bool {
-    ask(host).await.is_ok_and(|reply| !String::from_utf8_lossy(&reply).contains(NOT_SERVING))
+    let reply = reply_to(REQUEST, host).await;
+    reply.is_ok_and(|reply| !String::from_utf8_lossy(&reply).contains(NOT_SERVING))
 }
 
 /// Returns what is wrong with a server, if anything can be found. The timeout is the caller's job.
 pub(super) async fn diagnose(host: &str) -> Option<StoreError> {
-    match ask(host).await {
+    match reply_to(REQUEST, host).await {
         Ok(reply) => interpret(&reply),
         Err(error) => Some(StoreError::not_executed(error.to_string())),
     }
 }
 
-/// Returns the beginning of the server's state, which is empty if it closes the connection instead.
-async fn ask(host: &str) -> io::Result<Vec<u8>> {
-    let mut socket = TcpStream::connect(host).await?;
-    Ok(exchange(&mut socket, REQUEST).await.unwrap_or_default())
-}
-
 /// Refuses only what is certainly another protocol, because servers that imitate ZooKeeper word their state freely.
 fn interpret(reply: &[u8]) -> Option<StoreError> {
     let text = String::from_utf8_lossy(reply);
-    Some(if reply.starts_with(TLS_ALERT) {
+    Some(if is_tls_alert(reply) {
         StoreError::refused("the server requires TLS, which is not supported for ZooKeeper")
     } else if text.starts_with('-') || text.starts_with("HTTP/") {
         StoreError::refused("the server is not ZooKeeper; check the port and the scheme")

@@ -4,17 +4,13 @@
 //! server closes the connection. So when connecting hangs or is cut, a second connection probes what the port speaks.
 
 use std::future::pending;
-use std::io;
 use std::time::Duration;
 
 use redis::{ConnectionAddr, ErrorKind, RedisError};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::error;
-
-/// An empty `ClientHello`, which every TLS server refuses with an alert.
-const CLIENT_HELLO: [u8; 9] = [22, 3, 1, 0, 4, 1, 0, 0, 0];
+use crate::backend::remote::probe;
 
 /// Awaits a connection to `address`, and explains its failure if only one side uses TLS.
 pub(crate) async fn explain<T>(
@@ -55,32 +51,15 @@ async fn is_plain(address: &ConnectionAddr, delay: Duration) {
 /// Whether a server that should be plain speaks TLS. The `PING` comes first, because a plain server answers it at once.
 /// It would leave the `ClientHello` unanswered, and delay the next attempt to connect by a whole timeout.
 async fn speaks_tls(address: &ConnectionAddr) -> bool {
-    const ALERT: u8 = 21;
     match address {
         ConnectionAddr::Tcp(host, port) => {
-            !replies_plainly(host, *port).await
-                && matches!(first_byte(host, *port, &CLIENT_HELLO).await, Ok(ALERT))
+            !replies_plainly(host, *port).await && probe::speaks_tls((host.as_str(), *port)).await
         }
         _ => false,
     }
 }
 
 async fn replies_plainly(host: &str, port: u16) -> bool {
-    matches!(first_byte(host, port, b"PING\r\n").await, Ok(b'+' | b'-'))
-}
-
-/// Returns the first byte of the reply to `request`, on a connection of its own.
-async fn first_byte(host: &str, port: u16, request: &[u8]) -> io::Result<u8> {
-    let stream = TcpStream::connect((host, port)).await?;
-    stream.writable().await?;
-    stream.try_write(request)?;
-    let mut reply = [0];
-    loop {
-        stream.readable().await?;
-        match stream.try_read(&mut reply) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            read => return read.map(|_| reply[0]),
-        }
-    }
+    let reply = probe::reply_to(b"PING\r\n", (host, port)).await;
+    matches!(reply.as_deref(), Ok([b'+' | b'-', ..]))
 }
