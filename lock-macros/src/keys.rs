@@ -52,7 +52,8 @@ impl Keys {
             (None, Some(value)) => match ungroup(value) {
                 Expr::Array(array) => list(array, &params).map(Self::List),
                 Expr::Lit(_) | Expr::Tuple(_) => {
-                    let help = format!("write `{LIST}`, or `key = ...` for one key");
+                    let help = suggest_iterator(value, &params)
+                        .unwrap_or_else(|| format!("write `{LIST}`, or `key = ...` for one key"));
                     refuse(value, "`keys` must be a list or an iterator", help)
                 }
                 _ => without_templates(value.to_token_stream())
@@ -85,6 +86,25 @@ fn list(array: &ExprArray, params: &Scope) -> Result<Vec<Key>> {
         }
         key(value, params, LIST)
     }))
+}
+
+/// Returns the help for a template that was given as `keys`, such as `"seat:<seats>"`.
+///
+/// The macro cannot see types, so it takes the last placeholder for the collection: a key usually
+/// goes from the general to the particular, as in `"seat:<show>:<seats>"`.
+fn suggest_iterator(value: &Expr, params: &Scope) -> Option<String> {
+    let Key::Template(lit, parts) = key(value, params, LIST).ok()? else { return None };
+    let name = parts.iter().rev().find_map(|part| match part {
+        Part::Value(value) => Some(&value.name),
+        Part::Text(_) => None,
+    })?;
+    let template = lit.value();
+    let of_item =
+        template.replace(&format!("<{name}>"), "<item>").replace(&format!("<{name}:"), "<item:");
+    Some(format!(
+        "write `keys = {name}.iter().map(|item| key!({of_item:?}))` to lock each item, \
+         or `key = {template:?}` for one key"
+    ))
 }
 
 /// Reports strings with placeholders in an expression: they are not templates there, and would give

@@ -55,11 +55,10 @@ pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Vec<Part>> {
     }
     let parts = pieces.into_iter().map(|piece| match piece {
         Piece::Text(text) => Ok(Part::Text(text)),
-        Piece::Placeholder(range) => {
-            placeholder::parse(&template[range.clone()], scope, lit.span())
-                .map(Part::Value)
-                .map_err(|message| error(Mistake(range, message)))
-        }
+        Piece::Placeholder(range) => without_call(&template, &range)
+            .and_then(|()| placeholder::parse(&template[range.clone()], scope, lit.span()))
+            .map(Part::Value)
+            .map_err(|message| error(Mistake(range, message))),
     });
     let parts = all(parts)?;
     let values = parts.iter().filter_map(|part| match part {
@@ -70,6 +69,22 @@ pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Vec<Part>> {
     mistakes.extend(missing_separators(&template, &parts));
     all(mistakes.into_iter().map(|mistake| Err::<(), _>(error(mistake))))?;
     Ok(parts)
+}
+
+/// Rejects a placeholder with a call, such as `<user.id()>`, and shows the same key as a block.
+fn without_call(template: &str, placeholder: &Range<usize>) -> Result<(), String> {
+    let content = &template[placeholder.clone()];
+    let Some(close) = content.rfind(')').filter(|&close| content[..close].contains('(')) else {
+        return Ok(());
+    };
+    // A format, as in `<user.id():04>`, stays in the template.
+    let call = &content[..content[close..].find(':').map_or(content.len(), |colon| close + colon)];
+    let mut template = template.to_owned();
+    template.replace_range(placeholder.start..placeholder.start + call.len(), "value");
+    Err(message(
+        format_args!("placeholder `<{content}>` cannot call a method or a function"),
+        format_args!("use a block as the key: `{{ let value = {call}; key!({template:?}) }}`"),
+    ))
 }
 
 /// Returns the span of a range of the template. Falls back to the whole literal on stable Rust,
@@ -215,6 +230,18 @@ mod tests {
         assert_eq!(wrong("<id>>>>"), ["unmatched `>`"]);
         assert_eq!(wrong("a:<>"), ["placeholder `<>` is empty"]);
         assert_eq!(wrong(""), ["the key is empty"]);
+    }
+
+    #[test]
+    fn suggests_a_block_for_a_call() {
+        for (template, block) in [
+            ("a:<order.id()>:<id>", r#"{ let value = order.id(); key!("a:<value>:<id>") }"#),
+            ("é:<u64::from(id):04>", r#"{ let value = u64::from(id); key!("é:<value:04>") }"#),
+            ("<order.get(1, 2).id>", r#"{ let value = order.get(1, 2).id; key!("<value>") }"#),
+        ] {
+            let error = parts(template).err().unwrap().to_string();
+            assert!(error.ends_with(&format!("`{block}`")), "{error}");
+        }
     }
 
     #[test]

@@ -12,9 +12,9 @@ async fn gives_a_list_as_key(id: u64) -> Result<u64, LockError> {
     Ok(id)
 }
 
-#[redis_lock(keys = "a:<id>", ttl = "5s")]
-async fn gives_a_string_as_keys(id: u64) -> Result<u64, LockError> {
-    Ok(id)
+#[redis_lock(keys = "seat:<show>:<seats>", ttl = "5s")]
+async fn gives_a_string_as_keys(show: u64, seats: Vec<u64>) -> Result<u64, LockError> {
+    Ok(show + seats.len() as u64)
 }
 
 #[redis_lock(keys = ("a:<id>", "b:<id>"), ttl = "5s")]
