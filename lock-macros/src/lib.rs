@@ -98,7 +98,7 @@ use crate::model::Lock;
 /// | `crate` | the path of `lock_runtime` if it has another name | `::lock_runtime` |
 ///
 /// A literal that is out of range is a compile error, which names the range. The page
-/// `docs/reference/limits.md` in the repository lists these limits.
+/// `docs/reference/time.md` in the repository lists these limits.
 ///
 /// # Keys
 ///
@@ -130,7 +130,8 @@ use crate::model::Lock;
 /// error.
 ///
 /// If a value has to be computed, `key` takes an expression. Build the key with `key!`, whose
-/// placeholders name variables. It escapes values as a template does, and `format!` does not.
+/// placeholders name variables. It escapes values as a template does, and `format!` does not. Its
+/// template also names the lock in logs and metrics.
 ///
 /// ```
 /// # use lock_runtime::{LockError, key, redis_lock};

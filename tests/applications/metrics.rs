@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, future};
 
 use harness::eventually;
-use lock_runtime::{LockError, LockManager, redis_lock};
+use lock_runtime::{LockError, LockManager, key, redis_lock};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use serde_json::Value;
 
@@ -94,6 +94,20 @@ async fn counts_duplicates_under_once() {
         assert_eq!(value("lock_requests_total", &labels), Some(1.0), "{outcome}");
     }
     assert_eq!((locks.stats().granted, locks.stats().done), (1, 1));
+}
+
+#[redis_lock(keys = cart.iter().map(|sku| key!("shelf:<sku>")), ttl = "30s")]
+async fn reserve(cart: Vec<u64>) -> Result<(), LockError> {
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn labels_a_cart_with_the_template_of_its_keys() {
+    exporter();
+    let locks = LockManager::in_memory();
+    locks.scope(reserve(vec![1, 2])).await.unwrap();
+    let labels = r#"lock="shelf:<sku>",outcome="granted""#;
+    assert_eq!(value("lock_requests_total", labels), Some(1.0));
 }
 
 #[tokio::test(start_paused = true)]

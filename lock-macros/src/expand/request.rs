@@ -1,9 +1,9 @@
 //! The expansion of a lock's request: its keys and its options.
 
-use proc_macro2::{Span, TokenStream};
+use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::{ToTokens as _, quote_spanned};
 use syn::spanned::Spanned as _;
-use syn::{Ident, Path};
+use syn::{Expr, Ident, LitStr, Path};
 
 use crate::holders::Holders;
 use crate::keys::{Key, Keys};
@@ -34,8 +34,8 @@ pub(super) fn request(lock: &Lock) -> TokenStream {
 
 /// Generates the name of the lock, and its keys.
 ///
-/// The name appears in metrics and logs. It is the template or the expression as written, because
-/// real keys would give a metric an unbounded number of labels.
+/// The name appears in metrics and logs. It consists of templates, because real keys would give a
+/// metric an unbounded number of labels.
 fn keys(keys: &Keys, runtime: &Path) -> (TokenStream, TokenStream) {
     let site = Span::mixed_site();
     match keys {
@@ -50,7 +50,7 @@ fn keys(keys: &Keys, runtime: &Path) -> (TokenStream, TokenStream) {
             )
         }
         Keys::Iterator(expr) => (
-            quote_spanned!(site=> ::core::stringify!(#expr)),
+            name_of(expr),
             quote_spanned!(site=> #runtime::__private::keys(::core::stringify!(#expr), #expr)),
         ),
     }
@@ -61,9 +61,41 @@ fn key(key: &Key, runtime: &Path) -> (TokenStream, TokenStream) {
     match key {
         Key::Template(lit, parts) => (lit.to_token_stream(), template(parts, runtime)),
         Key::Expr(expr) => (
-            quote_spanned!(site=> ::core::stringify!(#expr)),
+            name_of(expr),
             quote_spanned!(site=> #runtime::__private::key(::core::stringify!(#expr), #expr)),
         ),
+    }
+}
+
+/// Generates the name of a lock whose keys an expression computes: the templates of its `key!`
+/// calls, such as `stock:<sku>`. Without any, only the source text is left to go by.
+fn name_of(expr: &Expr) -> TokenStream {
+    let site = Span::mixed_site();
+    let mut templates = Vec::new();
+    collect_templates(expr.to_token_stream(), &mut templates);
+    if templates.is_empty() {
+        return quote_spanned!(site=> ::core::stringify!(#expr));
+    }
+    LitStr::new(&templates.join(", "), site).to_token_stream()
+}
+
+/// Adds the template of each `key!` in `tokens`, unless it is listed already. The search goes by
+/// tokens, because `key!` may stand inside another macro, such as `vec!`.
+fn collect_templates(tokens: TokenStream, templates: &mut Vec<String>) {
+    let tokens = Vec::from_iter(tokens);
+    for last in 0..tokens.len() {
+        match &tokens[..=last] {
+            [.., TokenTree::Ident(name), TokenTree::Punct(mark), TokenTree::Group(input)]
+                if name == "key" && mark.as_char() == '!' =>
+            {
+                // `key!` itself reports an input that is no template.
+                let first = syn::parse2::<LitStr>(input.stream().into_iter().take(1).collect());
+                let template = first.ok().map(|lit| lit.value());
+                templates.extend(template.filter(|template| !templates.contains(template)));
+            }
+            [.., TokenTree::Group(group)] => collect_templates(group.stream(), templates),
+            _ => {}
+        }
     }
 }
 
@@ -126,5 +158,22 @@ fn time(time: &Time) -> TokenStream {
             quote_spanned!(Span::mixed_site()=> ::core::time::Duration::from_millis(#millis))
         }
         Time::Expr(expr) => expr.to_token_stream(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use syn::{parse_quote, parse2};
+
+    use super::*;
+
+    #[test]
+    fn names_an_expression_by_its_templates() {
+        let name = |expr: Expr| parse2::<LitStr>(name_of(&expr)).ok().map(|lit| lit.value());
+        let cart = parse_quote!(cart.iter().map(|sku| key!("stock:<sku>")));
+        assert_eq!(name(cart).unwrap(), "stock:<sku>");
+        let list = parse_quote!(vec![key!("a:<id>"), lock_runtime::key!("b"), key!("a:<id>")]);
+        assert_eq!(name(list).unwrap(), "a:<id>, b");
+        assert_eq!(name(parse_quote!(order.key("a:<id>"))), None);
     }
 }
