@@ -1,7 +1,7 @@
 //! [`Backoff`]: how long to wait before the next try.
 //!
-//! Every retry in this crate takes its delays from a `Backoff`. The constants stand beside the loops that use them,
-//! with the reason for their values.
+//! It gives a loop delays that grow, or that have jitter. A loop that needs neither may sleep for a plain `Duration`.
+//! Either way, the constant stands beside the loop that uses it, with the reason for its value.
 
 use std::time::Duration;
 

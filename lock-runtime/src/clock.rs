@@ -1,6 +1,9 @@
 //! The clock of Tokio's timers, which a runtime may lack and a test may pause.
 //!
-//! Waits and timeouts use [`now`] of this module rather than `Instant::now`, so that they follow a paused clock.
+//! The core and the store in memory use [`now`] of this module rather than `Instant::now`, so that their waits and
+//! timeouts follow a paused clock. The backends use both. The two agree unless the clock is paused, and a backend
+//! cannot work then anyway: Tokio would skip ahead to each timeout while a reply is still on its way.
+//!
 //! Leases have a clock of their own, in [`lease`], and jobs follow the [`wall`] clock.
 
 pub(crate) mod lease;

@@ -1,7 +1,7 @@
 //! The retry policy of acquires: whether a failed request for a lock is repeated, and when.
 //!
-//! [`decide`] is the whole policy. It reads no clock and does no I/O, and `docs/reference/retries.md` has it as a
-//! table. Three places ask it:
+//! [`decide`] is the whole policy. It reads no clock and does no I/O. `docs/reference/time.md` says what it means
+//! for a caller. Three places ask it:
 //!
 //! - A store asks through [`Claim::outlasts_failure`](super::Claim::outlasts_failure) while a claim waits in its
 //!   queue. The request is repeated under the same token, so the waiter keeps its position.

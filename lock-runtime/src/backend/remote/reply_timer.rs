@@ -4,9 +4,9 @@
 //! So this timer sleeps in short intervals, checks after each whether the runtime was behind, and moves its deadline by
 //! the time that was lost.
 //!
-//! It is one of two detectors of a silent server. This one times a single operation, mainly connecting. The requests on
-//! an open connection share the other one, in `sender/progress.rs`, which costs less for each request, and for which
-//! any reply on the connection is a sign of life.
+//! It times a single operation, mainly connecting. The requests on an open connection share another detector of a
+//! silent server, in `sender/progress.rs`, which costs less for each request, and for which any reply on the connection
+//! is a sign of life.
 
 use std::sync::Mutex;
 use std::time::Duration;

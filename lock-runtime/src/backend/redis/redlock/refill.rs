@@ -53,6 +53,9 @@ struct RefillState {
 }
 
 /// The releases of the tokens that have a [`Refill`].
+///
+/// [`PendingAttempts`](super::pending::PendingAttempts) cannot serve for this. It forgets a token as soon as its round
+/// has all replies, but a refill goes on after that, and each renewal may begin another.
 #[derive(Debug, Default)]
 pub(super) struct Releases(Mutex<BTreeMap<Token, Watched>>);
 

@@ -9,9 +9,9 @@
 //!
 //! The first rule is right only if replies come in order. If they do not, [`Progress::limit`] also times each batch.
 //!
-//! This is one of two detectors of a silent server. It serves all requests of an open connection, and does nothing
-//! until a timer fires. The other one, [`ReplyTimer`](crate::backend::remote::reply_timer::ReplyTimer), times a single
-//! operation such as connecting, where there are no other replies to go by.
+//! This detector serves all requests of an open connection, and does nothing until a timer fires. A single operation
+//! such as connecting has no other replies to go by, and uses a
+//! [`ReplyTimer`](crate::backend::remote::reply_timer::ReplyTimer) instead.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
