@@ -11,6 +11,7 @@ mod leases;
 mod load;
 mod look_ups;
 mod refills;
+mod unfenced;
 mod votes;
 
 use std::time::Instant;

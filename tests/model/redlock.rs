@@ -28,9 +28,10 @@ fn check(world: World, limit: usize) {
     }
 }
 
-fn worlds() -> [(World, usize); 8] {
+fn worlds() -> [(World, usize); 9] {
     [
         (World { forget: true, ..World::new(&[1, 1]) }, ALL),
+        (World { unfenced: true, ..World::new(&[1, 1]) }, ALL),
         (World { others: 1, ..World::new(&[1, 1]) }, ALL),
         (World { refills: 1, ..World::new(&[1, 1]) }, MANY),
         (World { refills: 1, forget: true, ..World::new(&[1, 1]) }, MANY),
@@ -96,6 +97,7 @@ fn finds_a_server_that_votes_twice() {
 #[test]
 fn finds_a_half_that_is_enough() {
     assert_found("one holder", with(Bug::Half, &[1, 1]));
+    assert_found("one holder", World { unfenced: true, ..with(Bug::Half, &[1, 1]) });
 }
 
 #[test]

@@ -35,6 +35,8 @@ pub(crate) enum Bug {
 pub(crate) struct World {
     /// How often each client requests the lock.
     pub(crate) attempts: &'static [u8],
+    /// Whether the first client needs no fence.
+    pub(crate) unfenced: bool,
     /// Whether servers lose the lock at any time: their clocks jump.
     pub(crate) forget: bool,
     /// How often a server restarts without lock and counter, and votes on.
@@ -148,11 +150,12 @@ pub(crate) enum Step {
 }
 
 impl Node {
-    fn execute(&mut self, token: Token, what: Body, bug: Option<Bug>) -> Option<Body> {
+    fn execute(&mut self, token: Token, what: Body, world: &World) -> Option<Body> {
+        let bug = world.bug;
         let owned = self.holder == Some(token);
         match what {
             Body::Take if owned || self.holder.is_none() => {
-                self.counter += 1;
+                self.counter += u64::from(world.is_fenced(usize::from(token / 16)));
                 self.holder = Some(token);
                 Some(Body::Granted(self.counter))
             }
@@ -166,7 +169,7 @@ impl Node {
             }
             Body::Revoke => {
                 self.revoked = Some(token);
-                self.execute(token, Body::Release, bug)
+                self.execute(token, Body::Release, world)
             }
             Body::Refill => {
                 let is_free = self.holder.is_none() || bug == Some(Bug::RefillOverwrites);
@@ -185,6 +188,7 @@ impl World {
     pub(crate) fn new(attempts: &'static [u8]) -> Self {
         Self {
             attempts,
+            unfenced: false,
             forget: false,
             restarts: 0,
             others: 0,
@@ -198,6 +202,10 @@ impl World {
         self.bug == Some(bug)
     }
 
+    fn is_fenced(&self, client: usize) -> bool {
+        !self.unfenced || client > 0
+    }
+
     /// Each attempt has its own.
     fn token(&self, client: usize, attempts: u8) -> Token {
         let attempt = if self.has(Bug::SameToken) { 0 } else { attempts };
@@ -208,8 +216,8 @@ impl World {
         let before = state.fences.last().copied();
         let requester = &mut state.clients[client];
         requester.attempts -= 1;
-        requester.phase =
-            Phase::Voting { round: Round::new(NODES), before, first: None, is_late: false };
+        let round = if self.is_fenced(client) { Round::new(NODES) } else { Round::unfenced(NODES) };
+        requester.phase = Phase::Voting { round, before, first: None, is_late: false };
         let token = self.token(client, requester.attempts);
         state.send(token, Body::Take);
     }
@@ -227,7 +235,7 @@ impl World {
         if what.is_reply() {
             return self.receive_reply(state, message);
         }
-        if let Some(what) = state.nodes[node].execute(token, what, self.bug) {
+        if let Some(what) = state.nodes[node].execute(token, what, self) {
             state.messages.insert(Message { node, token, what });
         }
     }
@@ -285,9 +293,10 @@ impl World {
                     state.messages.insert(Message { node, token, what });
                 }
                 Action::Win { fence } => {
-                    let fence = chosen(fence);
-                    state.seen.fence_twice |= !state.fences.insert(fence);
-                    state.seen.fence_fell |= Some(fence) <= before;
+                    if let Some(fence) = fence.map(chosen) {
+                        state.seen.fence_twice |= !state.fences.insert(fence);
+                        state.seen.fence_fell |= Some(fence) <= before;
+                    }
                     state.clients[client].phase = Phase::Holding;
                 }
                 Action::Lose => self.release(state, client),
@@ -440,7 +449,7 @@ impl Model for World {
             Property::always("fences differ", |_, state: &State| !state.seen.fence_twice),
             Property::always("fences grow", |_, state: &State| !state.seen.fence_fell),
             Property::sometimes("several requests are granted", |world, state: &State| {
-                state.fences.len() == world.attempts.len()
+                state.fences.len() == world.attempts.len() - usize::from(world.unfenced)
             }),
         ]
     }

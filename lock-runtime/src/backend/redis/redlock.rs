@@ -1,9 +1,10 @@
 //! [`Redlock`]: the protocol for several independent servers, of which a majority has to grant each lock.
 //!
 //! Any two majorities share a server, and a server votes for one token at a time, so two clients cannot both hold the
-//! lock. A grant takes two requests to the servers:
+//! lock. A grant takes one request to the servers, and with a fence two:
 //!
 //! 1. **Vote.** Each server on which the lock is free stores the token, and returns the next number of its counter.
+//!    Without a fence, the counters are left alone, and a majority of votes is the grant.
 //! 2. **Confirm.** With a majority of votes, the client picks a fence above their numbers, and has the servers raise
 //!    their counters to it. The lock is held once a majority has confirmed. Without this step, the next majority might
 //!    include no server that has seen the highest number, and fences could go back.
@@ -150,7 +151,7 @@ impl Redlock {
         let refill = || Refill::new(&self.nodes, &self.releases, key, *token, *ttl);
         let busy = match Acquire::begin(&self.nodes, &self.pending, claim).run(refill).await {
             Ok((sent, fence)) => {
-                return Ok(Acquired::Granted { sent, fence: Some(fence), contended: false });
+                return Ok(Acquired::Granted { sent, fence, contended: false });
             }
             Err(LostRound::NotALock { kind }) => return Ok(Acquired::NotALock { kind }),
             Err(LostRound::Failed(error)) => return Err(error),

@@ -99,8 +99,9 @@ impl<'a> Acquire<'a> {
     pub(super) async fn run(
         mut self,
         refill: impl FnOnce() -> Arc<Refill>,
-    ) -> Result<(Instant, Fence), LostRound> {
-        let mut round = Round::new(self.votes.len());
+    ) -> Result<(Instant, Option<Fence>), LostRound> {
+        let nodes = self.votes.len();
+        let mut round = if self.claim.fenced { Round::new(nodes) } else { Round::unfenced(nodes) };
         loop {
             let event = self.next_event().await.unwrap_or(Event::Deadline);
             for action in round.step(event) {
@@ -111,7 +112,7 @@ impl<'a> Acquire<'a> {
                         // connecting before it does not shorten the lease.
                         let sent = self.attempt.sent().unwrap_or(self.sent);
                         self.finish(refill);
-                        return Ok((sent, Fence::new(fence)));
+                        return Ok((sent, fence.map(Fence::new)));
                     }
                     Action::Lose => {
                         self.await_cause().await;

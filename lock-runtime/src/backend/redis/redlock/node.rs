@@ -275,7 +275,7 @@ impl Node {
             return Err(StoreError::not_executed("the lock is no longer wanted"));
         }
         let ttl = millis(attempt.ttl);
-        let floor = self.floor.get().to_string();
+        let floor = if attempt.is_fenced { self.floor.get().to_string() } else { String::new() };
         let args = [attempt.token.as_bytes(), ttl.as_bytes(), floor.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
         let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.send_count), call).await;

@@ -40,6 +40,7 @@ impl PendingAttempts {
             keys: Keys::of(&claim.key),
             token: claim.token,
             ttl: claim.ttl,
+            is_fenced: claim.fenced,
             voters: Voters::default(),
             send_count: SendCount::default(),
             requests: Mutex::new(requests),
@@ -86,6 +87,7 @@ pub(super) struct Attempt {
     pub(super) keys: Keys,
     pub(super) token: Token,
     pub(super) ttl: Duration,
+    pub(super) is_fenced: bool,
     pub(super) voters: Voters,
     /// Counts the requests in place of the claim's own counter, which they cannot borrow because they may outlive it.
     pub(super) send_count: SendCount,

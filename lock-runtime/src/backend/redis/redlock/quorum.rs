@@ -2,7 +2,7 @@
 //!
 //! A round takes the servers' replies as events, and answers with actions:
 //!
-//! 1. It collects votes, until a majority has granted the lock.
+//! 1. It collects votes, until a majority has granted the lock. That wins a round [without a fence](Round::unfenced).
 //! 2. It picks a fence above their numbers, and asks those servers to confirm it.
 //! 3. It is won when a majority has confirmed, and lost as soon as that is no longer possible.
 //!
@@ -23,6 +23,7 @@ pub struct Round {
     votes: Vec<Vote>,
     /// The fence that the servers confirm, once a majority has granted the lock.
     fence: Option<u64>,
+    is_fenced: bool,
     is_over: bool,
 }
 
@@ -31,6 +32,7 @@ enum Vote {
     Requested,
     /// With the next number of the server's counter.
     Granted(u64),
+    /// Counts for the majority that wins the round.
     Confirmed,
     /// Not granted, or no longer valid.
     Lost,
@@ -72,8 +74,8 @@ pub enum Action {
     },
     /// The lock is granted.
     Win {
-        /// Its fence.
-        fence: u64,
+        /// Its fence, unless the round is [unfenced](Round::unfenced).
+        fence: Option<u64>,
     },
     /// The lock is not granted: release all votes.
     Lose,
@@ -82,7 +84,12 @@ pub enum Action {
 impl Round {
     /// A round of `nodes` servers.
     pub fn new(nodes: usize) -> Self {
-        Self { votes: vec![Vote::Requested; nodes], fence: None, is_over: false }
+        Self { votes: vec![Vote::Requested; nodes], fence: None, is_fenced: true, is_over: false }
+    }
+
+    /// A round for a lock without a fence. The votes alone exclude other holders, so it needs no confirmation.
+    pub fn unfenced(nodes: usize) -> Self {
+        Self { is_fenced: false, ..Self::new(nodes) }
     }
 
     /// Applies an event, and returns what to do next.
@@ -97,6 +104,9 @@ impl Round {
         }
         let mut actions = Vec::new();
         match (event, self.fence) {
+            (Event::Granted { node, .. }, _) if !self.is_fenced => {
+                self.votes[node] = Vote::Confirmed;
+            }
             (Event::Granted { node, number }, None) => {
                 self.votes[node] = Vote::Granted(number);
                 actions = self.confirm();
@@ -114,16 +124,12 @@ impl Round {
         let quorum = quorum(self.votes.len());
         let confirmed = self.votes.iter().filter(|vote| **vote == Vote::Confirmed).count();
         let possible = self.votes.iter().filter(|vote| **vote != Vote::Lost).count();
-        match self.fence {
-            Some(fence) if confirmed >= quorum => {
-                self.is_over = true;
-                actions.push(Action::Win { fence });
-            }
-            _ if possible < quorum || event == Event::Deadline => {
-                self.is_over = true;
-                actions = vec![Action::Lose];
-            }
-            _ => {}
+        if confirmed >= quorum {
+            self.is_over = true;
+            actions.push(Action::Win { fence: self.fence });
+        } else if possible < quorum || event == Event::Deadline {
+            self.is_over = true;
+            actions = vec![Action::Lose];
         }
         actions
     }
@@ -197,8 +203,17 @@ mod tests {
         assert_eq!(round.step(granted(3, 8)), confirm(10, &[1, 3, 4]));
         assert_eq!(round.step(Event::Confirmed { node: 1 }), []);
         assert_eq!(round.step(Event::Confirmed { node: 4 }), []);
-        assert_eq!(round.step(Event::Confirmed { node: 3 }), [Action::Win { fence: 10 }]);
+        assert_eq!(round.step(Event::Confirmed { node: 3 }), [Action::Win { fence: Some(10) }]);
         assert_eq!(round.step(granted(2, 1)), [], "the round is over");
+    }
+
+    #[test]
+    fn majority_of_votes_wins_without_a_fence() {
+        let mut round = Round::unfenced(3);
+        assert_eq!(round.step(granted(2, 0)), []);
+        assert_eq!(round.step(Event::Lost { node: 0 }), []);
+        assert_eq!(round.clone().step(Event::Lost { node: 1 }), [Action::Lose]);
+        assert_eq!(round.step(granted(1, 0)), [Action::Win { fence: None }]);
     }
 
     #[test]
@@ -213,7 +228,7 @@ mod tests {
         for node in [1, 4] {
             assert_eq!(round.step(Event::Confirmed { node }), []);
         }
-        assert_eq!(round.step(Event::Confirmed { node: 2 }), [Action::Win { fence: 6 }]);
+        assert_eq!(round.step(Event::Confirmed { node: 2 }), [Action::Win { fence: Some(6) }]);
     }
 
     #[test]

@@ -1,10 +1,10 @@
 -- The first round of Redlock: takes the lock on this server, which is its vote for the token.
 --
 -- KEYS  the lock, and the fence counter
--- ARGV  token, ttl in milliseconds, floor
+-- ARGV  token, ttl in milliseconds, floor (empty: the lock needs no fence)
 --
 -- Replies, in the format of the queue's `acquire.lua`
--- {0, number, 0}        granted. The number is above all that this server has issued or confirmed.
+-- {0, number, 0}        granted. The number is above all that this server has issued or confirmed; 0 without a fence.
 -- {2, holder, free in}  busy (free in -1: the key never expires)
 -- {3, type}             the key is not a string, and so not a lock
 local lock, counter = KEYS[1], KEYS[2]
@@ -18,6 +18,11 @@ elseif type(holder) == 'table' then
   return {3, redis.call('TYPE', lock)}
 elseif holder and holder ~= token then
   return {2, string.sub(holder, 1, 64), redis.call('PTTL', lock)}
+end
+
+if floor == '' then
+  redis.call('SET', lock, token, 'PX', ttl)
+  return {0, 0, 0}
 end
 
 local last, failure = last_fence(counter)
