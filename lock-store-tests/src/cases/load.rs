@@ -56,8 +56,6 @@ pub async fn stores_nothing_of_past_locks(store: &dyn Fixture) {
 async fn burst(store: &dyn Fixture, prefix: &str, calls: usize, held_ttl: Duration) {
     let locks = store.connect().await;
     let held = hold_until_renewals_begin(&locks, prefix, held_ttl).await;
-    // The login may have expired during that wait, which is not the subject here. A look-up renews it.
-    locks.holder(held[0].key()).await.unwrap();
     let mut tasks = JoinSet::new();
     for number in 0..calls {
         let request = locks.lock(format!("{prefix}{number}")).ttl(LONG);

@@ -116,6 +116,11 @@ pub(super) fn is_denied(error: &StoreError) -> bool {
     matches!(error.find_cause(), Some(KnownError::NoLogin | KnownError::PermissionDenied))
 }
 
+/// Whether the request was refused because its login is no longer valid.
+pub(super) fn is_login_stale(error: &StoreError) -> bool {
+    error.find_cause() == Some(&KnownError::StaleLogin)
+}
+
 /// Whether a login has failed only because the server requires none.
 pub(super) fn are_logins_off(error: &StoreError) -> bool {
     error.find_cause() == Some(&KnownError::LoginsAreOff)

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::client::Client;
 use super::connector::Connector;
+use super::error::is_login_stale;
 use super::keys::{AssignedKey, KeyNames};
 use super::messages::{PutRequest, RangeRequest};
 use super::txn::Request;
@@ -125,7 +126,13 @@ impl Etcd {
         // Ids are positive, and zero would mean "no lease" in a put.
         let id = i64::try_from(random.seed() >> 1).unwrap_or(1).max(1);
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX);
-        let granted = self.client().await?.grant(lane, id, seconds).await?;
+        let grant = || async move { self.client().await?.grant(lane, id, seconds).await };
+        let granted = match grant().await {
+            // Many calls wait for one new lease, and the manager repeats each of them only once. In a burst, a call's
+            // second try may wait for another lease that was requested with the same expired login, and would fail too.
+            Err(error) if is_login_stale(&error) => grant().await,
+            granted => granted,
+        }?;
         Ok((id, Duration::from_secs(granted.unsigned_abs())))
     }
 
