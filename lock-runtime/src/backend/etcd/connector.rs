@@ -79,12 +79,7 @@ impl Connector {
         let member = |(host, port): &(String, u16)| {
             let protocol = if scheme == "etcds" { "https" } else { "http" };
             let endpoint = format!("{protocol}://{}", authority(host, *port));
-            let endpoint = Endpoint::from_shared(endpoint);
-            let endpoint = endpoint
-                .map_err(|error| error.to_string())?
-                // Watches have no timeout, so only pings reveal that their member no longer replies.
-                .http2_keep_alive_interval((options.timeout * 2).max(SHORTEST_PING_INTERVAL))
-                .keep_alive_timeout(options.timeout);
+            let endpoint = Endpoint::from_shared(endpoint).map_err(|error| error.to_string())?;
             Ok(Member {
                 host: host.clone(),
                 port: *port,
@@ -164,8 +159,13 @@ impl Connector {
             Err(error) if !error.is_disconnected() => {}
             Err(error) => return Err(error),
         }
+        // Watches have no timeout, so only pings reveal that their member no longer replies. The first connection must
+        // not have them: a failed ping closes the socket without a reset, and an acquire in it could still arrive.
+        let interval = (self.timeout * 2).max(SHORTEST_PING_INTERVAL);
+        let pinged = member.endpoint.clone().http2_keep_alive_interval(interval);
         // Lazy, so that the second connection is opened only when something is watched.
-        let watches = grpc.on(member.endpoint.connect_with_connector_lazy(opener));
+        let watches =
+            grpc.on(pinged.keep_alive_timeout(self.timeout).connect_with_connector_lazy(opener));
         Ok(Arc::new(Client::new(
             Batches { grpc, sockets, silence: SilenceWatch::connected(&member.silence) },
             watches,
