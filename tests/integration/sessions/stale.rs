@@ -6,11 +6,12 @@ use harness::{Mode, eventually};
 use tokio::time::sleep;
 
 use super::server::{Server, on_both};
-use crate::patience::{SHORT_TTL, take_turn};
-use crate::support::ms;
+use crate::patience::take_turn;
+use crate::support::{PATIENCE, RENEWED_TTL, ms};
 
 on_both!(
     accepts_slow_replies_within_the_timeout,
+    reports_no_loss_if_min_hold_ends_during_the_release,
     #[ignore = "nightly: sessions are kept for a minute"]
     nightly_idle_manager_sends_nothing,
 );
@@ -24,14 +25,25 @@ async fn accepts_slow_replies_within_the_timeout(server: &Server) {
     guard.release().await.unwrap();
 }
 
+/// In etcd, the release takes two requests. The deletion at the end of `min_hold` takes one, and must not pass them.
+async fn reports_no_loss_if_min_hold_ends_during_the_release(server: &Server) {
+    let (proxy, locks) = server.connect_by_proxy().await;
+    take_turn(locks.lock("k")).await; // begins the session
+    let guard = locks.lock("k").min_hold(ms(300)).await.unwrap();
+    proxy.to_client(Mode::Delay(ms(1_000)));
+    guard.release().await.unwrap();
+    proxy.to_client(Mode::Pass);
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
+}
+
 async fn nightly_idle_manager_sends_nothing(server: &Server) {
     let (proxy, locks) = server.connect_by_proxy().await;
-    take_turn(locks.lock("k").ttl(SHORT_TTL)).await;
+    take_turn(locks.lock("k").ttl(RENEWED_TTL)).await;
     eventually("the manager is silent", Duration::from_secs(100), async || {
         let before = proxy.sent_by_clients();
         sleep(ms(15_000)).await;
         proxy.sent_by_clients() == before
     })
     .await;
-    take_turn(locks.lock("k").ttl(SHORT_TTL)).await;
+    take_turn(locks.lock("k").ttl(RENEWED_TTL)).await;
 }

@@ -31,6 +31,9 @@ const BATCHING: Batching = Batching { size: 10_000, early: 10 };
 /// through the whole queue for each request, so thousands of waiters for one key would bring it to a halt.
 const MAX_WAITERS: usize = 64;
 
+/// How long [`LockBackend::keep_released`] may take, in multiples of the timeout: a connection and two requests.
+const KEEP_TIMEOUTS: u32 = 3;
+
 /// The steps of a lock that etcd and ZooKeeper carry out in different ways.
 pub(crate) trait LockBackend: SessionBackend + Sized {
     type Inspector: Inspector;
@@ -104,9 +107,13 @@ impl<B: LockBackend> SessionStore<B> {
         // An entry is registered before it is created, so an unknown token has nothing to release.
         let Some(entry) = self.sessions.entry(&release.token) else { return Ok(false) };
         let Some(keep) = release.keep() else { return self.sessions.delete(&entry).await };
-        // The deletion is scheduled first, so that it happens even if the next request fails.
-        entry.delete_at(now() + keep);
-        self.sessions.backend.keep_released(&entry, keep).await
+        let (backend, until) = (&self.sessions.backend, now() + keep);
+        // The deletion is scheduled first, so that it happens even if this future is dropped. It leaves the request
+        // its time: a deletion that overtook it would make the release report a lost lock.
+        entry.delete_at(until + backend.timeout() * KEEP_TIMEOUTS);
+        let existed = backend.keep_released(&entry, keep).await;
+        entry.delete_at(until);
+        existed
     }
 }
 
