@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::{panic, thread};
 
-use harness::Mode;
+use harness::{Mode, Proxy};
 use lock_runtime::LockManager;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
@@ -77,7 +77,7 @@ impl Case {
                 drop(rival);
             });
         }
-        let run = || self.run_and_end_runtime(Arc::clone(relay), locks.clone());
+        let run = || self.run_and_end_runtime(relay, locks.clone());
         let was_under_way = thread::scope(|scope| scope.spawn(run).join()).unwrap();
         sleep(ms(5)).await; // the manager usually takes the request over before its reply arrives
         relay.proxies().for_each(|proxy| proxy.to_client(Mode::Pass));
@@ -92,13 +92,14 @@ impl Case {
     }
 
     /// Makes the call as a task of a new runtime, and ends that. The reply to the last request is held back.
-    fn run_and_end_runtime(self, relay: Arc<Relay>, locks: LockManager) -> bool {
+    fn run_and_end_runtime(self, relay: &Arc<Relay>, locks: LockManager) -> bool {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         if self.is_connected {
             let prefix = format!("{PREFIX}:before");
             runtime.block_on(Call::Free.make(&locks, &prefix, self.number)).unwrap();
         }
         let (report, was_under_way) = oneshot::channel();
+        let held = Arc::clone(relay);
         runtime.spawn(async move {
             let mut call = pin!(self.kind.make(&locks, PREFIX, self.number));
             let mut polls = 0;
@@ -107,7 +108,7 @@ impl Case {
                 if polls < self.polls {
                     return call.as_mut().poll(cx).map(Some);
                 }
-                relay.proxies().for_each(|proxy| proxy.to_client(Mode::Hold));
+                held.proxies().for_each(|proxy| proxy.to_client(Mode::Hold));
                 match call.as_mut().poll(cx) {
                     Poll::Ready(made) => Poll::Ready(Some(made)),
                     Poll::Pending => Poll::Ready(None),
@@ -116,6 +117,10 @@ impl Case {
             report.send(poll.await.transpose().unwrap().is_none()).unwrap();
             pending::<()>().await;
         });
-        runtime.block_on(was_under_way).unwrap()
+        let was_under_way = runtime.block_on(was_under_way).unwrap();
+        // An acquire that stayed in a proxy until both releases of its clean-up have passed would keep its lock for a
+        // ttl. That is a known limit of Redis (see `release_after`), and no effect of the runtime's end.
+        relay.proxies().for_each(Proxy::flush);
+        was_under_way
     }
 }
