@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # A test also fails if its server is missing, which would count as having seen the fault.
-bash tests/run.sh --install --no-run --test integration
+command -v redis-server >/dev/null || { echo "missing servers; bash tests/run.sh --install installs them"; exit 1; }
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 tree=$target/broken
@@ -18,6 +18,10 @@ cd "$tree"
 sed -i 's/^version = "\(.*\)"/version = "\1+broken"/' Cargo.toml
 export CARGO_TARGET_DIR=$target CARGO_INCREMENTAL=1
 
+torture() { # from the build of the tests; an optimized one would take minutes for each patch
+    bash tests/run.sh --no-run --test run && "$target/debug/torture" --seconds 60
+}
+
 verdict="faults, |^ +Summary .* (failed|timed out)"
 missed=()
 for patch in tests/broken/*.patch; do
@@ -26,7 +30,7 @@ for patch in tests/broken/*.patch; do
     patch --quiet --strip 1 <"$patch"
     tests=$(sed -n '1s/seen by: //p' "$patch")
     if [ "$tests" = torture ]; then
-        see=(cargo run --release --package torture -- --seconds 60)
+        see=(torture)
     else
         see=(bash tests/run.sh --test integration "$tests")
     fi
