@@ -14,8 +14,10 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncTypedCommands as _, Script};
 use tokio::time::{sleep, timeout};
 
-use crate::patience::{PATIENCE, SHORT_TTL, connect, draw_fence, wait_until};
-use crate::support::{count_keys, ms, pttl, spawn_holder, wait_for_waiters, wait_until_absent};
+use crate::patience::{connect, draw_fence, wait_until};
+use crate::support::{
+    PATIENCE, RENEWED_TTL, count_keys, ms, pttl, spawn_holder, wait_for_waiters, wait_until_absent,
+};
 
 const HOUR: i64 = 3_600;
 
@@ -83,7 +85,7 @@ async fn f25_keeps_a_killed_holders_lock_when_the_clock_goes_back() {
     holder.kill();
     clock.set(-HOUR);
 
-    let error = locks.lock("k").fenced().wait(SHORT_TTL + ms(500)).await.unwrap_err();
+    let error = locks.lock("k").fenced().wait(RENEWED_TTL + ms(500)).await.unwrap_err();
     assert!(error.is_busy(), "{error}");
     let waiting = tokio::spawn(locks.lock("k").fenced().wait(PATIENCE).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;

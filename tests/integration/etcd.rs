@@ -16,10 +16,9 @@ use lock_runtime::{LockError, LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 
 use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, patient, succeed_holder,
-    take_turn, wait_until,
+    assert_fails, connect, outlast_ttl, patient, succeed_holder, take_turn, wait_until,
 };
-use crate::support::ms;
+use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 async fn setup() -> (Etcd, LockManager, LockManager) {
     let etcd = Etcd::start_alone(&[]).await;
@@ -92,13 +91,13 @@ async fn repeated_release_spares_the_next_holder() {
     let etcd = Etcd::start_alone(&[]).await;
     let proxy = Proxy::start(etcd.addr(0));
     let locks = LockManager::connect(format!("etcd://{}", proxy.addr())).await.unwrap();
-    let first = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let first = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     proxy.lose_reply_to("lock-runtime/k/");
     assert!(first.release().await.unwrap_err().is_unavailable());
     proxy.cut();
-    let second = locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    let second = locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     take_turn(locks.lock("other")).await;
-    assert!(timeout(SHORT_TTL, second.lost()).await.is_err(), "its key was deleted");
+    assert!(timeout(RENEWED_TTL, second.lost()).await.is_err(), "its key was deleted");
     second.release().await.unwrap();
 }
 
@@ -255,7 +254,7 @@ async fn holder_stops_when_its_member_has_no_leader() {
 async fn holder_keeps_its_lock_when_the_space_is_used_up() {
     let etcd = Etcd::start_alone(&["--quota-backend-bytes=100000"]).await;
     let locks = connect(etcd.url()).await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     let large = etcd.ctl_command().args(["put", "large", &"x".repeat(100_000)]).output();
     assert!(!large.unwrap().status.success(), "the value exceeds the quota");
     let error = locks.lock("other").await.unwrap_err();
@@ -352,7 +351,7 @@ async fn logs_in_again_after_a_change_of_users() {
     let etcd = Etcd::start_alone(&[]).await;
     let url = etcd.enable_logins();
     let locks = connect(&url).await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     let _ = etcd.ctl(&["--user", "root:secret", "user", "add", "other:pw"]); // all tokens are void
     take_turn(locks.lock("other")).await;
     outlast_ttl(&guard).await;

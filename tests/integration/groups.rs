@@ -8,7 +8,8 @@ mod topologies;
 use lock_runtime::{LockGuard, LockManager, LockRequest};
 use tokio::task::JoinHandle;
 
-use crate::patience::{LONG_TTL, PATIENCE, wait_until};
+use crate::patience::wait_until;
+use crate::support::{LONG_TTL, PATIENCE};
 
 /// The members of the lock `k`.
 const MEMBERS: &str = "lock-runtime:members:{25578}:k";

@@ -1,4 +1,4 @@
-//! Times and managers with which a busy machine fails no test, and steps that the tests of several stores share.
+//! Managers with which a busy machine fails no test, and steps that the tests of several stores share.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -7,15 +7,7 @@ use harness::{Server, eventually};
 use lock_runtime::{Builder, Fence, LockError, LockGuard, LockManager, LockRequest, LossCause};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{clients, warm_up};
-
-/// A limit that only guards against a hang. It is shorter than the default ttl, so that the expiry of a lock does not
-/// pass for its release.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
-/// A ttl that a test outlasts. Its renewal is due after about 2.5 seconds, and may be more than a second late.
-pub(crate) const SHORT_TTL: Duration = Duration::from_secs(4);
-/// A ttl that is not renewed during a test.
-pub(crate) const LONG_TTL: Duration = Duration::from_secs(100);
+use crate::support::{PATIENCE, RENEWED_TTL, clients, warm_up};
 
 /// Returns a builder whose timeout a busy server keeps.
 pub(crate) fn patient() -> Builder {
@@ -70,9 +62,9 @@ pub(crate) fn assert_fails(result: Result<impl Debug, LockError>, text: &str) {
     assert!(error.to_string().contains(text), "{error}");
 }
 
-/// Holds a lock with [`SHORT_TTL`] for so long that it has to be renewed.
+/// Holds a lock with [`RENEWED_TTL`] for so long that it has to be renewed.
 pub(crate) async fn outlast_ttl(guard: &LockGuard) {
-    guard.run(sleep(SHORT_TTL)).await.unwrap();
+    guard.run(sleep(RENEWED_TTL)).await.unwrap();
 }
 
 /// Checks that a lease which can no longer be renewed lasts until its deadline, and ends within `ttl`.

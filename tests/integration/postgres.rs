@@ -23,7 +23,8 @@ use harness::{Postgres, Proxy};
 use lock_runtime::{Key, LockError, LockGuard, LockManager, LockRequest};
 use tokio_postgres::{Client, NoTls};
 
-use crate::patience::{LONG_TTL, connect, take_turn, wait_until};
+use crate::patience::{connect, take_turn, wait_until};
+use crate::support::LONG_TTL;
 
 /// `postgres::SCHEMA` of the release with version 3.
 const VERSION_3: &str = include_str!("postgres/version_3.sql");
@@ -57,14 +58,14 @@ async fn setup() -> (Postgres, LockManager) {
 }
 
 /// Returns a connection of a test.
-async fn client(url: &str) -> Client {
+pub(crate) async fn client(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
     tokio::spawn(connection);
     client
 }
 
 /// Returns the number in the only row of a query.
-async fn count(client: &Client, query: &str) -> i64 {
+pub(crate) async fn count(client: &Client, query: &str) -> i64 {
     client.query_one(query, &[]).await.unwrap().get(0)
 }
 

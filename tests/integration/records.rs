@@ -6,9 +6,9 @@ use harness::{Server, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::patience::{PATIENCE, assert_fails, wait_until};
+use crate::patience::{assert_fails, wait_until};
 use crate::support::{
-    SOON, connect_restricted, permissions, pttl, requests, setup, wait_for_waiters,
+    PATIENCE, SOON, connect_restricted, permissions, pttl, requests, setup, wait_for_waiters,
     wait_until_absent,
 };
 

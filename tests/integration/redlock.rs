@@ -20,8 +20,8 @@ use harness::{Proxy, redlock_url};
 use lock_runtime::LockManager;
 use tokio::time::sleep;
 
-use crate::patience::{PATIENCE, SHORT_TTL, take_turn, warmed};
-use crate::support::{Group, ms, warm_up};
+use crate::patience::{take_turn, warmed};
+use crate::support::{Group, PATIENCE, RENEWED_TTL, ms, warm_up};
 
 /// Returns a manager that uses the proxies, and waits for what they hold back.
 async fn through_proxies(group: &Group) -> LockManager {
@@ -35,10 +35,10 @@ async fn through_proxies(group: &Group) -> LockManager {
 /// cuts off. That lasts until they have given up their connections to it, and beyond.
 pub(crate) async fn assert_stays_fast(url: &str, silence: impl FnOnce()) {
     let managers = [warmed(url).await, warmed(url).await];
-    let held = managers[0].lock("held").fenced().ttl(SHORT_TTL).await.unwrap();
+    let held = managers[0].lock("held").fenced().ttl(RENEWED_TTL).await.unwrap();
     silence();
     let (began, mut times) = (Instant::now(), Vec::new());
-    while began.elapsed() < SHORT_TTL * 2 {
+    while began.elapsed() < RENEWED_TTL * 2 {
         for locks in &managers {
             let turn = Instant::now();
             take_turn(locks.lock("k").fenced()).await;

@@ -7,22 +7,16 @@ mod redlock;
 mod sessions;
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use harness::Proxy;
 use lock_runtime::{LockError, LockManager};
 use tokio::runtime::{self, Runtime};
 
-use crate::support::ms;
-
-/// The limit for what takes a failover or a few timeouts.
-const LIMIT: Duration = ms(20_000);
-/// A ttl or a timeout that does not end during a test.
-const LONG: Duration = ms(80_000);
+use crate::support::{LONG_TTL, PATIENCE};
 
 /// Takes and releases a lock.
 async fn call(locks: &LockManager, key: &str) -> Result<(), LockError> {
-    locks.lock(key).ttl(LONG).wait(LIMIT).await?.release().await
+    locks.lock(key).ttl(LONG_TTL).wait(PATIENCE).await?.release().await
 }
 
 /// Starts two proxies of one server, which a manager takes for two servers. Also returns them as the hosts of a URL.

@@ -30,6 +30,6 @@ pub(crate) use setup::{
     permissions, plain_permissions, setup, setup_with_proxy, warm_up,
 };
 pub(crate) use time::{
-    AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, millis, ms, next_renewal, poll_once,
-    woken_within,
+    AT_ONCE, EXPIRING_TTL, LONG, LONG_TTL, PATIENCE, RENEWED_TTL, SOON, TIMEOUT, millis, ms,
+    next_renewal, poll_once, woken_within,
 };

@@ -14,10 +14,8 @@ use lock_runtime::{LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acls, Client, CreateMode, LockPrefix};
 
-use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, succeed_holder, take_turn, wait_until,
-};
-use crate::support::ms;
+use crate::patience::{assert_fails, connect, succeed_holder, take_turn, wait_until};
+use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 const DIRECTORY: &str = "/lock-runtime/k";
 
@@ -69,7 +67,7 @@ async fn excludes_the_locks_of_curator() {
 #[tokio::test]
 async fn loses_a_lock_whose_node_is_deleted() {
     let (_zookeeper, locks, client) = setup().await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     let node = nodes(&client).await.remove(0);
     client.delete(&format!("{DIRECTORY}/{node}"), None).await.unwrap();
     assert_eq!(guard.lost().await, LossCause::Taken);

@@ -8,7 +8,7 @@ use lock_runtime::LockManager;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::client;
+use crate::postgres::client;
 use crate::support::{SOON, clients, ms};
 
 /// Returns a manager that has opened each kind of connection: for calls, for waiters and for its own thread.

@@ -4,7 +4,7 @@ use harness::{Cluster, Etcd, Postgres, Proxy, Server, ZooKeeper, eventually, red
 use lock_runtime::LockManager;
 use tracing::Level;
 
-use super::{client, count};
+use crate::postgres::{client, count};
 use crate::support::{Capture, Event, SOON, ms};
 
 /// Long enough that no renewal is due during a test.

@@ -15,7 +15,7 @@ use lock_runtime::{Holder, Key, LockManager};
 use tracing::{Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
-use super::{client, count};
+use crate::postgres::{client, count};
 use crate::support::{Capture, SOON, ms, warm_up};
 
 /// Panics without a backtrace, which takes long.

@@ -7,8 +7,8 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::patience::{LONG_TTL, PATIENCE, draw_fence, patient, wait_until};
-use crate::support::{FENCE_KEY, ms, pttl};
+use crate::patience::{draw_fence, patient, wait_until};
+use crate::support::{FENCE_KEY, LONG_TTL, PATIENCE, ms, pttl};
 
 /// Starts a master with the right time, and two replicas whose clocks are this many seconds ahead.
 async fn start(ahead: i64) -> (Sentinels, [Clock; 2]) {

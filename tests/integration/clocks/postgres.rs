@@ -3,8 +3,8 @@
 use harness::{Clock, Postgres};
 
 use super::{HOUR, loses_a_lease_early};
-use crate::patience::{SHORT_TTL, connect, draw_fence};
-use crate::support::ms;
+use crate::patience::{connect, draw_fence};
+use crate::support::{RENEWED_TTL, ms};
 
 #[tokio::test]
 async fn f24_loses_a_lease_early_when_the_clock_of_the_database_jumps_ahead() {
@@ -19,10 +19,10 @@ async fn f25_keeps_a_lock_when_the_clock_of_the_database_goes_back() {
     let server = Postgres::start_with_clock(&clock).await;
     let locks = connect(server.url()).await;
     let other = connect(server.url()).await;
-    let guard = locks.lock("k").fenced().ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
     clock.set(-HOUR);
-    let waiting = other.lock("k").fenced().wait(SHORT_TTL + ms(1_000)).await;
+    let waiting = other.lock("k").fenced().wait(RENEWED_TTL + ms(1_000)).await;
     assert!(waiting.unwrap_err().is_busy());
     guard.release().await.unwrap();
     assert!(draw_fence(other.lock("k")).await > fence);

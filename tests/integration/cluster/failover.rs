@@ -6,8 +6,10 @@ use lock_runtime::{LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 
 use super::setup;
-use crate::patience::{LONG_TTL, PATIENCE, draw_fence, take_turn, wait_until, wait_until_watched};
-use crate::support::{acquire_after_failover, ms, shorten, wait_until_renewed_early};
+use crate::patience::{draw_fence, take_turn, wait_until, wait_until_watched};
+use crate::support::{
+    LONG_TTL, PATIENCE, acquire_after_failover, ms, shorten, wait_until_renewed_early,
+};
 
 #[tokio::test]
 async fn f82_follows_the_replica_of_a_killed_master() {

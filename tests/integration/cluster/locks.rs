@@ -7,8 +7,8 @@ use harness::Cluster;
 use lock_runtime::{LockGuard, LockManager};
 use tokio::time::sleep;
 
-use crate::patience::{PATIENCE, SHORT_TTL, connect};
-use crate::support::ms;
+use crate::patience::connect;
+use crate::support::{PATIENCE, RENEWED_TTL, ms};
 
 #[tokio::test]
 async fn locks_and_hands_over_keys_of_all_slots() {
@@ -38,7 +38,7 @@ async fn locks_and_hands_over_keys_of_all_slots() {
 
 /// Takes locks with a short ttl on all nodes but one.
 async fn take_elsewhere(locks: &LockManager, cluster: &Cluster, node: usize) -> Vec<LockGuard> {
-    let requests = (0..30).map(|n| locks.lock(format!("other:{n}")).ttl(SHORT_TTL).into_future());
+    let requests = (0..30).map(|n| locks.lock(format!("other:{n}")).ttl(RENEWED_TTL).into_future());
     let mut guards = try_join_all(requests).await.unwrap();
     let own: Vec<String> = cluster.query(node, "KEYS other:*").await;
     guards.retain(|guard| !own.contains(&guard.key().to_string()));
@@ -53,10 +53,10 @@ async fn renews_on_other_nodes_while_one_is_paused() {
     let locks = connect(cluster.url()).await;
     let stopped = cluster.owner("k").await;
     let guards = take_elsewhere(&locks, &cluster, stopped).await;
-    let held = locks.lock("k").fenced().ttl(SHORT_TTL).await.unwrap();
+    let held = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
     cluster.nodes()[stopped].pause();
     held.lost().await;
-    sleep(SHORT_TTL).await; // for another ttl
+    sleep(RENEWED_TTL).await; // for another ttl
     assert!(guards.iter().all(|guard| !guard.is_lost()));
     cluster.nodes()[stopped].resume();
 }
@@ -72,7 +72,7 @@ async fn renews_on_other_nodes_while_a_seed_is_paused() {
     let guards = take_elsewhere(&locks, &cluster, stopped).await;
     cluster.nodes()[stopped].pause();
     let began = Instant::now();
-    while began.elapsed() < SHORT_TTL * 2 {
+    while began.elapsed() < RENEWED_TTL * 2 {
         assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     }
     let lost = guards.iter().filter(|guard| guard.is_lost()).count();

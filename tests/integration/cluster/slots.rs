@@ -10,16 +10,14 @@ use lock_runtime::{LockError, LockManager};
 use tokio::sync::Mutex;
 
 use super::setup;
-use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, draw_fence, take_turn, wait_until,
-};
-use crate::support::{next_renewal, pttl};
+use crate::patience::{assert_fails, draw_fence, take_turn, wait_until};
+use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, next_renewal, pttl};
 
 #[tokio::test]
 async fn f83_follows_a_slot_to_another_node() {
     let (cluster, locks, from) = setup().await;
     let to = (from + 1) % 3;
-    let guard = locks.lock("k").fenced().ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
     let waiter = tokio::spawn(locks.lock("k").fenced().wait(PATIENCE).into_future());
     cluster.begin_move("k", from, to).await;

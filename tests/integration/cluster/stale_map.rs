@@ -4,8 +4,8 @@ use harness::Cluster;
 use lock_runtime::LockManager;
 
 use super::setup;
-use crate::patience::{LONG_TTL, connect, take_turn, wait_until};
-use crate::support::ms;
+use crate::patience::{connect, take_turn, wait_until};
+use crate::support::{LONG_TTL, ms};
 
 async fn listed(locks: &LockManager) -> Vec<String> {
     locks.list("").await.unwrap().iter().map(|(key, _)| key.to_string()).collect()

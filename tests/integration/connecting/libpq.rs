@@ -10,8 +10,8 @@ use harness::{Certificates, Child, Postgres, Proxy, program};
 use lock_runtime::LockManager;
 use tokio_postgres::{Client, NoTls};
 
-use crate::patience::{PATIENCE, assert_fails, connect, patient, take_turn, wait_until};
-use crate::support::{Capture, SOON};
+use crate::patience::{assert_fails, connect, patient, take_turn, wait_until};
+use crate::support::{Capture, PATIENCE, SOON};
 
 /// Server, database, user, encryption and client certificate of connections.
 const CONNECTIONS: &str = "SELECT DISTINCT concat_ws(' ', current_setting('port'), datname, usename, \

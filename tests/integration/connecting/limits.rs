@@ -10,8 +10,8 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::patience::{PATIENCE, assert_fails, connect, wait_until};
-use crate::support::ms;
+use crate::patience::{assert_fails, connect, wait_until};
+use crate::support::{PATIENCE, ms};
 
 /// A limit that a test does not outlast.
 const LONG: Duration = ms(600_000);

@@ -11,10 +11,10 @@ use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use crate::cluster::start_with_tls;
-use crate::patience::{LONG_TTL, PATIENCE, assert_fails, connect, patient};
+use crate::patience::{assert_fails, connect, patient};
 use crate::support::{
-    Capture, SOON, ms, occupy, queued_words, rewriting_both, setup, wait_for_waiters,
-    wait_until_absent, warm_up,
+    Capture, LONG_TTL, PATIENCE, SOON, ms, occupy, queued_words, rewriting_both, setup,
+    wait_for_waiters, wait_until_absent, warm_up,
 };
 
 /// Checks that servers that are announced by address are accepted with a certificate for `localhost`, but only if the

@@ -6,8 +6,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{keys, setup};
-use crate::patience::{LONG_TTL, connect, take_turn, wait_until};
-use crate::support::ms;
+use crate::patience::{connect, take_turn, wait_until};
+use crate::support::{LONG_TTL, ms};
 
 #[tokio::test]
 async fn logs_in_again_when_the_login_has_expired() {

@@ -5,14 +5,17 @@ use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
 use super::{MEMBERS, enqueue, members, reader};
-use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, wait_until_watched};
-use crate::support::{connect_restricted, count_keys, ms, next_renewal, permissions, pttl, setup};
+use crate::patience::{assert_fails, wait_until_watched};
+use crate::support::{
+    LONG_TTL, PATIENCE, RENEWED_TTL, connect_restricted, count_keys, ms, next_renewal, permissions,
+    pttl, setup,
+};
 
 #[tokio::test]
 async fn word_expires_with_the_last_lease_and_the_grace() {
     let (_server, locks, mut redis) = setup().await;
     let long = reader(&locks).await.unwrap();
-    let short = reader(&locks).ttl(SHORT_TTL).await.unwrap();
+    let short = reader(&locks).ttl(RENEWED_TTL).await.unwrap();
     let writer = enqueue(&locks, locks.lock("k")).await;
     next_renewal(&short.lease()).await;
 
@@ -46,7 +49,7 @@ async fn token_of_a_group_revokes_no_later_group() {
 async fn admits_no_claim_after_the_members_are_evicted() {
     let (_server, locks, mut redis) = setup().await;
     let _long = reader(&locks).await.unwrap();
-    let short = reader(&locks).ttl(SHORT_TTL).await.unwrap();
+    let short = reader(&locks).ttl(RENEWED_TTL).await.unwrap();
     assert_eq!(redis.del(MEMBERS).await.unwrap(), 1);
     timeout(PATIENCE, short.lost()).await.unwrap();
     assert!(reader(&locks).await.unwrap_err().is_busy());
@@ -58,7 +61,7 @@ async fn admits_no_claim_after_the_members_are_evicted() {
 async fn full_server_serves_holders_and_waiters_only() {
     let (_server, locks, mut redis) = setup().await;
     let writer = locks.lock("k").await.unwrap();
-    let first = enqueue(&locks, reader(&locks).ttl(SHORT_TTL)).await;
+    let first = enqueue(&locks, reader(&locks).ttl(RENEWED_TTL)).await;
     let second = enqueue(&locks, reader(&locks)).await;
     run(&mut redis, "CONFIG SET maxmemory 1").await;
 
@@ -91,7 +94,7 @@ async fn works_with_the_permissions_of_the_guide() {
     let server = Server::start().await;
     let further = format!("~k ~{{k}}:* {}", permissions("for `permits` and `shared`:"));
     let locks = connect_restricted(&server, &further).await;
-    let first = reader(&locks).ttl(SHORT_TTL).await.unwrap();
+    let first = reader(&locks).ttl(RENEWED_TTL).await.unwrap();
     let writer = enqueue(&locks, locks.lock("k").fenced()).await;
     let second = enqueue(&locks, reader(&locks)).await;
     next_renewal(&first.lease()).await;

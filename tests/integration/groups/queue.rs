@@ -6,8 +6,10 @@ use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
 use super::{MEMBERS, enqueue, members, reader};
-use crate::patience::{LONG_TTL, PATIENCE, connect, take_turn};
-use crate::support::{count_keys, last_poll_interval, ms, occupy, setup, wait_for_waiters};
+use crate::patience::{connect, take_turn};
+use crate::support::{
+    LONG_TTL, PATIENCE, count_keys, last_poll_interval, ms, occupy, setup, wait_for_waiters,
+};
 
 #[tokio::test]
 async fn admits_all_readers_after_a_writer_in_batches() {

@@ -4,8 +4,8 @@ use harness::{Cluster, Sentinels};
 use lock_runtime::{LockError, LockManager};
 
 use super::{enqueue, members, reader};
-use crate::patience::{LONG_TTL, SHORT_TTL, take_turn, wait_until};
-use crate::support::{Group, next_renewal};
+use crate::patience::{take_turn, wait_until};
+use crate::support::{Group, LONG_TTL, RENEWED_TTL, next_renewal};
 
 async fn record(locks: &LockManager, key: &str) {
     let guard = locks.lock(key).once(LONG_TTL).await.unwrap();
@@ -21,7 +21,7 @@ async fn follows_a_slot_to_another_node() {
         record(&locks, key).await;
         take_turn(locks.lock(key).shared()).await;
     }
-    let first = reader(&locks).ttl(SHORT_TTL).await.unwrap();
+    let first = reader(&locks).ttl(RENEWED_TTL).await.unwrap();
     let from = cluster.owner("k").await;
     let to = (from + 1) % 3;
     cluster.begin_move("k", from, to).await;

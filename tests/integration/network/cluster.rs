@@ -6,8 +6,7 @@ use harness::{Cluster, Network, ServerBuilder, eventually};
 use lock_runtime::{LockManager, LossCause};
 
 use super::{Data, LIMIT, acquire_on, connect, wait_until_due, wait_until_empty};
-use crate::patience::PATIENCE;
-use crate::support::{AT_ONCE, acquire_after_failover, ms, wait_for_waiters};
+use crate::support::{AT_ONCE, PATIENCE, acquire_after_failover, ms, wait_for_waiters};
 
 const TTL: Duration = ms(8_000);
 

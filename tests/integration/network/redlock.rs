@@ -8,11 +8,10 @@ use tokio::time::sleep;
 
 use super::{acquire_on, connect, wait_until_due, wait_until_empty};
 use crate::patience::{
-    PATIENCE, SHORT_TTL, assert_expires, assert_fails, succeed_holder, take_turn, wait_until,
-    warmed,
+    assert_expires, assert_fails, succeed_holder, take_turn, wait_until, warmed,
 };
 use crate::redlock::assert_stays_fast;
-use crate::support::{ms, next_renewal};
+use crate::support::{PATIENCE, RENEWED_TTL, ms, next_renewal};
 
 /// Starts five servers: two on one node, and three on nodes of their own.
 async fn start(network: &Network) -> (Node, Vec<Server>, String) {
@@ -35,21 +34,21 @@ async fn f89_stops_a_holder_without_majority_before_the_next_grant() {
     let inside = connect(&site, LockManager::builder(), url.clone()).await;
     let outside = warmed(url).await;
 
-    let older = acquire_on(&site, inside.lock("k").fenced().ttl(SHORT_TTL)).await;
-    wait_until_due(&older, SHORT_TTL).await;
+    let older = acquire_on(&site, inside.lock("k").fenced().ttl(RENEWED_TTL)).await;
+    wait_until_due(&older, RENEWED_TTL).await;
     site.cut();
     let request = outside.lock("k").fenced();
     let ((), younger) =
-        tokio::join!(assert_expires(&older, SHORT_TTL), succeed_holder(&older, request));
+        tokio::join!(assert_expires(&older, RENEWED_TTL), succeed_holder(&older, request));
     assert!(younger.fence().unwrap() > older.fence().unwrap());
-    let minority = inside.lock("other").fenced().ttl(SHORT_TTL).into_future();
+    let minority = inside.lock("other").fenced().ttl(RENEWED_TTL).into_future();
     assert_fails(site.run(move || minority).await, "2 of 5 servers granted it");
 
     site.heal();
     drop(older);
     let fence = younger.fence().unwrap();
     younger.release().await.unwrap();
-    let next = acquire_on(&site, inside.lock("k").fenced().ttl(SHORT_TTL).wait(PATIENCE)).await;
+    let next = acquire_on(&site, inside.lock("k").fenced().ttl(RENEWED_TTL).wait(PATIENCE)).await;
     assert!(next.fence().unwrap() > fence, "{} after {fence}", next.fence().unwrap());
     drop(next);
     wait_until_empty(&servers).await;

@@ -7,8 +7,8 @@ use lock_runtime::{LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 
 use super::{client, until};
-use crate::patience::{LONG_TTL, PATIENCE, draw_fence, take_turn};
-use crate::support::{SOON, ms};
+use crate::patience::{draw_fence, take_turn};
+use crate::support::{LONG_TTL, PATIENCE, SOON, ms};
 
 /// Starts a server with a standby, and returns the URL of both.
 async fn start(is_synchronous: bool) -> (Postgres, Postgres, String) {

@@ -10,10 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{WAITERS, client, count, setup, until, url_through};
-use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, connect, outlast_ttl, succeed_holder, take_turn,
-};
-use crate::support::{AT_ONCE, ms};
+use crate::patience::{connect, outlast_ttl, succeed_holder, take_turn};
+use crate::support::{AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 /// With the isolation level `serializable`, statements fail that are in each other's way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -187,7 +185,7 @@ async fn holder_stops_at_its_deadline_without_replies_to_renewals() {
     let (server, locks) = setup().await;
     let proxy = Proxy::start(server.addr());
     let far = LockManager::connect(url_through(&proxy)).await.unwrap();
-    let guard = far.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = far.lock("k").ttl(RENEWED_TTL).await.unwrap();
     proxy.both_ways(Mode::Hold);
     succeed_holder(&guard, locks.lock("k")).await.release().await.unwrap();
 }
@@ -197,7 +195,7 @@ async fn holder_stops_at_its_deadline_without_replies_to_renewals() {
 async fn lease_in_an_old_transaction_is_as_long_as_any() {
     let (server, locks) = setup().await;
     let database = client(&server.url()).await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     // In a transaction, `now()` stands still.
     database.batch_execute("BEGIN; SELECT now()").await.unwrap();
     outlast_ttl(&guard).await;
@@ -213,7 +211,7 @@ async fn lease_in_an_old_transaction_is_as_long_as_any() {
 async fn holder_stops_when_the_database_becomes_read_only() {
     let (server, locks) = setup().await;
     let owner = client(&server.url()).await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     let read_only = async |value: &str| {
         let set = format!("ALTER SYSTEM SET default_transaction_read_only = {value}");
         owner.batch_execute("SET default_transaction_read_only = off").await.unwrap();

@@ -12,8 +12,8 @@ use super::{
     LEASES, MEMBERS, WAITERS, client, count, end_backends, prepare, release_all, setup, take_all,
     until,
 };
-use crate::patience::{LONG_TTL, PATIENCE, connect, take_turn, wait_until};
-use crate::support::ms;
+use crate::patience::{connect, take_turn, wait_until};
+use crate::support::{LONG_TTL, PATIENCE, ms};
 
 /// A request of a reader that waits for `k`, and polls only when the test does.
 const READER: &str = "SELECT count(*) FROM lock_runtime.acquire_members(\

@@ -8,8 +8,8 @@ use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, postgres};
 
 use super::{APP, LEASES, WAITERS, client, count, end_backends, prepare, until, url_as};
-use crate::patience::{LONG_TTL, PATIENCE, connect, patient, take_turn, wait_until};
-use crate::support::{Capture, SOON, ms};
+use crate::patience::{connect, patient, take_turn, wait_until};
+use crate::support::{Capture, LONG_TTL, PATIENCE, SOON, ms};
 
 /// Returns a description of the error unless it is a refusal with this advice, and without a password.
 fn complaint(case: &str, error: Option<LockError>, advice: &str) -> Option<String> {

@@ -4,7 +4,8 @@ use harness::Postgres;
 use lock_runtime::{LockManager, LockRequest, postgres};
 
 use super::{APP, RECORDS, VERSION_5, client, count, prepare, run_once, until, url_as};
-use crate::patience::{LONG_TTL, assert_fails, connect};
+use crate::patience::{assert_fails, connect};
+use crate::support::LONG_TTL;
 
 const VALUES: &str = "SELECT count(*) FROM lock_runtime.done_value";
 

@@ -6,14 +6,14 @@ use lock_runtime::LossCause;
 use tokio::time::sleep;
 
 use super::{WAITERS, client, count, end_backends, release_all, setup, take_all, until};
-use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, patient, take_turn};
-use crate::support::ms;
+use crate::patience::{patient, take_turn};
+use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 #[tokio::test]
 async fn uncommitted_release_affects_only_its_key() {
     let (server, locks) = setup().await;
     let operator = client(&server.url()).await;
-    let mut guards = take_all((0..50).map(|n| locks.lock(format!("k{n}")).ttl(SHORT_TTL))).await;
+    let mut guards = take_all((0..50).map(|n| locks.lock(format!("k{n}")).ttl(RENEWED_TTL))).await;
     let release = "BEGIN; SELECT lock_runtime.release(key, token, NULL, true) \
                    FROM lock_runtime.lease WHERE key = 'k0'";
     operator.batch_execute(release).await.unwrap();

@@ -7,10 +7,8 @@ use lock_runtime::{LockError, postgres};
 use tokio::time::sleep;
 
 use super::{client, count, setup};
-use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, take_turn,
-};
-use crate::support::{AT_ONCE, ms};
+use crate::patience::{assert_fails, connect, outlast_ttl, take_turn};
+use crate::support::{AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 /// A holder that stands still keeps the next one out for as long as its transaction is open.
 #[tokio::test]
@@ -56,7 +54,7 @@ async fn next_holder_waits_for_an_open_transaction() {
 async fn renewals_and_releases_go_with_transactions() {
     let (server, locks) = setup().await;
     let mut database = client(&server.url()).await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     let transaction = database.transaction().await.unwrap();
     postgres::hold(&transaction, &guard.lease()).await.unwrap();
     outlast_ttl(&guard).await;

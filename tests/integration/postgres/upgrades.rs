@@ -10,10 +10,8 @@ use super::{
     APP, VERSION_3, VERSION_5, WAITERS, client, count, prepare, release_all, run_once, take_all,
     until, url_as, version_4,
 };
-use crate::patience::{
-    PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, patient, take_turn, wait_until,
-};
-use crate::support::{Capture, SOON};
+use crate::patience::{assert_fails, connect, outlast_ttl, patient, take_turn, wait_until};
+use crate::support::{Capture, PATIENCE, RENEWED_TTL, SOON};
 
 const VERSION: &str = "SELECT lock_runtime.version()::bigint";
 const CURRENT: i64 = 6;
@@ -256,7 +254,7 @@ async fn goes_on_with_version_3_and_warns_once() {
     let eager = connect(url_as(&server, "app")).await;
     assert_eq!(events.containing("postgres::SCHEMA").len(), 1);
     let lazy = patient().connect_lazy(url_as(&server, "app")).unwrap();
-    let guards = take_all((0..40).map(|n| lazy.lock(format!("k{n}")).ttl(SHORT_TTL))).await;
+    let guards = take_all((0..40).map(|n| lazy.lock(format!("k{n}")).ttl(RENEWED_TTL))).await;
     assert!(eager.lock("k0").await.unwrap_err().is_busy());
     let waiting = tokio::spawn(eager.lock("k0").fenced().wait(PATIENCE).into_future());
     outlast_ttl(&guards[0]).await;

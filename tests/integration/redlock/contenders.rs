@@ -10,8 +10,8 @@ use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
 use super::through_proxies;
-use crate::patience::{LONG_TTL, PATIENCE, connect, wait_until, warmed};
-use crate::support::{AT_ONCE, Group, is_script, ms, occupy};
+use crate::patience::{connect, wait_until, warmed};
+use crate::support::{AT_ONCE, Group, LONG_TTL, PATIENCE, is_script, ms, occupy};
 
 const CONTENDERS: usize = 20;
 

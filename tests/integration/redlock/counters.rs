@@ -4,8 +4,8 @@ use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::patience::{PATIENCE, connect, draw_fence};
-use crate::support::{FENCE_KEY, Group, ms};
+use crate::patience::{connect, draw_fence};
+use crate::support::{FENCE_KEY, Group, PATIENCE, ms};
 
 async fn fence(locks: &LockManager) -> u64 {
     draw_fence(locks.lock("k").wait(PATIENCE)).await.get()

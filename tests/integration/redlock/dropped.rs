@@ -1,7 +1,6 @@
 //! Calls that are dropped while their requests wait to be sent.
 
-use crate::patience::PATIENCE;
-use crate::support::{Group, poll_once};
+use crate::support::{Group, PATIENCE, poll_once};
 
 #[tokio::test]
 async fn sends_no_release_for_a_call_that_sent_nothing() {

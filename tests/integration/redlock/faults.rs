@@ -6,10 +6,8 @@ use harness::{Mode, Proxy, redlock_url, run};
 use lock_runtime::LockManager;
 
 use super::assert_stays_fast;
-use crate::patience::{
-    PATIENCE, SHORT_TTL, assert_expires, assert_fails, take_turn, wait_until, warmed,
-};
-use crate::support::{AT_ONCE, Group, ms, next_renewal};
+use crate::patience::{assert_expires, assert_fails, take_turn, wait_until, warmed};
+use crate::support::{AT_ONCE, Group, PATIENCE, RENEWED_TTL, ms, next_renewal};
 
 #[tokio::test]
 async fn works_without_two_of_five_servers() {
@@ -22,7 +20,7 @@ async fn works_without_two_of_five_servers() {
         for server in away {
             group.servers[server].kill();
         }
-        let guard = locks.lock("k").fenced().ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+        let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
         assert!(guard.fence().unwrap().get() > last, "{} after {last}", guard.fence().unwrap());
         last = guard.fence().unwrap().get();
         next_renewal(&guard.lease()).await;
@@ -104,15 +102,15 @@ async fn f88_stays_fast_with_a_silent_server() {
 async fn f89_ends_a_lease_without_majority_at_its_deadline() {
     let group = Group::start(5).await;
     let locks = group.connect().await;
-    let guard = locks.lock("k").fenced().ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
     for server in &group.servers[2..] {
         server.pause();
     }
-    assert_expires(&guard, SHORT_TTL).await;
+    assert_expires(&guard, RENEWED_TTL).await;
     for server in &group.servers[2..] {
         server.resume();
     }
     drop(guard);
-    let free = async || locks.lock("k").fenced().ttl(SHORT_TTL).await.is_ok();
+    let free = async || locks.lock("k").fenced().ttl(RENEWED_TTL).await.is_ok();
     wait_until("the lock is available again", free).await;
 }

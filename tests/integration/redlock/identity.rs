@@ -5,10 +5,8 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, take_turn, wait_until,
-};
-use crate::support::{Group, ms};
+use crate::patience::{assert_fails, connect, outlast_ttl, take_turn, wait_until};
+use crate::support::{Group, LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 #[tokio::test]
 async fn f85_grants_no_lease_from_a_server_that_lost_its_data() {
@@ -24,19 +22,19 @@ async fn f85_grants_no_lease_from_a_server_that_lost_its_data() {
         proxy.refuse();
     }
     let (a, b) = (connect(a).await, connect(b).await);
-    let guard = a.lock("f85").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    let guard = a.lock("f85").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     let token = group.values("f85").await[0].clone();
 
     group.servers[2].restart().await;
     let young = format!("redis://{}/0: started", group.servers[2].addr());
     wait_until("the error names the server", async || {
-        let error = b.lock("f85").ttl(SHORT_TTL).await.expect_err("no majority").to_string();
+        let error = b.lock("f85").ttl(RENEWED_TTL).await.expect_err("no majority").to_string();
         error.contains("2 of 5 servers granted it") && error.contains(&young)
     })
     .await;
     let lease = guard.lease();
     let next = async || {
-        let Ok(guard) = b.lock("f85").ttl(SHORT_TTL).await else { return false };
+        let Ok(guard) = b.lock("f85").ttl(RENEWED_TTL).await else { return false };
         assert!(lease.is_lost(), "two holders");
         std::mem::forget(guard);
         true
@@ -50,7 +48,7 @@ async fn f85_grants_no_lease_from_a_server_that_lost_its_data() {
 async fn f85_counts_the_vote_of_a_restarted_persistent_server() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
-    let guard = locks.lock("f85").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("f85").ttl(RENEWED_TTL).await.unwrap();
     group.wait_until_held_on("f85", 3).await;
     group.servers[2].kill();
     group.servers[1].restart().await;
@@ -65,15 +63,15 @@ async fn f85_counts_the_vote_of_a_restarted_persistent_server() {
 async fn f85_ignores_the_vote_of_a_server_that_persists_since_its_restart() {
     let mut group = Group::start_with((0..3).map(|_| Server::builder())).await;
     let locks = connect(group.url()).await;
-    let guard = locks.lock("f85").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    let guard = locks.lock("f85").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     for server in &mut group.servers {
         server.restart().await;
         let mut redis = server.connection().await;
         run(&mut redis, "CONFIG SET appendonly yes appendfsync always").await;
     }
     let others = connect(group.url()).await;
-    assert_fails(others.lock("f85").ttl(SHORT_TTL).await, "may have lost locks");
-    let next = others.lock("f85").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    assert_fails(others.lock("f85").ttl(RENEWED_TTL).await, "may have lost locks");
+    let next = others.lock("f85").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     assert!(guard.is_lost());
     next.release().await.unwrap();
 }
@@ -131,7 +129,7 @@ async fn f86_gives_no_second_vote_to_a_server_behind_two_names() {
     take_turn(locks.lock("f86")).await;
     group.proxies[0].accept();
     take_turn(locks.lock("f86")).await;
-    let guard = locks.lock("f86").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("f86").ttl(RENEWED_TTL).await.unwrap();
     group.servers[1].kill();
     timeout(PATIENCE, guard.lost()).await.expect("one server is no majority");
     assert_fails(locks.lock("f86").await, "is the same server as");

@@ -6,8 +6,8 @@ use harness::Server;
 use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 
-use crate::patience::{PATIENCE, SHORT_TTL, connect};
-use crate::support::{Group, SOON};
+use crate::patience::connect;
+use crate::support::{Group, PATIENCE, RENEWED_TTL, SOON};
 
 #[tokio::test]
 async fn rejects_lists_without_a_clear_majority() {
@@ -39,7 +39,7 @@ async fn uses_the_password_and_database_for_all_servers() {
     let hosts = hosts.join(",");
     let locks = connect(format!("redlock://:sesame@{hosts}/3")).await;
     // In this database, the servers have to be older than the ttl.
-    let _guard = locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    let _guard = locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     // A majority grants the lock, so one server may not have voted.
     let mut votes = 0;
     for server in &group.servers {

@@ -4,8 +4,7 @@ use harness::run;
 use lock_runtime::LockManager;
 use tokio::time::timeout;
 
-use crate::patience::PATIENCE;
-use crate::support::Group;
+use crate::support::{Group, PATIENCE};
 
 #[tokio::test]
 async fn lists_locks_without_waiting_for_a_silent_server() {

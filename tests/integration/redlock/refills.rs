@@ -9,8 +9,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::through_proxies;
-use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, connect, wait_until};
-use crate::support::{Group, ms, next_renewal, occupy, woken_within};
+use crate::patience::{connect, wait_until};
+use crate::support::{
+    Group, LONG_TTL, PATIENCE, RENEWED_TTL, ms, next_renewal, occupy, woken_within,
+};
 
 /// Takes `k` while the last server has another client's vote, which is then given back. The proxy still holds the
 /// refusal of that server back.
@@ -41,11 +43,11 @@ async fn keeps_contended_locks_when_a_server_dies() {
         let key = format!("k{n}");
         // Each third of the locks lacks the vote of another server.
         occupy(&mut group.redis[n % 3], &key, LONG_TTL).await;
-        let rivals = managers.iter().map(|locks| locks.lock(&*key).ttl(SHORT_TTL).into_future());
+        let rivals = managers.iter().map(|locks| locks.lock(&*key).ttl(RENEWED_TTL).into_future());
         let winner = join_all(rivals).await.into_iter().find_map(Result::ok);
         guards.push(match winner {
             Some(guard) => guard,
-            None => managers[0].lock(&*key).ttl(SHORT_TTL).wait(PATIENCE).await.unwrap(),
+            None => managers[0].lock(&*key).ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap(),
         });
         group.redis[n % 3].del(&key).await.unwrap();
     }
@@ -80,7 +82,7 @@ async fn loses_a_lock_if_a_server_dies_before_the_refill() {
     let locks = group.connect().await;
     occupy(&mut group.redis[2], "k", LONG_TTL).await;
     let log = group.servers[2].log();
-    let guard = locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     group.servers[0].kill();
     let has_given_up = async || log.count(|entry| entry.is("EXISTS")) == 10 || guard.is_lost();
     wait_until("the refills after the grant are over", has_given_up).await;
@@ -93,7 +95,7 @@ async fn loses_a_lock_if_a_server_dies_before_the_refill() {
 async fn keeps_locks_over_a_rolling_restart_without_persistence() {
     let mut group = Group::start_with((0..3).map(|_| Server::builder())).await;
     let locks = connect(group.url()).await;
-    let guards = [locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap()];
+    let guards = [locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap()];
     next_renewal(&guards[0].lease()).await;
     group.wait_until_held_on("k", 3).await;
     for server in &mut group.servers {
@@ -143,7 +145,7 @@ async fn forced_release_ends_a_lock_that_is_being_refilled() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
     let operator = through_proxies(&group).await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     group.wait_until_held_on("k", 3).await;
     let token = locks.holder("k").await.unwrap().unwrap().token;
     let log = group.servers[0].log();
@@ -163,7 +165,7 @@ async fn forced_release_ends_a_lock_that_is_being_refilled() {
 async fn does_not_refill_a_lock_that_a_majority_has_lost() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     group.wait_until_held_on("k", 3).await;
     for redis in &mut group.redis[..2] {
         redis.del("k").await.unwrap();

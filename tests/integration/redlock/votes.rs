@@ -10,8 +10,10 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::through_proxies;
-use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, take_turn};
-use crate::support::{AT_ONCE, FENCE_KEY, Group, ms, occupy, pttl, wait_until_absent};
+use crate::patience::{assert_fails, take_turn};
+use crate::support::{
+    AT_ONCE, FENCE_KEY, Group, LONG_TTL, PATIENCE, RENEWED_TTL, ms, occupy, pttl, wait_until_absent,
+};
 
 #[tokio::test]
 async fn sets_one_token_with_expiry_on_all_servers() {
@@ -233,7 +235,7 @@ async fn grows_fences_whichever_servers_vote() {
 async fn keeps_the_key_for_min_hold_on_all_servers() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
-    let guard = locks.lock("k").fenced().min_hold(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").fenced().min_hold(RENEWED_TTL).await.unwrap();
     guard.release().await.unwrap();
     group.wait_until_held_on("k", 3).await;
     for redis in &mut group.redis {

@@ -9,11 +9,10 @@ use lock_runtime::{Builder, LockError, LockManager, LossCause};
 use redis::AsyncTypedCommands as _;
 use tokio::time::{sleep, timeout};
 
-use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, patient, take_turn, wait_until,
-};
+use crate::patience::{assert_fails, patient, take_turn, wait_until};
 use crate::support::{
-    AT_ONCE, is_acquire, is_renewal, ms, poll_once, wait_for_waiters, wait_until_absent, warm_up,
+    AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, is_acquire, is_renewal, ms, poll_once,
+    wait_for_waiters, wait_until_absent, warm_up,
 };
 
 /// Starts a master and its replicas.
@@ -49,7 +48,7 @@ async fn start_distant(delay: Duration) -> (Server, Proxy, Server) {
 async fn f75_waits_on_the_connection_of_each_grant_and_renewal() {
     let (master, replicas, locks) = setup(patient()).await;
     let log = master.log();
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     assert!(replicas[0].connection().await.exists("k").await.unwrap());
     log.wait_for(|entry| entry.is("PEXPIRE"), PATIENCE).await;
     guard.release().await.unwrap();
@@ -169,7 +168,7 @@ async fn f75_f76_releases_a_grant_without_acknowledgement() {
 #[tokio::test]
 async fn f79_keeps_the_deadline_without_acknowledgement() {
     let (master, replicas, locks) = setup(LockManager::builder()).await;
-    let guard = locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     let log = master.log();
     replicas[0].pause();
     assert_eq!(guard.lost().await, LossCause::Expired);
@@ -219,9 +218,9 @@ async fn f79_grants_one_holder_over_a_planned_failover() {
     let connect =
         async || LockManager::builder().replicas(2).connect(sentinels.url()).await.unwrap();
     let (old, new) = (connect().await, connect().await);
-    let guard = old.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = old.lock("k").ttl(RENEWED_TTL).await.unwrap();
     sentinels.fail_over().await;
-    let request = new.lock("k").ttl(SHORT_TTL).wait(PATIENCE);
+    let request = new.lock("k").ttl(RENEWED_TTL).wait(PATIENCE);
     let held = guard.run(request.into_future()).await;
     // Either the holder kept the lock, or it stopped before the next grant.
     assert!(!matches!(held, Ok(Ok(_))), "the lock was granted twice");

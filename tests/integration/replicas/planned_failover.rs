@@ -11,8 +11,8 @@ use lock_runtime::{LockManager, LockRequest};
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
-use crate::patience::{PATIENCE, connect, wait_until};
-use crate::support::{ms, wait_for_waiters};
+use crate::patience::{connect, wait_until};
+use crate::support::{PATIENCE, ms, wait_for_waiters};
 
 /// Waiters whose connections stay, and those that reconnect to the new master.
 const STAY: usize = 6;

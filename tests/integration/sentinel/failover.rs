@@ -10,12 +10,10 @@ use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
-use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, draw_fence, outlast_ttl, take_turn, wait_until,
-};
+use crate::patience::{draw_fence, outlast_ttl, take_turn, wait_until};
 use crate::support::{
-    FENCE_KEY, acquire_after_failover, clients, ms, shorten, wait_for_waiters, wait_until_renewed,
-    wait_until_renewed_early,
+    FENCE_KEY, LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, clients, ms, shorten,
+    wait_for_waiters, wait_until_renewed, wait_until_renewed_early,
 };
 
 #[tokio::test]
@@ -171,7 +169,7 @@ async fn renews_at_the_master_that_has_granted_the_lock() {
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let mut redis = old.connection().await;
     let own = clients(&mut redis).await.into_iter().find(|c| c.contains("lock-runtime")).unwrap();
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     wait_until_renewed(&mut redis, "k", 0).await;
     guard.release().await.unwrap();
 
@@ -182,7 +180,7 @@ async fn renews_at_the_master_that_has_granted_the_lock() {
     run(&mut redis, &format!("CLIENT KILL ADDR {address}")).await;
     let is_granted = async || locks.lock("k").await.is_ok();
     eventually("the new master grants locks", PATIENCE * 2, is_granted).await;
-    let guard = locks.lock("next").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("next").ttl(RENEWED_TTL).await.unwrap();
     outlast_ttl(&guard).await;
     guard.release().await.unwrap();
 }

@@ -9,8 +9,10 @@ use lock_runtime::{LockGuard, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::patience::{LONG_TTL, PATIENCE, connect, patient, wait_until, warmed};
-use crate::support::{ms, permissions, pttl, wait_for_waiters, wait_until_absent, warm_up};
+use crate::patience::{connect, patient, wait_until, warmed};
+use crate::support::{
+    LONG_TTL, PATIENCE, ms, permissions, pttl, wait_for_waiters, wait_until_absent, warm_up,
+};
 
 const KEEP: Duration = ms(600_000);
 

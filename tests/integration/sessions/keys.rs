@@ -3,7 +3,7 @@
 use futures_util::future::try_join_all;
 
 use super::server::{Server, on_both};
-use crate::patience::LONG_TTL;
+use crate::support::LONG_TTL;
 
 on_both!(takes_and_lists_many_of_the_longest_keys);
 

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
 use super::server::{Server, on_both};
-use crate::patience::LONG_TTL;
+use crate::support::LONG_TTL;
 
 on_both!(
     sends_calls_together,

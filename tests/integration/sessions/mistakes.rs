@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::patience::{LONG_TTL, connect, patient, take_turn, wait_until};
-use crate::support::is_refused;
+use crate::patience::{connect, patient, take_turn, wait_until};
+use crate::support::{LONG_TTL, is_refused};
 
 fn assert_refusal(error: &LockError, cause: &str) {
     let text = error.to_string();

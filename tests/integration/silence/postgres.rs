@@ -4,8 +4,8 @@ use futures_util::FutureExt as _;
 use harness::{Mode, Postgres, Proxy};
 use lock_runtime::LockManager;
 
-use super::{LIMIT, LONG, OtherRuntime, call, two_ways_to};
-use crate::support::ms;
+use super::{OtherRuntime, call, two_ways_to};
+use crate::support::{LONG_TTL, PATIENCE, ms};
 
 async fn start() -> (Postgres, [Proxy; 2], LockManager) {
     let server = Postgres::start().await;
@@ -28,9 +28,9 @@ async fn silence([first, second]: &[Proxy; 2], locks: &LockManager) {
 #[tokio::test]
 async fn moves_its_subscription_away_from_the_silent_host() {
     let (_server, proxies, locks) = start().await;
-    let held = locks.lock("held").ttl(LONG).await.unwrap();
+    let held = locks.lock("held").ttl(LONG_TTL).await.unwrap();
     let listening = proxies[0].until_sent("pg_notify");
-    let waiter = tokio::spawn(locks.lock("held").ttl(LONG).wait(LONG).into_future());
+    let waiter = tokio::spawn(locks.lock("held").ttl(LONG_TTL).wait(LONG_TTL).into_future());
     listening.await;
     // By the end of a further call, the notification that tests the subscription has arrived.
     call(&locks, "other").await.unwrap();
@@ -39,7 +39,14 @@ async fn moves_its_subscription_away_from_the_silent_host() {
     silence(&proxies, &locks).await;
     listening.await;
     held.release().await.unwrap();
-    tokio::time::timeout(LIMIT, waiter).await.unwrap().unwrap().unwrap().release().await.unwrap();
+    tokio::time::timeout(PATIENCE, waiter)
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

@@ -7,8 +7,8 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::{sleep, timeout};
 
-use super::{LIMIT, LONG, OtherRuntime, call};
-use crate::support::ms;
+use super::{OtherRuntime, call};
+use crate::support::{LONG_TTL, PATIENCE, ms};
 
 /// Starts sentinels that begin no failover just because the machine is busy.
 async fn start_sentinels() -> Sentinels {
@@ -23,38 +23,39 @@ async fn start_sentinels() -> Sentinels {
 #[tokio::test]
 async fn serves_calls_beside_a_silent_sentinel_and_replica() {
     let all = start_sentinels().await;
-    let locks = LockManager::builder().timeout(LONG).replicas(1).connect(all.url()).await.unwrap();
+    let locks =
+        LockManager::builder().timeout(LONG_TTL).replicas(1).connect(all.url()).await.unwrap();
     call(&locks, "warm").await.unwrap();
     all.sentinels()[0].pause();
     all.servers()[2].pause();
     // A new runtime has to ask the sentinels for the master.
-    timeout(LIMIT, OtherRuntime::new().call(&locks, "k")).await.unwrap();
+    timeout(PATIENCE, OtherRuntime::new().call(&locks, "k")).await.unwrap();
 }
 
 #[tokio::test]
 async fn stops_connecting_to_a_master_that_sentinels_replace() {
     let all = start_sentinels().await;
-    let locks = LockManager::builder().timeout(LONG).connect(all.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(LONG_TTL).connect(all.url()).await.unwrap();
     call(&locks, "warm").await.unwrap();
     let (master, runtime) = (all.master().await, OtherRuntime::new());
     master.pause();
     let called = runtime.call(&locks, "k");
     all.wait_until_replaced(master.port()).await;
-    timeout(LIMIT, called).await.expect("the call has gone to the new master");
+    timeout(PATIENCE, called).await.expect("the call has gone to the new master");
 }
 
 #[tokio::test]
 async fn stops_connecting_to_a_master_that_a_cluster_replaces() {
     let cluster = Cluster::start().await;
-    let locks = LockManager::builder().timeout(LONG).connect(cluster.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(LONG_TTL).connect(cluster.url()).await.unwrap();
     call(&locks, "k").await.unwrap();
     cluster.wait_until_healthy().await;
     let (master, runtime) = (cluster.owner("k").await, OtherRuntime::new());
     cluster.nodes()[master].pause();
     let called = runtime.call(&locks, "k");
     let is_replaced = async || cluster.owner("k").await != master;
-    eventually("the replica has taken over", LIMIT, is_replaced).await;
-    timeout(LIMIT, called).await.expect("the call has gone to the new master");
+    eventually("the replica has taken over", PATIENCE, is_replaced).await;
+    timeout(PATIENCE, called).await.expect("the call has gone to the new master");
 }
 
 #[tokio::test]
@@ -64,12 +65,12 @@ async fn moves_all_waiters_away_from_a_silent_connection() {
     let server = Server::start().await;
     let (proxy, mut redis) = (Proxy::start(server.addr()), server.connection().await);
     let locks = LockManager::connect(proxy.url()).await.unwrap();
-    let _held = locks.lock("held").ttl(LONG).await.unwrap();
+    let _held = locks.lock("held").ttl(LONG_TTL).await.unwrap();
     for _ in 0..WAITERS {
-        tokio::spawn(locks.lock("held").ttl(LONG).wait_forever().into_future());
+        tokio::spawn(locks.lock("held").ttl(LONG_TTL).wait_forever().into_future());
     }
     let have_joined = async || redis.zcard("{held}:queue").await.unwrap() == WAITERS;
-    eventually("all waiters have joined", LIMIT, have_joined).await;
+    eventually("all waiters have joined", PATIENCE, have_joined).await;
 
     let log = server.log();
     proxy.forget_connections();

@@ -5,8 +5,8 @@ use harness::{Mode, Proxy, Server, eventually, redlock_url, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use super::{LIMIT, LONG, OtherRuntime, call};
-use crate::support::ms;
+use super::{OtherRuntime, call};
+use crate::support::{LONG_TTL, PATIENCE, ms};
 
 const REQUESTS: u64 = 20;
 
@@ -50,7 +50,8 @@ impl Setup {
 #[tokio::test]
 async fn f88_ends_a_split_vote_without_the_silent_server() {
     let setup = Setup::start().await;
-    let call = async || assert!(setup.locks.lock("split").ttl(LONG).await.unwrap_err().is_busy());
+    let call =
+        async || assert!(setup.locks.lock("split").ttl(LONG_TTL).await.unwrap_err().is_busy());
     setup.assert_none_waits(call).await;
 }
 
@@ -67,7 +68,7 @@ async fn ends_a_split_release_without_the_silent_server() {
     let (mut guards, mut redis) = (Vec::new(), setup.servers[0].connection().await);
     for number in 0..REQUESTS {
         let key = format!("k{number}");
-        guards.push(setup.locks.lock(&*key).ttl(LONG).await.unwrap());
+        guards.push(setup.locks.lock(&*key).ttl(LONG_TTL).await.unwrap());
         // Another holder's token, so that the manager cannot take the vote again.
         redis.set(key, "other").await.unwrap();
     }
@@ -80,17 +81,17 @@ async fn ends_a_split_release_without_the_silent_server() {
 #[tokio::test]
 async fn subscribes_again_without_the_silent_server() {
     let setup = Setup::start().await;
-    let held = setup.locks.lock("held").ttl(LONG).await.unwrap();
+    let held = setup.locks.lock("held").ttl(LONG_TTL).await.unwrap();
     setup.silence().await;
     let log = setup.servers[0].log();
-    let wait = |limit| setup.locks.lock("held").ttl(LONG).wait(limit);
+    let wait = |limit| setup.locks.lock("held").ttl(LONG_TTL).wait(limit);
     assert!(wait(ms(1_000)).await.unwrap_err().is_busy());
-    log.wait_for(|entry| entry.name() == "UNSUBSCRIBE", LIMIT).await;
+    log.wait_for(|entry| entry.name() == "UNSUBSCRIBE", PATIENCE).await;
 
     // This waiter comes while the subscription ends. It must not poll until the silent server has confirmed that end.
     let log = setup.servers[0].log();
-    let waiter = tokio::spawn(wait(LIMIT).into_future());
-    log.wait_for(|entry| entry.name() == "SUBSCRIBE", LIMIT).await;
+    let waiter = tokio::spawn(wait(PATIENCE).into_future());
+    log.wait_for(|entry| entry.name() == "SUBSCRIBE", PATIENCE).await;
     let entries = log.entries();
     let before = entries.iter().take_while(|entry| entry.name() != "SUBSCRIBE");
     let rounds = before.filter(|entry| entry.name().starts_with("EVAL") && entry.has("80000"));
@@ -106,8 +107,8 @@ async fn waits_for_a_server_again_once_it_replies() {
     setup.silence().await;
     // Slower than the others, so its vote counts only if a round waits for it.
     setup.proxy.both_ways(Mode::Delay(ms(20)));
-    let is_granted = async || setup.locks.lock("split").ttl(LONG).await.is_ok();
-    eventually("the server decides a split vote", LIMIT, is_granted).await;
+    let is_granted = async || setup.locks.lock("split").ttl(LONG_TTL).await.is_ok();
+    eventually("the server decides a split vote", PATIENCE, is_granted).await;
 }
 
 #[tokio::test]
@@ -115,7 +116,7 @@ async fn waits_for_a_silent_server_that_a_majority_needs() {
     let setup = Setup::start().await;
     setup.silence().await;
     setup.servers[0].kill();
-    let (guard, ()) = tokio::join!(setup.locks.lock("k").ttl(LONG).wait(LIMIT), async {
+    let (guard, ()) = tokio::join!(setup.locks.lock("k").ttl(LONG_TTL).wait(PATIENCE), async {
         setup.proxy.both_ways(Mode::Delay(ms(20)));
     });
     guard.unwrap().release().await.unwrap();
@@ -127,20 +128,20 @@ async fn delivers_the_last_release_to_a_server_that_is_behind() {
     let servers = join_all((0..3).map(|_| Server::builder().durable().start())).await;
     let (url, mut redis) =
         (redlock_url(servers.iter().map(Server::addr)), servers[2].connection().await);
-    let locks = LockManager::builder().timeout(LONG).connect(url).await.unwrap();
-    let guard = locks.lock("k").ttl(LONG).await.unwrap();
-    eventually("the server has voted", LIMIT, async || redis.exists("k").await.unwrap()).await;
+    let locks = LockManager::builder().timeout(LONG_TTL).connect(url).await.unwrap();
+    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
+    eventually("the server has voted", PATIENCE, async || redis.exists("k").await.unwrap()).await;
     // The end of this runtime closes its connections, as the end of a process does.
     let (runtime, log) = (OtherRuntime::new(), servers[2].log());
     runtime.call(&locks, "ready").await;
-    log.wait_for(|entry| entry.has("lock-runtime:free:ready"), LIMIT).await;
+    log.wait_for(|entry| entry.has("lock-runtime:free:ready"), PATIENCE).await;
     // The server has to write its last reply before the pause. Afterwards, that write would meet the reset, and the
     // server would close the connection without reading the release.
     redis.ping().await.unwrap();
     servers[2].pause();
     runtime.0.as_ref().unwrap().spawn(guard.release()).await.unwrap().unwrap();
-    locks.shutdown_within(LIMIT).await;
+    locks.shutdown_within(PATIENCE).await;
     runtime.end().await;
     servers[2].resume();
-    eventually("the vote is released", LIMIT, async || !redis.exists("k").await.unwrap()).await;
+    eventually("the vote is released", PATIENCE, async || !redis.exists("k").await.unwrap()).await;
 }

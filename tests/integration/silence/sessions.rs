@@ -4,8 +4,8 @@ use harness::{Etcd, Mode, ZooKeeper};
 use lock_runtime::LockManager;
 use tokio::time::timeout;
 
-use super::{LIMIT, LONG, call, two_ways_to};
-use crate::support::ms;
+use super::{call, two_ways_to};
+use crate::support::{LONG_TTL, PATIENCE, ms};
 
 #[tokio::test]
 async fn moves_a_waiter_away_from_a_silent_member_of_etcd() {
@@ -14,11 +14,11 @@ async fn moves_a_waiter_away_from_a_silent_member_of_etcd() {
     second.refuse();
     let locks = LockManager::connect(format!("etcd://{hosts}")).await.unwrap();
     let other = LockManager::connect(etcd.url()).await.unwrap();
-    let held = other.lock("held").ttl(LONG).await.unwrap();
-    let waiter = tokio::spawn(locks.lock("held").ttl(LONG).wait(LONG).into_future());
+    let held = other.lock("held").ttl(LONG_TTL).await.unwrap();
+    let waiter = tokio::spawn(locks.lock("held").ttl(LONG_TTL).wait(LONG_TTL).into_future());
     // One watch of each manager for its lease, and two of the waiter.
     let is_watching = async || etcd.metric("etcd_debugging_mvcc_watcher_total").await >= 4;
-    harness::eventually("the waiter watches", LIMIT, is_watching).await;
+    harness::eventually("the waiter watches", PATIENCE, is_watching).await;
 
     second.accept();
     first.both_ways(Mode::Hold);
@@ -37,7 +37,7 @@ async fn moves_a_waiter_away_from_a_silent_member_of_etcd() {
 async fn moves_all_sessions_away_from_a_silent_zookeeper() {
     let zookeeper = ZooKeeper::start(1).await;
     let (proxies, hosts) = two_ways_to(zookeeper.addr(0));
-    let builder = LockManager::builder().timeout(LONG);
+    let builder = LockManager::builder().timeout(LONG_TTL);
     let locks = builder.connect(format!("zookeeper://{hosts}")).await.unwrap();
     // A session gives up a server after half of its length: this one within two seconds, and the other after a minute.
     let _short = locks.lock("short").ttl(ms(2_000)).await.unwrap();
@@ -45,5 +45,5 @@ async fn moves_all_sessions_away_from_a_silent_zookeeper() {
 
     let chosen = proxies.iter().max_by_key(|proxy| proxy.sent_by_clients()).unwrap();
     chosen.both_ways(Mode::Hold);
-    timeout(LIMIT, call(&locks, "long")).await.expect("the long session has moved too").unwrap();
+    timeout(PATIENCE, call(&locks, "long")).await.expect("the long session has moved too").unwrap();
 }

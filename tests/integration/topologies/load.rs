@@ -6,12 +6,14 @@ use lock_runtime::{LockError, LockGuard, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
-use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, wait_until};
-use crate::support::{Group, count_keys, is_script, setup, wait_for_waiters};
+use crate::patience::wait_until;
+use crate::support::{
+    Group, LONG_TTL, PATIENCE, RENEWED_TTL, count_keys, is_script, setup, wait_for_waiters,
+};
 
 /// Takes and releases free locks without a wait, beside a lease that has to last.
 async fn assert_survives(locks: &LockManager, servers: &[Server], calls: usize) {
-    let held = locks.lock("held").ttl(SHORT_TTL).await.unwrap();
+    let held = locks.lock("held").ttl(RENEWED_TTL).await.unwrap();
     let call = |n| {
         let request = locks.lock(format!("k{n}")).ttl(LONG_TTL).into_future();
         async { request.await?.release().await }

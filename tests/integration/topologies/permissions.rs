@@ -3,8 +3,10 @@
 use harness::{Cluster, Sentinels, Server, redlock_url, run};
 use lock_runtime::{Builder, LockManager};
 
-use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, assert_expires, patient, take_turn};
-use crate::support::{next_renewal, permissions, plain_permissions};
+use crate::patience::{assert_expires, patient, take_turn};
+use crate::support::{
+    LONG_TTL, PATIENCE, RENEWED_TTL, next_renewal, permissions, plain_permissions,
+};
 
 /// Runs a command on each of the servers.
 async fn run_on_all(servers: &[Server], command: &str) {
@@ -28,7 +30,7 @@ fn login(url: &str, password: &str) -> String {
 async fn exercise(locks: &LockManager) {
     let guard = locks.lock("order:1").wait(PATIENCE).await.unwrap();
     assert!(locks.lock("order:1").await.unwrap_err().is_busy());
-    let waiter = locks.lock("order:1").ttl(SHORT_TTL).wait(PATIENCE).into_future();
+    let waiter = locks.lock("order:1").ttl(RENEWED_TTL).wait(PATIENCE).into_future();
     let (handed_over, released) = tokio::join!(waiter, guard.release());
     released.unwrap();
     let guard = handed_over.unwrap();
@@ -38,7 +40,7 @@ async fn exercise(locks: &LockManager) {
 
 /// Changes the password: a process with the old one works as long as it is connected.
 async fn rotate_password(builder: &Builder, url: &str, servers: &[Server], locks: LockManager) {
-    let guard = locks.lock("order:2").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    let guard = locks.lock("order:2").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     run_on_all(servers, "ACL SETUSER app >new").await;
     let next = builder.clone().connect(login(url, "new")).await.unwrap();
     run_on_all(servers, "ACL SETUSER app <old").await;
@@ -46,12 +48,12 @@ async fn rotate_password(builder: &Builder, url: &str, servers: &[Server], locks
     tokio::join!(next_renewal(&lease), exercise(&next));
     guard.release().await.unwrap();
 
-    let guard = locks.lock("order:2").ttl(SHORT_TTL).wait(PATIENCE).await.unwrap();
+    let guard = locks.lock("order:2").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     run_on_all(servers, "CLIENT KILL USER app").await;
     let error = locks.lock("order:1").wait(LONG_TTL).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     assert!(error.to_string().contains("WRONGPASS"), "{error}");
-    tokio::join!(assert_expires(&guard, SHORT_TTL), exercise(&next));
+    tokio::join!(assert_expires(&guard, RENEWED_TTL), exercise(&next));
 }
 
 #[tokio::test]
@@ -92,7 +94,7 @@ async fn f51_works_with_minimal_permissions_in_a_cluster() {
     exercise(&locks).await;
     let from = cluster.owner("order:1").await;
     let to = (from + 1) % 3;
-    let guard = locks.lock("order:1").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("order:1").ttl(RENEWED_TTL).await.unwrap();
     cluster.begin_move("order:1", from, to).await;
     cluster.move_keys("order:1", from, to).await;
     next_renewal(&guard.lease()).await;

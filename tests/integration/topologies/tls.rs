@@ -10,11 +10,11 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::cluster::start_with_tls;
-use crate::patience::{
-    LONG_TTL, PATIENCE, SHORT_TTL, assert_fails, connect, outlast_ttl, patient, take_turn,
-    wait_until,
+use crate::patience::{assert_fails, connect, outlast_ttl, patient, take_turn, wait_until};
+use crate::support::{
+    LONG_TTL, PATIENCE, RENEWED_TTL, ms, shorten, wait_for_waiters, wait_until_renewed,
+    wait_until_renewed_early,
 };
-use crate::support::{ms, shorten, wait_for_waiters, wait_until_renewed, wait_until_renewed_early};
 
 /// Starts a server that requires a password of its clients, but no certificate.
 async fn secure(certificates: &Certificates) -> Server {
@@ -33,7 +33,7 @@ fn with_certificates(certificates: &Certificates) -> Builder {
 
 /// Acquires, renews and releases a lock, including a reconnect.
 async fn exercise(locks: &LockManager, server: &Server) {
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     let mut redis = server.connection().await;
     redis::cmd("SELECT").arg(2).exec_async(&mut redis).await.unwrap();
     assert!(redis.exists("k").await.unwrap());
@@ -72,7 +72,7 @@ async fn uses_the_certificates_of_the_system() {
     if let Ok(url) = env::var(URL) {
         // In the process whose system trusts the authority of the test.
         let locks = connect(url).await;
-        let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+        let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
         outlast_ttl(&guard).await;
         return guard.release().await.unwrap();
     }
@@ -202,7 +202,7 @@ async fn f55_accepts_a_changed_certificate() {
     let certificates = Certificates::generate();
     let server = Server::builder().tls(&certificates).start().await;
     let locks = with_certificates(&certificates).connect(server.url()).await.unwrap();
-    let guard = locks.lock("k").ttl(SHORT_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     certificates.renew();
     let mut redis = server.connection().await;
     for file in ["tls-cert-file", "tls-key-file"] {
@@ -239,7 +239,7 @@ async fn assert_hands_over(
     assert!(error.is_unavailable(), "{error}");
     let locks = with_certificates(certificates).connect(url).await.unwrap();
     let guard = locks.lock("k").wait(PATIENCE).await.unwrap();
-    let waiter = tokio::spawn(locks.lock("k").ttl(SHORT_TTL).wait(PATIENCE).into_future());
+    let waiter = tokio::spawn(locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).into_future());
     if let Some(server) = queue {
         wait_for_waiters(&mut server.connection().await, "k", 1).await;
     }

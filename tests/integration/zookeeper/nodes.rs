@@ -5,8 +5,8 @@ use std::time::Instant;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{DIRECTORY, nodes, setup};
-use crate::patience::{LONG_TTL, PATIENCE, SHORT_TTL, connect, take_turn, wait_until};
-use crate::support::ms;
+use crate::patience::{connect, take_turn, wait_until};
+use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 /// Returns the names below the root, without those of sessions.
 async fn directories(client: &Client) -> Vec<String> {
@@ -76,7 +76,7 @@ async fn ends_min_hold_in_time_after_the_holder_has_gone() {
     let (zookeeper, locks, _) = setup().await;
     let (holder, began) = (connect(zookeeper.url()).await, Instant::now());
     for key in ["tried", "awaited"] {
-        take_turn(holder.lock(key).min_hold(SHORT_TTL)).await;
+        take_turn(holder.lock(key).min_hold(RENEWED_TTL)).await;
     }
     drop(holder);
     assert!(locks.lock("tried").await.unwrap_err().is_busy());

@@ -5,8 +5,8 @@ use tokio::time::timeout;
 
 use super::relay::Reply;
 use super::{client, setup_with_relay};
-use crate::patience::{PATIENCE, take_turn, wait_until};
-use crate::support::ms;
+use crate::patience::{take_turn, wait_until};
+use crate::support::{PATIENCE, ms};
 
 type Forgery = fn(&mut [u8]);
 

@@ -1,8 +1,7 @@
 //! Many requests for one key, whose holders need the same row.
 
-use crate::patience::LONG_TTL;
 use crate::postgres::{WAITERS, client, count, release_all, setup, take_all, until};
-use crate::support::ms;
+use crate::support::{LONG_TTL, ms};
 
 #[tokio::test]
 async fn refuses_a_member_without_locking_the_row() {

@@ -5,12 +5,12 @@ use harness::{PgBouncer, Postgres};
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
-use crate::patience::{LONG_TTL, SHORT_TTL, connect, patient};
+use crate::patience::{connect, patient};
 use crate::postgres::{
     LEASES, MEMBERS, RECORDS, client, count, end_backends, prepare, release_all, run_once, setup,
     take_all, until,
 };
-use crate::support::ms;
+use crate::support::{LONG_TTL, RENEWED_TTL, ms};
 
 const SLOW_COMMITS: &[&str] = &["fsync=on", "commit_delay=5000", "commit_siblings=0"];
 
@@ -31,12 +31,12 @@ async fn serves_a_burst_with_few_commits() {
 async fn burst_beside_lease(burst: usize) {
     let (server, locks) = setup().await;
     let owner = client(&server.url()).await;
-    let held = locks.lock("held").ttl(SHORT_TTL).await.unwrap();
+    let held = locks.lock("held").ttl(RENEWED_TTL).await.unwrap();
     let work = async {
         drop(take_all((0..burst).map(|n| locks.lock(format!("k{n}")).ttl(LONG_TTL))).await);
         until(&owner, LEASES, 1).await;
     };
-    held.run(async { tokio::join!(work, sleep(SHORT_TTL)) }).await.unwrap();
+    held.run(async { tokio::join!(work, sleep(RENEWED_TTL)) }).await.unwrap();
 }
 
 /// A batch has 256 requests, and as many releases are in flight in the background.
