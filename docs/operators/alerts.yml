@@ -35,7 +35,8 @@ groups:
         annotations:
           summary: "{{ $labels.lock }} has been held for more than ten minutes"
       - alert: LockJobOverdue
-        expr: time() - max by (lock) (lock_job_overdue_timestamp_seconds) > 0
-        for: 15m
+        expr: time() - max by (lock) (lock_job_overdue_timestamp_seconds) > 14 * 60
+        # Short, because each restart of the only instance would begin this time anew.
+        for: 1m
         annotations:
           summary: "The job {{ $labels.lock }} has not succeeded in time"

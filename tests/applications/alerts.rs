@@ -14,6 +14,7 @@ use lock_runtime::testing::TestStore;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use serde_json::json;
 use tokio::spawn;
+use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::sleep;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -31,6 +32,20 @@ async fn spare_a_healthy_service() {
         spawn(locks.job("report").every(HOUR, |_| work_for(50)));
         spawn(locks.job("backup").template("copy").every(HOUR, |_| work_for(50)));
         spawn(locks.job("outlasts its period").every(MINUTE, |_| work_for(3)));
+        // Deployed again just after a run that has outlasted its period, at any phase of the real clock.
+        let store = store.clone();
+        spawn(async move {
+            loop {
+                let locks = store.manager();
+                let (report, mut successes) = unbounded_channel();
+                let job = spawn(locks.job("deployed").every(MINUTE * 20, async move |_| {
+                    work_for(21).await.map(|()| report.send(()).unwrap())
+                }));
+                successes.recv().await;
+                sleep(MINUTE).await;
+                job.abort();
+            }
+        });
         spawn(locks.job("one time").at([SystemTime::now() + MINUTE], |_| work_for(1)));
     });
     check(&series.await, &[]);
@@ -45,8 +60,16 @@ async fn name_each_job_that_has_stopped() {
         spawn(locks.job("fails").every(HOUR, async |_| Err("the supplier is down")));
         spawn(locks.job("hangs").every(HOUR, |_| work_for(1_000)));
         spawn(locks.job("has ended").ttl(Duration::ZERO).every(HOUR, |_| work_for(1)));
+        let store = store.clone();
+        spawn(async move {
+            loop {
+                let job = spawn(store.manager().job("crashes").every(MINUTE * 5, |_| work_for(4)));
+                sleep(MINUTE * 3).await;
+                job.abort();
+            }
+        });
     });
-    let overdue = ["fails", "hangs", "has ended"].map(|job| ("LockJobOverdue", job));
+    let overdue = ["fails", "hangs", "has ended", "crashes"].map(|job| ("LockJobOverdue", job));
     check(&series.await, &overdue);
 }
 

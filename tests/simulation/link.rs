@@ -86,7 +86,10 @@ impl Link {
         } else if self.0.has(Fault::Silent) {
             Err(time_out().await)
         } else if access == Access::Write && self.0.has(Fault::ReadOnly) {
-            Err(StoreError::Refused("the store is read-only".into()))
+            // Some servers refuse a write for good, and others ask for a retry.
+            let is_final = self.0.world.draw(fastrand::Rng::bool);
+            let variant = if is_final { StoreError::Refused } else { StoreError::NotExecuted };
+            Err(variant("the store is read-only".into()))
         } else {
             Ok(())
         }

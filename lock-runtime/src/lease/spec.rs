@@ -7,7 +7,7 @@ use crate::store::{Limit, Store};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// The longest time for which `once` keeps a record: enough for a yearly job, with some margin.
-const MAX_ONCE: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+pub(crate) const MAX_ONCE: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 /// The options of a request, apart from its keys and its wait.
 #[derive(Debug, Clone, Copy)]

@@ -138,6 +138,8 @@ async fn run_through_an_outage(
         eventually("the instance is connected", LIMIT, async || locks.check().await.is_ok()).await;
     }
     let due = SystemTime::now() + ms(2_000);
+    // Without `catch_up`, the last time of a list would not sit out an outage.
+    let times = if succeeds { vec![due] } else { vec![due, due + DAY] };
     let jobs = instances.each_ref().map(|locks| {
         let (tries, successes) = (Arc::clone(&tries), Arc::clone(&successes));
         let (mut try_ends, report) = (try_ends.clone(), report.clone());
@@ -145,7 +147,7 @@ async fn run_through_an_outage(
             let _ = matches!(failure, Failure::Lock(LockError::Unavailable { .. }))
                 .then(|| report.send(()));
         });
-        spawn(job.at([due], async move |_| {
+        spawn(job.at(times.clone(), async move |_| {
             let is_first = tries.fetch_add(1, Ordering::Relaxed) == 0;
             try_ends.wait_for(|ends| *ends).await.unwrap();
             if is_first && !succeeds {
@@ -168,6 +170,12 @@ async fn run_through_an_outage(
     relay.proxies().for_each(harness::Proxy::accept);
     end_try.send_replace(true);
 
+    if !succeeds {
+        eventually("the run succeeds", LIMIT, async || successes.load(Ordering::Relaxed) > 0).await;
+        for locks in &instances {
+            locks.shutdown_within(SOON).await;
+        }
+    }
     for job in jobs {
         timeout(LIMIT, job).await.expect("the job ends").unwrap().unwrap();
     }

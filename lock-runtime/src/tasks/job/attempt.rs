@@ -8,7 +8,10 @@ use std::fmt::Display;
 use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use tokio::time::sleep;
+
 use super::note::Note;
+use super::plan::RECORD_LEAD;
 use super::times::unix_seconds;
 use super::{Job, Run};
 use crate::clock::{self, wall};
@@ -49,7 +52,6 @@ impl Locks {
     /// Releases the locks, and returns the error of one that was lost. A release that the store has not confirmed goes
     /// on in the background.
     pub(super) async fn release(self) -> Option<LockError> {
-        // The record is written first, so the next holder of the job's lock finds it.
         let released = [self.run.release().await, self.job.release().await];
         released.into_iter().filter_map(Result::err).find(LockError::is_lost)
     }
@@ -99,9 +101,9 @@ impl Job {
         let Locks { job, run } = &locks;
         let note = match unless_stopping(&self.locks, job.run(self.count_try(due, next))).await? {
             Ok(Ok(note)) => note,
-            Ok(Err(failure)) => {
+            Ok(Err(outcome)) => {
                 locks.release().await;
-                return Ok(Outcome::Refused(failure));
+                return Ok(outcome);
             }
             Err(lost) => return Ok(Outcome::Unavailable(lost)),
         };
@@ -120,7 +122,7 @@ impl Job {
                 LockError::Lost { cause: LossCause::MaxHold, .. } => Outcome::Failed(lost.into()),
                 _ => Outcome::Interrupted(lost),
             },
-            _ => return Ok(Outcome::Succeeded { loss: locks.release().await }),
+            _ => return Ok(Outcome::Succeeded { loss: self.finish(locks, note).await }),
         };
         // This try has not crashed. But if the store no longer keeps the lock, the note belongs to the next holder.
         let is_kept = matches!(
@@ -137,34 +139,66 @@ impl Job {
         Ok(outcome)
     }
 
+    /// Records a success, notes that nothing is owed before the next time, and releases the locks. Returns the error of
+    /// a lock that was lost.
+    async fn finish(&self, locks: Locks, note: Option<Note>) -> Option<LockError> {
+        let Locks { job, run } = locks;
+        let recorded = run.release().await;
+        // Until the record is written, the try has to count as a crash, so that a repetition gives the record its lead.
+        if let Some(note) = note.filter(|_| recorded.is_ok() && !job.is_lost()) {
+            // A time that has passed during the run is skipped, and is not owed.
+            let next = note.next.filter(|next| *next > wall::now());
+            let note = Note { next, owed: next, ..note };
+            if let Err(error) = note.write(&self.locks, &self.key, self.once).await {
+                tracing::warn!(key = %self.key.logged(), %error, "the job cannot note its success, and may seem overdue");
+            }
+        }
+        [recorded, job.release().await].into_iter().filter_map(Result::err).find(LockError::is_lost)
+    }
+
     /// Notes in the store that a try begins. Returns the note that takes the try back, or `None` if it is not noted.
+    /// Fails with the outcome if the try must not begin.
     async fn count_try(
         &self,
         due: SystemTime,
         next: Option<SystemTime>,
-    ) -> Result<Option<Note>, Failure> {
+    ) -> Result<Option<Note>, Outcome> {
         let stored = match self.persist(|| Note::read(&self.locks, &self.key)).await {
             Ok(stored) => stored,
             Err(error) => return Ok(self.do_without_note(&error)),
         };
-        let crashes = match stored {
-            Some(note) if note.due == due && note.crashes >= MAX_CRASHES => {
-                return Err(Failure::GivenUp);
-            }
-            Some(note) if note.due == due => note.crashes,
+        let (crashes, next) = match stored {
+            // A run that is made up by hand knows no next time, and must not take that from the job's instances.
+            Some(note) if note.is_of(due) => (note.crashes, next.or(note.next)),
             // An old run is made up, and the note has to stay with the current one. A note of a time that has not come
             // is from a wrong clock, and would stand in the way of all runs until then.
             Some(note) if due < note.due && note.due <= wall::now() => return Ok(None),
-            _ => 0,
+            _ => (0, next),
         };
+        if crashes >= MAX_CRASHES {
+            return Err(Outcome::Refused(Failure::GivenUp));
+        }
         if crashes > 0 {
+            self.await_late_record(due).await?;
             let (key, due) = (self.key.logged(), unix_seconds(due));
             tracing::warn!(%key, due, crashes, "repeating a run whose instance has crashed or lost its lock");
         }
-        let counted = Note { due, next, crashes: crashes + 1 };
+        let owed = stored.and_then(|note| note.owed).map_or(due, |owed| owed.min(due));
+        let counted = Note { due, next, owed: Some(owed), crashes: crashes + 1 };
         match self.persist(|| counted.write(&self.locks, &self.key, self.once)).await {
             Ok(()) => Ok(Some(Note { crashes, ..counted })),
             Err(error) => Ok(self.do_without_note(&error)),
+        }
+    }
+
+    /// Gives the last try the time to write its record, and fails if that arrives. The time counts from the grant, because
+    /// only that shows that the store accepts writes again.
+    async fn await_late_record(&self, due: SystemTime) -> Result<(), Outcome> {
+        sleep(RECORD_LEAD).await;
+        match self.locks.record(self.key_of(due)).await {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) => Err(Outcome::FoundDone),
+            Err(error) => Err(Outcome::Unavailable(error)),
         }
     }
 

@@ -16,15 +16,16 @@ use std::mem;
 use std::time::{Duration, SystemTime};
 
 use super::note::Note;
+use super::times::unix_seconds;
 use crate::backoff::Backoff;
 
 /// The delays between the looks at a run that this instance does not queue for. They grow, so that a job does not keep
 /// an idle store awake.
 const LOOKS: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(3_600));
 
-/// How long an instance waits before it queues for a run that may have succeeded during an outage. The instance that
-/// did the run retries its record each second, and has to come first.
-const RECORD_LEAD: Duration = Duration::from_secs(3);
+/// How long an instance waits before it repeats a run that may have succeeded during an outage. The instance that did
+/// the run retries its record each second, and has to come first.
+pub(super) const RECORD_LEAD: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -37,6 +38,8 @@ pub(super) struct Plan {
     state: State,
     /// Whether no scheduled time has come since the start. The note may then know a time that the schedule lacks.
     is_new: bool,
+    /// Whether a look has succeeded.
+    has_looked: bool,
     /// The run that this instance is doing or is queued for, and the time after it.
     attempt: Option<(SystemTime, Option<SystemTime>)>,
     /// The first scheduled time since the last success.
@@ -52,6 +55,14 @@ struct Current {
     needs_report: bool,
     /// Whether the run has failed here. The instance then looks only to learn of another's success.
     has_failed: bool,
+    /// Whether the instance knows that the run has begun, here or elsewhere.
+    has_begun: bool,
+}
+
+impl Current {
+    fn new(due: SystemTime, is_own: bool, needs_report: bool) -> Self {
+        Self { due, is_own, needs_report, has_failed: false, has_begun: false }
+    }
 }
 
 /// What is to be done about the current time.
@@ -108,8 +119,7 @@ impl Plan {
     ) -> Self {
         // A time before the start is not this instance's to report, unless making it up is all that it was asked to do.
         let needs_report = upcoming.is_none() && !catch_up.is_zero();
-        let current =
-            latest.map(|due| Current { due, is_own: true, needs_report, has_failed: false });
+        let current = latest.map(|due| Current::new(due, true, needs_report));
         let state = State::Look { earlier: 0 };
         Self {
             catch_up,
@@ -118,6 +128,7 @@ impl Plan {
             upcoming,
             state,
             is_new: true,
+            has_looked: false,
             attempt: None,
             owed: None,
         }
@@ -145,7 +156,7 @@ impl Plan {
         // The run that this instance is queued for is not missed: it still gets its turn.
         let is_queued = self.attempt.is_some_and(|(attempt, _)| Some(attempt) == self.due());
         let superseded = self.take_report().filter(|_| !is_queued);
-        self.current = Some(Current { due, is_own: true, needs_report: true, has_failed: false });
+        self.current = Some(Current::new(due, true, true));
         self.state = if is_busy {
             State::Look { earlier: 0 }
         } else {
@@ -180,6 +191,7 @@ impl Plan {
         };
         current.needs_report &= ending == Ending::NotBegun;
         current.has_failed = ending == Ending::Failed;
+        current.has_begun |= ending == Ending::Interrupted;
         self.state = match ending {
             Ending::Done => State::Settled,
             Ending::Failed => State::Look { earlier: 1 },
@@ -192,20 +204,35 @@ impl Plan {
     ///
     /// The times of `at` usually begin with the start of the process. Only the note then knows the current run.
     pub(super) fn see_note(&mut self, note: Option<Note>, now: SystemTime) -> Option<SystemTime> {
-        // Without a further time on both sides, the two are single runs, and not parts of one schedule.
-        if let Some(Note { due, next: Some(next), .. }) = note
-            && self.is_new
-            && self.upcoming.is_some()
-        {
-            let has_own = self.current.is_some_and(|current| current.is_own);
-            let latest = if next > now { Some(due) } else { Some(next).filter(|_| !has_own) };
-            if let Some(due) = latest.filter(|due| *due <= now && Some(*due) > self.due()) {
-                self.current =
-                    Some(Current { due, is_own: false, needs_report: false, has_failed: false });
+        // A list of times that has ended is no schedule, such as the one time of a run that is made up by hand.
+        let (Some(note), true, Some(upcoming)) = (note, self.is_new, self.upcoming) else {
+            return self.due();
+        };
+        let own = self.current.filter(|current| current.is_own).map(|current| current.due);
+        // Times are compared in whole seconds, for the reason given at `Note::is_of`.
+        let has_passed =
+            |time: &SystemTime| *time <= now && unix_seconds(*time) < unix_seconds(upcoming);
+        if let Some(next) = note.next {
+            let latest =
+                if has_passed(&next) { own.is_none().then_some(next) } else { Some(note.due) };
+            let is_news =
+                |due: &SystemTime| Some(unix_seconds(*due)) > self.due().map(unix_seconds);
+            if let Some(due) = latest.filter(has_passed).filter(is_news) {
+                self.current = Some(Current::new(due, false, false));
             }
-            // The job has run before, so its current time was owed. A new job owes nothing before its first time.
-            self.owed =
-                self.owed.or(self.due().filter(|current| *current == due || *current >= next));
+        }
+        // A time after the latest of our own schedule belongs to an earlier schedule, and is no longer owed.
+        let is_ours = |owed: &SystemTime| {
+            own.is_none() || Some(unix_seconds(*owed)) <= self.due().map(unix_seconds)
+        };
+        if self.owed.is_none() {
+            self.owed = note.owed.filter(has_passed).filter(is_ours);
+            // No run has begun at the current time. All instances may have been down, so none may have reported it.
+            if let Some(current) =
+                self.current.as_mut().filter(|it| note.due < it.due && !note.is_of(it.due))
+            {
+                current.needs_report |= self.owed.is_some();
+            }
         }
         self.due()
     }
@@ -220,9 +247,11 @@ impl Plan {
         let was_outage = self.state == State::Outage;
         let earlier = if let State::Look { earlier } = self.state { earlier } else { 0 };
         self.state = State::Look { earlier: earlier.saturating_add(1) };
+        self.has_looked = true;
         let current = self.current.as_mut()?;
         let Current { due, is_own, has_failed, .. } = *current;
-        let has_begun = note.is_some_and(|note| note.due == due);
+        let has_begun = note.is_some_and(|note| note.is_of(due));
+        current.has_begun |= has_begun;
         let may_catch_up = is_own && late(due, now) <= self.catch_up;
         if is_done {
             current.needs_report = false;
@@ -231,7 +260,8 @@ impl Plan {
             self.state = State::Settled;
             return self.take_report();
         } else if !has_failed && (has_begun || may_catch_up) {
-            let after = if was_outage || has_begun { RECORD_LEAD } else { Duration::ZERO };
+            // A run with a note gets its lead when the locks are granted. Without one, the outage may hide a success too.
+            let after = if was_outage && !has_begun { RECORD_LEAD } else { Duration::ZERO };
             self.state = State::Queue { after };
         } else {
             return self.take_report();
@@ -241,7 +271,12 @@ impl Plan {
 
     /// Records that the store could not be used. Returns a time that is now missed.
     pub(super) fn note_outage(&mut self, now: SystemTime) -> Option<SystemTime> {
-        let is_over = self.due().is_some_and(|due| self.is_too_late(due, now));
+        let is_over = self.current.is_some_and(|Current { due, has_begun, .. }| {
+            // A program may await the end of its times, so the last one does not sit out an outage without a reason.
+            let is_given_up =
+                self.upcoming.is_none() && !has_begun && late(due, now) > self.catch_up;
+            is_given_up || self.is_too_late(due, now)
+        });
         self.state = if is_over { State::Settled } else { State::Outage };
         is_over.then(|| self.take_report())?
     }
@@ -263,6 +298,12 @@ impl Plan {
         self.upcoming
     }
 
+    /// Whether [`overdue_at`](Self::overdue_at) is known. A process that has just started would show its next time, and
+    /// so end the alert for a job that the other instances know to be overdue.
+    pub(super) fn is_informed(&self) -> bool {
+        self.has_looked || !self.is_new
+    }
+
     /// Returns from when on the job is overdue, unless a run succeeds. That is the first time since the last success.
     /// While that run is under way, it is the time after it, so that a long run raises no alert.
     pub(super) fn overdue_at(&self) -> Option<SystemTime> {
@@ -270,7 +311,7 @@ impl Plan {
         let under_way =
             self.attempt.or(self.due().filter(|_| is_queuing).map(|due| (due, self.upcoming)));
         match (self.owed, under_way) {
-            (Some(owed), Some((due, next))) if owed == due => next,
+            (Some(owed), Some((due, next))) if unix_seconds(owed) == unix_seconds(due) => next,
             (owed, _) => owed.or(self.upcoming),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::future::pending;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
@@ -19,7 +19,7 @@ use crate::error::{self, LockError};
 use crate::key::Key;
 use crate::meter::{JobMeter, RunOutcome};
 use crate::sync::lock;
-use crate::tasks::{BACKOFF, End, Failure, end_at_mistake, unless_stopping};
+use crate::tasks::{BACKOFF, End, Failure, end_at_mistake, panic_message, unless_stopping};
 
 pub(super) struct Runner<'a, I> {
     job: &'a Job,
@@ -51,7 +51,10 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
                 }
                 Step::Attempt { .. } | Step::Look { .. } => {}
                 Step::Sleep => unless_stopping(&job.locks, runner.await_next_time()).await?,
-                Step::End => return Ok(()),
+                Step::End => {
+                    runner.resume_panic();
+                    return Ok(());
+                }
             }
         }
     }
@@ -66,13 +69,30 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         let meter = job.locks.meter().job(job.template, &key);
         let schedule = times.upcoming().map(|_| Registration::new(job.locks.id(), &key));
         let mut runner = Self { job, clock, times, plan, meter, schedule };
-        // Before the trial, so that a job that ends with a mistake becomes overdue.
-        runner.export();
-        if !job.try_out().await? {
-            let missed = runner.plan.note_outage(now);
-            runner.report_missed(missed);
+        match job.try_out().await {
+            Ok(true) => {}
+            Ok(false) => {
+                let missed = runner.plan.note_outage(now);
+                runner.report_missed(missed);
+            }
+            Err(end) => {
+                // A job that ends with a mistake has to become overdue.
+                if matches!(end, End::Mistake(_)) && runner.schedule.is_some() {
+                    runner.meter.set_overdue_at(runner.plan.overdue_at());
+                }
+                return Err(end);
+            }
         }
         Ok(runner)
+    }
+
+    /// Passes on a panic of the iterator, which has ended the times. That waits until now, or it would cut a run off.
+    fn resume_panic(&mut self) {
+        let Some(panic) = self.times.take_panic() else { return };
+        let (key, message) = (self.job.key.logged(), panic_message(&*panic));
+        tracing::error!(%key, panic = message, "the job has ended, because its times have panicked");
+        self.meter.set_overdue_at(Some(self.clock.last()));
+        resume_unwind(panic);
     }
 
     /// Waits for `delay`. Returns `false` if a scheduled time has come first, and has changed the plan.
@@ -226,7 +246,7 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
     }
 
     fn export(&self) {
-        if self.schedule.is_some() {
+        if self.schedule.is_some() && self.plan.is_informed() {
             self.meter.set_overdue_at(self.plan.overdue_at());
         }
     }

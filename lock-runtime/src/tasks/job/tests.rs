@@ -271,7 +271,7 @@ async fn goes_on_when_a_clock_returns_from_a_jump() {
 
 #[tokio::test(start_paused = true)]
 async fn repeats_a_run_on_an_instance_that_starts_later() {
-    for (start, expected) in [(80, &[(60, 60), (60, 83)][..]), (125, &[(60, 60)])] {
+    for (start, expected) in [(80, &[(60, 60), (60, 80)][..]), (125, &[(60, 60)])] {
         let service = Service::at(10);
         let locks = service.store.manager();
         service.start(service.job_of(&locks), 50);
@@ -344,6 +344,104 @@ async fn lets_a_late_record_come_before_a_repetition() {
         sleep_until(110).await;
         assert_eq!(service.runs(), [(0, 50), (60, 60)], "{tenths}");
     }
+}
+
+/// The standby has the locks at once, as when a store that could still be read accepts writes again.
+#[tokio::test(start_paused = true)]
+async fn lets_a_late_record_come_after_the_grant() {
+    let service = Service::at(50);
+    let first = service.start(service.job(), 50);
+    sleep_until(61).await;
+    service.start(service.job(), 1);
+    sleep_until(70).await;
+    first.abort();
+    sleep_until(72).await;
+    service.store.manager().store().set_record(&"sync:1800000060".into(), MINUTE).await.unwrap();
+    sleep_until(110).await;
+    assert_eq!(service.runs(), [(60, 60)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn takes_times_within_one_second_for_one_run() {
+    let service = Service::at(50);
+    let start = |millis, job: Job| {
+        let service = service.clone();
+        let times = [60, 120].map(|seconds| time(seconds) + Duration::from_millis(millis));
+        spawn(job.at(times, async move |run| {
+            service.begin(&run);
+            pending::<Result<(), String>>().await
+        }))
+    };
+    let first = start(100, service.job());
+    sleep_until(70).await;
+    first.abort();
+    start(700, service.job());
+    sleep_until(80).await;
+    assert_eq!(service.runs(), [(60, 60), (60, 73)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_a_time_at_which_no_instance_was_up() {
+    for uses_at in [false, true] {
+        let service = Service::at(50);
+        let first = service.start(service.job(), 1);
+        sleep_until(119).await;
+        first.abort();
+        sleep_until(121).await;
+        if uses_at {
+            service.start_at(service.job(), 180, 1);
+        } else {
+            service.start(service.job(), 1);
+        }
+        sleep_until(170).await;
+        service.assert_failures(&[(120, "skipped")]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn owes_no_time_that_a_long_run_has_skipped() {
+    let service = Service::at(50);
+    service.start(service.job(), 70);
+    sleep_until(135).await;
+    service.start(service.job(), 1);
+    sleep_until(170).await;
+    service.assert_failures(&[(120, "skipped")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeats_a_run_after_a_failed_try_by_hand() {
+    let service = Service::at(50);
+    let first = service.start(service.job(), 50);
+    sleep_until(65).await;
+    first.abort();
+    service.job().catch_up(MINUTE).at([time(60)], async |_| Err("no database")).await.unwrap();
+    service.start_at(service.job(), 120, 1);
+    sleep_until(100).await;
+    service.store.assert_done("sync:1800000060");
+}
+
+#[tokio::test(start_paused = true)]
+async fn returns_from_its_last_time_in_an_outage() {
+    let service = Service::at(50);
+    service.store.disconnect();
+    let job = service.job().at([time(60)], async |_| Err("it ran"));
+    timeout(MINUTE, job).await.unwrap().unwrap();
+    service.assert_failures(&[(60, "disconnected"), (60, "skipped")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn finishes_a_run_although_its_times_panic() {
+    let service = Service::at(50);
+    let times = [60, 120, 0].into_iter().map(|seconds| {
+        assert!(seconds > 0, "no further time");
+        time(seconds)
+    });
+    let job = spawn(service.job().at(times, async |_| {
+        sleep(SECOND * 70).await;
+        Ok::<_, String>(())
+    }));
+    assert!(job.await.unwrap_err().is_panic());
+    service.store.assert_done("sync:1800000060");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,8 @@
 //! [`Times`]: the scheduled times of a job, as the wall clock passes them.
 
+use std::any::Any;
 use std::collections::VecDeque;
-use std::iter::Fuse;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::task::coop::consume_budget;
@@ -23,7 +24,9 @@ pub(super) enum Times<I> {
 
 /// The times of an iterator.
 pub(super) struct Listed<I> {
-    rest: Fuse<I>,
+    /// `None` once the iterator has ended or panicked.
+    rest: Option<I>,
+    panic: Option<Box<dyn Any + Send>>,
     /// The last time that `rest` has yielded.
     last: Option<SystemTime>,
     /// The times that were read from `rest`, and have not been taken.
@@ -35,7 +38,7 @@ pub(super) struct Listed<I> {
 impl<I: Iterator<Item = SystemTime>> Times<I> {
     pub(super) fn at(times: I) -> Self {
         let (ahead, jumped_over) = Default::default();
-        Self::At(Listed { rest: times.fuse(), last: None, ahead, jumped_over })
+        Self::At(Listed { rest: Some(times), panic: None, last: None, ahead, jumped_over })
     }
 
     /// Takes the times up to `now`, and returns the latest of them in order. `steady` is what the clock would show if
@@ -68,6 +71,12 @@ impl<I: Iterator<Item = SystemTime>> Times<I> {
         }
     }
 
+    /// Returns the panic with which the iterator has ended, if it has.
+    pub(super) fn take_panic(&mut self) -> Option<Box<dyn Any + Send>> {
+        let Self::At(listed) = self else { return None };
+        listed.panic.take()
+    }
+
     /// Puts back the times after `time`.
     pub(super) fn rewind(&mut self, time: SystemTime) {
         match self {
@@ -87,7 +96,7 @@ impl<I: Iterator<Item = SystemTime>> Listed<I> {
         while self.ahead.back().is_none_or(|time| *time <= now) {
             // The iterator may have any number of past times, and must not block the thread with them.
             consume_budget().await;
-            let Some(time) = self.rest.next() else { break };
+            let Some(time) = self.next() else { break };
             // A key has whole seconds, so a second time within one second would be the same run.
             if self.last.is_none_or(|last| unix_seconds(last) < unix_seconds(time)) {
                 self.last = Some(time);
@@ -99,6 +108,14 @@ impl<I: Iterator<Item = SystemTime>> Listed<I> {
         }
         let mut times: Vec<_> = std::iter::from_fn(|| self.pop(now, steady)).collect();
         times.split_off(times.len().saturating_sub(MAX_AT_ONCE))
+    }
+
+    fn next(&mut self) -> Option<SystemTime> {
+        let mut rest = self.rest.take()?;
+        let next = catch_unwind(AssertUnwindSafe(|| rest.next()));
+        let time = next.map_err(|panic| self.panic = Some(panic)).ok()??;
+        self.rest = Some(rest);
+        Some(time)
     }
 
     fn pop(&mut self, now: SystemTime, steady: SystemTime) -> Option<SystemTime> {
