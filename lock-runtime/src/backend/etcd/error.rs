@@ -116,9 +116,11 @@ pub(super) fn is_denied(error: &StoreError) -> bool {
     matches!(error.find_cause(), Some(KnownError::NoLogin | KnownError::PermissionDenied))
 }
 
-/// Whether the request was refused because its login is no longer valid.
+/// Whether the request was refused for its login, and a new connection would have a valid one. A denial counts as a
+/// disconnect if authentication was turned on after the client had connected.
 pub(super) fn is_login_stale(error: &StoreError) -> bool {
     error.find_cause() == Some(&KnownError::StaleLogin)
+        || error.is_disconnected() && is_denied(error)
 }
 
 /// Whether a login has failed only because the server requires none.

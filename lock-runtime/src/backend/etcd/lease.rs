@@ -126,14 +126,22 @@ impl Etcd {
         // Ids are positive, and zero would mean "no lease" in a put.
         let id = i64::try_from(random.seed() >> 1).unwrap_or(1).max(1);
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX);
-        let grant = || async move { self.client().await?.grant(lane, id, seconds).await };
-        let granted = match grant().await {
-            // Many calls wait for one new lease, and the manager repeats each of them only once. In a burst, a call's
-            // second try may wait for another lease that was requested with the same expired login, and would fail too.
-            Err(error) if is_login_stale(&error) => grant().await,
-            granted => granted,
-        }?;
+        let grant = |client: Arc<Client>| async move { client.grant(lane, id, seconds).await };
+        let granted = self.with_valid_login(grant).await?;
         Ok((id, Duration::from_secs(granted.unsigned_abs())))
+    }
+
+    /// Sends a request that many calls wait for, and repeats it if its login has expired. The manager repeats each call
+    /// only once. In a burst, that second try may wait for another lease which was requested with the same login.
+    async fn with_valid_login<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        request: impl Fn(Arc<Client>) -> F,
+    ) -> Result<T, StoreError> {
+        match request(self.client().await?).await {
+            Err(error) if is_login_stale(&error) => {}
+            result => return result,
+        }
+        request(self.client().await?).await
     }
 
     /// Waits until a key no longer exists.
@@ -166,7 +174,9 @@ impl SessionBackend for Etcd {
         let sent = Clock::Machine.now();
         let (lease, ttl) = self.grant(Lane::Renewal, ttl * 4 / 3).await?;
         let put = PutRequest { key: self.marker(lease).into_bytes(), value: Vec::new(), lease };
-        self.client().await?.put(Lane::Renewal, put).await?;
+        let put = &put;
+        self.with_valid_login(|client| async move { client.put(Lane::Renewal, put.clone()).await })
+            .await?;
         Ok(Session::new(lease, ttl, sent))
     }
 
