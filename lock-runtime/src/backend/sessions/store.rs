@@ -31,7 +31,7 @@ const BATCHING: Batching = Batching { size: 10_000, early: 10 };
 /// through the whole queue for each request, so thousands of waiters for one key would bring it to a halt.
 const MAX_WAITERS: usize = 64;
 
-/// How long [`LockBackend::keep_released`] may take, in multiples of the timeout: a connection and two requests.
+/// How long [`LockBackend::keep_released`] usually takes at most, in timeouts: a connection and two requests.
 const KEEP_TIMEOUTS: u32 = 3;
 
 /// The steps of a lock that etcd and ZooKeeper carry out in different ways.
@@ -110,10 +110,16 @@ impl<B: LockBackend> SessionStore<B> {
         let (backend, until) = (&self.sessions.backend, now() + keep);
         // The deletion is scheduled first, so that it happens even if this future is dropped. It leaves the request
         // its time: a deletion that overtook it would make the release report a lost lock.
-        entry.delete_at(until + backend.timeout() * KEEP_TIMEOUTS);
+        let at_the_latest = until + backend.timeout() * KEEP_TIMEOUTS;
+        entry.delete_at(at_the_latest);
         let existed = backend.keep_released(&entry, keep).await;
         entry.delete_at(until);
-        existed
+        match existed {
+            Ok(false) if now() >= at_the_latest => {
+                Err(StoreError::unknown("the release took longer than the lock was kept"))
+            }
+            existed => existed,
+        }
     }
 }
 
