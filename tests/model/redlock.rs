@@ -28,12 +28,13 @@ fn check(world: World, limit: usize) {
     }
 }
 
-fn worlds() -> [(World, usize); 9] {
+fn worlds() -> [(World, usize); 10] {
     [
         (World { forget: true, ..World::new(&[1, 1]) }, ALL),
         (World { unfenced: true, ..World::new(&[1, 1]) }, ALL),
         (World { others: 1, ..World::new(&[1, 1]) }, ALL),
         (World { refills: 1, ..World::new(&[1, 1]) }, MANY),
+        (World { refills: 1, unfenced: true, ..World::new(&[1, 1]) }, MANY),
         (World { refills: 1, forget: true, ..World::new(&[1, 1]) }, MANY),
         (World { refills: 3, revokes: true, forget: true, ..World::new(&[1]) }, ALL),
         (World { forget: true, ..World::new(&[2, 1]) }, MANY),

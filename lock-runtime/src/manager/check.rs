@@ -20,7 +20,7 @@ use crate::token::Token;
 ///
 /// The rest of the name is for Redis. A restricted user may write its own keys and `lock-runtime:fence:*`, and only the
 /// latter are known here. That is also why the manager's key prefix is left out. The braces keep the helper keys within
-/// that pattern. They also put all checks into one slot, or Redlock would create a fence counter in every slot.
+/// that pattern.
 const KEY_PREFIX: &str = "lock-runtime:fence:{check}:";
 
 /// Short, so that the lock of a check whose release has failed soon disappears. Also, ZooKeeper may refuse long ttls.

@@ -35,7 +35,7 @@ async fn continues_above_the_legacy_counter_of_a_majority() {
 }
 
 #[tokio::test]
-async fn uses_one_counter_for_all_checks() {
+async fn leaves_no_counter_of_a_check() {
     let mut group = Group::start(3).await;
     let locks = connect(group.url()).await;
     for _ in 0..20 {
@@ -43,7 +43,7 @@ async fn uses_one_counter_for_all_checks() {
     }
     for redis in &mut group.redis {
         let counters = redis.keys("lock-runtime:fence:{[0-9]*}").await.unwrap();
-        assert!(counters.len() <= 1, "{counters:?}");
+        assert!(counters.is_empty(), "{counters:?}");
     }
 }
 

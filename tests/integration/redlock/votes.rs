@@ -73,7 +73,7 @@ async fn releases_the_late_vote_of_a_granted_lock() {
     let locks = through_proxies(&group).await;
     let log = group.servers[0].log();
     group.proxies[0].to_server(Mode::Hold);
-    take_turn(locks.lock("k").fenced()).await;
+    take_turn(locks.lock("k")).await;
     group.proxies[0].to_server(Mode::Pass);
     log.wait_for(|entry| entry.is("SET") && entry.has("k"), PATIENCE).await;
     locks.shutdown_within(PATIENCE).await;
@@ -89,7 +89,7 @@ async fn releases_the_late_vote_of_a_lost_round() {
     }
     let log = group.servers[0].log();
     group.proxies[0].to_server(Mode::Hold);
-    assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
+    assert!(locks.lock("k").await.unwrap_err().is_busy());
     group.proxies[0].to_server(Mode::Pass);
     log.wait_for(|entry| entry.is("SET") && entry.has("k"), PATIENCE).await;
     wait_until_absent(&mut group.redis[0], "k", AT_ONCE).await;
@@ -168,7 +168,7 @@ async fn releases_a_vote_without_a_reply_at_once() {
     let log = group.servers[0].log();
     group.proxies[0].lose_reply_to("\r\nlost\r\n");
     let began = Instant::now();
-    assert!(locks.lock("lost").fenced().await.unwrap_err().is_busy());
+    assert!(locks.lock("lost").await.unwrap_err().is_busy());
     log.wait_for(|entry| entry.is("DEL") && entry.has("lost"), PATIENCE).await;
     assert!(began.elapsed() < PATIENCE / 2, "it has waited for the timeout");
 }
@@ -182,7 +182,7 @@ async fn leaves_nothing_of_dropped_calls() {
     }
     for round in 0..60 {
         let key = format!("k:{}", round % 7);
-        let request = locks.lock(key).fenced().wait(PATIENCE);
+        let request = locks.lock(key).wait(PATIENCE);
         let _ = timeout(Duration::from_micros(150 * round), request).await;
     }
     let waits = async {

@@ -102,7 +102,7 @@ pub(crate) async fn verify(
 
 /// Fails if scripts may not run a command that every lock needs, and warns of any other.
 fn check_commands(refused: &[String], store: &str, role: Role) -> Result<(), StoreError> {
-    // Each vote of Redlock draws a fence, which needs the clock, whether or not the call has asked for one.
+    // Redlock draws its fences from the clock, and so does every vote of a process of 0.1.2 that shares the user.
     let is_essential =
         |command: &str| ESSENTIAL.contains(&command) || role == Role::Voter && command == "TIME";
     if let Some(command) = refused.iter().find(|command| is_essential(command)) {
