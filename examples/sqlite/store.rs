@@ -1,5 +1,5 @@
-//! A custom store: locks in an SQLite file, for the processes of one machine. `docs/reference/own-store.md` explains
-//! it.
+//! A custom store: locks in an SQLite file, for the processes of one machine. `lock_runtime::store` documents the
+//! contract.
 //!
 //! A held lock is a row in `lease`. Every request is one transaction that begins by deleting the expired rows, so the
 //! statements in this file can take any row for a live one. `database.rs` runs those transactions.

@@ -98,7 +98,7 @@ use crate::model::Lock;
 /// | `crate` | the path of `lock_runtime` if it has another name | `::lock_runtime` |
 ///
 /// A literal that is out of range is a compile error, which names the range. The page
-/// `docs/reference/time.md` in the repository lists these limits.
+/// `docs/reference/arguments.md` in the repository lists these limits.
 ///
 /// # Keys
 ///

@@ -2,7 +2,8 @@
 //!
 //! An application needs this module only to keep its locks in a system that is not built in. It implements [`Store`],
 //! and passes the store to [`Builder::connect_store`](crate::Builder::connect_store). The crate `lock-store-tests` has
-//! the tests that a store has to pass, and the page "A store of your own" builds one on SQLite.
+//! the tests that a store has to pass, and its README lists the mistakes that are easy to make. `examples/sqlite` in
+//! the repository is a complete store.
 //!
 //! The manager creates tokens, schedules renewals, stops a holder whose lease is over, retries, and cleans up after
 //! dropped calls. What is left for the store is a table from keys to tokens, whose rows expire:

@@ -165,7 +165,8 @@ struct Worker {
     clock: Clock,
     /// The process that created the manager. A forked child has neither its thread nor its connections.
     process: u32,
-    /// Notices when this process is a forked child; `None` if its fork handler could not be registered.
+    /// Notices when this process is a forked child; `None` if its fork handler could not be registered. A child
+    /// of a raw `clone` goes unnoticed, because that runs no handlers of `pthread_atfork`.
     forks: Option<forkguard::Guard>,
     running: AtomicBool,
     agenda: Mutex<Agenda>,
