@@ -32,6 +32,9 @@ pub(super) struct Locks {
     run: LockGuard,
 }
 
+/// The note of the job, as it was read under the locks.
+type StoredNote = Result<Option<Note>, StoreError>;
+
 /// What has become of a run on this instance.
 pub(super) enum Outcome {
     /// The work has succeeded. A `loss` of a lock, found afterwards, means that another run may have overlapped it.
@@ -76,8 +79,28 @@ impl Job {
         Ok(has_replied)
     }
 
-    /// Takes the lock of the job and that of the run, or fails with [`LockError::Done`].
-    pub(super) async fn acquire(&self, due: SystemTime) -> Result<Locks, LockError> {
+    /// Takes the locks of a run and reads the note, or fails with [`LockError::Done`].
+    ///
+    /// A try without an outcome may have succeeded during an outage, and its record may still be on its way. Only a
+    /// grant shows that the store accepts writes again, so the record gets its lead from then on. The locks are released
+    /// meanwhile, or the lead would use up their `max_hold`.
+    pub(super) async fn acquire(&self, due: SystemTime) -> Result<(Locks, StoredNote), LockError> {
+        let mut crashes_with_lead = 0;
+        loop {
+            let locks = self.take_locks(due).await?;
+            let stored = locks.job.run(self.persist(|| Note::read(&self.locks, &self.key))).await?;
+            match stored {
+                Ok(Some(note)) if note.is_of(due) && note.crashes > crashes_with_lead => {
+                    crashes_with_lead = note.crashes;
+                }
+                _ => return Ok((locks, stored)),
+            }
+            locks.release().await;
+            sleep(RECORD_LEAD).await;
+        }
+    }
+
+    async fn take_locks(&self, due: SystemTime) -> Result<Locks, LockError> {
         let job = self.request_for_job().wait_forever().await?;
         // This request has to wait too: the two locks of a dead holder may expire at different times.
         match job.run(self.request_for(due).wait_forever().into_future()).await? {
@@ -95,15 +118,16 @@ impl Job {
     pub(super) async fn run<E: Display>(
         &self,
         (due, next): (SystemTime, Option<SystemTime>),
-        locks: Locks,
+        (locks, stored): (Locks, StoredNote),
         work: &mut impl AsyncFnMut(Run) -> Result<(), E>,
     ) -> Result<Outcome, End> {
         let Locks { job, run } = &locks;
-        let note = match unless_stopping(&self.locks, job.run(self.count_try(due, next))).await? {
+        let counted = job.run(self.count_try(stored, due, next));
+        let note = match unless_stopping(&self.locks, counted).await? {
             Ok(Ok(note)) => note,
-            Ok(Err(outcome)) => {
+            Ok(Err(failure)) => {
                 locks.release().await;
-                return Ok(outcome);
+                return Ok(Outcome::Refused(failure));
             }
             Err(lost) => return Ok(Outcome::Unavailable(lost)),
         };
@@ -157,13 +181,13 @@ impl Job {
     }
 
     /// Notes in the store that a try begins. Returns the note that takes the try back, or `None` if it is not noted.
-    /// Fails with the outcome if the try must not begin.
     async fn count_try(
         &self,
+        stored: StoredNote,
         due: SystemTime,
         next: Option<SystemTime>,
-    ) -> Result<Option<Note>, Outcome> {
-        let stored = match self.persist(|| Note::read(&self.locks, &self.key)).await {
+    ) -> Result<Option<Note>, Failure> {
+        let stored = match stored {
             Ok(stored) => stored,
             Err(error) => return Ok(self.do_without_note(&error)),
         };
@@ -176,10 +200,9 @@ impl Job {
             _ => (0, next),
         };
         if crashes >= MAX_CRASHES {
-            return Err(Outcome::Refused(Failure::GivenUp));
+            return Err(Failure::GivenUp);
         }
         if crashes > 0 {
-            self.await_late_record(due).await?;
             let (key, due) = (self.key.logged(), unix_seconds(due));
             tracing::warn!(%key, due, crashes, "repeating a run whose instance has crashed or lost its lock");
         }
@@ -188,17 +211,6 @@ impl Job {
         match self.persist(|| counted.write(&self.locks, &self.key, self.once)).await {
             Ok(()) => Ok(Some(Note { crashes, ..counted })),
             Err(error) => Ok(self.do_without_note(&error)),
-        }
-    }
-
-    /// Gives the last try the time to write its record, and fails if that arrives. The time counts from the grant, because
-    /// only that shows that the store accepts writes again.
-    async fn await_late_record(&self, due: SystemTime) -> Result<(), Outcome> {
-        sleep(RECORD_LEAD).await;
-        match self.locks.record(self.key_of(due)).await {
-            Ok(None) => Ok(()),
-            Ok(Some(_)) => Err(Outcome::FoundDone),
-            Err(error) => Err(Outcome::Unavailable(error)),
         }
     }
 

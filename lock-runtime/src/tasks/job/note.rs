@@ -49,7 +49,7 @@ impl Note {
     ) -> Result<(), StoreError> {
         let until_next = self.next.and_then(|next| next.duration_since(wall::now()).ok());
         // In whole hours, because etcd needs a lease for each length.
-        let hours = until_next.unwrap_or_default().as_secs() / 3_600;
+        let hours = until_next.unwrap_or_default().as_secs().div_ceil(3_600);
         let keep = keep.saturating_add(Duration::from_secs(hours * 3_600)).min(MAX_ONCE);
         let (key, value) = (key_of(locks, job), RecordValue::from(self.json().into_bytes()));
         repeat_once(|| locks.store().set_record_with_value(&key, keep, &value)).await

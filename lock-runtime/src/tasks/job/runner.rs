@@ -114,14 +114,14 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         let next = self.plan.upcoming();
         self.plan.begin_attempt(due);
         let outcome = match unless_stopping(&job.locks, self.meanwhile(job.acquire(due))).await? {
-            Ok(locks) => {
+            Ok((locks, note)) => {
                 // The wait may have been long, or the machine may have been suspended.
                 let now = unless_stopping(&job.locks, self.clock.now()).await?;
                 if self.plan.is_too_late(due, now) {
                     locks.release().await;
                     Outcome::Refused(Failure::TooLate)
                 } else {
-                    self.meanwhile(job.run((due, next), locks, work)).await?
+                    self.meanwhile(job.run((due, next), (locks, note), work)).await?
                 }
             }
             Err(LockError::Done { .. }) => Outcome::FoundDone,

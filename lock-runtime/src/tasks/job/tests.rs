@@ -362,6 +362,18 @@ async fn lets_a_late_record_come_after_the_grant() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn gives_a_repetition_its_whole_max_hold() {
+    let service = Service::at(50);
+    let first = service.start(service.job(), 50);
+    sleep_until(65).await;
+    first.abort();
+    service.start(service.job().max_hold(SECOND * 2), 1);
+    sleep_until(75).await;
+    service.store.assert_done("sync:1800000060");
+    service.assert_failures(&[]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn takes_times_within_one_second_for_one_run() {
     let service = Service::at(50);
     let start = |millis, job: Job| {
