@@ -72,9 +72,11 @@ async fn ends_all_tasks_with_the_call() {
     aborted.abort();
     assert!(aborted.await.unwrap_err().is_cancelled());
 
-    let is_released =
-        |entry: &Entry| entry.is_deletion() && entry.args[1].starts_with("ended-call");
-    eventually("all are released", SOON, async || log.count(is_released) == 5).await;
+    // One command may release several of them.
+    for end in ["return", "error", "panic", "abort", "drop"] {
+        let key = format!("ended-call:{end}");
+        log.wait_for(|entry| entry.is_deletion() && entry.has(&key), SOON).await;
+    }
     assert_eq!(count_keys(&mut redis).await, 0);
     eventually("the tasks have ended", SOON, async || tasks() == start).await;
     log.settle().await;
