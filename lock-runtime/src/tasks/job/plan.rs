@@ -53,15 +53,22 @@ struct Current {
     is_own: bool,
     /// Whether the instance has to report the time if it has no run.
     needs_report: bool,
-    /// Whether the run has failed here. The instance then looks only to learn of another's success.
-    has_failed: bool,
-    /// Whether the instance knows that the run has begun, here or elsewhere.
-    has_begun: bool,
+    progress: Progress,
+}
+
+/// What the instance knows of a run that has not succeeded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Unknown,
+    /// It has begun, here or elsewhere.
+    Begun,
+    /// The instance now looks only to learn of another's success.
+    FailedHere,
 }
 
 impl Current {
     fn new(due: SystemTime, is_own: bool, needs_report: bool) -> Self {
-        Self { due, is_own, needs_report, has_failed: false, has_begun: false }
+        Self { due, is_own, needs_report, progress: Progress::Unknown }
     }
 }
 
@@ -190,8 +197,11 @@ impl Plan {
             return (ending == Ending::NotBegun).then_some(due);
         };
         current.needs_report &= ending == Ending::NotBegun;
-        current.has_failed = ending == Ending::Failed;
-        current.has_begun |= ending == Ending::Interrupted;
+        current.progress = match ending {
+            Ending::Failed => Progress::FailedHere,
+            Ending::Interrupted => Progress::Begun,
+            Ending::Done | Ending::NotBegun => current.progress,
+        };
         self.state = match ending {
             Ending::Done => State::Settled,
             Ending::Failed => State::Look { earlier: 1 },
@@ -248,18 +258,21 @@ impl Plan {
         let earlier = if let State::Look { earlier } = self.state { earlier } else { 0 };
         self.state = State::Look { earlier: earlier.saturating_add(1) };
         self.has_looked = true;
+        let is_too_late = self.is_too_late(self.due()?, now);
         let current = self.current.as_mut()?;
-        let Current { due, is_own, has_failed, .. } = *current;
+        let Current { due, is_own, progress, .. } = *current;
         let has_begun = note.is_some_and(|note| note.is_of(due));
-        current.has_begun |= has_begun;
         let may_catch_up = is_own && late(due, now) <= self.catch_up;
         if is_done {
             current.needs_report = false;
             (self.state, self.owed) = (State::Settled, None);
-        } else if self.is_too_late(due, now) {
+        } else if is_too_late {
             self.state = State::Settled;
             return self.take_report();
-        } else if !has_failed && (has_begun || may_catch_up) {
+        } else if progress != Progress::FailedHere && (has_begun || may_catch_up) {
+            if has_begun {
+                current.progress = Progress::Begun;
+            }
             // A run with a note gets its lead when the locks are granted. Without one, the outage may hide a success too.
             let after = if was_outage && !has_begun { RECORD_LEAD } else { Duration::ZERO };
             self.state = State::Queue { after };
@@ -271,10 +284,11 @@ impl Plan {
 
     /// Records that the store could not be used. Returns a time that is now missed.
     pub(super) fn note_outage(&mut self, now: SystemTime) -> Option<SystemTime> {
-        let is_over = self.current.is_some_and(|Current { due, has_begun, .. }| {
+        let is_over = self.current.is_some_and(|Current { due, progress, .. }| {
             // A program may await the end of its times, so the last one does not sit out an outage without a reason.
-            let is_given_up =
-                self.upcoming.is_none() && !has_begun && late(due, now) > self.catch_up;
+            let is_given_up = self.upcoming.is_none()
+                && progress != Progress::Begun
+                && late(due, now) > self.catch_up;
             is_given_up || self.is_too_late(due, now)
         });
         self.state = if is_over { State::Settled } else { State::Outage };
