@@ -1,13 +1,15 @@
 //! Long queues: how often their waiters poll, and what a request costs.
 
+use std::mem;
+
 use futures_util::future::join_all;
 use harness::PgBouncer;
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 use tokio_postgres::Client;
 
-use super::{WAITERS, count, prepare, setup};
-use crate::patience::connect;
+use super::{WAITERS, count, prepare, setup, until};
+use crate::patience::{connect, wait_until};
 use crate::support::{assert_polling_waiter_is_served, ms};
 
 /// The limits of requests, as SQL.
@@ -124,6 +126,27 @@ async fn serves_a_waiter_behind_a_pooler_on_a_hot_key() {
     let pooler = PgBouncer::start(&server).await;
     let polling = connect(pooler.url()).await;
     assert_polling_waiter_is_served(&notified, &polling).await;
+}
+
+/// The waiter polls every 100 ms, and may be late for far longer than three of those intervals.
+#[tokio::test]
+async fn keeps_the_position_of_a_late_waiter_behind_a_pooler() {
+    let (server, database) = prepare(&[postgres::SCHEMA]).await;
+    reset(&database).await;
+    let pooler = PgBouncer::start(&server).await;
+    let locks = connect(pooler.url()).await;
+    let _waiter = tokio::spawn(locks.lock("k").wait_forever().into_future());
+    until(&database, WAITERS, 1).await;
+    let deadline =
+        "SELECT (extract(epoch FROM alive_until) * 1000)::bigint FROM lock_runtime.waiter";
+    let mut last = count(&database, deadline).await;
+    wait_until("two polls follow each other closely", async || {
+        let deadline = count(&database, deadline).await;
+        (100..500).contains(&(deadline - mem::replace(&mut last, deadline)))
+    })
+    .await;
+    let has_time = "SELECT count(*) FROM lock_runtime.waiter WHERE alive_until > now() + '2 s'";
+    until(&database, has_time, 1).await;
 }
 
 #[tokio::test]

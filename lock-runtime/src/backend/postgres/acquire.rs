@@ -48,10 +48,7 @@ pub(super) async fn take(
     let may_wait = waiter.may_queue(Instant::now());
     let mut subscription = may_wait.then(|| listener.subscribe_if_listening(token)).flatten();
     loop {
-        let interval = waiter.may_queue(Instant::now()).then(|| match &subscription {
-            Some(_) if !listener.is_listening() => WITHOUT_NOTIFICATIONS,
-            _ => waiter.poll_interval(),
-        });
+        let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
         let key = claim.key.clone();
         let inbox = listener.channel();
         let acquire = Acquire { key, token, ttl, is_fenced, checks_record, limit, interval, inbox };
@@ -90,7 +87,14 @@ pub(super) async fn take(
             }
             outcome => return Err(unexpected(outcome)),
         }
-        waiter.queued(sent, read_queued(&reply)?, Instant::now());
+        let mut queued = read_queued(&reply)?;
+        // The server is not told of the shorter interval. It takes a waiter for dead after three intervals, so a delay
+        // of a fifth of a second would cost the waiter its position.
+        if subscription.is_some() && !listener.is_listening() {
+            let earlier = waiter.poll_interval().saturating_sub(WITHOUT_NOTIFICATIONS);
+            queued.poll_in = queued.poll_in.saturating_sub(earlier);
+        }
+        waiter.queued(sent, queued, Instant::now());
         drop(reply); // a row keeps the buffer of its whole batch alive, and the wait may be long
         let subscription = if let Some(subscription) = &subscription {
             subscription
