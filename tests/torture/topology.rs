@@ -329,7 +329,8 @@ impl Servers {
 async fn start_single(amnesia: bool) -> Server {
     Server::builder()
         .config(if amnesia { "appendonly no" } else { "appendonly yes" })
-        .config("appendfsync always")
+        // A killed process loses no write even so. On a busy disk, one `fsync` can outlast a lease.
+        .config("appendfsync no")
         .config("auto-aof-rewrite-percentage 0")
         .config("busy-reply-threshold 100")
         .config("enable-debug-command local")

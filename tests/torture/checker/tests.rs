@@ -2,6 +2,8 @@
 
 mod groups;
 
+use std::ops::RangeInclusive;
+
 use super::*;
 use crate::history::{Attempt, Holder, Key};
 use crate::{TTL, millis};
@@ -65,6 +67,14 @@ fn seen(time: u64, token: &str) -> Entry {
 fn seen_with_ttl(time: u64, token: &str, left: Option<Duration>) -> Entry {
     let holder = Some(Holder { token: token.to_owned(), left });
     at(time, Event::Seen { sent: millis(time - 1), key: K, holder })
+}
+
+/// Adds an observation of a token every 10 ms.
+fn watched(token: &str, times: RangeInclusive<u64>, history: &[Entry]) -> Vec<Entry> {
+    let mut history = history.to_vec();
+    history.extend(times.step_by(10).map(|time| seen(time, token)));
+    history.sort_by_key(|entry| entry.at);
+    history
 }
 
 fn seen_free(time: u64) -> Entry {
@@ -251,13 +261,13 @@ mod violations {
 
     #[test]
     fn reports_key_without_holder() {
-        let history = [granted(0, A, 1, 930), ended(10, A), seen(20, "t"), seen(1_130, "t")];
+        let history = watched("t", 20..=1_130, &[granted(0, A, 1, 930), ended(10, A)]);
         assert_eq!(kinds(&history), [Kind::Orphan]);
     }
 
     #[test]
     fn reports_key_renewed_after_end_of_holder() {
-        let history = [seen(1, "t"), granted(2, A, 1, 930), ended(400, A), seen(1_600, "t")];
+        let history = watched("t", 1..=1_600, &[granted(2, A, 1, 930), ended(400, A)]);
         assert_eq!(kinds(&history), [Kind::Orphan]);
     }
 
@@ -412,45 +422,30 @@ mod valid {
 
     #[test]
     fn accepts_orphaned_key_for_one_ttl() {
-        assert_no_violations(&[
-            granted(0, A, 1, 930),
-            ended(1, A),
-            seen(20, "t"),
-            seen(1_100, "t"),
-        ]);
+        assert_no_violations(&watched("t", 20..=1_100, &[granted(0, A, 1, 930), ended(1, A)]));
     }
 
     #[test]
     fn accepts_key_renewed_for_its_holder() {
-        assert_no_violations(&[
-            granted(0, A, 1, 930),
-            seen(20, "t"),
-            holds(700, A, 1_600),
-            holds(1_400, A, 2_300),
-            seen(2_000, "t"),
-        ]);
+        let history = [granted(0, A, 1, 930), holds(700, A, 1_600), holds(1_400, A, 2_300)];
+        assert_no_violations(&watched("t", 20..=2_000, &history));
     }
 
     #[test]
     fn accepts_key_renewed_late_after_fault() {
-        assert_no_violations(&[
-            granted(0, A, 1, 930),
-            seen(20, "t"),
-            faulty(30, 0, false),
-            healed(1_900, 0),
-            seen(2_500, "t"),
-        ]);
+        let history = [granted(0, A, 1, 930), faulty(30, 0, false), healed(1_900, 0)];
+        assert_no_violations(&watched("t", 20..=2_500, &history));
     }
 
     #[test]
     fn accepts_consecutive_orphans_of_one_key() {
-        assert_no_violations(&[
-            granted(0, A, 1, 930),
-            ended(1, A),
-            seen(20, "t"),
-            seen(1_000, "u"),
-            seen(2_000, "v"),
-        ]);
+        let first = watched("t", 20..=990, &[granted(0, A, 1, 930), ended(1, A)]);
+        assert_no_violations(&watched("u", 1_000..=2_000, &first));
+    }
+
+    #[test]
+    fn accepts_key_seen_again_after_standstill() {
+        assert_no_violations(&[seen(20, "t"), seen(1_620, "t"), granted(1_630, A, 1, 2_530)]);
     }
 
     #[test]
