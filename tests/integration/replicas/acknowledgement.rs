@@ -15,6 +15,12 @@ use crate::support::{
     wait_for_waiters, wait_until_absent, warm_up,
 };
 
+/// Returns a builder for a test that reads the server's count of acknowledgements. The server waits half a timeout for
+/// them, and a busy machine must not use up the other half.
+fn unhurried() -> Builder {
+    LockManager::builder().timeout(Duration::from_secs(3))
+}
+
 /// Starts a master and its replicas.
 async fn start(count: usize) -> (Server, Vec<Server>) {
     let settings = || Server::builder().config("repl-ping-replica-period 1");
@@ -153,7 +159,7 @@ async fn f75_sends_no_wait_with_polls() {
 /// The master has granted the lock, which must not stay there.
 #[tokio::test]
 async fn f75_f76_releases_a_grant_without_acknowledgement() {
-    let (master, replicas, locks) = setup(LockManager::builder()).await;
+    let (master, replicas, locks) = setup(unhurried()).await;
     replicas[0].pause();
     let began = Instant::now();
     let error = locks.lock("k").await.unwrap_err();
@@ -190,7 +196,7 @@ async fn f79_loses_a_deleted_lock_at_once_without_replicas() {
 #[tokio::test]
 async fn f74_rejects_one_acknowledgement_of_two() {
     let (master, replicas) = start(2).await;
-    let two = LockManager::builder().replicas(2).connect(master.url()).await.unwrap();
+    let two = unhurried().replicas(2).connect(master.url()).await.unwrap();
     let one = LockManager::builder().replicas(1).connect(master.url()).await.unwrap();
     replicas[1].pause();
     assert_fails(two.lock("k").await, "of 2 replicas");
@@ -201,7 +207,7 @@ async fn f74_rejects_one_acknowledgement_of_two() {
 /// The previous holder writes the hand-over, on another connection.
 #[tokio::test]
 async fn f78_requires_acknowledgement_of_a_hand_over() {
-    let (master, replicas, locks) = setup(LockManager::builder()).await;
+    let (master, replicas, locks) = setup(unhurried()).await;
     let guard = locks.lock("k").wait(PATIENCE).await.unwrap();
     let waiter = tokio::spawn(locks.lock("k").wait(ms(3_000)).into_future());
     wait_for_waiters(&mut master.connection().await, "k", 1).await;
@@ -230,15 +236,12 @@ async fn f79_grants_one_holder_over_a_planned_failover() {
 async fn f77_reports_missing_replicas_at_start() {
     let (master, _replicas) = start(1).await;
     assert_fails(
-        LockManager::builder().replicas(2).connect(master.url()).await,
+        unhurried().replicas(2).connect(master.url()).await,
         "only 1 of the 2 replicas that `replicas` requires",
     );
     let cluster = Cluster::start().await;
-    assert_fails(
-        LockManager::builder().replicas(2).connect(cluster.url()).await,
-        "1 of the 2 replicas",
-    );
-    let locks = LockManager::builder().replicas(1).connect(cluster.url()).await.unwrap();
+    assert_fails(unhurried().replicas(2).connect(cluster.url()).await, "1 of the 2 replicas");
+    let locks = unhurried().replicas(1).connect(cluster.url()).await.unwrap();
     // Only replicas of the lock's own server count.
     let owner = cluster.owner("k").await;
     cluster.nodes()[3 + (owner + 1) % 3].pause();

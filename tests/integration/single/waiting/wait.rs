@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use harness::{Child, Server, eventually};
 use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands;
+use redis::aio::MultiplexedConnection;
 
 use crate::support::{
     AT_ONCE, LONG, RENEWED_TTL, SOON, clients, count_keys, is_acquire, is_grant, is_release, ms,
@@ -121,8 +122,7 @@ async fn leaves_nothing_after_waits() {
     const WAITS: usize = 400;
     let (_server, locks, mut redis) = setup().await;
     for i in 0..WAITS {
-        let ttl = if i % 2 == 0 { ms(400) } else { LONG };
-        occupy(&mut redis, &format!("k{i}"), ttl).await;
+        occupy(&mut redis, &format!("k{i}"), LONG).await;
     }
     let mut watch = redis.clone();
     let mut connections = async || clients(&mut watch).await.len();
@@ -149,12 +149,17 @@ async fn leaves_nothing_after_waits() {
             }
         });
     }
+    let channels = async |redis: &mut MultiplexedConnection| -> Vec<String> {
+        redis::cmd("PUBSUB").arg("CHANNELS").arg("*").query_async(redis).await.unwrap()
+    };
+    eventually("a call waits", SOON, async || !channels(&mut redis).await.is_empty()).await;
+    let freed: Vec<_> = (0..WAITS).step_by(2).map(|i| format!("k{i}")).collect();
+    redis.del(freed).await.unwrap();
     let outcomes = waits.join_all().await;
     let count = |what| outcomes.iter().filter(|&&outcome| outcome == what).count();
     assert_eq!((count("granted"), count("busy"), count("dropped")), (200, 100, 100));
 
-    let channels: Vec<String> =
-        redis::cmd("PUBSUB").arg("CHANNELS").arg("*").query_async(&mut redis).await.unwrap();
+    let channels = channels(&mut redis).await;
     assert_eq!(channels.len(), 1, "the one of the connection: {channels:?}");
     eventually("there are no more connections than before", SOON, async || {
         connections().await == 2
