@@ -52,11 +52,11 @@ pub(super) enum Outcome {
 }
 
 impl Locks {
-    /// Releases the locks, and returns the error of one that was lost. A release that the store has not confirmed goes
-    /// on in the background.
-    pub(super) async fn release(self) -> Option<LockError> {
-        let released = [self.run.release().await, self.job.release().await];
-        released.into_iter().filter_map(Result::err).find(LockError::is_lost)
+    /// Releases the locks of a try that has not succeeded, so a loss no longer matters. A release that the store has
+    /// not confirmed goes on in the background.
+    pub(super) async fn release(self) {
+        let _ = self.run.release().await;
+        let _ = self.job.release().await;
     }
 }
 
@@ -192,7 +192,7 @@ impl Job {
             Err(error) => return Ok(self.do_without_note(&error)),
         };
         let (crashes, next) = match stored {
-            // A run that is made up by hand knows no next time, and must not take that from the job's instances.
+            // A run that is made up by hand knows no next time, and must not erase the one that is stored.
             Some(note) if note.is_of(due) => (note.crashes, next.or(note.next)),
             // An old run is made up, and the note has to stay with the current one. A note of a time that has not come
             // is from a wrong clock, and would stand in the way of all runs until then.
