@@ -1,10 +1,18 @@
 //! A short run of the whole program.
 
+use std::path::Path;
 use std::process::Command;
+
+/// A file system that Linux keeps in memory.
+const MEMORY: &str = "/dev/shm";
 
 #[test]
 fn finds_no_violations_in_ten_seconds() {
     let mut torture = Command::new(env!("CARGO_BIN_EXE_torture"));
+    // Redis and the clients write to files all the time, and a busy disk can hold up one write for longer than a lease.
+    if Path::new(MEMORY).is_dir() {
+        torture.env("TMPDIR", MEMORY);
+    }
     let output = torture.args(["--seconds", "10", "--seed", "7"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
