@@ -9,10 +9,6 @@ use crate::{GRACE, PAIR};
 
 /// Allows for clocks and for the latency of the server.
 const SLACK: Duration = Duration::from_millis(100);
-/// The longest time between two observations of one sighting. The observer looks every 50 ms, so a longer time means
-/// that the server or the machine has stood still. The key may have expired meanwhile, and have been granted to the same
-/// token again.
-const UNOBSERVED: Duration = Duration::from_millis(250);
 
 /// A series of observations in which a key has the same token.
 #[derive(Debug, Clone)]
@@ -56,7 +52,9 @@ pub(super) fn check(history: &[Entry], holds: &[Hold], ttl: Duration) -> Vec<Vio
                 let grace = if holder.token.ends_with('!') { GRACE } else { Duration::ZERO };
                 let new = Sighting { token, from: at, until: sent };
                 let sighting = sightings.entry(key).or_insert_with(|| new.clone());
-                if sighting.token != new.token || at > sighting.until + UNOBSERVED {
+                // The observer looks every 50 ms. After a much longer time, the server or the machine has stood still.
+                // The key may have expired meanwhile, and have been granted to the same token again.
+                if sighting.token != new.token || at > sighting.until + ttl / 4 {
                     *sighting = new;
                 }
                 sighting.until = sent;
