@@ -48,10 +48,9 @@ impl<T: Transport> SenderTask<T> {
             }
             // If all replies have come at once, the server is idle. If we woke all callers, it would stay idle until
             // the last of them had queued its next request, and then the client would be idle while the server works.
-            // So half of the batches wait for the next pass. Their callers then run while the server works for the
-            // others.
-            let held_back = if batches.is_empty() { finished.len() / 2 } else { 0 };
-            for batch in finished.drain(..finished.len() - held_back) {
+            // So half of the callers wait for the next pass, and then run while the server works for the others.
+            let count = if batches.is_empty() { first_half(&finished) } else { finished.len() };
+            for batch in finished.drain(..count) {
                 self.deliver(batch);
             }
             // Tokio runs a woken task next, ahead of the other callers that are about to send. Without this yield, most
@@ -99,6 +98,19 @@ impl<T: Transport> SenderTask<T> {
             let _ = caller.send(replies.next().map(|reply| Sent { at, reply }).ok_or(error));
         }
     }
+}
+
+/// Returns how many batches, from the first, have about half of all callers. Half of the batches would not do: with 32,
+/// 31 and 1 callers, only one would be held back, and their next requests would form the same three batches again.
+fn first_half<T: Transport>(finished: &VecDeque<FinishedBatch<T>>) -> usize {
+    let sizes = finished.iter().map(|batch| batch.callers.len());
+    let (all, mut before) = (sizes.clone().sum::<usize>(), 0);
+    let is_in_first_half = |size: &usize| {
+        let middle = before + size / 2;
+        before += size;
+        middle <= all / 2
+    };
+    sizes.take_while(is_in_first_half).count()
 }
 
 async fn finish<T: Transport>(

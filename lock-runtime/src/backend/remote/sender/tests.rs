@@ -64,11 +64,12 @@ async fn sends_a_burst_in_order_beyond_the_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn keeps_the_server_busy_while_half_of_the_callers_run() {
-    let sender = Arc::new(Sender::new(Echo::<2> { delay: SLOW, ..Echo::default() }, TIMEOUT));
+    let sender = Arc::new(Sender::new(Echo::<3> { delay: SLOW, ..Echo::default() }, TIMEOUT));
     // Not polled again, so that no other request goes directly.
     let mut direct = Box::pin(sender.send(Lane::Other, 99));
     assert!(direct.as_mut().now_or_never().is_none());
-    let callers = (0..6).map(|n| {
+    // Batches of three, three and one.
+    let callers = (0..7).map(|n| {
         let sender = Arc::clone(&sender);
         tokio::spawn(async move {
             sender.send(Lane::Other, n).await.unwrap();
@@ -78,7 +79,7 @@ async fn keeps_the_server_busy_while_half_of_the_callers_run() {
         })
     });
     let seen: Vec<_> = join_all(callers).await.into_iter().map(Result::unwrap).collect();
-    assert_eq!([&seen[0], &seen[5]], [&[3, 4, 5], &[10, 11, 12]]);
+    assert_eq!([&seen[2][..], &seen[3]], [&[6][..], &[10, 11, 12]]);
 }
 
 #[tokio::test(start_paused = true)]
