@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use crate::fleet::START;
 use crate::history::{Body, COUPON, Entry, Event, JOB, LEADER, Outcome};
-use crate::story::{Fault, GLITCH, Id, Kind, MAX_SKEW, Options, SECOND, Settings, Step, Story};
+use crate::story::{
+    Fault, GLITCH, Id, Kind, Load, MAX_SKEW, Options, PAUSE, SECOND, Settings, Step, Story,
+};
 
 /// How long a run may wait for its repetition: the ttl of a dead holder, that of a waiter that was handed the lock just
 /// as it was cut off, and some seconds for noticing.
@@ -191,11 +193,12 @@ impl<'a> Facts<'a> {
             let next = (time_of(due) + self.settings.period).min(self.settings.kind.length());
             let stopped = tries.iter().filter(|it| it.outcome == Outcome::Stopped).count();
             // Without the permission for values, an instance cannot learn that a run has begun. With a wrong clock, the
-            // instances disagree about which run is the current one.
+            // instances disagree about which run is the current one, and a run may even begin before its time.
             if self.has_succeeded(due)
                 || stopped >= MAX_CRASHES
                 || !self.settings.may_use_values
-                || self.has_wrong_clock(None, &(tries[0].time.start..next))
+                || self.has_wrong_clock(None, &(time_of(due).saturating_sub(MAX_SKEW)..next))
+                || tries[0].time.start + MAX_SKEW < time_of(due)
             {
                 continue;
             }
@@ -235,8 +238,18 @@ impl<'a> Facts<'a> {
             let time = time_of(due).saturating_sub(MAX_SKEW)
                 ..time_of(due) + self.settings.period + SECOND * 15;
             let is_witness = |(id, (_, up)): &(Id, &(Options, Range<Duration>))| {
+                // An instance that is queued for a run keeps it for its turn, which may not come before its own end.
+                // It still has to report the later times.
+                let is_in_the_way = |it: &Try| {
+                    it.instance != *id && it.time.start < time.end && up.end <= it.time.end
+                };
+                let period = self.settings.period;
+                let may_be_queued = (known.contains(&(due + period.as_secs()))
+                    || up.end < time.end + period)
+                    && self.runs.values().flatten().any(is_in_the_way);
                 up.start < time.start
                     && time.end < up.end
+                    && !may_be_queued
                     && !self.has_wrong_clock(Some(*id), &time)
             };
             if !known.contains(&due)
@@ -298,9 +311,13 @@ impl<'a> Facts<'a> {
         if let Some(due) = self.times(calm.start..calm.end.saturating_sub(period)).find(is_lost) {
             return Err((JOB, time_of(due) + period, format!("the run of {due} does not succeed")));
         }
-        match (0..self.instances.len())
-            .find(|id| self.is_healthy(*id, &calm) && !served.contains(id))
-        {
+        let healthy = || (0..self.instances.len()).filter(|id| self.is_healthy(*id, &calm));
+        // In a rush, the plain calls of an instance that waits longer can keep the queue too long for the others.
+        let is_outwaited = |id: &Id| {
+            let Options { is_hot, wait, .. } = self.instances[*id].0;
+            kind == Kind::Rush && !is_hot && healthy().any(|it| self.instances[it].0.wait > wait)
+        };
+        match healthy().find(|id| !served.contains(id) && !is_outwaited(id)) {
             Some(id) => Err((COUPON, calm.end, format!("#{id} serves no call"))),
             None => Ok(()),
         }
@@ -327,12 +344,27 @@ impl<'a> Facts<'a> {
                         .is_some_and(|served| served.len() >= 50 && !served.contains(id))
                 };
                 let is_hot = self.instances[*id].0.is_hot;
-                is_hot && self.is_healthy(*id, &time) && (first..first + 3).all(serves_others)
+                is_hot
+                    && self.is_healthy(*id, &time)
+                    && (first..first + 3).all(serves_others)
+                    && !self.has_no_call_at_times(*id, &time)
             };
             if let Some(id) = (0..self.instances.len()).find(starves) {
                 return Err((COUPON, time.end, format!("#{id} serves no call for three seconds")));
             }
         }
         Ok(())
+    }
+
+    /// Whether all callers of an instance pause at once after a failure. With no call left, it leaves the store's queue.
+    fn has_no_call_at_times(&self, id: Id, time: &Range<Duration>) -> bool {
+        let Load::Callers(count) = self.instances[id].0.load else { return false };
+        let is_failure = |entry: &&Entry| {
+            matches!(entry.event, Event::NotServed(..))
+                && entry.instance == Some(id)
+                && time.contains(&entry.at)
+        };
+        let failures: Vec<_> = self.history.iter().filter(is_failure).map(|it| it.at).collect();
+        failures.windows(count as usize).any(|all| all[all.len() - 1] < all[0] + PAUSE)
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::fleet::{INSTANCE, Instance};
 use crate::history::{Body, COUPON, Event, JOB, LEADER, Outcome};
 use crate::link::Link;
-use crate::story::{Kind, Load, MINUTE, MS, Options, SECOND, between, one_of};
+use crate::story::{Kind, Load, MINUTE, MS, Options, PAUSE, SECOND, between, one_of};
 
 /// Runs until `terminated`, and then shuts down. All tasks end with this future, as they do with a process.
 pub(crate) async fn main(instance: Instance, terminated: oneshot::Receiver<()>) {
@@ -144,8 +144,7 @@ impl Service {
             if gives_up { timeout(patience, call).await.unwrap_or(Ok(())) } else { call.await };
         if let Err(why) = result {
             self.instance.log(Event::NotServed(body.keys[0], why));
-            // Without this pause, a caller whose calls fail at once would keep the paused clock from advancing.
-            sleep(MS * 50).await;
+            sleep(PAUSE).await;
         }
     }
 

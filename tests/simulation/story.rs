@@ -15,6 +15,8 @@ pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 pub(crate) const MAX_SKEW: Duration = Duration::from_secs(2);
 /// For how long a clock is wrong in a glitch. Other jumps last minutes.
 pub(crate) const GLITCH: Duration = Duration::from_secs(2);
+/// How long a caller pauses after a failure. Otherwise, calls that fail at once would stop the paused clock.
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// The two scales of time. A rush of hours would take too long to compute.
 #[derive(Debug, Clone, Copy, PartialEq)]
