@@ -30,6 +30,8 @@ use crate::support::LONG_TTL;
 const VERSION_3: &str = include_str!("postgres/version_3.sql");
 /// `postgres::SCHEMA` of the release with version 5. Like that of version 3, this copy never changes.
 const VERSION_5: &str = include_str!("postgres/version_5.sql");
+/// The same for version 6.
+const VERSION_6: &str = include_str!("postgres/version_6.sql");
 const APP: &str = "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA lock_runtime TO app";
 const LEASES: &str = "SELECT count(*) FROM lock_runtime.lease";
 const MEMBERS: &str = "SELECT count(*) FROM lock_runtime.member";

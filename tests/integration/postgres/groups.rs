@@ -152,3 +152,24 @@ async fn joins_a_reader_that_has_not_confirmed_a_hand_over() {
     assert!(locks.lock("k").await.unwrap_err().is_busy());
     assert_eq!(count(&other, READER).await, 1);
 }
+
+/// The release of a call that was given up may run at the same time as its acquire, and is repeated for that reason.
+#[tokio::test]
+async fn frees_a_group_that_began_during_the_release_of_its_member() {
+    // Holds a release up after it has looked for the lease, until there is one.
+    let delay = "CREATE FUNCTION delay() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+                 WHILE NOT EXISTS (SELECT FROM lock_runtime.lease) LOOP PERFORM pg_sleep(0.01); END LOOP; \
+                 RETURN NULL; END $$; \
+                 CREATE TRIGGER delay BEFORE DELETE ON lock_runtime.waiter EXECUTE FUNCTION delay()";
+    let release = "SELECT lock_runtime.release_members('{k}', '{reader}', '{t}')";
+    let (server, owner) = prepare(&[postgres::SCHEMA, delay]).await;
+    let releaser = client(&server.url()).await;
+    let (released, ()) = tokio::join!(releaser.batch_execute(release), async {
+        until(&owner, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", 1)
+            .await;
+        assert_eq!(count(&owner, READER).await, 1);
+    });
+    released.unwrap();
+    releaser.batch_execute(release).await.unwrap();
+    assert_eq!(count(&owner, LEASES).await + count(&owner, MEMBERS).await, 0);
+}

@@ -62,7 +62,7 @@ pub(crate) const SCHEMA: &str = script![
 ];
 
 /// The version that [`SCHEMA`] installs: `target` in `begin.sql`.
-const CURRENT: i32 = 6;
+const CURRENT: i32 = 7;
 
 /// How long a migration may take, in timeouts. It does far more than a request, and may have to wait for the migration
 /// of another process.

@@ -9,7 +9,7 @@
 -- replaces all functions, and passes the existing owners and privileges on to what it has added.
 DO $migrations$
 DECLARE
-  target constant integer := 6; -- the version that this script installs
+  target constant integer := 7; -- the version that this script installs
   installed integer := 0;
   old_functions oid[];
   old_tables oid[];

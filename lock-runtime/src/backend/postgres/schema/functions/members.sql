@@ -185,7 +185,10 @@ BEGIN
     -- `member`, it would count as a plain waiter: it would block the waiters behind it, and could be handed the lock.
     DELETE FROM lock_runtime.waiter WHERE token = ANY (batch.tokens);
     FOREACH claimant IN ARRAY batch.tokens LOOP
+      -- If there was no lease to lock, a late acquire of this token may have begun a group since. Its member has to stay
+      -- for the next release: no request can free a group without members before its lease is over.
       DELETE FROM lock_runtime.member WHERE token = claimant AND key = batch.key
+        AND (held.key IS NOT NULL OR NOT EXISTS (SELECT FROM lock_runtime.lease WHERE key = batch.key))
       RETURNING CASE WHEN group_token = own_group AND expires_at > clock_timestamp() THEN 'held' END INTO outcome;
       outcome := coalesce(outcome, 'lost');
       RETURN NEXT;
