@@ -146,7 +146,8 @@ pub(super) async fn etcd(plan: Plan) {
     let mut etcd = Etcd::start_with(&[Etcd::FSYNC, "--pre-vote"]).await;
     let probe = Probe::new(1, (0..MEMBERS).map(|member| Target::Etcd(etcd.addr(member))));
     let mut service = Service::start(plan, &etcd.url(), probe).await;
-    let members = followers_first(etcd.leader().await);
+    let leader = etcd.leader().await;
+    let members = followers_first(leader);
     let (name, dead) = members[0];
     service.measure_without(name, Dead, false, async { etcd.kill(dead) }).await;
     service.step("restart", etcd.restart(dead)).await;
@@ -156,7 +157,13 @@ pub(super) async fn etcd(plan: Plan) {
             etcd.leader().await;
         };
         service.measure_without(name, Silent, false, silence).await;
-        service.step("SIGCONT", async { etcd.resume(member) }).await;
+        if member == leader {
+            // Before etcd 3.4.31, a leader that is resumed revokes the live leases (etcd's issue 15247).
+            etcd.kill(member);
+            service.step("restart", etcd.restart(member)).await;
+        } else {
+            service.step("SIGCONT", async { etcd.resume(member) }).await;
+        }
     }
     service.stop().await;
 }
