@@ -312,10 +312,13 @@ impl<'a> Facts<'a> {
             return Err((JOB, time_of(due) + period, format!("the run of {due} does not succeed")));
         }
         let healthy = || (0..self.instances.len()).filter(|id| self.is_healthy(*id, &calm));
-        // In a rush, the plain calls of an instance that waits longer can keep the queue too long for the others.
+        // In a rush, an instance that waits longer can make the queue too long for one that does not keep its position.
         let is_outwaited = |id: &Id| {
             let Options { is_hot, wait, .. } = self.instances[*id].0;
-            kind == Kind::Rush && !is_hot && healthy().any(|it| self.instances[it].0.wait > wait)
+            let keeps_position = is_hot && !self.has_no_call_at_times(*id, &calm);
+            kind == Kind::Rush
+                && !keeps_position
+                && healthy().any(|it| self.instances[it].0.wait > wait)
         };
         match healthy().find(|id| !served.contains(id) && !is_outwaited(id)) {
             Some(id) => Err((COUPON, calm.end, format!("#{id} serves no call"))),
@@ -365,6 +368,8 @@ impl<'a> Facts<'a> {
                 && time.contains(&entry.at)
         };
         let failures: Vec<_> = self.history.iter().filter(is_failure).map(|it| it.at).collect();
-        failures.windows(count as usize).any(|all| all[all.len() - 1] < all[0] + PAUSE)
+        // A call makes its last try by itself, so it has left the others a round trip before it fails.
+        let absence = PAUSE + self.settings.latency * 4;
+        failures.windows(count as usize).any(|all| all[all.len() - 1] < all[0] + absence)
     }
 }
