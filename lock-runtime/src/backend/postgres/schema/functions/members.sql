@@ -186,9 +186,10 @@ BEGIN
     DELETE FROM lock_runtime.waiter WHERE token = ANY (batch.tokens);
     FOREACH claimant IN ARRAY batch.tokens LOOP
       -- If there was no lease to lock, a late acquire of this token may have begun a group since. Its member has to stay
-      -- for the next release: no request can free a group without members before its lease is over.
+      -- for the next release: no request can free a group without members before its lease is over. `purge` removes
+      -- the members of a group that has ended.
       DELETE FROM lock_runtime.member WHERE token = claimant AND key = batch.key
-        AND (held.key IS NOT NULL OR NOT EXISTS (SELECT FROM lock_runtime.lease WHERE key = batch.key))
+        AND (held.key IS NOT NULL OR group_token IS NULL)
       RETURNING CASE WHEN group_token = own_group AND expires_at > clock_timestamp() THEN 'held' END INTO outcome;
       outcome := coalesce(outcome, 'lost');
       RETURN NEXT;
