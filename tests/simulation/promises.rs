@@ -238,7 +238,7 @@ impl<'a> Facts<'a> {
             let time = time_of(due).saturating_sub(MAX_SKEW)
                 ..time_of(due) + self.settings.period + SECOND * 15;
             let is_witness = |(id, (_, up)): &(Id, &(Options, Range<Duration>))| {
-                // An instance that is queued for a run keeps it for its turn, which may not come before its own end.
+                // A queued instance may stop before its turn, without reporting that run.
                 // It still has to report the later times.
                 let is_in_the_way = |it: &Try| {
                     it.instance != *id && it.time.start < time.end && up.end <= it.time.end
@@ -312,7 +312,7 @@ impl<'a> Facts<'a> {
             return Err((JOB, time_of(due) + period, format!("the run of {due} does not succeed")));
         }
         let healthy = || (0..self.instances.len()).filter(|id| self.is_healthy(*id, &calm));
-        // In a rush, an instance that waits longer can make the queue too long for one that does not keep its position.
+        // Instances with a longer `wait` can lengthen the queue until this one always gives up its position.
         let is_outwaited = |id: &Id| {
             let Options { is_hot, wait, .. } = self.instances[*id].0;
             let keeps_position = is_hot && !self.has_no_call_at_times(*id, &calm);
@@ -368,7 +368,7 @@ impl<'a> Facts<'a> {
                 && time.contains(&entry.at)
         };
         let failures: Vec<_> = self.history.iter().filter(is_failure).map(|it| it.at).collect();
-        // A call makes its last try by itself, so it has left the others a round trip before it fails.
+        // A call leaves the line of `hot` for its last try, one round trip before it fails.
         let absence = PAUSE + self.settings.latency * 4;
         failures.windows(count as usize).any(|all| all[all.len() - 1] < all[0] + absence)
     }

@@ -329,7 +329,7 @@ impl Servers {
 async fn start_single(amnesia: bool) -> Server {
     Server::builder()
         .config(if amnesia { "appendonly no" } else { "appendonly yes" })
-        // A killed process loses no write even so. On a busy disk, one `fsync` can outlast a lease.
+        // On a busy disk, one `fsync` can outlast a lease. The kernel keeps the writes of a killed server without it.
         .config("appendfsync no")
         .config("auto-aof-rewrite-percentage 0")
         .config("busy-reply-threshold 100")

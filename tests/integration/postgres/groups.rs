@@ -156,7 +156,7 @@ async fn joins_a_reader_that_has_not_confirmed_a_hand_over() {
 /// The release of a call that was given up may run at the same time as its acquire, and is repeated for that reason.
 #[tokio::test]
 async fn frees_a_group_that_began_during_the_release_of_its_member() {
-    // Holds a release up after it has looked for the lease, until there is one.
+    // Pauses the release after its look for the lease, until a lease exists.
     let delay = "CREATE FUNCTION delay() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
                  WHILE NOT EXISTS (SELECT FROM lock_runtime.lease) LOOP PERFORM pg_sleep(0.01); END LOOP; \
                  RETURN NULL; END $$; \

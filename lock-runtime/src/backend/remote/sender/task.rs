@@ -100,7 +100,7 @@ impl<T: Transport> SenderTask<T> {
     }
 }
 
-/// Returns how many batches, from the first, have about half of all callers. Half of the batches would not do: with 32,
+/// Returns how many leading batches contain about half of the callers. Half of the batches would not do: with 32,
 /// 31 and 1 callers, only one would be held back, and their next requests would form the same three batches again.
 fn first_half<T: Transport>(finished: &VecDeque<FinishedBatch<T>>) -> usize {
     let sizes = finished.iter().map(|batch| batch.callers.len());
