@@ -163,13 +163,13 @@ async fn frees_a_group_that_began_during_the_release_of_its_member() {
                  CREATE TRIGGER delay BEFORE DELETE ON lock_runtime.waiter EXECUTE FUNCTION delay()";
     let release = "SELECT lock_runtime.release_members('{k}', '{reader}', '{t}')";
     let (server, owner) = prepare(&[postgres::SCHEMA, delay]).await;
-    let releaser = client(&server.url()).await;
-    let (released, ()) = tokio::join!(releaser.batch_execute(release), async {
+    let other = client(&server.url()).await;
+    let (released, ()) = tokio::join!(other.batch_execute(release), async {
         until(&owner, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", 1)
             .await;
         assert_eq!(count(&owner, READER).await, 1);
     });
     released.unwrap();
-    releaser.batch_execute(release).await.unwrap();
+    other.batch_execute(release).await.unwrap();
     assert_eq!(count(&owner, LEASES).await + count(&owner, MEMBERS).await, 0);
 }
