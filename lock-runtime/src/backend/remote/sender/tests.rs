@@ -79,7 +79,9 @@ async fn keeps_the_server_busy_while_half_of_the_callers_run() {
         })
     });
     let seen: Vec<_> = join_all(callers).await.into_iter().map(Result::unwrap).collect();
-    assert_eq!([&seen[2][..], &seen[3]], [&[6][..], &[10, 11, 12]]);
+    // The first three callers are woken at once, and the others only after the next requests of those have left.
+    assert_eq!(seen[..3], [[6]; 3]);
+    assert_eq!(seen[3..], [[10, 11, 12]; 4]);
 }
 
 #[tokio::test(start_paused = true)]
