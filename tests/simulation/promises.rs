@@ -238,15 +238,16 @@ impl<'a> Facts<'a> {
             let time = time_of(due).saturating_sub(MAX_SKEW)
                 ..time_of(due) + self.settings.period + SECOND * 15;
             let is_witness = |(id, (_, up)): &(Id, &(Options, Range<Duration>))| {
-                // A queued instance may stop before its turn, without reporting that run.
-                // It still has to report the later times.
+                // An instance that stops while it is queued behind another's run does not report its own. That excuses
+                // only this time: if the instance lives for another period, the next time has to be known.
+                let period = self.settings.period;
                 let is_in_the_way = |it: &Try| {
                     it.instance != *id && it.time.start < time.end && up.end <= it.time.end
                 };
-                let period = self.settings.period;
-                let may_be_queued = (known.contains(&(due + period.as_secs()))
-                    || up.end < time.end + period)
-                    && self.runs.values().flatten().any(is_in_the_way);
+                let owes_no_later_report =
+                    known.contains(&(due + period.as_secs())) || up.end < time.end + period;
+                let may_be_queued =
+                    owes_no_later_report && self.runs.values().flatten().any(is_in_the_way);
                 up.start < time.start
                     && time.end < up.end
                     && !may_be_queued

@@ -16,7 +16,7 @@ use crate::support::{
 };
 
 /// Returns a builder for a test that reads the server's count of acknowledgements. The server waits half a timeout for
-/// them, and a busy machine must not use up the other half.
+/// them, and a busy machine must not use up the other half. With `patient`, each such wait would take a second longer.
 fn unhurried() -> Builder {
     LockManager::builder().timeout(Duration::from_secs(3))
 }

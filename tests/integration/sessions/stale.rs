@@ -28,7 +28,8 @@ async fn accepts_slow_replies_within_the_timeout(server: &Server) {
 /// In etcd, the release takes two requests. The deletion at the end of `min_hold` takes one, and must not pass them.
 async fn reports_no_loss_if_min_hold_ends_during_the_release(server: &Server) {
     let (proxy, locks) = server.connect_by_proxy().await;
-    // The manager's thread connects for its first deletion. Behind the delay, that would make it too slow to pass.
+    // This makes the manager's thread connect. If it had to do so behind the delay, its deletion could never overtake
+    // the release, and the test would pass without the rule.
     take_turn(locks.lock("k").min_hold(ms(300))).await;
     let guard = locks.lock("k").wait(PATIENCE).min_hold(ms(300)).await.unwrap();
     proxy.to_client(Mode::Delay(ms(1_000)));

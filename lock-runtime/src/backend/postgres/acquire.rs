@@ -88,8 +88,8 @@ pub(super) async fn take(
             outcome => return Err(unexpected(outcome)),
         }
         let mut queued = read_queued(&reply)?;
-        // The server is not told of the shorter interval. It takes a waiter for dead after three intervals, so a delay
-        // of a fifth of a second would cost the waiter its position.
+        // Without notifications, the waiter polls early. The server is not told so, because it takes a waiter for dead
+        // after three of its intervals. With 100 ms, a delay of a fifth of a second would cost the waiter its position.
         if subscription.is_some() && !listener.is_listening() {
             let earlier = waiter.poll_interval().saturating_sub(WITHOUT_NOTIFICATIONS);
             queued.poll_in = queued.poll_in.saturating_sub(earlier);
