@@ -22,6 +22,7 @@ needs redis-server redis-server
 needs redis-cli redis-tools
 PATH="$PATH:/usr/sbin" needs nutcracker nutcracker
 needs faketime faketime
+needs cc gcc libc6-dev
 needs ip iproute2
 needs pgrep procps
 needs openssl openssl

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::eventually::{SERVER_LIMIT, settle};
-use crate::{Certificates, Child, eventually, port, program};
+use crate::{Certificates, Child, Disk, eventually, port, program};
 
 const READY: &str = "ready to serve client requests";
 
@@ -25,6 +25,8 @@ pub struct Etcd {
     dir: TempDir,
     certificates: Option<Certificates>,
     settings: Vec<String>,
+    /// One for each member, or none.
+    disks: Vec<Disk>,
 }
 
 #[derive(Debug)]
@@ -38,13 +40,16 @@ impl Etcd {
     /// The setting with which members wait for the disk, as they do in production.
     pub const FSYNC: &str = "--unsafe-no-fsync=false";
 
+    /// The setting with which a login costs as much as in production: about a tenth of a second of a core.
+    pub const DEFAULT_BCRYPT_COST: &str = "--bcrypt-cost=10";
+
     /// Starts three members on free ports.
     ///
     /// # Panics
     ///
     /// If etcd is not installed or does not start.
     pub async fn start() -> Self {
-        Self::create(3, None, &[]).await
+        Self::create(3, &[], None, &[]).await
     }
 
     /// Starts three members with further settings, such as `--quota-backend-bytes=16777216`.
@@ -53,7 +58,7 @@ impl Etcd {
     ///
     /// If etcd is not installed or does not start.
     pub async fn start_with(settings: &[&str]) -> Self {
-        Self::create(3, None, settings).await
+        Self::create(3, &[], None, settings).await
     }
 
     /// Starts one member whose clients have to use TLS.
@@ -62,7 +67,7 @@ impl Etcd {
     ///
     /// If etcd is not installed or does not start.
     pub async fn start_with_tls(certificates: &Certificates) -> Self {
-        Self::create(1, Some(certificates.clone()), &[]).await
+        Self::create(1, &[], Some(certificates.clone()), &[]).await
     }
 
     /// Starts one member whose clients have to present a certificate.
@@ -72,7 +77,7 @@ impl Etcd {
     /// If etcd is not installed or does not start.
     pub async fn start_with_client_certificates(certificates: &Certificates) -> Self {
         let authority = format!("--trusted-ca-file={}", certificates.authority().display());
-        Self::create(1, Some(certificates.clone()), &["--client-cert-auth", &authority]).await
+        Self::create(1, &[], Some(certificates.clone()), &["--client-cert-auth", &authority]).await
     }
 
     /// Starts a cluster of one member, with further settings.
@@ -81,14 +86,29 @@ impl Etcd {
     ///
     /// If etcd is not installed or does not start.
     pub async fn start_alone(settings: &[&str]) -> Self {
-        Self::create(1, None, settings).await
+        Self::create(1, &[], None, settings).await
     }
 
-    async fn create(count: usize, certificates: Option<Certificates>, settings: &[&str]) -> Self {
+    /// Starts one member on each of these disks, with [`FSYNC`](Self::FSYNC) and further settings.
+    ///
+    /// # Panics
+    ///
+    /// If etcd is not installed or does not start.
+    pub async fn start_on(disks: &[Disk], settings: &[&str]) -> Self {
+        Self::create(disks.len(), disks, None, &[&[Self::FSYNC], settings].concat()).await
+    }
+
+    async fn create(
+        count: usize,
+        disks: &[Disk],
+        certificates: Option<Certificates>,
+        settings: &[&str],
+    ) -> Self {
         let dir = TempDir::with_prefix("etcd-").expect("a folder can be created");
         let addresses: Vec<_> = (0..count).map(|_| (port::free(), port::free())).collect();
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        let mut cluster = Self { members: Vec::new(), dir, certificates, settings };
+        let mut cluster =
+            Self { members: Vec::new(), dir, certificates, settings, disks: disks.to_vec() };
         for number in 0..addresses.len() {
             let (clients, peers) = addresses[number];
             let child = cluster.run(number, &addresses);
@@ -107,9 +127,11 @@ impl Etcd {
         let mut command = program("etcd", "etcd-server");
         command.current_dir(self.dir.path());
         command.args(["--name", &format!("m{number}"), "--data-dir", &format!("m{number}")]);
-        // By default, each login takes a tenth of a second of a core. Versions before 3.4 would reject this as a flag.
-        command.env("ETCD_BCRYPT_COST", "4");
-        // etcd refuses a setting that comes both as a flag and from the environment.
+        // Versions before 3.4 would reject these two as flags. etcd refuses a setting that comes both as a flag and from
+        // the environment.
+        if !self.settings.iter().any(|setting| setting == Self::DEFAULT_BCRYPT_COST) {
+            command.env("ETCD_BCRYPT_COST", "4");
+        }
         if !self.settings.iter().any(|setting| setting == Self::FSYNC) {
             command.env("ETCD_UNSAFE_NO_FSYNC", "true");
         }
@@ -124,6 +146,9 @@ impl Etcd {
         command.args(["--listen-peer-urls", &format!("http://{peers}")]);
         command.args(["--initial-advertise-peer-urls", &format!("http://{peers}")]);
         command.args(["--initial-cluster", &all.join(",")]);
+        if let Some(disk) = self.disks.get(number) {
+            command = disk.command(&command);
+        }
         Child::spawn(command.args(&self.settings))
     }
 

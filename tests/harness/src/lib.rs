@@ -12,6 +12,7 @@
 //! - [`Child`] is any other process, such as a second holder of a lock.
 //! - [`Certificates`] are an authority, and certificates for TLS.
 //! - [`Clock`] is the wall clock of a process, which a test can set.
+//! - [`Disk`] is the disk of a server, whose flushes a test can delay.
 //! - [`pip()`] and [`npm()`] install packages of `PyPI` and npm.
 //! - [`locking()`] and [`holding()`] check that a call locks exactly one key.
 //! - [`run()`] runs a Redis command given as one line.
@@ -31,6 +32,7 @@ mod clock;
 mod cluster;
 mod command;
 mod command_log;
+mod disk;
 mod entry;
 mod etcd;
 mod eventually;
@@ -58,6 +60,7 @@ pub use clock::Clock;
 pub use cluster::Cluster;
 pub use command::run;
 pub use command_log::CommandLog;
+pub use disk::Disk;
 pub use entry::Entry;
 pub use etcd::Etcd;
 pub use eventually::eventually;

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::eventually::SERVER_LIMIT;
 use crate::program::find;
-use crate::{Child, Clock, port, program};
+use crate::{Child, Clock, Disk, port, program};
 
 /// A standby says "read-only connections".
 const READY: &str = "database system is ready to accept";
@@ -27,9 +27,13 @@ pub struct Postgres {
     dir: TempDir,
     settings: Vec<String>,
     clock: Option<Clock>,
+    disk: Option<Disk>,
 }
 
 impl Postgres {
+    /// The setting with which the server waits for the disk, as it does in production.
+    pub const FSYNC: &str = "fsync=on";
+
     /// Creates an empty database and starts its server.
     ///
     /// # Panics
@@ -46,7 +50,18 @@ impl Postgres {
     /// As [`start`](Self::start).
     pub async fn start_with(settings: &[&str]) -> Self {
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        Self::start_in(new_database().await, settings, None).await
+        Self::start_in(new_database().await, settings, None, None).await
+    }
+
+    /// Starts a server on this disk, with [`FSYNC`](Self::FSYNC) and further settings. Its standbys have neither the disk
+    /// nor `FSYNC`.
+    ///
+    /// # Panics
+    ///
+    /// As [`start`](Self::start).
+    pub async fn start_on(disk: &Disk, settings: &[&str]) -> Self {
+        let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
+        Self::start_in(new_database().await, settings, None, Some(disk.clone())).await
     }
 
     /// Starts a server that reads this clock.
@@ -55,7 +70,7 @@ impl Postgres {
     ///
     /// As [`start`](Self::start).
     pub async fn start_with_clock(clock: &Clock) -> Self {
-        Self::start_in(new_database().await, Vec::new(), Some(clock.clone())).await
+        Self::start_in(new_database().await, Vec::new(), Some(clock.clone()), None).await
     }
 
     /// Starts a standby, which follows this server until it is [promoted](Self::promote).
@@ -67,7 +82,8 @@ impl Postgres {
         // By default, the backup would spread its checkpoint over many seconds, and then wait for the disk.
         let options =
             ["-d", &self.url(), "--write-recovery-conf", "--checkpoint=fast", "--no-sync"];
-        Self::start_in(create("pg_basebackup", &options).await, self.settings.clone(), None).await
+        Self::start_in(create("pg_basebackup", &options).await, self.settings.clone(), None, None)
+            .await
     }
 
     /// Makes a standby a server of its own.
@@ -82,10 +98,15 @@ impl Postgres {
         assert!(promoted, "cannot promote the standby:\n{}", child.lines().join("\n"));
     }
 
-    async fn start_in(dir: TempDir, settings: Vec<String>, clock: Option<Clock>) -> Self {
+    async fn start_in(
+        dir: TempDir,
+        settings: Vec<String>,
+        clock: Option<Clock>,
+        disk: Option<Disk>,
+    ) -> Self {
         let addr = port::free();
-        let child = run(dir.path(), addr, &settings, clock.as_ref()).await;
-        Self { child, addr, dir, settings, clock }
+        let child = run(dir.path(), addr, &settings, clock.as_ref(), disk.as_ref()).await;
+        Self { child, addr, dir, settings, clock, disk }
     }
 
     fn data(&self) -> PathBuf {
@@ -132,7 +153,14 @@ impl Postgres {
     /// If it does not start within two minutes.
     pub async fn restart(&mut self) {
         self.kill();
-        self.child = run(self.dir.path(), self.addr, &self.settings, self.clock.as_ref()).await;
+        self.child = run(
+            self.dir.path(),
+            self.addr,
+            &self.settings,
+            self.clock.as_ref(),
+            self.disk.as_ref(),
+        )
+        .await;
     }
 
     /// Returns the address that it listens on.
@@ -182,7 +210,13 @@ impl Postgres {
 }
 
 /// Starts the server of a folder, and waits until it accepts connections.
-async fn run(dir: &Path, addr: SocketAddr, settings: &[String], clock: Option<&Clock>) -> Child {
+async fn run(
+    dir: &Path,
+    addr: SocketAddr,
+    settings: &[String],
+    clock: Option<&Clock>,
+    disk: Option<&Disk>,
+) -> Child {
     let mut postgres = match clock {
         Some(clock) => with_clock(clock, dir),
         None => command("postgres", dir),
@@ -196,6 +230,9 @@ async fn run(dir: &Path, addr: SocketAddr, settings: &[String], clock: Option<&C
     postgres.args(["-c", "dynamic_shared_memory_type=mmap"]);
     // A test can compile a locale into the folder, and need not install it.
     postgres.env("LOCPATH", dir);
+    if let Some(disk) = disk {
+        postgres = disk.command(postgres.args(["-c", Postgres::FSYNC]));
+    }
     let child = Child::spawn(&postgres);
     child.line_matching(READY, SERVER_LIMIT).await;
     child

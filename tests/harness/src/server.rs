@@ -17,7 +17,9 @@ use tempfile::TempDir;
 use crate::command::command;
 use crate::eventually::SERVER_LIMIT;
 use crate::url::url;
-use crate::{Certificates, Child, Clock, CommandLog, Network, Node, eventually, port, program};
+use crate::{
+    Certificates, Child, Clock, CommandLog, Disk, Network, Node, eventually, port, program,
+};
 
 const CONFIG: &str = "redis.conf";
 const READY: &str = "Ready to accept connections";
@@ -52,6 +54,7 @@ pub struct ServerBuilder {
     certificates: Option<Certificates>,
     is_sentinel: bool,
     is_durable: bool,
+    disk: Option<Disk>,
     node: Option<Node>,
 }
 
@@ -299,6 +302,12 @@ impl ServerBuilder {
         self.config("appendonly yes").config("appendfsync always")
     }
 
+    /// Flushes every write to this disk before the reply. For Redlock, add [`durable`](Self::durable).
+    pub fn disk(mut self, disk: &Disk) -> Self {
+        self.disk = Some(disk.clone());
+        self.config("appendonly yes").config("appendfsync always")
+    }
+
     /// Sets the password of the default user.
     pub fn password(mut self, password: &str) -> Self {
         self.password = Some(password.to_owned());
@@ -313,6 +322,9 @@ impl ServerBuilder {
     pub async fn start(mut self) -> Server {
         let dir = TempDir::with_prefix("redis-").expect("a folder can be created");
         let mut command = self.command.take().unwrap_or_else(redis_server);
+        if let Some(disk) = &self.disk {
+            command = disk.command(&command);
+        }
         if let Some(node) = &self.node {
             command = node.command(&command);
         }

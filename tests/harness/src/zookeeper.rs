@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::eventually::{SERVER_LIMIT, settle};
 use crate::program::find;
-use crate::{Child, eventually, port, program};
+use crate::{Child, Disk, eventually, port, program};
 
 /// Where Debian keeps the libraries of the server.
 const LIBRARIES: &str = "/usr/share/java";
@@ -78,6 +78,19 @@ impl ZooKeeper {
     ///
     /// If ZooKeeper is not installed or does not start.
     pub async fn start_with(count: usize, settings: &str) -> Self {
+        Self::create(count, &[], settings).await
+    }
+
+    /// Starts one server on each of these disks, with [`FSYNC`](Self::FSYNC) and further lines of `zoo.cfg`.
+    ///
+    /// # Panics
+    ///
+    /// If ZooKeeper is not installed or does not start.
+    pub async fn start_on(disks: &[Disk], settings: &str) -> Self {
+        Self::create(disks.len(), disks, &format!("{}\n{settings}", Self::FSYNC)).await
+    }
+
+    async fn create(count: usize, disks: &[Disk], settings: &str) -> Self {
         find(&format!("{LIBRARIES}/zookeeper.jar"), "zookeeper");
         let dir = TempDir::with_prefix("zookeeper-").expect("a folder can be created");
         let mut members = String::new();
@@ -106,6 +119,9 @@ impl ZooKeeper {
             let mut java = program("java", "zookeeper");
             java.args(JAVA_OPTIONS).args(["-cp", &jars.join(":")]);
             java.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(file);
+            if let Some(disk) = disks.get(number - 1) {
+                java = disk.command(&java);
+            }
             let child = Child::spawn(&java);
             servers.push(Member { command: java, child, addr });
         }
