@@ -73,6 +73,8 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
         replication: Replication::to(*replicas, *timeout),
         is_cluster: false,
         names_in_url: Vec::new(),
+        #[cfg(feature = "tls")]
+        tls: Some(tls::Tls::new(options.certificates.clone())),
         credentials: options.credentials.clone(),
         client_name: token::names::connection_name(),
         is_named: Arc::default(),
@@ -85,18 +87,26 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
 
 /// Opens the store of a URL with one server.
 pub(crate) fn open_server(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    open_info(url::server(url).map_err(LockError::not_configured)?, options)
+    let info = url::server(url).map_err(LockError::not_configured)?;
+    open_info(info, options, config(options, no_epoch()))
 }
 
 /// Opens the store of a client that the application has created.
 pub(crate) fn open_client(client: &Client, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    open_info(client.get_connection_info().clone(), options)
+    let config = config(options, no_epoch());
+    // The client's own TLS settings apply, unless the options replace them.
+    #[cfg(feature = "tls")]
+    let config = Config { tls: config.tls.filter(|_| !options.certificates.is_empty()), ..config };
+    open_info(client.get_connection_info().clone(), options, config)
 }
 
-fn open_info(info: ConnectionInfo, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+fn open_info(
+    info: ConnectionInfo,
+    options: &Options,
+    config: Config,
+) -> Result<Arc<dyn Store>, LockError> {
     let info = secure(options, info)?;
     let name = url::name(&info);
-    let config = config(options, no_epoch());
     let router = |config| Router::server(info, config);
     Ok(Arc::new(QueueStore::new(name, options.fence_floor, config, router)))
 }

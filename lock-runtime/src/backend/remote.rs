@@ -36,7 +36,7 @@ pub(crate) mod reply_timer;
 pub(crate) mod sender;
 pub(crate) mod silence;
 pub(crate) mod single_flight;
-#[cfg(any(feature = "etcd", feature = "postgres"))]
+#[cfg(any(feature = "redis", feature = "etcd", feature = "postgres"))]
 pub(crate) mod socket;
 
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Redis over TLS, with generated certificates.
 
-use std::env;
+use std::error::Error;
 use std::time::Instant;
+use std::{env, iter};
 
 use harness::{Certificates, Child, Sentinels, Server, redlock_url, run};
 use lock_runtime::{Builder, LockError, LockManager};
@@ -286,6 +287,70 @@ async fn hands_over_with_independent_servers() {
     }
     let url = redlock_url(servers.iter().map(Server::addr)).replace("redlock://", "redlocks://");
     assert_hands_over(&certificates, url, None).await;
+}
+
+/// Redlock awaits only a majority. After a reset, a server with TLS would run the acquire, fail to reply, and never
+/// read the release.
+#[tokio::test]
+async fn releases_a_stalled_vote_after_an_orderly_end() {
+    let certificates = Certificates::generate();
+    let mut servers = Vec::new();
+    for _ in 0..3 {
+        servers.push(Server::builder().durable().tls(&certificates).start().await);
+    }
+    let url = redlock_url(servers.iter().map(Server::addr)).replace("redlock://", "redlocks://");
+    let mut redis = servers[0].connection().await;
+    // The end of this runtime closes the sockets, as the end of a process does.
+    let process = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let locks = with_certificates(&certificates).connect(url).await.unwrap();
+            // Without another server, this call needs the first one, and so proves that it is connected and votes.
+            servers[1].pause();
+            take_turn(locks.lock("warm")).await;
+            servers[1].resume();
+            servers[0].pause();
+            take_turn(locks.lock("k").ttl(LONG_TTL)).await;
+        });
+        servers
+    });
+    let servers = process.await.unwrap();
+    servers[0].resume();
+    wait_until("the server has closed the connections", async || {
+        let clients = redis::cmd("CLIENT").arg("LIST").query_async::<String>(&mut redis).await;
+        !clients.unwrap().contains("name=lock-runtime")
+    })
+    .await;
+    assert!(!redis.exists("k").await.unwrap(), "the vote has stayed");
+}
+
+/// A key often loses its line ends on its way through an environment variable.
+#[tokio::test]
+async fn hides_a_key_that_has_lost_its_line_ends() {
+    let certificates = Certificates::generate();
+    let server = Server::builder().tls(&certificates).start().await;
+    let (certificate, key) = certificates.client();
+    let [certificate, key] = [certificate, key].map(|pem| String::from_utf8(pem).unwrap());
+    let secret = &key.lines().nth(2).unwrap()[..12];
+    let numbers = format!("{:?}", secret.as_bytes()).replace(['[', ']'], "");
+    for line_end in ["\\n", " ", ""] {
+        let damaged = key.replace('\n', line_end);
+        let both = format!("{certificate}{damaged}");
+        for url in [server.url(), format!("etcds://{}", server.addr())] {
+            for builder in [
+                patient().client_certificate(certificate.clone(), damaged.clone()),
+                patient().client_certificate(both.clone(), key.clone()),
+                patient().root_certificates(both.clone()),
+            ] {
+                let error = builder.connect(&url).await.unwrap_err();
+                assert!(matches!(error, LockError::NotConfigured { .. }), "{error}");
+                for cause in iter::successors(Some(&error as &dyn Error), |&error| error.source()) {
+                    let text = format!("{cause} {cause:?}");
+                    assert!(!text.contains(secret) && !text.contains(&numbers), "{text}");
+                }
+            }
+        }
+    }
 }
 
 #[tokio::test]

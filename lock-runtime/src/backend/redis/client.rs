@@ -7,7 +7,7 @@
 //! | part | job |
 //! | --- | --- |
 //! | [`url`], [`config`], `tls` | the settings of a server, and those that all connections share |
-//! | [`connector`], [`handshake`], [`tls_mismatch`] | open a connection |
+//! | [`connector`], [`socket`], [`handshake`], [`tls_mismatch`] | open a connection |
 //! | [`certificate_names`] | chooses the names against which the certificate of an IP address is checked |
 //! | [`checks`] | find out at the start whether a server can keep locks |
 //! | [`connection`], [`state`] | send requests, and track the health of a connection; **start here** |
@@ -40,6 +40,7 @@ pub(super) mod pause;
 pub(super) mod pubsub;
 pub(super) mod replication;
 pub(super) mod script;
+pub(super) mod socket;
 mod state;
 #[cfg(feature = "tls")]
 pub(super) mod tls;

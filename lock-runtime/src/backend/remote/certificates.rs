@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::{io, iter};
 
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
 use rustls::{AlertDescription, CertificateError};
 
@@ -17,6 +17,9 @@ impl Certificates {
     /// "invalid peer certificate", which seems to blame the server.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.check_pem()?;
+        if let Some((_, key)) = &self.client {
+            private_key(key)?;
+        }
         let client =
             self.client.as_ref().and_then(|(pem, _)| CertificateDer::from_pem_slice(pem).ok());
         if client.is_some_and(|client| ParsedCertificate::try_from(&client).is_err()) {
@@ -39,6 +42,13 @@ impl Certificates {
         }
         Ok(())
     }
+}
+
+/// Reads a private key. The parser's error is not passed on, because it quotes the line that it rejects. That is the
+/// whole key if its line ends were lost.
+pub(crate) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
+    PrivateKeyDer::from_pem_slice(pem)
+        .map_err(|_| "the given PEM contains no unencrypted private key; check its line ends")
 }
 
 /// Returns the algorithms of TLS connections.

@@ -4,14 +4,17 @@
 //! minutes, and delivers them when the network has healed. An acquire would then arrive after its release, and take a
 //! lock that has no holder. A socket that is closed with a linger time of zero discards those bytes instead.
 //!
-//! A connection that ends in order is closed as usual, because the servers log each reset as an error.
+//! A connection that ends in order is closed as usual, because a reset could discard its last releases, and some
+//! servers log each reset as an error.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::sync::lock;
@@ -24,6 +27,7 @@ pub(crate) struct Sockets(Arc<Mutex<SocketsState>>);
 struct SocketsState {
     open: Vec<Weak<Mutex<SocketState>>>,
     is_reset: bool,
+    resets_on_close: bool,
 }
 
 /// A TCP socket that fails once its [`Sockets`] are reset. One task has to do all reads and writes.
@@ -35,6 +39,9 @@ struct SocketState {
     stream: Option<TcpStream>,
     /// The task that waits for the stream. Tokio does not wake it when another task drops the stream.
     waker: Option<Waker>,
+    /// Nothing is read before the first write. A Redis that has reached `maxclients` sends its error unasked, and the
+    /// client library would discard it if no request waited for a reply yet.
+    has_written: bool,
 }
 
 impl Sockets {
@@ -47,12 +54,19 @@ impl Sockets {
         if self.is_reset() {
             return Err(given_up());
         }
-        let stream = Some(connect.await?);
+        let stream = connect.await?;
         let mut state = lock(&self.0);
         if state.is_reset {
             return Err(given_up());
         }
-        let socket = Arc::new(Mutex::new(SocketState { stream, waker: None }));
+        if state.resets_on_close {
+            set_zero_linger(&stream, true);
+        }
+        let socket = Arc::new(Mutex::new(SocketState {
+            stream: Some(stream),
+            waker: None,
+            has_written: false,
+        }));
         state.open.retain(|socket| socket.strong_count() > 0);
         state.open.push(Arc::downgrade(&socket));
         Ok(Socket(socket))
@@ -60,6 +74,10 @@ impl Sockets {
 
     /// Closes the sockets, and discards what they have not delivered. This is not left to the task of a socket, because
     /// its runtime may not run again before the network has healed.
+    #[cfg_attr(
+        not(any(feature = "etcd", feature = "postgres")),
+        expect(dead_code, reason = "Redis closes a socket by dropping its connection")
+    )]
     pub(crate) fn reset(&self) {
         let mut state = lock(&self.0);
         state.is_reset = true;
@@ -68,8 +86,7 @@ impl Sockets {
         for socket in open.iter().filter_map(Weak::upgrade) {
             let mut socket = lock(&socket);
             if let Some(stream) = socket.stream.take() {
-                // Some systems refuse this for a socket that has already failed, which has nothing left to send.
-                let _ = stream.set_zero_linger();
+                set_zero_linger(&stream, true);
             }
             let waker = socket.waker.take();
             drop(socket);
@@ -77,9 +94,53 @@ impl Sockets {
         }
     }
 
+    /// Decides whether closing a socket discards what it has not delivered. The sockets stay open. The kernel keeps this
+    /// setting, so it also holds if the runtime or the process ends first.
+    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the others reset at once"))]
+    pub(crate) fn reset_on_close(&self, resets: bool) {
+        let mut state = lock(&self.0);
+        if std::mem::replace(&mut state.resets_on_close, resets) == resets {
+            return;
+        }
+        for socket in state.open.iter().filter_map(Weak::upgrade) {
+            if let Some(stream) = &lock(&socket).stream {
+                set_zero_linger(stream, resets);
+            }
+        }
+    }
+
     pub(crate) fn is_reset(&self) -> bool {
         lock(&self.0).is_reset
     }
+}
+
+/// Turns Nagle's algorithm off, because requests are batched already, and sets keep-alive where the system has it.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(crate) fn configure(
+    stream: &TcpStream,
+    keep_alive: Option<&socket2::TcpKeepalive>,
+) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    match keep_alive.map_or(Ok(()), |times| SockRef::from(stream).set_tcp_keepalive(times)) {
+        // Keep-alive is on by default, and a connection works without it. Only an invalid value is the user's mistake.
+        Err(error) if error.kind() != io::ErrorKind::InvalidInput => {
+            tracing::debug!(%error, "TCP keep-alive cannot be set");
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+/// Sets `TCP_USER_TIMEOUT` if the user has asked for it. A kernel that lacks it, such as WSL 1, refuses even to clear it.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+#[cfg(any(target_os = "android", target_os = "fuchsia", target_os = "linux"))]
+pub(crate) fn set_user_timeout(stream: &TcpStream, limit: Option<Duration>) -> io::Result<()> {
+    limit.map_or(Ok(()), |limit| SockRef::from(stream).set_tcp_user_timeout(Some(limit)))
+}
+
+fn set_zero_linger(stream: &TcpStream, is_zero: bool) {
+    // Some systems refuse this for a socket that has already failed, which has nothing left to send.
+    let _ = SockRef::from(stream).set_linger(is_zero.then_some(Duration::ZERO));
 }
 
 fn given_up() -> io::Error {
@@ -90,11 +151,18 @@ impl Socket {
     fn poll<T>(
         &self,
         cx: &mut Context<'_>,
+        interest: Interest,
         operation: impl FnOnce(Pin<&mut TcpStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let mut state = lock(&self.0);
-        let polled = operation(Pin::new(state.stream.as_mut().ok_or_else(given_up)?), cx);
-        if polled.is_pending() {
+        if interest.is_writable() && !std::mem::replace(&mut state.has_written, true) {
+            cx.waker().wake_by_ref(); // repeats a read that was held back
+        }
+        let may_poll = state.has_written;
+        let stream = Pin::new(state.stream.as_mut().ok_or_else(given_up)?);
+        let polled = if may_poll { operation(stream, cx) } else { Poll::Pending };
+        if polled.is_pending() && !state.waker.as_ref().is_some_and(|old| old.will_wake(cx.waker()))
+        {
             state.waker = Some(cx.waker().clone());
         }
         polled
@@ -107,7 +175,7 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll(cx, |stream, cx| stream.poll_read(cx, buffer))
+        self.poll(cx, Interest::READABLE, |stream, cx| stream.poll_read(cx, buffer))
     }
 }
 
@@ -117,14 +185,23 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll(cx, |stream, cx| stream.poll_write(cx, bytes))
+        self.poll(cx, Interest::WRITABLE, |stream, cx| stream.poll_write(cx, bytes))
     }
 
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll(cx, AsyncWrite::poll_flush)
+    /// rustls passes its records as slices, and the default would make a system call for each.
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll(cx, Interest::WRITABLE, |stream, cx| stream.poll_write_vectored(cx, slices))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(())) // a `TcpStream` has no buffer
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll(cx, AsyncWrite::poll_shutdown)
+        self.poll(cx, Interest::WRITABLE, AsyncWrite::poll_shutdown)
     }
 }

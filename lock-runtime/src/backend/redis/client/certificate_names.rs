@@ -9,7 +9,7 @@ use std::iter;
 use std::net::{IpAddr, SocketAddr};
 
 use redis::io::AsyncDNSResolver;
-use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, RedisFuture};
+use redis::{ConnectionAddr, ConnectionInfo, RedisFuture};
 
 use super::url;
 
@@ -27,21 +27,16 @@ pub(crate) fn names_in_url(servers: &[ConnectionInfo]) -> Vec<String> {
     names
 }
 
-/// Returns how to connect to the IP address of `server`, and check its certificate against `name`.
+/// Returns the settings that check the certificate of `server` against `name`, and the IP address to connect to.
 /// Returns `None` unless the server has TLS and an IP address.
-pub(super) fn under_name(
-    name: &str,
-    server: &ConnectionInfo,
-) -> Option<(ConnectionInfo, AsyncConnectionConfig)> {
+pub(super) fn under_name(name: &str, server: &ConnectionInfo) -> Option<(ConnectionInfo, IpAddr)> {
     let ConnectionAddr::TcpTls { host, port, .. } = server.addr() else { return None };
-    // The `redis` crate checks the certificate against the host that it resolves. So it gets the name as the host, and
-    // a resolver that leads to the address.
-    let config = AsyncConnectionConfig::new().set_dns_resolver(FixedAddress(host.parse().ok()?));
-    Some((url::at(server, name, *port), config))
+    Some((url::at(server, name, *port), host.parse().ok()?))
 }
 
-/// Resolves every name to one address.
-struct FixedAddress(IpAddr);
+/// Resolves every name to one address. The `redis` crate needs this where it opens the socket, because it checks the
+/// certificate against the host that it resolves.
+pub(super) struct FixedAddress(pub(super) IpAddr);
 
 impl AsyncDNSResolver for FixedAddress {
     fn resolve<'a, 'b: 'a>(

@@ -23,6 +23,9 @@ pub(crate) struct Config {
     /// With TLS and a cluster or sentinels: the [names](super::certificate_names) that are also accepted for a server
     /// that is announced by its IP address.
     pub(crate) names_in_url: Vec<String>,
+    /// `None` if the TLS settings are those of the application's client, which only the `redis` crate can read.
+    #[cfg(feature = "tls")]
+    pub(crate) tls: Option<super::tls::Tls>,
     /// The login of each new connection, in place of that of the URL.
     pub(crate) credentials: Option<Credentials>,
     /// The name of the connections in `CLIENT LIST`.

@@ -17,6 +17,7 @@ use tokio::task::unconstrained;
 
 use super::error::{Reply, unexpected};
 use super::replication::Replication;
+use super::socket::Driver;
 use super::state::{ConnectionState, ReservedWait};
 use super::wire::{Request, Wire};
 use crate::backend::remote::sender::{Lane, Sender, Sent};
@@ -43,8 +44,13 @@ struct ConnectionInner {
 }
 
 impl Connection {
-    pub(super) fn new(multiplexed: MultiplexedConnection, state: Arc<ConnectionState>) -> Self {
-        let wire = Wire { multiplexed: multiplexed.clone(), state: Arc::clone(&state) };
+    pub(super) fn new(
+        multiplexed: MultiplexedConnection,
+        driver: Driver,
+        state: Arc<ConnectionState>,
+    ) -> Self {
+        let wire =
+            Wire { multiplexed: multiplexed.clone(), _driver: driver, state: Arc::clone(&state) };
         let sender = Sender::new(wire, state.config.timeout);
         Self { inner: Arc::new(ConnectionInner { sender, multiplexed, state }), asking: false }
     }

@@ -5,15 +5,15 @@
 //! connection as commands, and because the `redis` crate then reports a disconnect at once.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use redis::aio::SendError;
-use redis::io::tcp::socket2::TcpKeepalive;
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionInfo, ProtocolVersion, PushInfo, PushKind,
+    AsyncConnectionConfig, ConnectionInfo, ProtocolVersion, PushInfo, PushKind,
     RedisConnectionInfo, RedisError,
 };
 
@@ -24,11 +24,12 @@ use super::connection::Connection;
 use super::error::{self, while_connecting};
 use super::handshake::{TRIAL, handshake};
 use super::pubsub;
+use super::socket::Route;
 use super::state::ConnectionState;
 use super::tls_mismatch;
+use crate::backend::remote::is_for_another_name;
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
-use crate::backend::remote::{KEEP_ALIVE, is_for_another_name};
 use crate::store::StoreError;
 
 /// Finds the current master for each new connection. The sentinels implement it, so the client need not know them.
@@ -181,32 +182,32 @@ impl Connector {
                 protocol.supports_resp3(),
             )
         };
-        let mut opened = self.open(info, AsyncConnectionConfig::new(), state(), timer).await;
+        let mut opened = self.open(info, None, state(), timer).await;
         // The address was tried first, because a server may have its own certificate for it. Now try the names in the
         // URL.
         for name in &self.config.names_in_url {
             if !opened.as_ref().is_err_and(|error| is_for_another_name(error)) {
                 break;
             }
-            let Some((info, config)) = certificate_names::under_name(name, info) else { break };
+            let Some((info, address)) = certificate_names::under_name(name, info) else { break };
             timer.restart();
-            opened = Box::pin(self.open(&info, config, state(), timer)).await;
+            opened = Box::pin(self.open(&info, Some(address), state(), timer)).await;
         }
         opened
     }
 
-    /// Opens a socket, and runs the handshake.
+    /// Opens a socket, to `address` if there is one, and runs the handshake.
     async fn open(
         &self,
         info: &ConnectionInfo,
-        config: AsyncConnectionConfig,
+        address: Option<IpAddr>,
         state: ConnectionState,
         timer: &ReplyTimer,
     ) -> Result<Connection, RedisError> {
         let state = Arc::new(state);
         let resp3 = state.is_resp3;
         // The crate's own timeouts are off, because they would take a busy runtime for a silent server.
-        let mut config = config
+        let mut config = AsyncConnectionConfig::new()
             .set_connection_timeout(None)
             .set_response_timeout(None)
             // So large that it never fills. A full buffer gives its next free slot to the request that has waited
@@ -222,30 +223,12 @@ impl Connector {
         let settings = info.redis_settings();
         let login = settings.clone().set_db(0).set_protocol(ProtocolVersion::RESP3);
         let login = if resp3 { login } else { RedisConnectionInfo::default() };
-        let redis = login.set_skip_set_lib_name();
-        #[cfg(feature = "tls")]
-        super::tls::install_provider(info.addr());
-        let client = Client::open(with_tcp_settings(info).set_redis_settings(redis))?;
-        let multiplexed = client.get_multiplexed_async_connection_with_config(&config).await?;
+        let info = &info.clone().set_redis_settings(login.set_skip_set_lib_name());
+        let (multiplexed, driver) = Route { info, address, state: &state }.open(config).await?;
         timer.restart();
         handshake(multiplexed.clone(), settings, &state, timer).await?;
-        Ok(Connection::new(multiplexed, state))
+        Ok(Connection::new(multiplexed, driver, state))
     }
-}
-
-/// Turns Nagle's algorithm off, because requests are batched already, and keep-alive on, unless the application
-/// has configured it.
-///
-/// The linger time of zero makes the kernel discard what a closed socket has not delivered. It would otherwise
-/// retransmit an acquire after the network has healed, and that lock would have no holder. The `redis` crate keeps its
-/// socket to itself, so this cannot be limited to the connections that fail. An orderly end awaits the replies to
-/// its releases, so it frees its locks. With Redlock it awaits only a majority, and a slower server may keep its vote
-/// for a ttl.
-pub(crate) fn with_tcp_settings(info: &ConnectionInfo) -> ConnectionInfo {
-    let tcp = info.tcp_settings().clone();
-    let keep_alive = tcp.keepalive().cloned().unwrap_or(TcpKeepalive::new().with_time(KEEP_ALIVE));
-    let tcp = tcp.set_nodelay(true).set_keepalive(keep_alive).set_linger_time(Duration::ZERO);
-    info.clone().set_tcp_settings(tcp)
 }
 
 /// Receives the push messages of one connection, and the report of its end.

@@ -3,7 +3,7 @@
 //! It stands apart from `Connection`, because the handshake, the receiver of push messages and the transport all need
 //! it before the connection exists. A connection is given up for three reasons that are recorded here: it is *broken*
 //! (closed, or a reply did not fit its request), *stale* (its server is no longer the master), or *suspect* (renewals
-//! get no reply).
+//! get no reply). Its socket is then [reset](crate::backend::remote::socket) when it is closed.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -17,6 +17,7 @@ use super::compare_delete::CompareDelete;
 use super::config::{Config, Epoch};
 use super::error::{self, Cause, after_sending};
 use super::replication::Unacknowledged;
+use crate::backend::remote::socket::Sockets;
 use crate::store::StoreError;
 use crate::sync::lock;
 
@@ -33,6 +34,8 @@ pub(super) struct ConnectionState {
     pub(super) epoch: Epoch,
     pub(super) config: Arc<Config>,
     pub(super) is_resp3: bool,
+    /// Empty if the `redis` crate has opened the [socket](super::socket).
+    pub(super) sockets: Sockets,
     broken: AtomicBool,
     /// Whether a reply did not fit its request.
     out_of_step: AtomicBool,
@@ -96,6 +99,7 @@ impl ConnectionState {
             inbox: format!("{}:{id}", config.client_name),
             config,
             is_resp3,
+            sockets: Sockets::default(),
             broken: AtomicBool::new(false),
             out_of_step: AtomicBool::new(false),
             disconnected: Notify::new(),
@@ -149,6 +153,9 @@ impl ConnectionState {
     pub(super) fn record_late_renewal(&self, sent: Instant) {
         let mut last_reply = lock(&self.last_reply);
         last_reply.late += u32::from(last_reply.at <= sent);
+        if last_reply.late >= MAX_LATE {
+            self.sockets.reset_on_close(true);
+        }
     }
 
     pub(super) fn is_suspect(&self) -> bool {
@@ -181,6 +188,7 @@ impl ConnectionState {
 
     /// Records that the connection is broken.
     pub(super) fn disconnect(&self) {
+        self.sockets.reset_on_close(true);
         self.broken.store(true, Ordering::Release);
         self.wake_waiters();
     }
@@ -192,7 +200,11 @@ impl ConnectionState {
     }
 
     pub(super) fn is_usable(&self) -> bool {
-        !self.broken.load(Ordering::Acquire) && !self.is_stale()
+        if self.is_stale() {
+            self.sockets.reset_on_close(true);
+            return false;
+        }
+        !self.broken.load(Ordering::Acquire)
     }
 
     /// Waits until the connection is broken or stale, or falls silent.
@@ -225,6 +237,7 @@ impl ConnectionState {
             return Err(StoreError::disconnected("a reply of the server did not fit its request"));
         }
         if self.is_stale() {
+            self.sockets.reset_on_close(true);
             let Self { address, .. } = self;
             return Err(StoreError::disconnected(format!("{address} is no longer the master")));
         }

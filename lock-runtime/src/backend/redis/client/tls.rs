@@ -1,9 +1,95 @@
-//! TLS for connections to Redis.
+//! TLS for connections to Redis: [`Tls`] for the [sockets](super::socket) that we open, and [`apply`] for those that the
+//! `redis` crate opens.
+//!
+//! No error here quotes a parser of PEM. Its message contains the line that it rejects, and a key that has lost its line
+//! ends is a single line. That holds for certificates too, because one file may contain both.
 
-use redis::{Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, TlsCertificates};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use redis::{
+    Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, ErrorKind, RedisResult,
+    TlsCertificates,
+};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio_rustls::TlsConnector;
 
 use crate::backend::options::Certificates;
-use crate::backend::remote::certificates::provider;
+use crate::backend::remote::certificates::{private_key, provider};
+use crate::sync::lock;
+
+const UNUSABLE: &str = "the certificates cannot be used";
+
+/// How long the authorities are used before they are read again. The system has more than a hundred, which are too many
+/// to parse for each attempt to connect during an outage.
+const KEEP_ROOTS: Duration = Duration::from_secs(60);
+
+/// The TLS settings of a manager. [`apply`] checks the certificates before the first connection.
+pub(crate) struct Tls {
+    certificates: Certificates,
+    /// The authorities, and when they were read.
+    roots: Mutex<Option<(Instant, Arc<RootCertStore>)>>,
+}
+
+impl Tls {
+    pub(crate) fn new(certificates: Certificates) -> Self {
+        Self { certificates, roots: Mutex::default() }
+    }
+
+    /// Returns what turns a socket into a TLS connection. Call [`install_provider`] first.
+    ///
+    /// Returns `None` if we know no authority, as in an empty container. The `redis` crate may then have its own, from
+    /// its feature `tls-rustls-webpki-roots`.
+    pub(super) fn connector(&self, is_insecure: bool) -> RedisResult<Option<TlsConnector>> {
+        let builder = ClientConfig::builder();
+        let builder = if is_insecure {
+            let algorithms = builder.crypto_provider().signature_verification_algorithms;
+            let verifier = Arc::new(Unverified(algorithms.supported_schemes()));
+            builder.dangerous().with_custom_certificate_verifier(verifier)
+        } else {
+            let Some(roots) = self.roots() else { return Ok(None) };
+            builder.with_root_certificates(roots)
+        };
+        let unusable = |why: &str| (ErrorKind::InvalidClientConfig, UNUSABLE, why.to_owned());
+        let mut config = match &self.certificates.client {
+            Some((pem, key)) => {
+                let key = private_key(key).map_err(unusable)?;
+                builder.with_client_auth_cert(parse(pem), key).map_err(|error| match error {
+                    rustls::Error::InconsistentKeys(_) => {
+                        unusable("the key does not belong to the client certificate")
+                    }
+                    _ => unusable("the private key is damaged, or of an unsupported kind"),
+                })?
+            }
+            None => builder.with_no_client_auth(),
+        };
+        // As in the crate, so that a URL reaches the same server as it does with the application's client.
+        config.enable_sni = !is_insecure;
+        Ok(Some(Arc::new(config).into()))
+    }
+
+    fn roots(&self) -> Option<Arc<RootCertStore>> {
+        let kept = lock(&self.roots).clone();
+        if let Some((_, roots)) = kept.filter(|(at, _)| at.elapsed() < KEEP_ROOTS) {
+            return Some(roots);
+        }
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match &self.certificates.roots {
+            Some(pem) => parse(pem),
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        let roots = (!roots.is_empty()).then(|| Arc::new(roots))?;
+        *lock(&self.roots) = Some((Instant::now(), Arc::clone(&roots)));
+        Some(roots)
+    }
+}
+
+fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect()
+}
 
 /// Adds certificates to the settings of a server, or explains why they cannot be used.
 pub(crate) fn apply(
@@ -22,7 +108,8 @@ pub(crate) fn apply(
         client.map(|(client_cert, client_key)| ClientTlsConfig { client_cert, client_key });
     let certificates = TlsCertificates { client_tls: client, root_cert: roots };
     let client = Client::build_with_tls(server, certificates);
-    let client = client.map_err(|error| format!("the certificates cannot be used ({error})"))?;
+    let client = client
+        .map_err(|_| format!("{UNUSABLE} (invalid certificate in PEM; check its line ends)"))?;
     Ok(client.get_connection_info().clone())
 }
 
@@ -34,5 +121,45 @@ pub(crate) fn install_provider(address: &ConnectionAddr) {
     if is_encrypted && rustls::crypto::CryptoProvider::get_default().is_none() {
         // An error means that another thread has just installed one, which is as good.
         let _ = provider().install_default();
+    }
+}
+
+/// Accepts any server, for a URL that ends in `#insecure`. A signature by an unverified key proves nothing, and checking
+/// it would only reject the certificates that rustls cannot parse.
+#[derive(Debug)]
+struct Unverified(Vec<SignatureScheme>);
+
+impl ServerCertVerifier for Unverified {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.clone()
     }
 }

@@ -11,6 +11,7 @@ use redis::{Cmd, Pipeline, RedisResult, Value};
 
 use super::error::{Cause, ErrorReply as _, Reply, unexpected};
 use super::script::Script;
+use super::socket::Driver;
 use super::state::{ConnectionState, ReservedWait};
 use crate::backend::remote::sender::Transport;
 use crate::store::StoreError;
@@ -72,6 +73,7 @@ enum ReplyPosition {
 
 /// Carries batches over one connection. Error replies of the server remain values.
 pub(super) struct Wire {
+    pub(super) _driver: Driver,
     pub(super) multiplexed: MultiplexedConnection,
     pub(super) state: Arc<ConnectionState>,
 }
@@ -99,6 +101,7 @@ impl Transport for Wire {
     }
 
     fn stalled(&self) {
+        self.state.sockets.reset_on_close(true);
         self.state.wake_waiters();
     }
 }

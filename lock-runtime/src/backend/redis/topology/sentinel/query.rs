@@ -11,7 +11,7 @@ use redis::{
 };
 
 use super::known::Master;
-use crate::backend::redis::client::connector::with_tcp_settings;
+use crate::backend::redis::client::socket::with_tcp_settings;
 #[cfg(feature = "tls")]
 use crate::backend::redis::client::tls;
 use crate::backend::redis::client::tls_mismatch;
