@@ -3,3 +3,5 @@
 mod libpq;
 mod limits;
 mod managed;
+#[cfg(target_os = "linux")]
+mod socket_options;

@@ -8,7 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use socket2::{SockRef, TcpKeepalive};
+use socket2::TcpKeepalive;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_postgres::config::{Host, LoadBalanceHosts, TargetSessionAttrs};
@@ -18,7 +18,7 @@ use tokio_postgres::{CancelToken, Client, Config, SimpleQueryMessage};
 use tokio_util::either::Either;
 
 use super::tls::Tls;
-use crate::backend::remote::socket::{Socket, Sockets};
+use crate::backend::remote::socket::{self, Socket, Sockets};
 use crate::jitter::Jitter;
 
 /// A TCP socket or a Unix socket.
@@ -125,13 +125,10 @@ impl Route {
 
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let socket = SockRef::from(&stream);
         #[cfg(target_os = "linux")]
-        socket.set_tcp_user_timeout(self.host.get_tcp_user_timeout().copied())?;
-        if self.host.get_keepalives() {
-            socket.set_tcp_keepalive(&self.keep_alive())?;
-        }
+        socket::set_user_timeout(&stream, self.host.get_tcp_user_timeout().copied())?;
+        let keep_alive = self.host.get_keepalives().then(|| self.keep_alive());
+        socket::configure(&stream, keep_alive.as_ref())?;
         Ok(stream)
     }
 

@@ -1,0 +1,48 @@
+//! Kernels that lack options of TCP, as WSL 1 does. A preloaded library imitates them.
+
+use std::process::Command;
+use std::{env, fs};
+
+use harness::{Child, Etcd, Postgres, Server};
+
+use crate::patience::{connect, take_turn};
+use crate::support::PATIENCE;
+
+const URLS: &str = "SOCKET_OPTIONS_TEST_URLS";
+
+const LIBRARY: &str = "
+#include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+int setsockopt(int socket, int level, int name, const void *value, socklen_t length) {
+    if (level == IPPROTO_TCP && name != TCP_NODELAY) {
+        errno = ENOPROTOOPT;
+        return -1;
+    }
+    return syscall(SYS_setsockopt, socket, level, name, value, length);
+}
+";
+
+#[tokio::test]
+async fn connects_without_user_timeout_and_keep_alive() {
+    if let Ok(urls) = env::var(URLS) {
+        // In the process with the library.
+        for url in urls.lines() {
+            take_turn(connect(url).await.lock("k")).await;
+        }
+        return;
+    }
+    let (postgres, etcd, redis) =
+        tokio::join!(Postgres::start(), Etcd::start_alone(&[]), Server::start());
+    let (source, library) = (redis.dir().join("kernel.c"), redis.dir().join("kernel.so"));
+    fs::write(&source, LIBRARY).unwrap();
+    let built =
+        Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
+    assert!(built.expect("`cc` is installed, as Rust's linker").success());
+    let urls = [postgres.url(), etcd.url(), redis.url()].join("\n");
+    let child = Child::this_test(&[(URLS, &urls), ("LD_PRELOAD", library.to_str().unwrap())]);
+    child.line_matching("test result: ok. 1 passed", PATIENCE).await;
+}
