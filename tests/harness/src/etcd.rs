@@ -250,7 +250,9 @@ impl Etcd {
     pub async fn metric(&self, name: &str) -> u64 {
         let mut sum = 0;
         for member in &self.members {
-            let mut stream = TcpStream::connect(member.clients).await.expect("the member accepts");
+            let mut stream = TcpStream::connect(member.clients).await.unwrap_or_else(|error| {
+                panic!("a member has ended ({error}):\n{}", member.child.lines().join("\n"))
+            });
             stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.expect("the member reads");
             let mut reply = String::new();
             stream.read_to_string(&mut reply).await.expect("the member replies");
