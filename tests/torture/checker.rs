@@ -11,6 +11,7 @@ mod orphans;
 mod outages;
 mod pauses;
 mod silence;
+pub(crate) mod slow;
 #[cfg(test)]
 mod tests;
 
@@ -90,6 +91,10 @@ pub(crate) enum Kind {
     Unserved,
     /// In a drill, calls were served much more slowly beside a silent server than beside a dead one.
     Slow,
+    /// In a slow drill, a waiter failed or was overtaken.
+    Waiter,
+    /// In a slow drill, the managers opened too many connections, or logged in too often.
+    Reconnects,
 }
 
 /// Checks a history, which is sorted by time.

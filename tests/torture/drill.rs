@@ -2,6 +2,7 @@
 //!
 //! - `drill/procedures.rs` starts the servers, and takes the operator's steps. Start there.
 //! - `drill/silence.rs` has the drills in which a server is first dead, and then silent.
+//! - `drill/slow.rs` has the drills in which servers are slow, with a service and rules of their own.
 //! - `drill/service.rs` runs the client processes, whose calls are in `load.rs`.
 //! - `drill/probe.rs` writes to the store without a manager, which shows how long each pause really was.
 //! - `checker/drill.rs` has the rules.
@@ -12,9 +13,9 @@ mod probe;
 mod procedures;
 mod service;
 mod silence;
+pub(crate) mod slow;
 
 use std::collections::BTreeMap;
-use std::slice;
 
 use clap::ValueEnum as _;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
@@ -22,29 +23,47 @@ use tempfile::TempDir;
 use tokio::task::spawn_local;
 
 use crate::checker::drill::{Figures, check};
-use crate::checker::{Kind, Violation};
+use crate::checker::slow::StepFigures;
+use crate::checker::{self, Kind, Violation};
 use crate::{history, load};
-pub(crate) use procedures::Procedure;
+use procedures::Procedure;
 use service::Plan;
+use slow::Store;
 
 /// Number of violations of each kind that are printed.
 const MAX_PRINTED: usize = 3;
 
-/// Returns the parser of `--drill`, whose value is the name of a procedure or `all`.
-pub(crate) fn parser() -> impl TypedValueParser<Value = &'static [Procedure]> {
-    let all = Procedure::value_variants();
-    let names = all.iter().filter_map(Procedure::to_possible_value);
-    let names = names.chain([PossibleValue::new("all").help("Each of these in turn")]);
+/// The drills that `--drill` names.
+#[derive(Debug, Clone)]
+pub(crate) struct Selection {
+    procedures: Vec<Procedure>,
+    slow: Vec<Store>,
+}
+
+/// Returns the parser of `--drill`, whose value is the name of a drill or of a group.
+pub(crate) fn parser() -> impl TypedValueParser<Value = Selection> {
+    let (procedures, stores) = (Procedure::value_variants(), Store::value_variants());
+    let names = procedures.iter().filter_map(Procedure::to_possible_value);
+    let names = names.chain(stores.iter().filter_map(Store::to_possible_value)).chain([
+        PossibleValue::new("outages").help("Each drill with restarted, dead or silent servers"),
+        PossibleValue::new("slow").help("Each drill with slow servers"),
+        PossibleValue::new("all").help("Each drill"),
+    ]);
     PossibleValuesParser::new(names).map(move |name| {
-        all.iter().find(|procedure| procedure.to_string() == name).map_or(all, slice::from_ref)
+        let selects =
+            |drill: String, group: &str| [drill.as_str(), group, "all"].contains(&name.as_str());
+        let (mut procedures, mut slow) = (procedures.to_vec(), stores.to_vec());
+        procedures.retain(|procedure| selects(procedure.to_string(), "outages"));
+        slow.retain(|store| selects(store.to_string(), "slow"));
+        Selection { procedures, slow }
     })
 }
 
-/// Runs the procedures, also after a failure, and returns whether all have passed. The tables are printed last, so that
+/// Runs the drills, also after a failure, and returns whether all have passed. The tables are printed last, so that
 /// no message comes between their rows.
-pub(crate) async fn run_all(procedures: &[Procedure], seed: u64) -> bool {
+pub(crate) async fn run_all(drills: &Selection, seed: u64, options: &slow::Options) -> bool {
     let (mut rows, mut silence_rows, mut passed) = (Vec::new(), Vec::new(), true);
-    for &procedure in procedures {
+    for &procedure in &drills.procedures {
         eprintln!("drill {procedure}, seed {seed}");
         let figures = run(procedure, seed).await;
         passed &= figures.as_ref().is_some_and(|figures| figures.violations.is_empty());
@@ -53,9 +72,24 @@ pub(crate) async fn run_all(procedures: &[Procedure], seed: u64) -> bool {
         let cells = figures.map_or_else(|| "| did not finish |".to_owned(), |it| it.cells());
         rows.push(format!("| `{procedure}` {cells}"));
     }
-    println!("{}\n{}", Figures::HEAD, rows.join("\n"));
-    if !silence_rows.is_empty() {
-        println!("\n{}\n{}", Figures::SILENCE_HEAD, silence_rows.join("\n"));
+    let mut slow_rows = Vec::new();
+    for &store in &drills.slow {
+        eprintln!("drill {store}");
+        let Some(steps) = run_slow(store, options).await else {
+            passed = false;
+            slow_rows.push(format!("| `{store}` | did not finish |"));
+            continue;
+        };
+        passed &= steps.iter().all(|step| step.violations.is_empty());
+        slow_rows.extend(steps.iter().map(|step| format!("| `{store}` {}", step.cells())));
+    }
+    let tables = [
+        (Figures::HEAD, rows),
+        (Figures::SILENCE_HEAD, silence_rows),
+        (StepFigures::HEAD, slow_rows),
+    ];
+    for (head, rows) in tables.iter().filter(|(_, rows)| !rows.is_empty()) {
+        println!("{head}\n{}\n", rows.join("\n"));
     }
     passed
 }
@@ -81,6 +115,25 @@ async fn run(procedure: Procedure, seed: u64) -> Option<Figures> {
         eprintln!("the history is in {}", dir.keep().display());
     }
     Some(figures)
+}
+
+/// Runs one slow drill and checks its history. Returns `None` if a server has failed.
+async fn run_slow(store: Store, options: &slow::Options) -> Option<Vec<StepFigures>> {
+    let dir = TempDir::with_prefix("drill-").expect("failed to create a temporary folder");
+    if spawn_local(slow::run(store, options.clone(), dir.path().to_owned())).await.is_err() {
+        eprintln!("the drill did not finish; the history is in {}", dir.keep().display());
+        return None;
+    }
+    let steps = checker::slow::check(&history::read(dir.path()), &slow::calls(store.topology()));
+    let failed: Vec<_> = steps.iter().filter(|step| !step.violations.is_empty()).collect();
+    for step in &failed {
+        eprintln!("\n{store} has failed in step {}", step.name);
+        print(&step.violations);
+    }
+    if !failed.is_empty() {
+        eprintln!("the history is in {}", dir.keep().display());
+    }
+    Some(steps)
 }
 
 /// Prints the first violations of each kind, so that a frequent kind hides no other.

@@ -64,6 +64,14 @@ pub(crate) enum Event {
     Removed { absence: Absence, fails_over: bool },
     /// In a drill, the calls that were served since `began` show the rate while that server is away.
     Measured { began: Duration, absence: Absence },
+    /// In a slow drill, a call of this manager has got its lock.
+    Timed { client: usize, call: Call, began: Duration },
+    /// In a slow drill, a call without a `wait` has returned `Unavailable`.
+    GaveUp { began: Duration, error: String },
+    /// In a slow drill, the waiter that joined a queue at this position has got the lock.
+    Dequeued { key: Key, position: usize },
+    /// In a slow drill, a step has cost this many connections to one server, and in etcd this many logins.
+    Counted { managers: usize, connections: u64, logins: Option<u64> },
     /// The clients are told to stop, so that grants may cease.
     Stopped,
     /// The clients have stopped, and any lease that they held has expired.
@@ -105,6 +113,10 @@ pub(crate) enum Call {
     Leader,
     Check,
     Holder,
+    /// A run of a job, in a slow drill.
+    Job,
+    /// The `connect` of a new manager, in a slow drill.
+    Connect,
 }
 
 impl Call {

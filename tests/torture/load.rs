@@ -124,6 +124,7 @@ impl Caller {
             Call::Duplicate => self.deliver(tick - REDELIVERY).await,
             Call::LongHeld => self.lock(&[LONG_HELD.start + number], 1).await,
             Call::Leader => self.lock(&[LEADER], 1).await,
+            Call::Job | Call::Connect => unreachable!("only the slow drills make these calls"),
             Call::Check => locks.check().await.map(|()| self.served(Call::Check)),
             Call::Holder => {
                 let holder = locks.holder(name(LEADER)).await;
@@ -242,7 +243,7 @@ impl Caller {
 
 /// Releases a lock, and fails only if it was lost. The manager repeats a release that the store has not confirmed, and
 /// the attribute returns the result of the body in that case.
-async fn release(guard: LockGuard) -> Result<(), LockError> {
+pub(crate) async fn release(guard: LockGuard) -> Result<(), LockError> {
     match guard.release().await {
         Err(error) if error.is_unavailable() => Ok(()),
         other => other,

@@ -39,7 +39,6 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
 use checker::Rules;
-use drill::Procedure;
 use faults::Schedule;
 use testbed::Testbed;
 use topology::Topology;
@@ -77,14 +76,16 @@ struct Args {
     /// Let the server forget its locks now and then
     #[arg(long, conflicts_with = "topology")]
     amnesia: bool,
-    /// Run an operator's procedure under a steady load, instead of random faults
+    /// Run an operator's procedure or slow the servers down, under a steady load, instead of random faults
     #[arg(
         long,
         value_name = "NAME",
         value_parser = drill::parser(),
         conflicts_with_all = ["seconds", "topology", "amnesia"]
     )]
-    drill: Option<&'static [Procedure]>,
+    drill: Option<drill::Selection>,
+    #[command(flatten)]
+    slow: drill::slow::Options,
     #[command(subcommand)]
     part: Option<Part>,
 }
@@ -104,8 +105,9 @@ async fn main() -> ExitCode {
         client::run(options).await;
         return ExitCode::SUCCESS;
     }
-    if let Some(procedures) = args.drill {
-        let passed = LocalSet::new().run_until(drill::run_all(procedures, args.seed)).await;
+    if let Some(drills) = args.drill {
+        let passed =
+            LocalSet::new().run_until(drill::run_all(&drills, args.seed, &args.slow)).await;
         return ExitCode::from(u8::from(!passed));
     }
     let dir = TempDir::with_prefix("torture-").expect("failed to create a temporary folder");

@@ -25,6 +25,8 @@ const DOWNTIME: Duration = Duration::from_secs(1);
 const RESTARTS: usize = 3;
 /// How long a new Redlock server takes no part: the ttl and a second, and another because Redis rounds its uptime.
 const QUARANTINE: Duration = TTL.saturating_add(Duration::from_secs(2));
+/// The times of `zoo_sample.cfg`. The harness has shorter ones, which hide a slow election.
+pub(super) const ZOO_SAMPLE: &str = "tickTime=2000\ninitLimit=10\nsyncLimit=5";
 
 /// What an operator does to the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -207,7 +209,7 @@ async fn restart(server: &mut Server) {
 }
 
 async fn restart_postgres(plan: Plan) {
-    let mut server = Postgres::start().await;
+    let mut server = Postgres::start_with(&[Postgres::FSYNC]).await;
     let probe = Probe::new(1, [Target::Postgres { url: server.url() }]);
     let mut service = Service::start(plan, &server.url(), probe).await;
     for _ in 0..RESTARTS {
@@ -217,7 +219,7 @@ async fn restart_postgres(plan: Plan) {
 }
 
 async fn switch_postgres_over(plan: Plan) {
-    let mut primary = Postgres::start().await;
+    let mut primary = Postgres::start_with(&[Postgres::FSYNC]).await;
     // Otherwise the backup would spread a checkpoint over many seconds.
     execute(&primary.url(), "CHECKPOINT").await;
     let mut standby = primary.start_standby().await;
@@ -251,7 +253,7 @@ async fn wait_for_standby(primary: &Postgres) {
 }
 
 async fn pause_pgbouncer(plan: Plan) {
-    let mut server = Postgres::start().await;
+    let mut server = Postgres::start_with(&[Postgres::FSYNC]).await;
     let pooler = PgBouncer::start(&server).await;
     let probe = Probe::new(1, [Target::Postgres { url: pooler.url() }]);
     let mut service = Service::start(plan, &pooler.url(), probe).await;
@@ -272,7 +274,7 @@ async fn restart_database(server: &mut Postgres) {
     server.restart().await;
 }
 
-async fn execute(url: &str, command: &str) {
+pub(super) async fn execute(url: &str, command: &str) {
     let client = connect(url).await.expect("the server accepts connections");
     client.batch_execute(command).await.unwrap_or_else(|error| panic!("{command}: {error:?}"));
 }
@@ -295,8 +297,7 @@ async fn restart_etcd(plan: Plan) {
 }
 
 async fn restart_zookeeper(plan: Plan) {
-    // The values of `zoo_sample.cfg`. The harness has shorter ones, which hide a slow election.
-    let usual = format!("tickTime=2000\ninitLimit=10\nsyncLimit=5\n{}", ZooKeeper::FSYNC);
+    let usual = format!("{ZOO_SAMPLE}\n{}", ZooKeeper::FSYNC);
     let mut zookeeper = ZooKeeper::start_with(MEMBERS, &usual).await;
     let probe = Probe::new(1, (0..MEMBERS).map(|server| Target::ZooKeeper(zookeeper.addr(server))));
     let mut service = Service::start(plan, &zookeeper.url(), probe).await;

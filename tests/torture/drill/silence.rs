@@ -117,7 +117,7 @@ pub(super) async fn postgres(plan: Plan) {
         let client = connect(&server.url()).await.expect("the server accepts connections");
         client.batch_execute("CHECKPOINT").await.expect("the server writes a checkpoint");
     };
-    let first = Postgres::start().await;
+    let first = Postgres::start_with(&[Postgres::FSYNC]).await;
     checkpoint(&first).await;
     let second = first.start_standby().await;
     checkpoint(&second).await;
