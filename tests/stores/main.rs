@@ -44,6 +44,7 @@ macro_rules! any_store {
 macro_rules! with_records {
     ($backend:ty) => {
         alone! { $backend:
+            grants_plain_locks_while_records_wait
             bounds_the_bodies_that_a_crash_repeats
             #[ignore = "nightly: bursts of 100,000 calls"]
             nightly_bounds_the_bodies_that_a_crash_repeats

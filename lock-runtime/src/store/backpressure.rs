@@ -1,7 +1,7 @@
 //! [`Backpressure`]: tells calls with `once` that their connection cannot keep up with writing records.
 //!
 //! Each finished body whose record still waits in the process runs again after a crash. A sender limits their number by
-//! sending fewer acquires, but it cannot take back the grants that have arrived. There may be any number of those: one
+//! sending fewer reads, but it cannot stop the calls that have made theirs. There may be any number of those: one
 //! task that polls a whole burst, as `join_all` does, asks for all locks before it looks at the first reply. So a call
 //! checks this flag just before its body begins; see `request/once.rs`.
 

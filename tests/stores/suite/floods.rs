@@ -4,15 +4,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
 
 use futures_util::future::join_all;
 use lock_runtime::{LockError, LockManager};
 use lock_store_tests::steps::{Polled, park_after};
+use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, yield_now};
 
 use crate::calls::Call;
-use crate::{SOON, Store};
+use crate::{DAY, SOON, Store};
 
 /// How many calls each task of a flood may finish while one other call is under way. That call needs up to ten
 /// requests in a row, and each may stand behind one request of each task.
@@ -40,6 +42,43 @@ pub async fn serves_all_calls_in_a_flood(store: &dyn Store) {
 pub async fn nightly_serves_all_calls_in_a_large_flood(store: &dyn Store) {
     let tasks = |kind| if matches!(kind, Call::Duplicate | Call::Holder) { 20_000 } else { 500 };
     flood_with_each(store, tasks).await;
+}
+
+/// Waiting records slow the calls with `once` down to one for every four records. Other calls keep their turns.
+pub async fn grants_plain_locks_while_records_wait(store: &dyn Store) {
+    // Records are behind when more than a batch of them waits: 256 in PostgreSQL, and fewer in the others.
+    const RECORDS: u64 = 800;
+    let locks = LockManager::builder().timeout(SOON * 6).connect(store.url()).await.unwrap();
+    // With a second thread, the sender would write the records as fast as they are queued.
+    let run = || {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(count_records_before_grants(&locks, RECORDS))
+    };
+    let passed = thread::scope(|scope| scope.spawn(run).join()).unwrap();
+    println!("{passed} of {RECORDS} records were written before the last grant");
+    assert!(passed < RECORDS / 4, "the plain calls have waited for {passed} records");
+}
+
+/// Queues `records`, and then a quarter as many plain calls. Returns how many are written when the last has its lock.
+async fn count_records_before_grants(locks: &LockManager, records: u64) -> u64 {
+    // The tag in braces keeps all keys on one connection of a cluster.
+    let lock = |number| locks.lock(format!("{{behind}}:{number}")).ttl(DAY / 12);
+    let guards = join_all((0..records).map(|n| lock(n).once(DAY).replay().into_future())).await;
+    let (written, mut writes) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+    for guard in guards {
+        let (guard, written) = (guard.unwrap(), Arc::clone(&written));
+        guard.mark_done_with(&"x".repeat(4_000)); // takes the lane of large values
+        writes.spawn(async move {
+            guard.release().await.unwrap();
+            written.fetch_add(1, Ordering::Relaxed);
+        });
+    }
+    let plain: JoinSet<_> = (0..records / 4).map(|n| lock(records + n).into_future()).collect();
+    let guards = plain.join_all().await;
+    let passed = written.load(Ordering::Relaxed);
+    writes.join_all().await;
+    join_all(guards.into_iter().map(async |guard| guard.unwrap().release().await.unwrap())).await;
+    passed
 }
 
 async fn flood_with_each(store: &dyn Store, tasks: impl Fn(Call) -> u64) {

@@ -53,7 +53,8 @@ impl Track {
 /// What the requests of a lane mean for the number of finished bodies that have no record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Role {
-    /// A body may run as soon as the reply arrives.
+    /// Reads a record, as each call with `once` does before its body. Acquires do not have this role, or calls without
+    /// `once` would wait for records too.
     Begins,
     /// The body has run, and would run again if the process crashed before this request is sent.
     Records,
@@ -81,7 +82,7 @@ impl Lane<'_> {
             Self::Renewal => (Track::Renewals, 0, Role::Neutral),
             Self::Release => (Track::Common, 0, Role::Neutral),
             Self::Write => (Track::Common, 1, Role::Records),
-            Self::Acquire(_) | Self::Poll => (Track::Common, 2, Role::Begins),
+            Self::Acquire(_) | Self::Poll => (Track::Common, 2, Role::Neutral),
             Self::Record => (Track::Common, 3, Role::Begins),
             Self::Other => (Track::Common, 4, Role::Neutral),
             Self::LargeWrite => (Track::Bulk, 0, Role::Records),

@@ -7,7 +7,7 @@
 //! **Old calls finish before new ones begin.** Equal turns do not ensure that, because records may be slower to write
 //! than locks are to take. Finished bodies would pile up, and all run again after a crash. So while more than one batch
 //! of records waits, a lane that [begins](Role::Begins) calls sends only one request for every [`RECORDS_PER_START`]
-//! records. The records then catch up, and that lane still moves.
+//! records. The records then catch up, and that lane still moves. Only calls with `once` use those lanes.
 //!
 //! When a server stalls, thousands of callers may withdraw their requests at once. Removing each from the middle of a
 //! deque would take quadratic time. So entries are numbered, a withdrawal finds its entry by binary search and leaves a
@@ -17,8 +17,8 @@ use std::collections::VecDeque;
 
 use super::lane::{Lane, Place, Role, Track};
 
-/// How many records have to be sent for each request that begins a call, while records are behind. Up to three lanes
-/// begin calls, so with less than four, they could together add records as fast as those are sent.
+/// How many records have to be sent for each request that begins a call, while records are behind. Two lanes begin
+/// calls, so together they add records half as fast as those are sent.
 const RECORDS_PER_START: usize = 4;
 /// How much credit a line can save up. Without a limit, the credit from a quiet hour would let a whole burst pass.
 const MAX_CREDIT: usize = 32 * RECORDS_PER_START;

@@ -104,7 +104,7 @@ async fn lets_no_lane_be_passed_by_more_than_four_batches() {
 }
 
 #[test]
-fn begins_one_call_for_every_four_records_while_those_are_behind() {
+fn slows_reads_but_not_acquires_while_records_are_behind() {
     for write in [Lane::Write, Lane::LargeWrite] {
         let mut queue = Queue::default();
         for (lane, name) in [(write, "write"), (Lane::Poll, "acquire"), (Lane::Record, "read")] {
@@ -115,10 +115,10 @@ fn begins_one_call_for_every_four_records_while_those_are_behind() {
             let batches = Track::ALL.map(|track| queue.take(track, 8, |_, _| true));
             sent.extend(batches.into_iter().flatten().flat_map(|(batch, _)| batch));
         }
-        for name in ["acquire", "read"] {
-            let count = sent.iter().filter(|sent| **sent == name).count();
-            assert!((90..=100).contains(&count), "{count} of {name} beside {write:?}");
-        }
+        let count = |name| sent.iter().filter(|sent| **sent == name).count();
+        let (reads, acquires) = (count("read"), count("acquire"));
+        assert!((90..=100).contains(&reads), "{reads} reads beside {write:?}");
+        assert!(acquires > 2 * reads, "{acquires} acquires beside {write:?}");
     }
 }
 
