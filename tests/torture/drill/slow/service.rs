@@ -92,7 +92,9 @@ impl Service {
         });
         let mut service = Self { shared, callers: Vec::new(), tasks: JoinSet::new() };
         for _ in 0..FEW {
-            let caller = service.add_manager().await.expect("a healthy store accepts a manager");
+            service.add_manager().await.expect("a healthy store accepts a manager");
+        }
+        for caller in service.callers.clone() {
             for call in calls(topology) {
                 let interval = millis(if call == Call::Free { 500 } else { 5_000 });
                 service.tasks.spawn(caller.clone().repeat(call, interval));
@@ -101,6 +103,7 @@ impl Service {
                 service.tasks.spawn(caller.clone().hold_after(SPREAD * lock / HELD));
             }
             service.tasks.spawn(caller.lead());
+            sleep(millis(500)).await; // as in `grow_to`
         }
         sleep(SPREAD).await;
         service
@@ -124,6 +127,8 @@ impl Service {
             let interval = MEASURING.saturating_sub(MARGIN);
             self.tasks.spawn(caller.clone().repeat(Call::Free, interval));
             self.tasks.spawn(caller.clone().hold_after(Duration::ZERO));
+            // A first call begins a session. All of them at once could overload the servers before the step.
+            sleep(millis(150)).await;
         }
         // Their first calls may open connections, which the next step has not caused.
         sleep(MEASURING).await;
