@@ -15,6 +15,7 @@ mod grants;
 mod handover;
 mod hot_key_stores;
 mod instructions;
+mod late_replies;
 mod leases;
 mod link;
 mod many_waiters;
@@ -128,6 +129,8 @@ pub(crate) enum Scenario {
     /// Cost of replicas per grant, and round trips of a grant
     #[value(alias = "n")]
     RoundTrips,
+    /// Calls served and locks kept while replies are up to 4 s late, on every store
+    LateReplies,
     /// Instructions of a client, counted by valgrind
     #[value(alias = "i")]
     Instructions,
@@ -220,6 +223,7 @@ impl Scenario {
             Self::Sentinel | Self::Cluster | Self::Redlock | Self::Failover | Self::RoundTrips => {
                 "Several Redis servers"
             }
+            Self::LateReplies => "Slow servers",
             Self::Instructions | Self::CompileTime => "Instructions and compile time",
         }
     }
@@ -250,6 +254,7 @@ impl Scenario {
             | Self::Burst
             | Self::Failover
             | Self::RoundTrips
+            | Self::LateReplies
             | Self::Instructions
             | Self::CompileTime => (&[Unpinned], 1),
         }
@@ -294,6 +299,7 @@ impl Scenario {
             Self::RoundTrips => {
                 vec![grants::replicas(bench).await?, grants::round_trips(bench).await?]
             }
+            Self::LateReplies => late_replies::run(bench).await?,
             Self::Instructions => vec![instructions::run(bench).await?],
             Self::CompileTime => vec![compile_time::run(bench).await?],
         })
@@ -325,6 +331,9 @@ pub(crate) async fn run_workload(
         }
         grants::NAME => to_value(workload.parse::<grants::Workload>()?.run(&worker).await?)?,
         handover::NAME => to_value(workload.parse::<handover::Workload>()?.run(worker).await?)?,
+        late_replies::NAME => {
+            to_value(workload.parse::<late_replies::Workload>()?.run(&worker).await?)?
+        }
         leases::NAME => to_value(workload.parse::<leases::Workload>()?.run(worker).await?)?,
         permits::NAME => {
             to_value(workload.parse::<permits::Workload>()?.run(&worker, &url).await?)?

@@ -3,8 +3,9 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 /// The wait of each call, for contenders with a limit: longer than any scenario.
 pub(super) const MAX_WAIT: Duration = Duration::from_mins(10);
@@ -42,6 +43,8 @@ pub(crate) struct Settings {
     pub(crate) wait: Duration,
     /// Only for contenders that poll.
     pub(crate) retry: Retry,
+    /// Whether the redis crate gives up on a reply after its default of 500 ms; only for the lock by hand.
+    pub(crate) has_response_timeout: bool,
 }
 
 /// The pause between two tries for a held lock.
@@ -67,8 +70,29 @@ impl Default for Settings {
             replicas: 0,
             wait: MAX_WAIT,
             retry: Retry::Default,
+            has_response_timeout: true,
         }
     }
+}
+
+/// Runs the body of a lock by hand, and calls `renew` whenever two thirds of the ttl have passed, which is about when
+/// this project renews. `renew` returns whether the lock was still held.
+///
+/// The future is boxed, or it would enlarge the calls that never renew, which are the baseline of other scenarios.
+pub(super) fn renewing<'a, F>(
+    mut body: Body,
+    ttl: Duration,
+    mut renew: impl FnMut() -> F + Send + 'a,
+) -> Call<'a>
+where
+    F: Future<Output = Result<bool>> + Send,
+{
+    Box::pin(async move {
+        while timeout(ttl * 2 / 3, &mut body).await.is_err() {
+            ensure!(renew().await?, "the lock was lost");
+        }
+        Ok(())
+    })
 }
 
 /// Returns a random token for a lock by hand.

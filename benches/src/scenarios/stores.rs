@@ -59,7 +59,9 @@ impl Store {
                 (cluster.url_of([cluster.leader().await]), Box::new(cluster))
             }
             Self::ZooKeeper => {
-                let ensemble = ZooKeeper::start_with(3, ZooKeeper::FSYNC).await;
+                // All clients have one address, so they would share the default limit of 60 connections.
+                let settings = format!("{}\nmaxClientCnxns=0", ZooKeeper::FSYNC);
+                let ensemble = ZooKeeper::start_with(3, &settings).await;
                 (ensemble.url_of([ensemble.leader().await]), Box::new(ensemble))
             }
         };
