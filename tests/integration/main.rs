@@ -18,6 +18,7 @@ mod sentinel;
 mod sessions;
 mod silence;
 mod single;
+mod slow;
 mod support;
 mod topologies;
 mod zookeeper;

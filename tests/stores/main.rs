@@ -60,6 +60,7 @@ macro_rules! with_servers {
             outlasts_an_outage_at_each_request
             outlasts_a_runtime_that_ends_at_each_point
             serves_all_calls_in_a_flood
+            serves_calls_while_replies_are_late
             #[ignore = "nightly: 20,000 tasks"]
             nightly_serves_all_calls_in_a_large_flood
         }

@@ -24,6 +24,7 @@ mod restricted;
 mod runtimes;
 mod sharing;
 mod short_outage;
+mod slow;
 mod store;
 
 use std::future::Future;
@@ -46,6 +47,7 @@ pub use restricted::{Restrict, Restricted};
 pub use runtimes::*;
 pub use sharing::*;
 pub use short_outage::*;
+pub use slow::*;
 pub use store::{Store, UnderTest};
 
 /// A store under test, with its servers.

@@ -1,0 +1,69 @@
+//! Servers that are slow in ways that depend on the store. The package `stores` tests late replies on all of them.
+
+mod etcd;
+mod postgres;
+mod redis;
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use harness::{Disk, Etcd, Mode, Postgres, Proxy, ZooKeeper};
+use lock_runtime::LockManager;
+use tokio::time::sleep;
+
+use crate::patience::{take_turn, wait_until};
+use crate::support::{PATIENCE, ms};
+
+/// On a slow disk, a handshake is quick and only writes are late, so a new connection seems better than the open one.
+async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk) {
+    const TTL: Duration = ms(20_000);
+    let locks = LockManager::connect(url).await.unwrap();
+    let held = locks.lock("held").ttl(TTL).wait(PATIENCE).await.unwrap();
+    disk.delay_flushes(ms(1_100));
+    let calls = (0..12).map(async |number| {
+        sleep(ms(1_000) * number).await;
+        drop(locks.lock(format!("k{number}")).ttl(TTL).wait(PATIENCE).await.unwrap());
+    });
+    tokio::join!(held.run(sleep(held.remaining())), join_all(calls)).0.unwrap();
+    disk.delay_flushes(Duration::ZERO);
+    take_turn(locks.lock("k0").ttl(TTL).wait(PATIENCE)).await;
+}
+
+#[tokio::test]
+async fn serves_calls_on_a_slow_disk_of_postgres() {
+    let disk = Disk::new();
+    let server = Postgres::start_on(&disk, &[]).await;
+    serves_calls_on_a_slow_disk(server.url(), &disk).await;
+}
+
+#[tokio::test]
+async fn serves_calls_on_a_slow_disk_of_etcd() {
+    let disks = [Disk::new()];
+    let server = Etcd::start_on(&disks, &[]).await;
+    serves_calls_on_a_slow_disk(server.url(), &disks[0]).await;
+}
+
+#[tokio::test]
+async fn serves_calls_on_a_slow_disk_of_zookeeper() {
+    let disks = [Disk::new()];
+    let server = ZooKeeper::start_on(&disks, "").await;
+    serves_calls_on_a_slow_disk(server.url(), &disks[0]).await;
+}
+
+/// A waiter whose replies come late through `proxy` is served before a later one that is `near` the server.
+async fn keeps_its_position(slow: &LockManager, proxy: &Proxy, near: &LockManager) {
+    let held = near.lock("queue").await.unwrap();
+    proxy.to_client(Mode::Delay(ms(3_000)));
+    let _measured = slow.lock("free").wait(PATIENCE).await.unwrap();
+    let mut waiters = Vec::new();
+    for locks in [slow, near] {
+        let waiter = locks.lock("queue").fenced().wait_forever().into_future();
+        waiters.push(tokio::spawn(async { waiter.await.unwrap().fence() }));
+        let has_joined = async || near.waiters("queue").await.unwrap().unwrap().len() == waiters.len();
+        wait_until("the waiter has joined", has_joined).await;
+    }
+    sleep(ms(400)).await; // longer than a waiter that has to poll usually counts as alive in Redis
+    held.release().await.unwrap();
+    let fences: Vec<_> = join_all(waiters).await.into_iter().map(Result::unwrap).collect();
+    assert!(fences.is_sorted(), "the first waiter was passed");
+}

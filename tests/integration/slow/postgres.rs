@@ -1,0 +1,110 @@
+//! Commits that take longer than the timeout, and logins of many round trips.
+
+use std::time::Duration;
+
+use harness::{Disk, Mode, Postgres, Proxy};
+use lock_runtime::LockManager;
+use tokio::time::sleep;
+use tokio_postgres::Client;
+
+use crate::patience::{connect, take_turn, wait_until};
+use crate::postgres::{client, count};
+use crate::support::{Capture, LONG_TTL, PATIENCE, TIMEOUT, ms};
+
+/// Makes each commit that takes the lock `slow` last for this time. Like a flush, it cannot be cancelled.
+async fn delay_commits(server: &Postgres, delay: Duration) -> Client {
+    connect(server.url()).await.shutdown_within(PATIENCE).await;
+    let trigger = format!(
+        "CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$
+         DECLARE until timestamptz := clock_timestamp() + interval '{} ms';
+         BEGIN
+           WHILE clock_timestamp() < until LOOP
+             BEGIN PERFORM pg_sleep_until(until); EXCEPTION WHEN query_canceled THEN END;
+           END LOOP;
+           RETURN NULL;
+         END $$;
+         CREATE CONSTRAINT TRIGGER linger AFTER INSERT ON lock_runtime.lease INITIALLY DEFERRED
+         FOR EACH ROW WHEN (NEW.key = 'slow') EXECUTE FUNCTION linger()",
+        delay.as_millis()
+    );
+    let owner = client(&server.url()).await;
+    owner.batch_execute(&trigger).await.unwrap();
+    owner
+}
+
+#[tokio::test]
+async fn keeps_locks_after_a_slow_commit_on_a_full_server() {
+    let server = Postgres::start().await;
+    let owner = delay_commits(&server, ms(2_500)).await;
+    let proxy = Proxy::start(server.addr());
+    let url = format!("postgres://postgres@{0},{0}/postgres", proxy.addr());
+    let locks = LockManager::connect(url).await.unwrap();
+    let held = locks.lock("held").ttl(ms(8_000)).wait(PATIENCE).await.unwrap();
+    let probes = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT 1 --%'";
+    wait_until("the watchdog has connected", async || count(&owner, probes).await > 0).await;
+    proxy.refuse();
+    drop(locks.lock("slow").await);
+    held.run(sleep(held.remaining() + TIMEOUT)).await.unwrap();
+}
+
+#[tokio::test]
+async fn never_names_a_call_as_its_own_rival() {
+    let server = Postgres::start().await;
+    delay_commits(&server, ms(1_500)).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    sleep(TIMEOUT).await; // a call on an idle connection is repeated after its timeout
+    if let Err(error) = locks.lock("slow").await {
+        assert!(error.is_unavailable(), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn frees_a_late_grant_at_a_shutdown() {
+    let server = Postgres::start().await;
+    let owner = delay_commits(&server, ms(4_000)).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    assert!(locks.lock("slow").ttl(LONG_TTL).await.unwrap_err().is_unavailable());
+    locks.shutdown_within(PATIENCE).await;
+    // This waits for the commit.
+    owner.batch_execute("BEGIN; LOCK TABLE lock_runtime.lease; COMMIT").await.unwrap();
+    assert_eq!(count(&owner, "SELECT count(*) FROM lock_runtime.lease").await, 0);
+}
+
+/// The flush of a new connection is quick here, so only the wait for a late reply shows that the server is slow.
+#[tokio::test]
+async fn serves_a_call_whose_commit_is_always_slow() {
+    let server = Postgres::start().await;
+    delay_commits(&server, ms(1_500)).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    take_turn(locks.lock("slow").wait(PATIENCE)).await;
+}
+
+#[tokio::test]
+async fn keeps_its_connection_through_a_slow_flush() {
+    let Some(events) = Capture::in_own_process().await else { return };
+    let disk = Disk::new();
+    let server = Postgres::start_on(&disk, &[]).await;
+    let locks = LockManager::connect(server.url()).await.unwrap();
+    disk.delay_flushes(ms(2_000));
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
+    assert!(!events.has("k", "abandoned"));
+}
+
+/// A hand-over usually lasts for two seconds, which is over before its notification arrives.
+#[tokio::test]
+async fn keeps_a_hand_over_for_a_waiter_with_late_replies() {
+    let server = Postgres::start().await;
+    let (proxy, near) = (Proxy::start(server.addr()), connect(server.url()).await);
+    let url = format!("postgres://postgres@{}/postgres", proxy.addr());
+    super::keeps_its_position(&LockManager::connect(url).await.unwrap(), &proxy, &near).await;
+}
+
+#[tokio::test]
+async fn connects_although_the_login_takes_many_timeouts() {
+    let server = Postgres::start().await;
+    connect(server.url()).await;
+    let proxy = Proxy::start(server.addr());
+    proxy.to_client(Mode::Delay(ms(1_500)));
+    let url = format!("postgres://postgres@{}/postgres?target_session_attrs=read-write", proxy.addr());
+    LockManager::builder().timeout(ms(400)).connect(url).await.unwrap();
+}
