@@ -28,9 +28,6 @@ pub(crate) enum Store {
     /// One Redis is slow
     #[value(name = "redis-slow")]
     Redis,
-    /// A Redis and the replica that has to acknowledge each grant are slow
-    #[value(name = "replica-slow")]
-    Replica,
     /// A master, its replicas and its sentinels are slow
     #[value(name = "sentinel-slow")]
     Sentinel,
@@ -58,7 +55,6 @@ impl Store {
     pub(crate) fn topology(self) -> Topology {
         match self {
             Self::Redis => Topology::Server,
-            Self::Replica => Topology::DistantReplica,
             Self::Sentinel => Topology::Sentinel,
             Self::Cluster => Topology::Cluster,
             Self::Redlock => Topology::Redlock,
@@ -90,8 +86,6 @@ pub(super) struct Servers {
 enum Processes {
     /// Independent servers.
     Redis(Vec<Server>),
-    /// A master and its replica. No manager connects to the replica, so its proxy is on its link to the master.
-    Replicated(Vec<Server>),
     Sentinels(Sentinels),
     Cluster(Cluster),
     Postgres {
@@ -115,7 +109,6 @@ impl Servers {
     pub(super) async fn start(store: Store) -> Self {
         match store {
             Store::Redis => start_independent("redis", 1).await,
-            Store::Replica => start_with_replica().await,
             Store::Sentinel => start_sentinels().await,
             Store::Cluster => start_cluster().await,
             Store::Redlock => start_independent("redlock", MEMBERS).await,
@@ -136,13 +129,11 @@ impl Servers {
             (Scope::All, _) => (0..self.proxies.len()).collect(),
             (Scope::One, Processes::Etcd(etcd)) => vec![etcd.leader().await],
             (Scope::One, Processes::ZooKeeper(zookeeper)) => vec![zookeeper.leader().await],
-            (Scope::One, Processes::Replicated(_)) => vec![1],
             (Scope::One, _) => vec![0],
         }
     }
 
     pub(super) fn delay_replies(&self, servers: &[usize], delay: Duration) {
-        let delay = self.share_of(delay, servers);
         let mode = if delay.is_zero() { Mode::Pass } else { Mode::Delay(delay) };
         for &server in servers {
             self.proxies[server].to_client(mode);
@@ -151,20 +142,14 @@ impl Servers {
 
     pub(super) fn delay_flushes(&self, servers: &[usize], delay: Duration) {
         for disk in servers.iter().filter_map(|&server| self.disks.get(server)) {
-            disk.delay_flushes(self.share_of(delay, servers));
+            disk.delay_flushes(delay);
         }
-    }
-
-    /// Returns the delay of each server. A grant waits for a master and then for its replica, so their delays add up.
-    fn share_of(&self, delay: Duration, servers: &[usize]) -> Duration {
-        let is_shared = matches!(self.processes, Processes::Replicated(_)) && servers.len() > 1;
-        if is_shared { delay / 2 } else { delay }
     }
 
     pub(super) fn pause(&self, servers: &[usize]) {
         for &server in servers {
             match &self.processes {
-                Processes::Redis(all) | Processes::Replicated(all) => all[server].pause(),
+                Processes::Redis(all) => all[server].pause(),
                 Processes::Sentinels(all) => members(all)[server].pause(),
                 Processes::Cluster(cluster) => cluster.nodes()[server].pause(),
                 Processes::Postgres { servers, .. } => servers[server].pause(),
@@ -177,7 +162,7 @@ impl Servers {
     pub(super) fn resume(&self, servers: &[usize]) {
         for &server in servers {
             match &self.processes {
-                Processes::Redis(all) | Processes::Replicated(all) => all[server].resume(),
+                Processes::Redis(all) => all[server].resume(),
                 Processes::Sentinels(all) => members(all)[server].resume(),
                 Processes::Cluster(cluster) => cluster.nodes()[server].resume(),
                 Processes::Postgres { servers, .. } => servers[server].resume(),
@@ -210,17 +195,6 @@ async fn start_independent(scheme: &str, count: usize) -> Servers {
     let servers = join_all(disks.iter().map(start)).await;
     let proxies = proxies(&servers);
     Servers { url: url(scheme, &proxies), proxies, disks, processes: Processes::Redis(servers) }
-}
-
-async fn start_with_replica() -> Servers {
-    let disks = disks(2);
-    let master = configure(Server::builder(), &disks[0]).start().await;
-    let proxies = proxies([&master, &master]);
-    let follow = format!("replicaof 127.0.0.1 {}", proxies[1].addr().port());
-    let replica = configure(Server::builder(), &disks[1]).config(&follow).start().await;
-    master.wait_for_replicas(1).await;
-    let processes = Processes::Replicated(vec![master, replica]);
-    Servers { url: url("redis", &proxies[..1]), proxies, disks, processes }
 }
 
 async fn start_sentinels() -> Servers {

@@ -187,7 +187,7 @@ impl Service {
 
 impl Shared {
     async fn connect(&self) -> Result<LockManager, LockError> {
-        LockManager::builder().replicas(self.topology.replicas()).connect(&self.url).await
+        LockManager::connect(&self.url).await
     }
 
     fn next_number(&self) -> u32 {
