@@ -21,6 +21,7 @@ use crate::error::{LockError, Step};
 use crate::manager::LockManager;
 use crate::store::Store;
 use crate::store::memory::MemoryStore;
+use crate::store::patience::Patience;
 use crate::token;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -133,8 +134,12 @@ impl Builder {
         Self { options: Options::new(DEFAULT_TIMEOUT), key_prefix: Box::default() }
     }
 
-    /// How long a call waits for a silent store, connected or not: one second by default,
-    /// at least 10 ms, at most one minute.
+    /// How long a call without a `wait` waits for a silent store, connected or not: one second by default, at least
+    /// 10 ms, at most one minute.
+    ///
+    /// After that time, the manager tries another connection. Renewals and calls with a `wait` go on waiting for their
+    /// replies, and a late reply raises the limit for all calls. So the default also suits a store that is slow at
+    /// times.
     ///
     /// It limits the silence of a connection, not the time of a request, so that a burst of calls does not fail on a
     /// healthy store. As long as replies keep arriving, a request may take 30 timeouts, and 100,000 requests may be
@@ -144,7 +149,7 @@ impl Builder {
     /// # use std::time::Duration;
     /// # use lock_runtime::{LockError, LockManager};
     /// # async fn example() -> Result<(), LockError> {
-    /// // The server is in another region, so its replies take longer.
+    /// // Even a call without a `wait` has to outlast a stall of two seconds.
     /// let options = LockManager::builder().timeout(Duration::from_secs(3));
     /// let locks = options.connect("redis://cache.example.com").await?;
     /// # Ok(())
@@ -155,12 +160,12 @@ impl Builder {
         self
     }
 
-    /// How long connecting may take, such as to a database that has to wake up: ten times the
+    /// How long connecting waits for a silent server, such as a database that has to wake up: ten times the
     /// [timeout](Self::timeout) by default, at least one timeout, at most ten minutes. It overrides
     /// `connect_timeout` in a PostgreSQL URL.
     ///
-    /// [`connect`](Self::connect) waits this long for a silent store, rounded up to whole timeouts. Other calls
-    /// fail after one timeout of silence, while connecting goes on for the next ones.
+    /// [`connect`](Self::connect) waits this long for a silent store, rounded up to whole timeouts. It may take
+    /// longer if the store keeps replying. Other calls give up sooner, while connecting goes on for the next ones.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -463,7 +468,9 @@ impl Builder {
 async fn verify_and_start(manager: LockManager, limit: Duration) -> Result<LockManager, LockError> {
     let deadline = now() + limit;
     let failed = |source| manager.unavailable(None, Step::Connect, source);
-    while let Err(error) = manager.store().verify().await {
+    while let Err(error) =
+        Patience::new(Some(deadline), limit).scope(manager.store().verify()).await
+    {
         // A silent server may be a database that is waking up, so only a timeout is worth another try. It needs no
         // backoff, because the try itself has taken that long. An error that sums up several servers can be a timeout
         // and a refusal at once, and waiting does not mend the refusal.

@@ -63,6 +63,7 @@ pub(crate) mod memory;
 
 // What the core and the built-in stores share about failed, dropped and waiting requests.
 pub(crate) mod backpressure;
+pub(crate) mod patience;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
 pub(crate) mod send_count;
@@ -440,6 +441,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// is hidden because it serves only the pools of the built-in stores.
     #[doc(hidden)]
     fn close_connections(&self) {}
+
+    /// Returns how many releases the store still repeats by itself, which a shutdown waits for. It is hidden because a
+    /// custom store returns an error instead, and lets the manager repeat the release.
+    #[doc(hidden)]
+    fn pending_releases(&self) -> usize {
+        0
+    }
 
     /// Whether the server lists this client's connections under the name of its process. Tokens record this. It is
     /// hidden because only the built-in stores give their connections that name.

@@ -23,11 +23,11 @@ pub(crate) struct Store {
     #[arg(long, global = true, env = "LOCKCTL_PREFIX")]
     prefix: Option<String>,
 
-    /// How long a reply of the store may take [default: 1s]
+    /// After how long a reply of the store is overdue [default: 1s]
     #[arg(long, global = true, env = "LOCKCTL_TIMEOUT", value_parser = parse_duration)]
     timeout: Option<Duration>,
 
-    /// How long connecting may take [default: ten timeouts]
+    /// How long connecting waits for a silent store [default: ten timeouts]
     #[arg(long, global = true, env = "LOCKCTL_CONNECT_TIMEOUT", value_parser = parse_duration)]
     connect_timeout: Option<Duration>,
 

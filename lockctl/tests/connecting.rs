@@ -93,7 +93,8 @@ async fn demands_replicas() {
 async fn applies_the_timeout() {
     let redis = Server::start().await;
     let slow = Proxy::start(redis.addr());
-    slow.to_client(Mode::Delay(Duration::from_millis(200)));
+    // A reply counts for up to ten timeouts, so this is too late only for the second command.
+    slow.to_client(Mode::Delay(Duration::from_millis(1_500)));
     exits_with(0, &slow.url(), &["list", "--timeout", "20s"]).await;
     exits_with(69, &slow.url(), &["list", "--timeout", "50ms"]).await;
 }

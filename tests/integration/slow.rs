@@ -59,7 +59,8 @@ async fn keeps_its_position(slow: &LockManager, proxy: &Proxy, near: &LockManage
     for locks in [slow, near] {
         let waiter = locks.lock("queue").fenced().wait_forever().into_future();
         waiters.push(tokio::spawn(async { waiter.await.unwrap().fence() }));
-        let has_joined = async || near.waiters("queue").await.unwrap().unwrap().len() == waiters.len();
+        let has_joined =
+            async || near.waiters("queue").await.unwrap().unwrap().len() == waiters.len();
         wait_until("the waiter has joined", has_joined).await;
     }
     sleep(ms(400)).await; // longer than a waiter that has to poll usually counts as alive in Redis

@@ -11,6 +11,7 @@
 //! | [`keys`] | chooses the name of a claim's key |
 //! | [`records`], [`inspect`] | the records of `once`, and the locks of other processes |
 //! | [`connector`], [`client`], [`batches`] | find a working member, send requests to it, and combine writes |
+//! | [`login`] | keeps one token for all connections |
 //! | [`version`], [`diagnosis`] | check a member's version, and find out why it breaks new connections |
 //! | [`socket`], [`grpc`], [`messages`], [`txn`], [`error`] | the wire format, and what etcd's errors mean |
 //!
@@ -26,6 +27,7 @@ mod grpc;
 mod inspect;
 mod keys;
 mod lease;
+mod login;
 mod messages;
 mod records;
 mod socket;
@@ -68,7 +70,7 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
     let prefix = if servers.path.is_empty() { DEFAULT_PREFIX } else { &servers.path };
     let manager_id =
         Token::random().map_err(|error| LockError::not_configured(error.to_string()))?.seed();
-    let etcd = Arc::new(Etcd::new(connector, prefix.to_owned(), options.timeout, manager_id));
+    let etcd = Arc::new(Etcd::new(connector, prefix.to_owned(), manager_id));
     let records = Box::new(Records::new(Arc::clone(&etcd)));
     Ok(Arc::new(SessionStore::new(servers.name(scheme), etcd, Some(records))))
 }
@@ -78,7 +80,7 @@ impl LockBackend for Etcd {
 
     /// Reads an arbitrary lock, which needs a leader, a valid login and permission for the prefix.
     async fn verify(&self) -> Result<(), StoreError> {
-        let until = now() + self.timeout();
+        let until = now() + self.latency().timeout();
         loop {
             match inspect::holder(self, &"lock".into()).await {
                 // Members that have just started refuse requests until they have elected a leader. A service that

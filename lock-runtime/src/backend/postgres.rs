@@ -109,11 +109,14 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
              give each environment its own `key_prefix`"
         );
     }
-    let notifications = options.notifications.as_deref();
+    let for_notifications = match &options.notifications {
+        Some(url) => open(url)?,
+        None => open(url)?.with_latency_of(&connector),
+    };
     Ok(Arc::new(PostgresStore {
         name: connector.name().to_owned(),
-        listener: Listener::new(open(notifications.unwrap_or(url))?),
-        renewer: Renewer::new(connector.clone()),
+        listener: Listener::new(for_notifications),
+        renewer: Renewer::default(),
         is_named: Arc::clone(&connector.is_named),
         pool: Pool::new(connector),
         sweeper: Sweeper::new(),
@@ -273,6 +276,10 @@ impl Store for PostgresStore {
 
     fn close_connections(&self) {
         self.pool.close();
+    }
+
+    fn pending_releases(&self) -> usize {
+        self.unanswered.pending()
     }
 
     fn has_named_connections(&self) -> bool {

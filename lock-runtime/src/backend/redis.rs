@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use redis::{Client, ConnectionInfo};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use self::client::certificate_names::names_in_url;
 use self::client::config::{Config, Epoch};
@@ -81,6 +81,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
         on_push: Arc::new(|_, _| {}),
         newest_epoch,
         pause: Arc::default(),
+        suspected: Notify::new(),
         warned_no_push: AtomicBool::default(),
     }
 }

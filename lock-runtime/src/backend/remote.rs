@@ -5,8 +5,9 @@
 //!
 //! | part | job |
 //! | --- | --- |
-//! | [`pool`] | returns the connection of the current runtime, and replaces it when it is broken |
-//! | [`sender`] | queues the requests of one connection, batches them, and fails them if the server is silent |
+//! | [`pool`] | returns the connection of the current runtime, and replaces it when it is broken or suspect |
+//! | [`sender`] | queues the requests of one connection, batches them, and notices when the server is silent |
+//! | [`health`], [`latency`] | whether a connection gets replies; how late those of a server are |
 //! | [`single_flight`] | runs work that many callers need, such as connecting, once and in a task of its own |
 //! | [`reply_timer`] | limits the steps of connecting, where there is no sender yet |
 //! | [`silence`] | lets all connections to a server know that one of them has found it silent |
@@ -15,7 +16,7 @@
 //! | `probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
 //! | [`address`], `certificates` | split URLs; check certificates |
 //!
-//! Three rules explain most of the code:
+//! Four rules explain most of the code:
 //!
 //! 1. **No caller depends on another caller's future.** An application may drop a future, or keep it without polling
 //!    it. So work that several callers wait for runs in a task.
@@ -23,10 +24,15 @@
 //!    blocked. Renewals run on the manager's own runtime, and have to go on when the application's is stuck.
 //! 3. **A timeout measures the server, not us.** In a burst, replies may lie unread while the runtime works through its
 //!    tasks. Counting that time would fail requests, and replace a healthy connection, just when the load is highest.
+//! 4. **A timeout raises a suspicion, and closes nothing.** The server may only be slow. The caller's
+//!    [`patience`](crate::store::patience) decides how long it waits, [`latency`] when another connection is tried, and
+//!    [`health`] when this one is closed.
 
 pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;
+pub(crate) mod health;
+pub(crate) mod latency;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod members;
 pub(crate) mod pool;

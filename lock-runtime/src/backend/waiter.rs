@@ -42,6 +42,15 @@ pub struct Queued {
     pub position: u64,
 }
 
+impl Queued {
+    /// Counts the next poll from the request, if the reply has taken `timeout` or longer. A waiter that paused after
+    /// each late reply would poll so rarely that the store takes it for dead.
+    pub(crate) fn after(self, round_trip: Duration, timeout: Duration) -> Self {
+        let spent = if round_trip >= timeout { round_trip } else { Duration::ZERO };
+        Self { poll_in: self.poll_in.saturating_sub(spent), ..self }
+    }
+}
+
 /// An event for a waiter between its polls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Message {

@@ -45,6 +45,7 @@ use std::time::Duration;
 use self::inspect::NodeInspector;
 use self::node::Content;
 use self::session::ZooKeeper;
+use self::socket::Ticket;
 use super::options::Options;
 use super::remote::address::ServerList;
 use super::remote::sender::Lane;
@@ -74,9 +75,10 @@ impl LockBackend for ZooKeeper {
     /// does not run yet, and the ttls of the locks are not known.
     async fn verify(&self) -> Result<(), StoreError> {
         let connector = Arc::clone(&self.connector);
-        let limit = self.connector.connect_limit;
+        let limit = self.connector.latency.connect_limit();
         own_thread::run(async move {
-            connector.begin_within(limit, limit * 3).await?.set_up().await.map(drop)
+            let ticket = Ticket::for_new_session(limit * 3, Duration::ZERO);
+            connector.begin_within(limit.into(), ticket).await?.set_up().await.map(drop)
         })
         .await
     }

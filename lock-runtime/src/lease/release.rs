@@ -33,7 +33,7 @@ pub(crate) struct ReleaseJob {
     pub(crate) waited: Duration,
     /// When the lease has run out on the server at the latest, and further tries are pointless.
     pub(crate) until: Instant,
-    /// Dropped after the first try, which wakes a request that waits for this clean-up.
+    /// Wakes a request that waits for this clean-up, after the first try. It is dropped unused if that try has failed.
     pub(crate) first_try: Option<oneshot::Sender<()>>,
 }
 
@@ -68,7 +68,9 @@ impl ReleaseJob {
                 "release failed, will be retried"
             ),
         }
-        *first_try = None;
+        if let Some(caller) = first_try.take().filter(|_| result.is_ok()) {
+            let _ = caller.send(());
+        }
         result.is_ok()
     }
 

@@ -32,6 +32,7 @@ use super::renewal::{Action, Event};
 use super::schedule::{Due, Schedule};
 use crate::background::{catch_panic, log_panic, restart_after_panic};
 use crate::clock::lease::Clock;
+use crate::store::patience::Patience;
 use crate::store::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store};
 use crate::sync::lock;
 
@@ -240,7 +241,8 @@ impl Worker {
         let sent = self.clock.now();
         let report = |index: usize, result| self.finish_renewal(&leases[index], sent, result);
         // After a panic, the leases have no result, and are renewed again as if the reply were lost.
-        catch_panic("renewal", async { self.store.renew(&renewals, &report).await }).await;
+        let renew = async { self.store.renew(&renewals, &report).await };
+        catch_panic("renewal", Patience::unlimited().scope(renew)).await;
     }
 
     fn finish_renewal(&self, lease: &GrantedLease, sent: Instant, result: Renewed) {
@@ -452,7 +454,9 @@ async fn probe(worker: Arc<Worker>) {
         if is_idle {
             worker.resume_probes.notified().await;
         } else {
-            catch_panic("probe", async { worker.store.probe(&alarm).await }).await;
+            // A late reply is no failure, and must not be logged as one.
+            let probe = Patience::unlimited().scope(async { worker.store.probe(&alarm).await });
+            catch_panic("probe", probe).await;
         }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::clock::runtime_with_timers;
 use crate::error::{LockError, Step};
@@ -73,7 +74,7 @@ impl LockManager {
     ///
     /// Cancel safe.
     pub async fn holder(&self, key: impl Into<Key>) -> Result<Option<Holder>, LockError> {
-        let key = self.usable(key)?;
+        let (key, _in_use) = self.usable(key)?;
         let holder = repeat_once(|| self.store().holder(&key)).await;
         holder.map_err(|source| self.unavailable(Some(key), Step::Inspect, source))
     }
@@ -100,7 +101,7 @@ impl LockManager {
     ///
     /// Cancel safe.
     pub async fn inspect(&self, key: impl Into<Key>) -> Result<Option<Inspection>, LockError> {
-        let key = self.usable(key)?;
+        let (key, _in_use) = self.usable(key)?;
         let failed = |source| self.unavailable(Some(key.clone()), Step::Inspect, source);
         let Some(holder) = self.holder(&key).await? else {
             return Ok(None);
@@ -138,7 +139,8 @@ impl LockManager {
     ///
     /// Cancel safe.
     pub async fn process_of(&self, key: impl Into<Key>, token: &str) -> Option<Box<str>> {
-        self.store().process(&self.usable(key).ok()?, token).await
+        let (key, _in_use) = self.usable(key).ok()?;
+        self.store().process(&key, token).await
     }
 
     /// Returns, for each of these tokens of holders or waiters, whether its process is connected to the store. A
@@ -172,8 +174,8 @@ impl LockManager {
     /// Cancel safe.
     pub async fn are_connected(&self, tokens: &[&str]) -> Vec<Option<bool>> {
         let names: Vec<_> = tokens.iter().map(|token| named_connection_of(token)).collect();
-        let can_tell = names.iter().any(Option::is_some) && self.prepare().is_ok();
-        let connected = if can_tell { self.store().connection_names().await } else { None };
+        let in_use = names.iter().any(Option::is_some).then(|| self.prepare().ok()).flatten();
+        let connected = if in_use.is_some() { self.store().connection_names().await } else { None };
         names.into_iter().map(|name| Some(connected.as_ref()?.contains(&name?))).collect()
     }
 
@@ -204,7 +206,7 @@ impl LockManager {
     ///
     /// Cancel safe.
     pub async fn waiters(&self, key: impl Into<Key>) -> Result<Option<Vec<Box<str>>>, LockError> {
-        let key = self.usable(key)?;
+        let (key, _in_use) = self.usable(key)?;
         if !self.store().has_queue() {
             return Ok(None);
         }
@@ -246,7 +248,7 @@ impl LockManager {
     ///
     /// Cancel safe.
     pub async fn record(&self, key: impl Into<Key>) -> Result<Option<Duration>, LockError> {
-        let key = self.usable(key)?;
+        let (key, _in_use) = self.usable(key)?;
         if !self.store().has_records() {
             return Ok(None);
         }
@@ -285,7 +287,7 @@ impl LockManager {
     ///
     /// Cancel safe.
     pub async fn records(&self, prefix: &str) -> Result<Vec<(Key, Duration)>, LockError> {
-        self.prepare()?;
+        let _in_use = self.prepare()?;
         let own = self.prefixed("".into());
         let prefix = format!("{own}{prefix}");
         let found = repeat_once(|| self.store().records(&prefix)).await;
@@ -324,7 +326,7 @@ impl LockManager {
         &self,
         key: impl Into<Key>,
     ) -> Result<Option<RecordValue>, LockError> {
-        let key = self.usable(key)?;
+        let (key, _in_use) = self.usable(key)?;
         if !self.store().has_values() {
             return Ok(None);
         }
@@ -360,7 +362,7 @@ impl LockManager {
     ///
     /// When the future is dropped, the record may have been deleted.
     pub async fn forget(&self, key: impl Into<Key>) -> Result<bool, LockError> {
-        let key = self.usable(key)?;
+        let (key, _in_use) = self.usable(key)?;
         if self.record(&key).await?.is_none() {
             return Ok(false);
         }
@@ -394,7 +396,7 @@ impl LockManager {
     ///
     /// Cancel safe.
     pub async fn list(&self, prefix: &str) -> Result<Vec<(Key, Holder)>, LockError> {
-        self.prepare()?;
+        let _in_use = self.prepare()?;
         let own = self.prefixed("".into());
         let prefix = format!("{own}{prefix}");
         let found = match runtime_with_timers() {
@@ -463,7 +465,7 @@ impl LockManager {
     ///
     /// When the future is dropped, the lock may have been released.
     pub async fn force_release(&self, key: impl Into<Key>, token: &str) -> Result<bool, LockError> {
-        let key = self.usable(key)?;
+        let (key, _in_use) = self.usable(key)?;
         let Some(token) = Token::parse(token) else {
             let reason = format!("{} is not the token of a lock of this crate", quoted(token));
             return Err(LockError::invalid_key(key, reason));
@@ -503,20 +505,24 @@ impl LockManager {
     }
 
     /// Fails unless the manager can be used. Starts its thread, on which some stores keep their sessions.
-    fn prepare(&self) -> Result<(), LockError> {
+    ///
+    /// A shutdown waits until the token is dropped, or it would close the connections between two steps of a look-up.
+    fn prepare(&self) -> Result<TaskTrackerToken, LockError> {
         self.check_process()?;
+        let in_use = self.activity().add_look_up();
         self.check_open()?;
-        self.start().map_err(|source| self.unavailable(None, Step::Connect, source))
+        self.start().map_err(|source| self.unavailable(None, Step::Connect, source))?;
+        Ok(in_use)
     }
 
     /// Returns the name of a lock in the store, if the manager and the name can be used.
-    fn usable(&self, key: impl Into<Key>) -> Result<Key, LockError> {
-        self.prepare()?;
+    fn usable(&self, key: impl Into<Key>) -> Result<(Key, TaskTrackerToken), LockError> {
+        let in_use = self.prepare()?;
         let key = self.prefixed(key.into());
         // Laxer than the check of a request: a key that is too long to take can still be looked at.
         match key.value_error().or_else(|| self.store().key_error(&key)) {
             Some(reason) => Err(LockError::invalid_key(key, reason)),
-            None => Ok(key),
+            None => Ok((key, in_use)),
         }
     }
 }

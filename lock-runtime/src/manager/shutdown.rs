@@ -6,7 +6,7 @@
 //! 1. Handlers inside `RunToEnd` finish. They may still take locks.
 //! 2. The manager closes: new requests are refused, and waiting ones fail.
 //! 3. Holders finish, or are stopped. Their bodies may still take locks.
-//! 4. The background releases are sent.
+//! 4. The background releases are sent, and the look-ups that are under way finish.
 //!
 //! Once nothing is left, which may be after the shutdown has returned, the watchdog's thread ends and the connections
 //! close. They do not wait for the drop of the manager, because an installed one is never dropped.
@@ -23,7 +23,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -43,6 +43,8 @@ const FOR_STOPPING: Duration = Duration::from_secs(1);
 /// The least that `shutdown_within` keeps back for stopping the holders and releasing their locks. A tenth of a short
 /// limit would not be enough for a distant store, or on a busy machine.
 const MIN_RESERVE: Duration = Duration::from_millis(250);
+/// How often a shutdown asks whether the store still repeats releases.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl LockManager {
     /// Shuts the manager down within `limit`: lets the work finish, stops what is left, and releases the locks. Call
@@ -174,7 +176,7 @@ impl LockManager {
         let (done, finished) = oneshot::channel::<()>();
         self.watchdog().spawn(Box::pin(async move {
             finish.await;
-            manager.report_pending_releases();
+            manager.report_remaining_work();
             drop(done);
             manager.close_when_idle().await;
         }));
@@ -184,8 +186,24 @@ impl LockManager {
     /// Whether nothing needs the store any longer. The order matters, because a request becomes a guard, and a guard
     /// becomes a release.
     fn is_idle(&self) -> bool {
-        let Activity { requests, guards, .. } = self.activity();
-        requests.is_empty() && guards.is_empty() && self.watchdog().backlog().pending() == 0
+        let Activity { requests, guards, look_ups, .. } = self.activity();
+        requests.is_empty()
+            && guards.is_empty()
+            && look_ups.is_empty()
+            && self.pending_releases() == 0
+    }
+
+    fn pending_releases(&self) -> usize {
+        self.watchdog().backlog().pending() + self.store().pending_releases()
+    }
+
+    /// Waits for the work that needs no holder: releases and look-ups.
+    async fn await_remaining_work(&self) {
+        self.activity().look_ups.wait().await;
+        self.watchdog().backlog().drain(Duration::MAX).await;
+        while self.store().pending_releases() > 0 {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Waits for the holders that have outlasted the shutdown, whose locks still have to be released.
@@ -194,7 +212,7 @@ impl LockManager {
         while !self.is_idle() {
             requests.wait().await;
             guards.wait().await;
-            self.watchdog().backlog().drain(Duration::MAX).await;
+            self.await_remaining_work().await;
         }
         self.watchdog().close();
     }
@@ -224,7 +242,7 @@ impl LockManager {
             );
         }
         // A store that is silent may still come back in time, so only the limit ends this wait.
-        let _ = timeout(left_of(limit), watchdog.backlog().drain(Duration::MAX)).await;
+        let _ = timeout(left_of(limit), self.await_remaining_work()).await;
     }
 
     async fn finish_in_steps(&self) {
@@ -260,10 +278,13 @@ impl LockManager {
         let _ = timeout(limit.min(FOR_STOPPING), self.activity().requests.wait()).await;
     }
 
-    fn report_pending_releases(&self) {
+    fn report_remaining_work(&self) {
         let backlog = self.watchdog().backlog();
         let store = self.store_name();
-        if let left @ 1.. = backlog.pending() {
+        if let left @ 1.. = self.activity().look_ups.len() {
+            tracing::warn!(left, %store, "shut down with look-ups that have not ended");
+        }
+        if let left @ 1.. = self.pending_releases() {
             tracing::warn!(left, %store, "shut down with pending releases, their locks will expire");
         }
         if let left @ 1.. = backlog.pending_records() {
@@ -281,6 +302,7 @@ pub(crate) struct Activity {
     handlers: TaskTracker,
     requests: TaskTracker,
     guards: TaskTracker,
+    look_ups: TaskTracker,
     /// Cancelled when a shutdown begins. The manager closes later, when its handlers have finished.
     stopping: CancellationToken,
     /// Notified when the manager is shut down.
@@ -315,9 +337,15 @@ impl Activity {
         self.guards.token()
     }
 
+    /// Adds a look-up, until the token is dropped.
+    pub(super) fn add_look_up(&self) -> TaskTrackerToken {
+        self.look_ups.token()
+    }
+
     /// Refuses new requests, and ends those that wait.
     fn close(&self) {
         self.guards.close();
+        self.look_ups.close();
         self.requests.close();
         self.closed.notify_waiters();
     }

@@ -62,7 +62,7 @@ impl RequestOptions {
         // A shutdown ends the wait at once. That drops the attempt, which releases its position in the queue.
         let result = tokio::select! {
             biased;
-            result = self.take(&attempts).instrument(span) => result,
+            result = attempts.patience().scope(self.take(&attempts)).instrument(span) => result,
             error = manager.activity().closed() => Err(error),
         };
         waiting.end(&result);

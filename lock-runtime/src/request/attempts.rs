@@ -36,6 +36,7 @@ use crate::lease::granted::{Grant, GrantedLease};
 use crate::lease::spec::Spec;
 use crate::manager::LockManager;
 use crate::store::backpressure::Backpressure;
+use crate::store::patience::{self, Patience};
 use crate::store::retry::MAX_OUTAGE;
 use crate::store::{Acquired, Claim, StoreError};
 use crate::token::Token;
@@ -130,28 +131,30 @@ impl Attempts<'_> {
         // From here on, the store may hold the lock for this token. So dropping `attempt` releases the token in the
         // background, unless `settle` has recorded that the outcome is known.
         let attempt = OpenAttempt::new(self, &claim);
-        let refusal = match self.manager.store().acquire(&claim).await {
-            Ok(Acquired::Granted { sent, fence, contended }) => {
-                // Some stores return a fence even if the call has not asked for one. It is dropped here, or code that
-                // forgets `.fenced()` would work on those stores and fail on the others.
-                let fence = fence.filter(|_| self.spec.fenced);
-                let sent = begun.convert(sent);
-                let arrived = clock.now();
-                let grant = Grant { token: claim.token, fence, contended, sent, arrived, clock };
-                return self.accept(grant, attempt, &claim).map(Some);
-            }
-            Ok(Acquired::Again) => None,
-            Ok(Acquired::Busy { holder, expires_in }) => {
-                Some(self.busy(&claim, holder, expires_in))
-            }
-            Ok(Acquired::NotALock { kind }) => {
-                Some(LockError::KeyOccupied { key: self.key.clone(), kind: kind.into() })
-            }
-            Err(error) => match claim.key_error.get() {
-                Some(reason) => Some(LockError::invalid_key(self.key.clone(), reason.clone())),
-                None => return Err(NotGranted::Failed(attempt.fail(error))),
-            },
-        };
+        let refusal =
+            match self.manager.store().acquire(&claim).await.inspect(|_| patience::note_reply()) {
+                Ok(Acquired::Granted { sent, fence, contended }) => {
+                    // Some stores return a fence even if the call has not asked for one. It is dropped here, or code
+                    // that forgets `.fenced()` would work on those stores and fail on the others.
+                    let fence = fence.filter(|_| self.spec.fenced);
+                    let sent = begun.convert(sent);
+                    let arrived = clock.now();
+                    let grant =
+                        Grant { token: claim.token, fence, contended, sent, arrived, clock };
+                    return self.accept(grant, attempt, &claim).map(Some);
+                }
+                Ok(Acquired::Again) => None,
+                Ok(Acquired::Busy { holder, expires_in }) => {
+                    Some(self.busy(&claim, holder, expires_in))
+                }
+                Ok(Acquired::NotALock { kind }) => {
+                    Some(LockError::KeyOccupied { key: self.key.clone(), kind: kind.into() })
+                }
+                Err(error) => match claim.key_error.get() {
+                    Some(reason) => Some(LockError::invalid_key(self.key.clone(), reason.clone())),
+                    None => return Err(NotGranted::Failed(attempt.fail(error))),
+                },
+            };
         attempt.settle();
         refusal.map_or(Ok(None), |error| Err(error.into()))
     }
@@ -228,6 +231,10 @@ impl Attempts<'_> {
 
     fn wait_left(&self) -> Option<Duration> {
         self.wait_until.map(|until| until.saturating_duration_since(now()))
+    }
+
+    pub(super) fn patience(&self) -> Patience {
+        Patience::new(self.wait_until, self.max_outage())
     }
 
     fn max_outage(&self) -> Duration {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::holder::{Holder, Limit};
 use super::lease::{Release, Standing};
+use super::patience;
 use super::retry::{self, Retry, Situation};
 use super::send_count::SendCount;
 use crate::clock::now;
@@ -134,6 +135,7 @@ impl Claim {
     /// minute would give up at its first error.
     pub fn note_reply(&self) {
         *lock(&self.reachability) = Reachability { has_replied: true, failing_since: None };
+        patience::note_reply();
     }
 
     /// Whether the store has replied while the claim waited. The claim may then have a position in a queue.
@@ -141,9 +143,9 @@ impl Claim {
         lock(&self.reachability).has_replied
     }
 
-    /// Records that a request has failed, and returns when the outage began.
+    /// Records that a request has failed, and returns when the outage began. The wait for its reply is part of that.
     pub(crate) fn note_failure(&self) -> Instant {
-        *lock(&self.reachability).failing_since.get_or_insert_with(now)
+        *lock(&self.reachability).failing_since.get_or_insert_with(|| patience::note_failure(now()))
     }
 
     /// Returns whether a store should repeat a request that has failed while the claim waits, and waits for the

@@ -59,6 +59,13 @@ pub(crate) enum Retry {
 pub(crate) fn decide(error: &StoreError, situation: Situation) -> Retry {
     match error {
         StoreError::Refused(_) => Retry::Never,
+        // The call has waited out the whole outage for this one reply, and no other connection has worked meanwhile.
+        _ if error.is_timeout()
+            && has_time(situation.wait_left)
+            && situation.outage >= situation.max_outage =>
+        {
+            Retry::Never
+        }
         // An idle connection may have been dead for an hour. Only a new one shows whether the server is dead as well.
         StoreError::Disconnected(_) if situation.is_first_failure => Retry::AtOnce,
         _ if situation.late_grants >= MAX_LATE_GRANTS => Retry::Never,

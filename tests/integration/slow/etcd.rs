@@ -24,3 +24,21 @@ async fn reconnects_without_another_login() {
     }
     assert!(second.now_or_never().is_none(), "the manager has logged in again");
 }
+
+/// The new cluster neither accepts nor refuses the old token, because its log is shorter.
+#[tokio::test]
+async fn logs_in_again_after_the_cluster_was_rebuilt() {
+    let (old, new) = tokio::join!(Etcd::start_alone(&[]), Etcd::start_alone(&[]));
+    let writer = connect(old.url()).await;
+    for _ in 0..20 {
+        take_turn(writer.lock("history")).await;
+    }
+    drop(new.enable_logins());
+    let proxy = Proxy::start(old.addr(0));
+    let locks =
+        connect(old.enable_logins().replace(&old.addr(0).to_string(), &proxy.addr().to_string()))
+            .await;
+    proxy.redirect_to(new.addr(0));
+    proxy.cut();
+    take_turn(locks.lock("k").wait(PATIENCE * 2)).await;
+}

@@ -74,8 +74,12 @@ async fn frees_a_late_grant_at_a_shutdown() {
 #[tokio::test]
 async fn serves_a_call_whose_commit_is_always_slow() {
     let server = Postgres::start().await;
-    delay_commits(&server, ms(1_500)).await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let owner = delay_commits(&server, ms(1_500)).await;
+    // This commit can be cancelled, so each attempt has to make it anew.
+    let linger = "CREATE OR REPLACE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql \
+                  AS 'BEGIN PERFORM pg_sleep(2.5); RETURN NULL; END'";
+    owner.batch_execute(linger).await.unwrap();
+    let locks = LockManager::builder().timeout(TIMEOUT * 2).connect(server.url()).await.unwrap();
     take_turn(locks.lock("slow").wait(PATIENCE)).await;
 }
 
@@ -105,6 +109,22 @@ async fn connects_although_the_login_takes_many_timeouts() {
     connect(server.url()).await;
     let proxy = Proxy::start(server.addr());
     proxy.to_client(Mode::Delay(ms(1_500)));
-    let url = format!("postgres://postgres@{}/postgres?target_session_attrs=read-write", proxy.addr());
+    let url =
+        format!("postgres://postgres@{}/postgres?target_session_attrs=read-write", proxy.addr());
     LockManager::builder().timeout(ms(400)).connect(url).await.unwrap();
+}
+
+/// The first replacement loses the reply to its write. The lost acquire has never reached the server.
+#[tokio::test]
+async fn tries_a_second_replacement_and_then_shuts_down() {
+    let Some(events) = Capture::in_own_process().await else { return };
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let url = format!("postgres://postgres@{}/postgres", proxy.addr());
+    let locks = LockManager::builder().timeout(TIMEOUT * 2).connect(url).await.unwrap();
+    proxy.lose_reply_to("lock_runtime.flush()");
+    proxy.forget_connections();
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
+    locks.shutdown_within(TIMEOUT * 6).await;
+    assert!(events.containing("shut down with").is_empty());
 }

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::error::{classify, is_lease_gone, require_own};
 use super::grpc::{Grpc, TXN};
 use super::txn::{TxnRequest, TxnResponse};
+use crate::backend::remote::health::Health;
 use crate::backend::remote::sender::Transport;
 use crate::backend::remote::silence::SilenceWatch;
 use crate::backend::remote::socket::Sockets;
@@ -25,8 +26,8 @@ const MAX_BYTES: usize = 500_000;
 /// A request, and the channel for its reply.
 pub(super) enum Job {
     Write(Write, oneshot::Sender<Reply>),
-    /// Any other request, which travels beside the transaction.
-    Call(BoxFuture<'static, ()>),
+    /// Any other request, which travels beside the transaction. It yields whether it has succeeded.
+    Call(BoxFuture<'static, bool>),
 }
 
 /// A transaction that changes one key.
@@ -54,7 +55,8 @@ type Reply = Result<TxnResponse, StoreError>;
 
 impl Transport for Batches {
     type Request = Job;
-    type Reply = ();
+    /// Whether any request of the batch has succeeded. The replies themselves go through the channels of the jobs.
+    type Reply = bool;
 
     /// A batch is small, because etcd commits all batches in flight together, and a renewal waits behind them.
     const BATCH: usize = 16;
@@ -84,8 +86,8 @@ impl Transport for Batches {
         bytes + next.bytes <= MAX_BYTES && writes.all(is_compatible)
     }
 
-    async fn send(&self, batch: Vec<Job>) -> Vec<()> {
-        let done = vec![(); batch.len()];
+    async fn send(&self, batch: Vec<Job>) -> Vec<bool> {
+        let size = batch.len();
         let mut txns = Vec::new();
         let mut callers = Vec::new();
         let mut calls = Vec::new();
@@ -102,7 +104,8 @@ impl Transport for Batches {
                 }
             }
         }
-        let (replies, _) = tokio::join!(self.execute(txns), join_all(calls));
+        let (replies, called) = tokio::join!(self.execute(txns), join_all(calls));
+        let done = vec![called.contains(&true) || replies.iter().any(Result::is_ok); size];
         for (reply, (caller, creation)) in replies.into_iter().zip(callers) {
             // The outcome is recorded here and not by the caller, which may have been dropped.
             if let Some(creation) = creation {
@@ -113,14 +116,14 @@ impl Transport for Batches {
         done
     }
 
-    /// Gives the connection up, which also fails the requests that would each wait for a timeout of their own.
-    fn stalled(&self) {
-        self.silence.report();
-        self.sockets.reset();
+    fn is_from_server(&self, has_succeeded: &bool) -> bool {
+        *has_succeeded
     }
 
-    /// The client sees by itself that its sender has ended, and the pool then replaces it.
-    fn ended(&self) {}
+    fn health_changed(&self, health: Health) {
+        self.silence.share(health);
+        self.sockets.follow(health);
+    }
 }
 
 impl Batches {

@@ -1,7 +1,7 @@
 //! [`Client`]: the requests to one member, with one method for each call of etcd's API that we use.
 //!
 //! All requests except watches go through one `Sender`, which orders them by their lane and times them out. A client
-//! never reconnects. After a failure it reports itself as unhealthy, and the pool replaces it.
+//! never reconnects. After a failure it reports itself as unusable, and the pool replaces it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::batches::{Batches, Job, Write};
@@ -21,7 +20,10 @@ use super::messages::{
     WatchRequest, WatchResponse,
 };
 use super::txn::{Request, TxnRequest, TxnResponse};
-use crate::backend::remote::sender::{Lane, Sender};
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::Latency;
+use crate::backend::remote::sender::{Lane, Progress, Sender};
+use crate::backend::remote::silence::SilenceWatch;
 use crate::store::StoreError;
 use crate::token::Token;
 
@@ -35,9 +37,8 @@ pub(super) struct Client {
     /// first one, waiters could leave none for the release that they are waiting for.
     watches: Grpc,
     sender: Sender<Batches>,
-    /// Cancelled when the client of any runtime finds this member silent.
-    silent: CancellationToken,
-    /// Counts failures, and is shared by the clients of all runtimes. One failure makes all of them unhealthy, because
+    pub(super) silence: SilenceWatch,
+    /// Counts failures, and is shared by the clients of all runtimes. One failure makes all of them unusable, because
     /// logins expire together, and a load balancer forgets idle connections together.
     failures: Arc<AtomicU64>,
     /// The count when this client was created.
@@ -51,19 +52,21 @@ impl Client {
         batches: Batches,
         watches: Grpc,
         failures: Arc<AtomicU64>,
-        timeout: Duration,
+        latency: Latency,
         has_unused_login: bool,
     ) -> Self {
-        let (grpc, silent) = (batches.grpc.clone(), batches.silence.reported.clone());
-        let sender = Sender::new(batches, timeout);
+        let (grpc, silence) = (batches.grpc.clone(), batches.silence.clone());
+        let sender = Sender::new(batches, latency);
         let failures_before = failures.load(Ordering::Relaxed);
-        Self { grpc, watches, sender, silent, failures, failures_before, has_unused_login }
+        Self { grpc, watches, sender, silence, failures, failures_before, has_unused_login }
     }
 
-    pub(super) fn is_healthy(&self) -> bool {
-        !self.silent.is_cancelled()
-            && !self.sender.is_stalled()
-            && self.failures.load(Ordering::Relaxed) == self.failures_before
+    pub(super) fn progress(&self) -> &Arc<Progress> {
+        self.sender.progress()
+    }
+
+    pub(super) fn is_usable(&self) -> bool {
+        self.failures.load(Ordering::Relaxed) == self.failures_before
     }
 
     /// Executes a write together with others. Returns an instant before it was sent, and its reply.
@@ -200,9 +203,11 @@ impl Client {
                 }
             }
         };
+        // Ignores earlier silences. A client stays in use after a late reply, and its watches would all end at once.
+        let silence = self.silence.renewed();
         tokio::select! {
             biased;
-            () = self.silent.cancelled() => Ok(()),
+            () = silence.suspected() => Ok(()),
             deleted = deletion => deleted.map_err(|status| classify(&status)),
         }
     }
@@ -236,7 +241,12 @@ impl Client {
         // Boxed, because tonic's futures are large, and would otherwise enlarge the future of every claim.
         let call = Box::pin(async { call.await.map_err(|status| classify(&status)) });
         let job = |caller: oneshot::Sender<_>| {
-            Job::Call(Box::pin(async { drop(caller.send(call.await)) }))
+            Job::Call(Box::pin(async {
+                let reply = call.await;
+                let has_succeeded = reply.is_ok();
+                let _ = caller.send(reply);
+                has_succeeded
+            }))
         };
         async move { Ok(self.send(lane, job).await?.1) }
     }
@@ -258,14 +268,21 @@ impl Client {
             }
             reply => reply,
         };
-        if self.sender.is_stalled()
-            || matches!(&reply, Ok(Err(error)) if needs_new_connection(error))
+        // A client that was given up fails because we have reset it, which says nothing about the others.
+        if self.sender.health() != Health::GivenUp
+            && matches!(&reply, Ok(Err(error)) if needs_new_connection(error))
         {
-            // Not `fetch_add`: a late failure of an old client must not make its replacement unhealthy.
+            // Not `fetch_add`: a late failure of an old client must not make its replacement unusable.
             self.failures.fetch_max(self.failures_before + 1, Ordering::Relaxed);
         }
         Ok((sent?.at, reply.map_err(|_| StoreError::no_reply())??))
     }
+}
+
+pub(super) fn random_lease_id() -> Result<i64, StoreError> {
+    let random = Token::random().map_err(|error| StoreError::refused(error.to_string()))?;
+    // Ids are positive, and zero would mean "no lease" in a put.
+    Ok(i64::try_from(random.seed() >> 1).unwrap_or(1).max(1))
 }
 
 /// Accepts a reply that has neither a key nor a lease, and so cannot show whose it is.

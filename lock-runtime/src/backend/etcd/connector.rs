@@ -8,25 +8,25 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
 
 use super::batches::Batches;
-use super::client::Client;
+use super::client::{Client, random_lease_id};
 use super::diagnosis::Diagnosis;
-use super::error::{BrokenConnection, are_logins_off, classify, is_denied, root_cause};
+use super::error::{BrokenConnection, classify, is_denied, refuses_token, root_cause, stale_login};
 use super::grpc::{Grpc, RANGE};
-use super::messages::{
-    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, StatusResponse,
-};
+use super::login::{Login, Logins};
+use super::messages::{RangeRequest, RangeResponse, StatusResponse};
 use super::socket::SocketOpener;
 use super::version::VersionCheck;
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::members::{first_to_connect, in_order};
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::{ReplyTimer, timeout};
+use crate::backend::remote::sender::{Lane, Progress};
 use crate::backend::remote::silence::{Silence, SilenceWatch};
 use crate::backend::remote::socket::Sockets;
 use crate::backend::remote::{authority, rejects_certificate};
@@ -36,6 +36,9 @@ use crate::store::StoreError;
 
 /// etcd closes a connection that pings more often than once in five seconds.
 const SHORTEST_PING_INTERVAL: Duration = Duration::from_secs(6);
+/// For how many timeouts the reply to a ping is awaited. The library closes the connection then, and cannot follow the
+/// limit of a slow server. Requests usually find a silent member sooner, and end its watches too.
+const PING_TIMEOUTS: u32 = 4;
 /// The delay between the attempts to connect to one member and to the next. It gives the randomly chosen first member a
 /// head start. Without it, all clients would pick the fastest member.
 const STAGGER: Duration = Duration::from_millis(20);
@@ -45,10 +48,10 @@ pub(super) struct Connector {
     members: Vec<Member>,
     /// Whether etcd may know the client as a user: by a password, or by the name in its certificate.
     pub(super) has_login: bool,
-    login: Option<(String, String)>,
+    login: Option<Login>,
+    logins: Logins,
     credentials: Option<Credentials>,
-    timeout: Duration,
-    limit: Duration,
+    latency: Latency,
     /// Counts failures of connections, for all clients of this connector; see [`Client`].
     failures: Arc<AtomicU64>,
     diagnosis: Diagnosis,
@@ -94,8 +97,8 @@ impl Connector {
                 || options.certificates.client.is_some(),
             login: servers.login.clone(),
             credentials: options.credentials.clone(),
-            timeout: options.timeout,
-            limit: options.connect_limit(),
+            logins: Logins::new(options.timeout),
+            latency: Latency::new(&servers.name(scheme), options.timeout, options.connect_limit()),
             failures: Arc::default(),
             diagnosis: Diagnosis::new(scheme, options)?,
             versions: VersionCheck::new(servers.name(scheme)),
@@ -108,89 +111,108 @@ impl Connector {
             return error;
         }
         let mistake = self.diagnosis.find_mistake((&member.host, member.port));
-        timeout(self.timeout / 2, mistake).await.ok().flatten().map_or(error, StoreError::refused)
+        timeout(self.latency.limit() / 2, mistake)
+            .await
+            .ok()
+            .flatten()
+            .map_or(error, StoreError::refused)
     }
 
     async fn connect_to(
         &self,
         member: &Member,
-        login: Option<&(String, String)>,
+        login: Option<&Login>,
         timer: &ReplyTimer,
     ) -> Result<Arc<Client>, StoreError> {
-        let began = now();
+        let (began, limit) = (now(), self.latency.limit());
         let sockets = Sockets::default();
-        let opener = SocketOpener::new(sockets.clone(), self.timeout);
+        let opener = SocketOpener::new(sockets.clone(), limit);
         let channel = member.endpoint.connect_with_connector(opener.clone()).await;
-        let mut grpc = Grpc::new(channel.map_err(|error| {
+        let anonymous = Grpc::new(channel.map_err(|error| {
             let cause = root_cause(&error);
             if rejects_certificate(&error) {
                 return StoreError::refused(cause);
             }
             // The time shows that the connect timeout has run out. It is reported as a timeout, which
             // `Builder::connect` retries.
-            if now() - began >= self.timeout {
+            if now() - began >= limit {
                 return StoreError::no_connection().map_message(|text| format!("{text}: {cause}"));
             }
             StoreError::not_executed(cause).with_cause(BrokenConnection)
         })?);
         timer.restart();
-        // etcd takes the password once, and returns a token that all later requests carry. That token expires, so each
-        // new connection logs in again.
-        let mut has_unused_login = false;
-        if let Some(login) = login {
-            match log_in(&grpc, login.clone()).await {
-                // The login has to be in the URL before an operator can turn authentication on.
-                Err(error) if are_logins_off(&error) => has_unused_login = true,
-                token => grpc = grpc.with_token(token?),
-            }
+        let mut token = login.and_then(|login| self.logins.token(login));
+        // This comes before a login, so that a silent member cannot take the turn to log in from one that works.
+        let with_token = anonymous.with_token(token.clone());
+        let mut checked = tokio::select! {
+            biased;
+            checked = self.check(&with_token, timer) => checked,
+            true = Box::pin(self.ignores_token(&anonymous, timer)), if token.is_some() => Err(stale_login()),
+        };
+        if let Some(login) = login
+            && checked.as_ref().map_or_else(refuses_token, |()| token.is_none())
+        {
+            token = self.logins.renew(&anonymous, login, token.as_ref()).await?;
             timer.restart();
+            checked = self.check(&anonymous.with_token(token.clone()), timer).await;
         }
-        // Only a member with a leader can answer this read. The key does not matter.
-        let read = grpc.unary::<_, RangeResponse>(RANGE, RangeRequest::one("lock-runtime"));
-        let (read, status) = tokio::join!(read, grpc.unary("/etcdserverpb.Maintenance/Status", ()));
-        match read.map_err(|status| classify(&status)) {
-            Err(error) if !is_denied(&error) => return Err(error),
-            // This is no reason to reject the member: the user may have access to another prefix only.
-            _ => {}
+        match checked {
+            // The first request reports a missing login.
+            Err(error) if is_denied(&error) => {}
+            checked => checked?,
         }
-        match status.map_err(|status| classify(&status)) {
-            Ok(StatusResponse { version }) => self.versions.check(&version)?,
-            // Some versions show their status only to root.
-            Err(error) if !error.is_disconnected() => {}
-            Err(error) => return Err(error),
-        }
+        let has_unused_login = login.is_some() && token.is_none();
+        let grpc = anonymous.with_token(token);
         // Watches have no timeout, so only pings reveal that their member no longer replies. The first connection must
         // not have them: a failed ping closes the socket without a reset, and an acquire in it could still arrive.
-        let interval = (self.timeout * 2).max(SHORTEST_PING_INTERVAL);
+        let interval = (self.latency.timeout() * 2).max(SHORTEST_PING_INTERVAL);
         let pinged = member.endpoint.clone().http2_keep_alive_interval(interval);
         // Lazy, so that the second connection is opened only when something is watched.
-        let watches =
-            grpc.on(pinged.keep_alive_timeout(self.timeout).connect_with_connector_lazy(opener));
+        let watches = grpc.on(pinged
+            .keep_alive_timeout(self.latency.timeout() * PING_TIMEOUTS)
+            .connect_with_connector_lazy(opener));
         Ok(Arc::new(Client::new(
             Batches { grpc, sockets, silence: SilenceWatch::connected(&member.silence) },
             watches,
             Arc::clone(&self.failures),
-            self.timeout,
+            self.latency.of_member(&authority(&member.host, member.port)),
             has_unused_login,
         )))
     }
-}
 
-/// Returns the token of a login.
-async fn log_in(
-    grpc: &Grpc,
-    (name, password): (String, String),
-) -> Result<AsciiMetadataValue, StoreError> {
-    let request = AuthenticateRequest { name, password };
-    let response = grpc.unary("/etcdserverpb.Auth/Authenticate", request).await;
-    let AuthenticateResponse { token } = match response.map_err(|status| classify(&status)) {
-        Err(error) if error.is_refused() => {
-            let advice = "check the user and the password of the URL";
-            return Err(StoreError::refused(format!("{error}; {advice}")));
+    /// Returns whether a member answers a later read without a token, while the read with our token still waits.
+    ///
+    /// A token names a position in the cluster's log, and a member waits until it has reached that position. After a
+    /// restore from a backup, that may never happen (<https://github.com/etcd-io/etcd/issues/11377>).
+    async fn ignores_token(&self, anonymous: &Grpc, timer: &ReplyTimer) -> bool {
+        tokio::time::sleep(self.latency.limit() / 4).await;
+        let checked = self.check(anonymous, timer).await;
+        // After a stall, both replies arrive together, in any order.
+        tokio::time::sleep(self.latency.limit() / 2).await;
+        checked.err().is_none_or(|error| is_denied(&error))
+    }
+
+    /// Checks that a member has a leader, accepts our token, and is recent enough.
+    async fn check(&self, grpc: &Grpc, timer: &ReplyTimer) -> Result<(), StoreError> {
+        // Only a member with a leader can answer this read. The key does not matter.
+        let read = grpc.unary::<_, RangeResponse>(RANGE, RangeRequest::one("lock-runtime"));
+        let (read, status) = tokio::join!(read, grpc.unary("/etcdserverpb.Maintenance/Status", ()));
+        match read.map_err(|status| classify(&status)) {
+            Err(error) if refuses_token(&error) => {
+                timer.restart();
+                return Err(error);
+            }
+            Err(error) if !is_denied(&error) => return Err(error),
+            // This is no reason to reject the member: the user may have access to another prefix only.
+            _ => timer.restart(),
         }
-        response => response?,
-    };
-    token.parse().map_err(|_| StoreError::unknown("invalid token"))
+        match status.map_err(|status| classify(&status)) {
+            Ok(StatusResponse { version }) => self.versions.check(&version),
+            // Some versions show their status only to root.
+            Err(error) if !error.is_disconnected() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 #[cfg(feature = "etcd-tls")]
@@ -221,12 +243,8 @@ fn secure(_scheme: &str, endpoint: Endpoint, _options: &Options) -> Result<Endpo
 impl Connect for Connector {
     type Connection = Arc<Client>;
 
-    fn timeout(&self) -> Duration {
-        self.timeout
-    }
-
-    fn limit(&self) -> Duration {
-        self.limit
+    fn latency(&self) -> &Latency {
+        &self.latency
     }
 
     /// Tries all members concurrently, beginning with a random one, and takes the first connection that works. If they
@@ -250,10 +268,23 @@ impl Connect for Connector {
                 }
             }
         });
-        first_to_connect(attempts, self.timeout / 4).await
+        first_to_connect(attempts, self.latency.limit() / 4).await
     }
 
-    fn is_healthy(client: &Arc<Client>) -> bool {
-        client.is_healthy()
+    /// Creates a lease, which needs a commit but no permission, and expires by itself.
+    async fn prove(client: &Arc<Client>) {
+        let _ = async { client.grant(Lane::Renewal, random_lease_id()?, 1).await }.await;
+    }
+
+    fn progress(client: &Arc<Client>) -> &Arc<Progress> {
+        client.progress()
+    }
+
+    fn is_usable(client: &Arc<Client>) -> bool {
+        client.is_usable()
+    }
+
+    fn should_move(client: &Arc<Client>) -> bool {
+        client.silence.should_move()
     }
 }

@@ -44,9 +44,9 @@ impl KnownError {
             "etcdserver: too many requests" => Self::TooManyRequests,
             "etcdserver: requested lease not found" => Self::LeaseNotFound,
             "etcdserver: mvcc: database space exceeded" => Self::NoSpace,
-            "etcdserver: invalid auth token" | "etcdserver: revision of auth store is old" => {
-                Self::StaleLogin
-            }
+            "etcdserver: invalid auth token"
+            | "auth: revision in header is old"
+            | "etcdserver: revision of auth store is old" => Self::StaleLogin,
             "etcdserver: user name is empty" => Self::NoLogin,
             "etcdserver: permission denied" => Self::PermissionDenied,
             "etcdserver: authentication is not enabled" => Self::LoginsAreOff,
@@ -121,6 +121,19 @@ pub(super) fn is_denied(error: &StoreError) -> bool {
 pub(super) fn is_login_stale(error: &StoreError) -> bool {
     error.find_cause() == Some(&KnownError::StaleLogin)
         || error.is_disconnected() && is_denied(error)
+}
+
+/// Returns the error for a token that a member neither accepts nor refuses.
+pub(super) fn stale_login() -> StoreError {
+    StoreError::disconnected("the login is out of date").with_cause(KnownError::StaleLogin)
+}
+
+/// Whether a request has failed because of the token that it carried.
+pub(super) fn refuses_token(error: &StoreError) -> bool {
+    matches!(
+        error.find_cause(),
+        Some(KnownError::StaleLogin | KnownError::NoLogin | KnownError::LoginsAreOff)
+    )
 }
 
 /// Whether a login has failed only because the server requires none.

@@ -27,9 +27,11 @@ impl Grpc {
         Self { channel, token: None }
     }
 
-    pub(super) fn with_token(self, mut token: AsciiMetadataValue) -> Self {
-        token.set_sensitive(true); // hides it from `Debug`
-        Self { token: Some(token), ..self }
+    pub(super) fn with_token(&self, mut token: Option<AsciiMetadataValue>) -> Self {
+        if let Some(token) = &mut token {
+            token.set_sensitive(true); // hides it from `Debug`
+        }
+        Self { channel: self.channel.clone(), token }
     }
 
     /// Returns a client with the same login on another channel.

@@ -14,12 +14,13 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::client::Client;
+use super::client::{Client, random_lease_id};
 use super::connector::Connector;
 use super::error::is_login_stale;
 use super::keys::{AssignedKey, KeyNames};
 use super::messages::{PutRequest, RangeRequest};
 use super::txn::Request;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::names::encode_key;
@@ -45,27 +46,15 @@ pub(super) struct Etcd {
     pool: Pool<Connector>,
     /// The beginning of all keys.
     prefix: String,
-    timeout: Duration,
     pub(super) keys: Arc<KeyNames>,
     /// How many keys share a lease at most.
     pub(super) max_keys: usize,
 }
 
 impl Etcd {
-    pub(super) fn new(
-        connector: Connector,
-        prefix: String,
-        timeout: Duration,
-        manager_id: u64,
-    ) -> Self {
+    pub(super) fn new(connector: Connector, prefix: String, manager_id: u64) -> Self {
         let max_keys = if connector.has_login { MAX_KEYS_WITH_LOGIN } else { MAX_KEYS };
-        Self {
-            pool: Pool::new(connector),
-            prefix,
-            timeout,
-            keys: KeyNames::new(manager_id),
-            max_keys,
-        }
+        Self { pool: Pool::new(connector), prefix, keys: KeyNames::new(manager_id), max_keys }
     }
 
     pub(super) async fn client(&self) -> Result<Arc<Client>, StoreError> {
@@ -122,9 +111,7 @@ impl Etcd {
         lane: Lane<'_>,
         ttl: Duration,
     ) -> Result<(i64, Duration), StoreError> {
-        let random = Token::random().map_err(|error| StoreError::refused(error.to_string()))?;
-        // Ids are positive, and zero would mean "no lease" in a put.
-        let id = i64::try_from(random.seed() >> 1).unwrap_or(1).max(1);
+        let id = random_lease_id()?;
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX);
         let grant = |client: Arc<Client>| async move { client.grant(lane, id, seconds).await };
         let granted = self.with_valid_login(grant).await?;
@@ -163,8 +150,8 @@ impl SessionBackend for Etcd {
     type Handle = i64;
     type Name = AssignedKey;
 
-    fn timeout(&self) -> Duration {
-        self.timeout
+    fn latency(&self) -> &Latency {
+        self.pool.latency()
     }
 
     /// The lease lasts a third longer, so that a lock that is taken between two refreshes has its whole ttl.
@@ -185,10 +172,8 @@ impl SessionBackend for Etcd {
     /// majority. The list of the lease's keys then shows which entries still exist.
     async fn refresh(&self, session: &Session<i64>) -> Result<Option<HashSet<String>>, StoreError> {
         let lease = session.handle;
-        let max_connect_age = session.lifetime / 10;
-        // An attempt to connect that began in an outage may hang until the lease has run out, so an old one is not
-        // joined.
-        let client = self.pool.connection_within(max_connect_age).await?;
+        // A little less than the time after which the manager repeats a renewal.
+        let client = self.pool.connection_within(session.lifetime / 20).await?;
         if !client.keep_alive(lease).await? {
             return Ok(None);
         }

@@ -141,7 +141,7 @@ impl Records {
         };
         match lease.value() {
             Some(lease) => Ok(lease),
-            None => lease.run(self.etcd.timeout() * GRANT_TIMEOUTS, grant).await,
+            None => lease.run(self.etcd.latency().round_trips(GRANT_TIMEOUTS), grant).await,
         }
     }
 

@@ -21,6 +21,8 @@ use super::dialect::Dialect;
 use super::error::Failure;
 use super::session::Session;
 use super::statement::{Statement, claimant};
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::sender::{Lane, Transport};
 use crate::key::Key;
 
@@ -73,6 +75,7 @@ pub(super) type Reply = Result<Vec<Row>, Failure>;
 pub(super) struct Batcher {
     pub(super) session: Arc<Session>,
     pub(super) dialect: &'static Dialect,
+    pub(super) latency: Latency,
 }
 
 impl Transport for Batcher {
@@ -107,10 +110,13 @@ impl Transport for Batcher {
                     if self.dialect.has_batches { rules.max_batch } else { MAX_STATEMENTS };
                 // A batch is answered as a whole. Releases stay apart from acquires, so that they need not wait
                 // for the commit of a grant to reach the disk.
-                first_call.is_acquire() == call.is_acquire()
+                let is_alike = first_call.is_acquire() == call.is_acquire()
+                    && first_rules.is_repeated == rules.is_repeated;
+                // On a slow server, each further batch ahead of a call would cost it seconds, so all kinds travel
+                // together.
+                (is_alike || !self.latency.allowance().is_zero())
                     // The parts of a batch that was split must not grow together again.
                     && first_rules.max_batch == rules.max_batch
-                    && first_rules.is_repeated == rules.is_repeated
                     && batch.len() < max_len
             }
             // A large statement is a batch in itself. Several of them might not finish within one timeout.
@@ -147,8 +153,12 @@ impl Transport for Batcher {
         join_all(statements.iter().map(|statement| self.session.execute(statement))).await
     }
 
-    fn stalled(&self) {
-        self.session.give_up();
+    fn is_from_server(&self, reply: &Reply) -> bool {
+        !matches!(reply, Err(Failure::Other(error)) if error.may_have_run())
+    }
+
+    fn health_changed(&self, health: Health) {
+        self.session.health_changed(health);
     }
 
     fn ended(&self) {
@@ -161,11 +171,15 @@ impl Batcher {
     /// change of the kind, calls whose kinds alternate would commit one by one.
     async fn send_by_kind(&self, calls: &[(Call, BatchRules)]) -> Vec<Reply> {
         let mut kinds = BTreeMap::<_, Vec<_>>::new();
-        for (index, entry @ (call, _)) in calls.iter().enumerate() {
-            kinds.entry(call.sql(self.dialect)).or_default().push((index, entry));
+        for (index, entry @ (call, rules)) in calls.iter().enumerate() {
+            // Acquires come last, and so find the keys free that this batch releases.
+            kinds
+                .entry((call.is_acquire(), rules.is_repeated, call.sql(self.dialect)))
+                .or_default()
+                .push((index, entry));
         }
         let mut statements = Vec::new();
-        for (sql, calls) in &kinds {
+        for ((.., sql), calls) in &kinds {
             let mut statement = call::statement(sql, calls.iter().map(|(_, entry)| *entry));
             // Behind another statement, even a small one may be split across two packets.
             statement.is_large |= kinds.len() > 1;

@@ -66,7 +66,7 @@ pub(super) struct BatchRules {
     /// The size of the largest batch that the call may join.
     pub(super) max_batch: usize,
     /// Whether this is a retry. A batch that grants a lock sends back the requests that could only queue (see
-    /// `acquire_all`). Retries therefore get batches of their own, or a stream of new grants could starve them.
+    /// `acquire_all`). Retries therefore get statements of their own, or a stream of new grants could starve them.
     pub(super) is_repeated: bool,
 }
 

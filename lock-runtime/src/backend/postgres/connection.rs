@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 use tokio_postgres::Row;
-use tokio_util::sync::CancellationToken;
 
 use super::batch::{Batcher, Reply, Request};
 use super::call::{BatchRules, Call};
@@ -27,7 +26,10 @@ use super::error::Failure;
 use super::schema::Database;
 use super::session::Session;
 use super::statement::{Statement, only_row, read};
-use crate::backend::remote::sender::{Lane, Sender, Sent, Transport as _};
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::Latency;
+use crate::backend::remote::sender::{Lane, Progress, Sender, Sent, Transport as _};
+use crate::backend::remote::silence::SilenceWatch;
 use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::store::StoreError;
@@ -43,26 +45,38 @@ pub(super) struct Connection {
     session: Arc<Session>,
     sender: Arc<Sender<Batcher>>,
     pub(super) dialect: &'static Dialect,
-    pub(super) timeout: Duration,
     /// When a migration that failed in the handshake may be tried again.
     retry_at: Option<Instant>,
 }
 
 impl Connection {
-    pub(super) fn new(session: Session, database: &Database, timeout: Duration) -> Self {
+    pub(super) fn new(session: Session, database: &Database, latency: Latency) -> Self {
         let Database { dialect, retry_at, .. } = *database;
         let session = Arc::new(session);
-        let sender = Sender::new(Batcher { session: Arc::clone(&session), dialect }, timeout);
-        Self { session, sender: Arc::new(sender), dialect, timeout, retry_at }
+        let sender = Sender::new(
+            Batcher { session: Arc::clone(&session), dialect, latency: latency.clone() },
+            latency,
+        );
+        Self { session, sender: Arc::new(sender), dialect, retry_at }
     }
 
-    pub(super) fn is_healthy(&self) -> bool {
-        self.session.is_healthy() && !self.sender.is_stalled()
+    pub(super) fn progress(&self) -> &Arc<Progress> {
+        self.sender.progress()
     }
 
-    /// Returns a token that is cancelled when any connection of the manager next finds this host silent.
-    pub(super) fn host_silent(&self) -> CancellationToken {
-        self.session.silence.next_report()
+    /// Whether the connection may still get replies.
+    pub(super) fn is_usable(&self) -> bool {
+        self.session.is_usable() && self.sender.health() != Health::GivenUp
+    }
+
+    /// With a single host, a new connection would lead to the same server, so there is no reason to move.
+    pub(super) fn should_move(&self) -> bool {
+        self.session.has_other_hosts && self.session.silence.should_move()
+    }
+
+    /// Returns a watch for the next time that a connection of the manager finds this host silent.
+    pub(super) fn watch_host(&self) -> SilenceWatch {
+        self.session.silence.renewed()
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
@@ -137,7 +151,8 @@ impl Connection {
             let rules = BatchRules { may_wait, max_batch, is_repeated: tries > 1 };
             let sent = self.sender.send(lane, Request::Call(call.clone(), rules)).await;
             let Sent { at, reply } = sent.map_err(StoreError::from)?;
-            let has_time = blocked_since.is_none_or(|since| now() - since < self.timeout);
+            let has_time =
+                blocked_since.is_none_or(|since| now() - since < self.progress().latency.limit());
             match reply {
                 Ok(mut rows) => {
                     let row = rows.pop().ok_or_else(|| self.distrust("no row"))?;

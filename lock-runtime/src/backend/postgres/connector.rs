@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_postgres::Config;
 use tokio_postgres::config::{SslMode as Encryption, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
@@ -21,30 +21,29 @@ use super::schema::Migrator;
 use super::session::Session;
 use super::settings::{Settings, SettingsReader};
 use super::socket::{self, OpenError, Opened};
+use super::statement::Statement;
 use super::tls::Tls;
 use super::url::{SslMode, Url, UrlOptions, is_tcp};
 use super::{inspect, login};
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::KEEP_ALIVE;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
+use crate::backend::remote::sender::{Lane, Progress};
 use crate::backend::remote::silence::{Silence, SilenceWatch};
 use crate::store::StoreError;
 use crate::token::names::connection_name;
 
 /// Connects to a database.
-#[derive(Clone)]
 pub(super) struct Connector {
     settings: Arc<SettingsReader>,
     /// For each host of the settings, whether it was found silent.
     silences: Arc<[Arc<Silence>]>,
     credentials: Option<Credentials>,
-    /// How long a caller waits for a silent server.
-    timeout: Duration,
-    /// How long an attempt to connect may take in all.
-    limit: Duration,
-    migrator: Arc<Migrator>,
+    latency: Latency,
+    migrator: Migrator,
     /// Whether the last connection has turned out to be [named](inspect::is_named).
     pub(super) is_named: Arc<AtomicBool>,
     /// Whether the URL has ever led to a server that accepts writes. From then on, a read-only server is taken for a
@@ -64,9 +63,6 @@ impl Connector {
     pub(super) fn new(url: &str, options: &Options) -> Result<Self, String> {
         let mut url = Url::parse(url)?;
         for host in &mut url.hosts {
-            // The addresses of a host are tried in order, each for this long. Half a timeout leaves time for a second
-            // one.
-            host.connect_timeout(options.timeout / 2);
             // The driver's default is two hours. A balancer would have forgotten an idle connection long before.
             if host.get_keepalives_idle() == Config::new().get_keepalives_idle() {
                 host.keepalives_idle(KEEP_ALIVE);
@@ -77,19 +73,22 @@ impl Connector {
             }
         }
         let credentials = options.credentials.clone();
-        let timeout = options.timeout;
-        let limit = options.connect_limit();
-        let migrator = Arc::new(Migrator::new(url.name.clone(), timeout));
+        let latency = Latency::new(&url.name, options.timeout, options.connect_limit());
+        let migrator = Migrator::new(url.name.clone(), latency.clone());
         Ok(Self {
             silences: url.hosts.iter().map(|_| Arc::default()).collect(),
             settings: Arc::new(SettingsReader::new(url, &options.certificates)?),
             credentials,
-            timeout,
-            limit,
+            latency,
             migrator,
             is_named: Arc::default(),
             has_found_primary: Arc::default(),
         })
+    }
+
+    /// Shares the reply times of another connector to the same servers.
+    pub(super) fn with_latency_of(self, other: &Self) -> Self {
+        Self { latency: other.latency.clone(), ..self }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -105,27 +104,32 @@ impl Connector {
     /// An attempt may be slow because the server is waking up, or because its packets are lost. So, as in the pool, the
     /// first attempt goes on up to the limit, while new ones start after each timeout.
     pub(super) async fn open(&self) -> Result<Opened, StoreError> {
-        let timer = ReplyTimer::new(self.limit);
-        let attempt = |limit| timeout(limit, Box::pin(self.log_in(&timer)));
+        let timer = ReplyTimer::new(&self.latency);
         let further = async {
-            sleep(self.timeout).await;
+            timer.expired().await;
             loop {
-                if let Ok(opened) = attempt(self.timeout).await {
-                    return opened;
+                let timer = ReplyTimer::new(&self.latency);
+                tokio::select! {
+                    opened = Box::pin(self.log_in(&timer)) => return opened,
+                    () = timer.expired() => {}
                 }
             }
         };
         let opened = tokio::select! {
-            opened = attempt(self.limit) => {
-                opened.map_err(|_| StoreError::no_connection())?
-            }
+            opened = Box::pin(self.log_in(&timer)) => opened,
             opened = further => opened,
+            () = timer.silent_for(self.latency.connect_limit().into()) => Err(StoreError::no_connection()),
         };
         opened.map(|(opened, _)| opened)
     }
 
     async fn log_in(&self, timer: &ReplyTimer) -> Result<(Opened, SilenceWatch), StoreError> {
         let Settings { mut hosts, tls, .. } = self.settings.read();
+        for host in &mut hosts {
+            // The addresses of a host are tried in order, each for this long. Half a timeout leaves time for a second
+            // one.
+            host.connect_timeout(self.latency.allowance().max(self.latency.timeout() / 2));
+        }
         if let Some(credentials) = &self.credentials {
             let (user, password) = credentials.provide(timer).await?;
             for host in &mut hosts {
@@ -133,7 +137,9 @@ impl Connector {
             }
         }
         // A URL has at least one host, and all of its hosts have the same user and database.
-        self.open_first(&hosts, &tls).await.map_err(|error| login::explain(&error, &hosts[0]))
+        self.open_first(&hosts, &tls, timer)
+            .await
+            .map_err(|error| login::explain(&error, &hosts[0]))
     }
 
     /// Returns the first connection that succeeds. The hosts are started in order, each when the one before it has
@@ -142,9 +148,10 @@ impl Connector {
         &self,
         hosts: &[Config],
         tls: &Tls,
+        timer: &ReplyTimer,
     ) -> Result<(Opened, SilenceWatch), OpenError> {
         // Even the last host starts early enough to reply within the caller's timeout.
-        let head_start = self.timeout / u32::try_from(hosts.len() + 1).unwrap_or(u32::MAX);
+        let head_start = self.latency.limit() / u32::try_from(hosts.len() + 1).unwrap_or(u32::MAX);
         // Without `read-write`, only the order of the hosts keeps a connection from a standby, so none may be passed
         // over.
         let may_pass = hosts[0].get_target_session_attrs() == TargetSessionAttrs::ReadWrite;
@@ -155,7 +162,7 @@ impl Connector {
         loop {
             let next = left.next();
             attempts.extend(next.map(|index| async move {
-                (index, self.open_host(hosts[index].clone(), tls).await)
+                (index, self.open_host(hosts[index].clone(), tls, timer).await)
             }));
             let is_passed = may_pass && next.is_some_and(|index| self.silences[index].is_known());
             let head_start = if is_passed { Duration::ZERO } else { head_start };
@@ -165,7 +172,10 @@ impl Connector {
                         Ok(opened) => {
                             // These hosts began earlier, and have still not replied.
                             let silent = (0..index).filter(|earlier| may_pass && !has_failed[*earlier]);
-                            silent.for_each(|earlier| self.silences[earlier].report());
+                            for earlier in silent {
+                                self.silences[earlier].report();
+                                self.silences[earlier].confirm();
+                            }
                             return Ok((opened, SilenceWatch::connected(&self.silences[index])));
                         }
                         Err(error) => error,
@@ -185,7 +195,12 @@ impl Connector {
     }
 
     /// Connects to one host. Where TLS is optional and the server rejects the first choice, tries the other.
-    async fn open_host(&self, mut host: Config, tls: &Tls) -> Result<Opened, OpenError> {
+    async fn open_host(
+        &self,
+        mut host: Config,
+        tls: &Tls,
+        timer: &ReplyTimer,
+    ) -> Result<Opened, OpenError> {
         // The server has no line in `pg_hba.conf` for this connection. It may have one with or without TLS.
         const NO_RULE: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
         let has_tls = cfg!(feature = "postgres-tls") && is_tcp(&host);
@@ -195,7 +210,7 @@ impl Connector {
             SslMode::Prefer => Encryption::Prefer,
             SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => Encryption::Require,
         });
-        let first = match socket::open(&host, tls).await {
+        let first = match socket::open(&host, tls, timer).await {
             Ok(opened) => return Ok(opened),
             Err(error) => error,
         };
@@ -204,7 +219,7 @@ impl Connector {
             (SslMode::Prefer, Some(&NO_RULE)) => Encryption::Disable,
             _ => return Err(first),
         });
-        let second = socket::open(&host, tls).await;
+        let second = socket::open(&host, tls, timer).await;
         // If the second choice has no rule, the first error is the one to mend.
         second.map_err(|second| if second.code() == Some(&NO_RULE) { first } else { second })
     }
@@ -213,12 +228,8 @@ impl Connector {
 impl Connect for Connector {
     type Connection = Connection;
 
-    fn timeout(&self) -> Duration {
-        self.timeout
-    }
-
-    fn limit(&self) -> Duration {
-        self.limit
+    fn latency(&self) -> &Latency {
+        &self.latency
     }
 
     async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
@@ -226,23 +237,39 @@ impl Connect for Connector {
         let mut session = Session::new(opened, silence);
         session.has_other_hosts = self.silences.len() > 1;
         // Both are sent at once, and share a round trip.
-        let is_named = timeout(self.timeout, inspect::is_named(&session.client));
-        let handshake = join(is_named, self.migrator.handshake(&session.client));
-        let (is_named, database) = timer.suspend(handshake).await;
+        let handshake = self.migrator.handshake(&session.client, timer);
+        let (is_named, database) = join(inspect::is_named(&session.client), handshake).await;
         let is_primary = database.as_ref().is_ok_and(|database| !database.is_read_only);
         let has_found_primary =
             self.has_found_primary.fetch_or(is_primary, Ordering::Relaxed) || is_primary;
         let database = database.map_err(|error| {
             if has_found_primary { not_sent(error) } else { refuse_if_read_only(not_sent(error)) }
         })?;
-        self.is_named.store(is_named.unwrap_or(false), Ordering::Relaxed);
+        self.is_named.store(is_named, Ordering::Relaxed);
         session.reads_committed = database.reads_committed;
         session.is_wrong_server = !has_found_primary;
-        Ok(Connection::new(session, &database, self.timeout))
+        Ok(Connection::new(session, &database, self.latency.clone()))
     }
 
-    fn is_healthy(connection: &Connection) -> bool {
-        connection.is_healthy()
+    async fn prove(connection: &Connection) {
+        // Schemas without groups have no `flush()` either.
+        if connection.dialect.has_groups {
+            let _ = connection
+                .query(Lane::Renewal, Statement::new("SELECT lock_runtime.flush()"))
+                .await;
+        }
+    }
+
+    fn progress(connection: &Connection) -> &Arc<Progress> {
+        connection.progress()
+    }
+
+    fn is_usable(connection: &Connection) -> bool {
+        connection.is_usable()
+    }
+
+    fn should_move(connection: &Connection) -> bool {
+        connection.should_move()
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout_at};
 use tokio_postgres::{AsyncMessage, Client, Row};
 
 use super::connection::Connection;
@@ -22,12 +22,14 @@ use super::error::explain;
 use super::socket::Opened;
 use super::statement::{Statement, only_row, read};
 use crate::backend::remote::pool::{Connect as _, Pool};
+use crate::backend::remote::reply_timer::timeout;
 use crate::backend::remote::sender::Lane;
 use crate::backend::waiter::Message;
 use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::fence::Fence;
 use crate::store::StoreError;
+use crate::store::patience::Patience;
 use crate::sync::lock;
 use crate::token::Token;
 use crate::token::names::connection_name;
@@ -206,18 +208,20 @@ impl Listener {
         // The test gets its replies only while `delivering` drives the connection.
         let probe = async {
             let other = pool.connection().await?;
-            Ok::<_, StoreError>((self.probe(&client, &other).await?, other.host_silent()))
+            Ok::<_, StoreError>((self.probe(&client, &other).await?, other.watch_host()))
         };
-        let (arrives, host_silent) = tokio::select! {
+        let (arrives, host) = tokio::select! {
             ended = &mut delivering => return ended,
-            probed = probe => probed?,
+            probed = Patience::unlimited().scope(probe) => probed?,
         };
         if arrives {
             self.state.send_replace(ListenerState::Listening);
             // This connection sends nothing more, so it would never find out by itself that its server is silent. After
             // a failover, the waiters would then get no notification again.
-            let ended = host_silent.run_until_cancelled(delivering).await;
-            return ended.unwrap_or_else(|| Err(StoreError::no_reply()));
+            return tokio::select! {
+                ended = delivering => ended,
+                () = host.moved() => Err(StoreError::no_reply()),
+            };
         }
         tracing::warn!(
             store = self.connector.name(),
@@ -238,7 +242,8 @@ impl Listener {
             self.query(client, &format!("LISTEN \"{}\"", self.channel)).await?;
             let notify = Statement::new("SELECT pg_notify($1, $2)");
             other.query(Lane::Other, notify.bind_text(&self.channel).bind_text(PROBE)).await?;
-            let is_delivered = timeout(self.connector.timeout(), arrived.notified()).await.is_ok();
+            let is_delivered =
+                timeout(other.progress().latency.round_trips(1), arrived.notified()).await.is_ok();
             if !is_delivered {
                 // This may be a pooler after all, whose backend would keep the subscription.
                 self.query(client, &format!("UNLISTEN \"{}\"", self.channel)).await?;
@@ -267,7 +272,8 @@ impl Listener {
     }
 
     async fn query(&self, client: &Client, sql: &str) -> Result<Vec<Row>, StoreError> {
-        let rows = timeout(self.connector.timeout(), client.query_typed(sql, &[])).await;
+        let rows =
+            timeout(self.connector.latency().round_trips(1), client.query_typed(sql, &[])).await;
         rows.map_err(|_| StoreError::no_reply())?.map_err(|error| explain(&error))
     }
 

@@ -1,15 +1,12 @@
-//! [`Renewer`]: renews leases in batches, so that neither a locked row nor a dead connection costs a healthy lease.
+//! [`Renewer`]: renews leases in batches, so that a locked row costs no other lease.
 //!
-//! - The first statement skips locked rows, so that one of them cannot delay the rest. A second statement waits briefly
-//!   for the skipped ones. If that fails too, the manager retries them.
-//! - A connection may die without any error, and a short lease would be over before a timeout shows that. So a renewal
-//!   whose reply is late is also sent on a new, spare connection. Renewing twice does no harm.
+//! The first statement skips locked rows, so that one of them cannot delay the rest. A second statement waits briefly
+//! for the skipped ones. If that fails too, the manager retries them.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
 use tokio_postgres::types::Type;
 
 use super::batch::{Reply, distribute};
@@ -17,16 +14,10 @@ use super::connection::Connection;
 use super::connector::Connector;
 use super::error::Failure;
 use super::statement::{Statement, millis, only_row, read, unexpected};
-use crate::backend::remote::pool::{Connect as _, Pool};
-use crate::backend::remote::reply_timer::ReplyTimer;
+use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::Lane;
 use crate::store::{Limit, Owned, Renewal, Report, StoreError};
 
-/// A renewal that has no reply after `ttl / SPARE_AFTER` is also sent on a spare connection.
-const SPARE_AFTER: u32 = 12;
-/// The spare connection has `ttl / SPARE_LIMIT` for its reply. A renewal begins with about a third of the ttl left, so
-/// the lease is over after that.
-const SPARE_LIMIT: u32 = 4;
 /// The longest wait for locked rows. All other renewals on the connection wait behind it.
 const MAX_WAIT: Duration = Duration::from_millis(200);
 /// The most members in one statement. Each may have a group of its own, which costs much more than a plain lease.
@@ -37,19 +28,13 @@ const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members(\
 /// Leases that share a statement, each with its index for the report.
 type Leases<'a> = [(usize, &'a Renewal)];
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Renewer {
-    /// The mutex allows one spare connection at a time, so that a slow server is not flooded with new ones.
-    spare: Mutex<Connector>,
     /// Lets one statement at a time wait for locked rows, because it delays all behind it.
     waiting: Mutex<()>,
 }
 
 impl Renewer {
-    pub(super) fn new(connector: Connector) -> Self {
-        Self { spare: Mutex::new(connector), waiting: Mutex::default() }
-    }
-
     pub(super) async fn renew(
         &self,
         pool: &Pool<Connector>,
@@ -68,14 +53,9 @@ impl Renewer {
         let report = |index, owned: Result<Owned, Failure>| {
             report(index, owned.map_err(StoreError::from));
         };
-        let max_age = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
-        let usual = async { send(&pool.connection_within(max_age).await?, leases, false).await };
-        let reply = tokio::select! {
-            biased;
-            reply = usual => reply,
-            // A failure of the spare connection is ignored, because the usual one may still reply.
-            Some(reply @ Ok(_)) = self.send_on_spare(leases) => reply,
-        };
+        let patience = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
+        let connection = || pool.connection_within(patience);
+        let reply = async { send(&connection().await?, leases, false).await }.await;
         let mut locked = Vec::new();
         for (&(index, lease), owned) in leases.iter().zip(outcomes(reply, leases)) {
             if matches!(owned, Err(Failure::Conflict)) {
@@ -86,30 +66,18 @@ impl Renewer {
         }
         if !locked.is_empty() {
             let permit = self.waiting.try_lock();
-            let reply =
-                async { send(&pool.connection().await?, &locked, permit.is_ok()).await }.await;
+            let reply = async { send(&connection().await?, &locked, permit.is_ok()).await }.await;
             for (&(index, _), owned) in locked.iter().zip(outcomes(reply, &locked)) {
                 report(index, owned);
             }
         }
     }
-
-    /// Waits until the usual reply is late, and then sends the renewal on a new connection.
-    async fn send_on_spare(&self, leases: &Leases<'_>) -> Option<Reply> {
-        let ttl: Duration = leases.iter().map(|(_, lease)| lease.ttl).min()?;
-        sleep(ttl / SPARE_AFTER).await;
-        let renew = async {
-            let connector = self.spare.lock().await;
-            send(&connector.connect(&ReplyTimer::new(ttl)).await?, leases, false).await
-        };
-        timeout(ttl / SPARE_LIMIT, Box::pin(renew)).await.ok()
-    }
 }
 
 async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> Reply {
-    // The wait stays well below both limits after which a connection without a reply counts as dead.
+    // The wait stays well below both limits after which a connection without a reply is suspect.
     let waits = leases.iter().map(|(_, lease)| lease.patience / 2);
-    let wait = waits.fold(MAX_WAIT.min(connection.timeout / 4), Duration::min);
+    let wait = waits.fold(MAX_WAIT.min(connection.progress().latency.timeout() / 4), Duration::min);
     let keys = leases.iter().map(|(_, lease)| lease.key.as_str());
     let statement = match leases.first() {
         Some((_, lease)) if lease.limit != Limit::ONE => {

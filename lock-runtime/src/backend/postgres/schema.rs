@@ -17,7 +17,7 @@
 //! steps for adding a version.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -25,6 +25,8 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use super::dialect::Dialect;
 use super::error::{explain, is_missing, text};
 use super::statement::{only_row, read, unexpected};
+use crate::backend::remote::latency::Latency;
+use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::reply_timer::timeout;
 use crate::clock::now;
 use crate::store::StoreError;
@@ -84,29 +86,33 @@ pub(super) struct Database {
 #[derive(Debug)]
 pub(super) struct Migrator {
     store: String,
-    timeout: Duration,
+    latency: Latency,
     /// Set once the server has refused an upgrade. Otherwise, each new connection would try again and warn again.
     has_given_up: AtomicBool,
 }
 
 impl Migrator {
-    pub(super) fn new(store: String, timeout: Duration) -> Self {
-        Self { store, timeout, has_given_up: AtomicBool::new(false) }
+    pub(super) fn new(store: String, latency: Latency) -> Self {
+        Self { store, latency, has_given_up: AtomicBool::new(false) }
     }
 
     /// Reads the version of the schema on a new connection, and migrates the schema if necessary.
     ///
     /// A failed upgrade is no error if the existing schema is usable. Many applications run under a role that may not
     /// upgrade, and their plain locks have to keep working until the owner has done it.
-    pub(super) async fn handshake(&self, client: &Client) -> Result<Database, StoreError> {
+    pub(super) async fn handshake(
+        &self,
+        client: &Client,
+        timer: &ReplyTimer,
+    ) -> Result<Database, StoreError> {
         let has_given_up = self.has_given_up.load(Ordering::Relaxed);
-        let outdated = match self.read_database(client).await? {
+        let outdated = match Self::read_database(client, timer).await? {
             Some(database) if database.version >= CURRENT || has_given_up => {
                 return Ok(database);
             }
             outdated => outdated,
         };
-        match (self.migrate(client).await, outdated) {
+        match (timer.suspend(self.migrate(client)).await, outdated) {
             (Ok(has_changed), outdated) => {
                 if has_changed {
                     let verb = if outdated.is_some() { "upgraded" } else { "created" };
@@ -115,15 +121,16 @@ impl Migrator {
                         target: "lock_runtime::schema", store = self.store, version = CURRENT,
                         "{verb} the schema `lock_runtime`"
                     );
-                    self.warn_of_publications(client).await;
+                    timer.suspend(self.warn_of_publications(client)).await;
                 }
-                self.read_database(client).await?.ok_or_else(|| unexpected("no schema"))
+                Self::read_database(client, timer).await?.ok_or_else(|| unexpected("no schema"))
             }
             // If the migration may still be running, the connection is of no use: requests would wait behind it.
             (Err(error), Some(mut database)) if !error.may_have_run() => {
                 if !error.is_refused() {
                     tracing::warn!(store = self.store, %error, "the upgrade of the schema `lock_runtime` is postponed");
-                    database.retry_at = now().checked_add(self.timeout * MIGRATION_TIMEOUTS);
+                    database.retry_at =
+                        now().checked_add(self.latency.timeout() * MIGRATION_TIMEOUTS);
                 } else if !self.has_given_up.swap(true, Ordering::Relaxed) {
                     let limits = if database.dialect.has_groups {
                         ""
@@ -143,16 +150,20 @@ impl Migrator {
     }
 
     /// Returns `None` if the database has no usable schema.
-    async fn read_database(&self, client: &Client) -> Result<Option<Database>, StoreError> {
+    async fn read_database(
+        client: &Client,
+        timer: &ReplyTimer,
+    ) -> Result<Option<Database>, StoreError> {
         const QUERY: &str = "SELECT lock_runtime.version(), \
                             current_setting('transaction_isolation') = 'read committed' AS reads_committed, \
                             current_setting('transaction_read_only')::boolean AS is_read_only";
-        let rows = match timeout(self.timeout, client.query_typed(QUERY, &[])).await {
-            Ok(Ok(rows)) => rows,
-            Ok(Err(error)) if is_missing(&error) => return Ok(None),
-            Ok(Err(error)) => return Err(explain(&error)),
-            Err(_) => return Err(StoreError::no_reply()),
+        let rows = match client.query_typed(QUERY, &[]).await {
+            Ok(rows) => Some(rows),
+            Err(error) if is_missing(&error) => None,
+            Err(error) => return Err(explain(&error)),
         };
+        timer.restart();
+        let Some(rows) = rows else { return Ok(None) };
         let row = only_row(&rows)?;
         let version = read(row, "version")?;
         let Some(dialect) = Dialect::of(version) else { return Ok(None) };
@@ -171,7 +182,8 @@ impl Migrator {
         const QUERY: &str =
             "SELECT DISTINCT pubname FROM pg_publication_tables WHERE schemaname = 'lock_runtime'";
         // The locks work without this check, so its failure is no reason to refuse the connection.
-        let Ok(Ok(rows)) = timeout(self.timeout, client.query_typed(QUERY, &[])).await else {
+        let Ok(Ok(rows)) = timeout(self.latency.limit(), client.query_typed(QUERY, &[])).await
+        else {
             return;
         };
         for name in rows.iter().filter_map(|row| read::<&str>(row, "pubname").ok()) {
@@ -187,7 +199,7 @@ impl Migrator {
     async fn migrate(&self, client: &Client) -> Result<bool, StoreError> {
         // A transaction gets its id with its first write.
         const HAS_WRITTEN: &str = "SELECT WHERE txid_current_if_assigned() IS NOT NULL";
-        let limit = self.timeout * MIGRATION_TIMEOUTS;
+        let limit = self.latency.limit() * MIGRATION_TIMEOUTS;
         // The server gives up waiting for another migration before the client does, so that the outcome is known.
         let lock_timeout_ms = i32::try_from(limit.as_millis() / 2).unwrap_or(i32::MAX);
         // With a stricter isolation level, the script would not see what a migration before it has committed. The

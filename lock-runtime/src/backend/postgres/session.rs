@@ -21,6 +21,7 @@ use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row};
 use super::error::{Failure, explain, is_stale, refuse_if_read_only};
 use super::socket::{Driver, Opened, Route};
 use super::statement::{Statement, unexpected};
+use crate::backend::remote::health::Health;
 use crate::backend::remote::silence::SilenceWatch;
 use crate::backend::remote::socket::Sockets;
 use crate::backoff::Backoff;
@@ -94,10 +95,8 @@ impl Session {
         }
     }
 
-    pub(super) fn is_healthy(&self) -> bool {
-        // With a single host, a new connection would lead to the same server, which may have none to spare.
-        let should_move = self.has_other_hosts && self.silence.reported.is_cancelled();
-        !self.client.is_closed() && !self.is_stale.load(Ordering::Relaxed) && !should_move
+    pub(super) fn is_usable(&self) -> bool {
+        !self.client.is_closed() && !self.is_stale.load(Ordering::Relaxed)
     }
 
     /// Makes the pool replace the connection. Its statements go on.
@@ -112,12 +111,13 @@ impl Session {
         unexpected(what)
     }
 
-    /// Resets a silent connection, and cancels its statements.
-    pub(super) fn give_up(&self) {
-        self.retire();
-        self.silence.report();
-        self.signals.sockets.reset();
-        self.signals.given_up.notify_one();
+    /// Follows the health of the connection. Once it is given up, it is reset, and its statements are cancelled.
+    pub(super) fn health_changed(&self, health: Health) {
+        self.silence.share(health);
+        self.signals.sockets.follow(health);
+        if health == Health::GivenUp {
+            self.signals.given_up.notify_one();
+        }
     }
 
     /// Executes a statement in a transaction of its own, which the first poll sends whole.

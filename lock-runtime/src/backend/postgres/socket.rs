@@ -18,6 +18,7 @@ use tokio_postgres::{CancelToken, Client, Config, SimpleQueryMessage};
 use tokio_util::either::Either;
 
 use super::tls::Tls;
+use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::socket::{self, Socket, Sockets};
 use crate::jitter::Jitter;
 
@@ -58,10 +59,14 @@ pub(super) struct Route {
 }
 
 /// Connects to the only host of these settings, and tries its addresses in order.
-pub(super) async fn open(host: &Config, tls: &Tls) -> Result<Opened, OpenError> {
+pub(super) async fn open(
+    host: &Config,
+    tls: &Tls,
+    timer: &ReplyTimer,
+) -> Result<Opened, OpenError> {
     let mut failure = OpenError::Host(io::Error::other("could not resolve any addresses"));
     for address in addresses(host).await? {
-        match (Route { host: host.clone(), tls: Tls::clone(tls), address }).log_in().await {
+        match (Route { host: host.clone(), tls: Tls::clone(tls), address }).log_in(timer).await {
             Ok(opened) => return Ok(opened),
             Err(error) => failure = error,
         }
@@ -83,11 +88,14 @@ async fn addresses(host: &Config) -> io::Result<Vec<Option<SocketAddr>>> {
 }
 
 impl Route {
-    async fn log_in(self) -> Result<Opened, OpenError> {
+    async fn log_in(self, timer: &ReplyTimer) -> Result<Opened, OpenError> {
         let sockets = Sockets::default();
         let stream = self.connect(&sockets).await?;
-        let (client, mut driver) = self.host.connect_raw(stream, self.secure()?).await?;
-        check_role(&client, &mut driver, self.host.get_target_session_attrs()).await?;
+        let (client, mut driver) =
+            sockets.timing(timer, self.host.connect_raw(stream, self.secure()?)).await?;
+        sockets
+            .timing(timer, check_role(&client, &mut driver, self.host.get_target_session_attrs()))
+            .await?;
         Ok(Opened { client, driver, sockets, route: self })
     }
 

@@ -4,7 +4,7 @@
 //! acquire. Otherwise, the release finds nothing, and the acquire then takes a lock that stays held for its whole ttl.
 //! The release may come from another runtime, which has another connection, so the order has to be arranged here:
 //!
-//! - If the connection of the acquire is still healthy, the release follows on that connection.
+//! - If the connection of the acquire is still open, the release follows on that connection.
 //! - If it is not, its backend or a pooler may still execute the acquire at any later time. No order can be enforced,
 //!   so the release is repeated in the background for about two minutes.
 //!
@@ -13,21 +13,27 @@
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::Notify;
 use tokio::time::sleep;
+use tokio_postgres::types::Type;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::Connection;
 use super::connector::Connector;
 use super::release::release_on;
+use super::statement::{Statement, millis};
 use crate::backend::remote::pool::Pool;
+use crate::backend::remote::sender::Lane;
 use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::store::{Claim, Owned, Release, StoreError};
 use crate::sync::lock;
 use crate::token::Token;
+use crate::token::names::process_label;
 
 /// The delays between the repetitions of a release. An acquire usually runs soon or never, so they grow quickly.
 const REPEAT_RELEASE: Backoff =
@@ -35,6 +41,9 @@ const REPEAT_RELEASE: Backoff =
 /// The last repetition comes after 128 s. By default, PgBouncer gives up a statement that waits for a server after
 /// 120 s.
 const REPETITIONS: u32 = 9;
+/// A shutdown waits for the repetitions while the acquire may be running, but for no more than this many. They take
+/// about eight seconds, and so outlast a slow commit.
+const AWAITED_REPETITIONS: u32 = 5;
 
 /// The unanswered acquires of one manager, and the releases that it repeats for them.
 #[derive(Debug, Default)]
@@ -42,7 +51,9 @@ pub(super) struct Unanswered {
     /// The connection on which the acquire of a token was sent, until the token is released. `None` if its acquires may
     /// be on several connections.
     connections: Mutex<BTreeMap<Token, Option<Connection>>>,
-    to_repeat: Mutex<Vec<Release>>,
+    to_repeat: Mutex<Vec<(Release, Option<TaskTrackerToken>)>>,
+    /// Counts the repeated releases that a shutdown waits for.
+    awaited: TaskTracker,
     /// Notified when there is a release to repeat.
     wake: Notify,
 }
@@ -89,7 +100,7 @@ impl Unanswered {
     /// request may still run, or the token may still be in the queue.
     pub(super) fn end_without_release(&self, claim: &Claim, is_still_queued: bool) {
         if lock(&self.connections).remove(&claim.token).is_some() || is_still_queued {
-            self.repeat(claim.abandon());
+            self.repeat(claim.abandon(), true);
         }
     }
 
@@ -103,19 +114,26 @@ impl Unanswered {
         let Some(connection) = unanswered else {
             return release_on(&pool.connection().await?, release).await;
         };
-        if let Some(connection) = connection.filter(Connection::is_healthy)
+        if let Some(connection) = connection.filter(Connection::is_usable)
             && let Ok(owned) = release_on(&connection, release).await
         {
             return Ok(owned);
         }
         // The repetitions begin only when this release has ended or is dropped. If one of them came first, this one
         // would find the lock gone, and report a loss to a holder that has lost nothing.
-        let _repeat = RepeatOnDrop(self, release);
-        release_on(&pool.connection().await?, release).await
+        let mut repeat = RepeatOnDrop { unanswered: self, release, has_freed: false };
+        let released = release_on(&pool.connection().await?, release).await;
+        repeat.has_freed = matches!(released, Ok(Owned::Yes));
+        released
     }
 
-    fn repeat(&self, release: Release) {
-        lock(&self.to_repeat).push(release);
+    /// Returns how many repeated releases may still have a lock to free.
+    pub(super) fn pending(&self) -> usize {
+        self.awaited.len()
+    }
+
+    fn repeat(&self, release: Release, is_awaited: bool) {
+        lock(&self.to_repeat).push((release, is_awaited.then(|| self.awaited.token())));
         self.wake.notify_one();
     }
 
@@ -140,20 +158,45 @@ impl Unanswered {
     }
 }
 
-struct RepeatOnDrop<'a>(&'a Unanswered, &'a Release);
+struct RepeatOnDrop<'a> {
+    unanswered: &'a Unanswered,
+    release: &'a Release,
+    has_freed: bool,
+}
 
 impl Drop for RepeatOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.repeat(self.1.clone());
+        self.unanswered.repeat(self.release.clone(), !self.has_freed);
     }
 }
 
-async fn release_repeatedly(pool: &Pool<Connector>, release: Release, warn: impl Fn(StoreError)) {
+async fn release_repeatedly(
+    pool: &Pool<Connector>,
+    (release, mut awaited): (Release, Option<TaskTrackerToken>),
+    warn: impl Fn(StoreError),
+) {
+    let began = Instant::now();
     for repetition in 0..REPETITIONS {
         sleep(REPEAT_RELEASE.delay(repetition)).await;
         // Even a success does not end the loop, because the acquire may still come after it.
-        if let Err(error) = async { release_on(&pool.connection().await?, &release).await }.await {
-            warn(error);
+        let is_settled = async {
+            let connection = pool.connection().await?;
+            let may_run =
+                awaited.is_some() && runs_older_statement(&connection, began.elapsed()).await;
+            Ok(release_on(&connection, &release).await? == Owned::Yes || !may_run)
+        };
+        if is_settled.await.map_err(&warn) == Ok(true) || repetition + 1 >= AWAITED_REPETITIONS {
+            awaited = None;
         }
     }
+}
+
+/// Whether the server may still be running a statement of this process that is older than `age`. Most unanswered
+/// acquires never reached the server, and must not delay a shutdown.
+async fn runs_older_statement(connection: &Connection, age: Duration) -> bool {
+    const RUNNING: &str = "SELECT FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND strpos(query, $1) > 0 \
+                           AND xact_start < clock_timestamp() - $2 * interval '1 ms'";
+    let statement =
+        Statement::new(RUNNING).bind_text(&process_label()).bind(Type::INT8, millis(age));
+    !connection.query(Lane::Other, statement).await.is_ok_and(|rows| rows.is_empty())
 }

@@ -74,7 +74,7 @@ async fn renew<C: AsRef<[u8]>>(
         contents.iter().zip(&ttls).flat_map(|(c, ttl)| [c.as_ref(), ttl.as_bytes()]).collect();
     let calls = keys.chunks(per_script).zip(args.chunks(2 * per_script));
     let calls: Vec<_> = calls.map(|(keys, args)| Call { keys, args }).collect();
-    send(connection, &SCRIPT, &calls, per_script, suspect_after(leases)).await
+    send(connection, &SCRIPT, &calls, per_script).await
 }
 
 /// Sends calls of a script that renews `per_script` leases, and returns the result for each lease.
@@ -83,10 +83,8 @@ pub(super) async fn send(
     script: &Script,
     calls: &[Call<'_>],
     per_script: usize,
-    suspect_after: Duration,
 ) -> Result<Vec<RenewReply>, StoreError> {
-    let Written { reply, acknowledgement, .. } =
-        script.write_timed(connection, calls, suspect_after).await?;
+    let Written { reply, acknowledgement, .. } = script.renew(connection, calls).await?;
     let mut results: Vec<_> =
         reply.into_iter().flat_map(|reply| results_of(connection, reply, per_script)).collect();
     // A renewal that the replicas have not acknowledged could be lost in a failover, so it must not extend the holder's
@@ -143,7 +141,7 @@ where
         // executed. Release on both to cover both cases. The silent one gets just enough time to send, because waiting
         // for its reply would hold up the caller for a whole timeout.
         (true, false) => {
-            let behind_acquire = timeout(unanswered.timeout() / 4, release(unanswered));
+            let behind_acquire = timeout(unanswered.latency().timeout() / 4, release(unanswered));
             return match tokio::join!(behind_acquire, elsewhere()) {
                 (Ok(Ok(Owned::Yes)), _) => Ok(Owned::Yes),
                 // The connection has ended after all, so a second release is needed, for the reason below.

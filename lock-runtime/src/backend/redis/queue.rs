@@ -23,7 +23,7 @@
 //!
 //! - Only the lock's key says who holds it. The queue decides who is next, so its loss costs fairness, not safety.
 //! - Messages only make a hand-over fast. Any of them may be lost, so waiters also poll.
-//! - A request without a reply may still be executed. The next request of its token goes on the same connection if
+//! - A request without a reply may still be executed. The release of its token goes on the same connection if
 //!   possible, where it cannot overtake the first.
 //! - With `Builder::replicas`, a grant, a renewal or a record counts only once the replicas have acknowledged it.
 //!

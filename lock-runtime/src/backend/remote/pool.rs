@@ -2,7 +2,7 @@
 //!
 //! One connection is enough for a runtime, because requests are pipelined. Runtimes cannot share one, because the task
 //! that reads its replies stops when its own runtime ends or is blocked. The [`Dialer`] of each runtime opens the
-//! connection when it is first needed, and again when it is broken.
+//! connection when it is first needed, and again when it is broken or suspect.
 
 mod dialer;
 
@@ -11,11 +11,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::runtime;
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::dialer::Connect;
 use self::dialer::Dialer;
 use super::current_runtime;
+use super::latency::Latency;
 use crate::store::StoreError;
 use crate::sync::lock;
 
@@ -37,19 +38,43 @@ impl<C: Connect> Pool<C> {
         }
     }
 
-    /// Returns a healthy connection for the current runtime, connecting if necessary.
-    pub(crate) async fn connection(&self) -> Result<C::Connection, StoreError> {
-        self.of_current_runtime()?.dialer.connection(Duration::MAX).await
+    pub(crate) fn latency(&self) -> &Latency {
+        self.connector.latency()
     }
 
-    /// Like [`connection`](Self::connection), but starts a new attempt to connect if the pending one is older than
-    /// `max_age`. Renewals need this: an attempt that began during an outage may hang until the lease has expired,
-    /// although the server is back.
+    /// Returns a healthy connection for the current runtime, connecting if necessary.
+    pub(crate) async fn connection(&self) -> Result<C::Connection, StoreError> {
+        self.of_current_runtime()?.dialer.connection().await
+    }
+
+    /// Returns a connection for a renewal, which is repeated after `patience` if it has no reply. A lease may end
+    /// sooner than a timeout, so the connection becomes suspect after about `patience` even if no timeout has passed.
+    /// And unlike other requests, a renewal does no harm if it arrives late, so it takes a suspect connection while
+    /// there is no better one.
+    ///
+    /// With `Duration::MAX`, this is the same as [`connection`](Self::connection).
     pub(crate) async fn connection_within(
         &self,
-        max_age: Duration,
+        patience: Duration,
     ) -> Result<C::Connection, StoreError> {
-        self.of_current_runtime()?.dialer.connection(max_age).await
+        let entry = self.of_current_runtime()?;
+        if patience == Duration::MAX {
+            return entry.dialer.connection().await;
+        }
+        Box::pin(entry.dialer.connection_for_renewal(patience)).await
+    }
+
+    /// Whether the connection of any runtime is suspect.
+    pub(crate) fn has_suspect(&self) -> bool {
+        lock(&self.by_runtime).iter().any(|(_, entry)| entry.dialer.suspect().is_some())
+    }
+
+    /// Records that another server has taken this one's place, so that no request goes on waiting for a late reply.
+    pub(crate) fn abandon(&self) {
+        let entries = lock(&self.by_runtime).clone();
+        for (_, entry) in entries {
+            entry.dialer.abandon();
+        }
     }
 
     /// Drops all connections, and opens no new ones. A request that is in flight keeps its connection until it ends.
@@ -80,39 +105,25 @@ impl<C: Connect> Pool<C> {
 #[derive(Debug)]
 struct RuntimeConnection<C: Connect> {
     dialer: Arc<Dialer<C>>,
-    runtime_ended: Arc<AtomicBool>,
-    runtime_watch: AbortHandle,
+    /// A task that never finishes. Tokio has no way to ask whether a runtime has ended, but it cancels its tasks then.
+    runtime_watch: AbortOnDropHandle<()>,
 }
 
 impl<C: Connect> RuntimeConnection<C> {
     fn new(connector: Arc<C>, runtime: &runtime::Handle) -> Self {
-        /// Sets the flag when it is dropped. Tokio has no way to ask whether a runtime has ended, but a runtime drops
-        /// its tasks when it does. So a task that never finishes holds this value.
-        struct SetOnDrop(Arc<AtomicBool>);
-        impl Drop for SetOnDrop {
-            fn drop(&mut self) {
-                self.0.store(true, Ordering::Release);
-            }
-        }
-
-        let runtime_ended = Arc::new(AtomicBool::new(false));
-        let end = SetOnDrop(Arc::clone(&runtime_ended));
-        let watch = runtime.spawn(async move {
-            let _end = end;
-            std::future::pending::<()>().await;
-        });
-        let runtime_watch = watch.abort_handle();
-        Self { dialer: Arc::new(Dialer::new(connector)), runtime_ended, runtime_watch }
+        let runtime_watch = AbortOnDropHandle::new(runtime.spawn(std::future::pending()));
+        Self { dialer: Arc::new(Dialer::new(connector)), runtime_watch }
     }
 
     /// Whether the runtime has ended, and the connection with it.
     fn has_ended(&self) -> bool {
-        self.runtime_ended.load(Ordering::Acquire)
+        self.runtime_watch.is_finished()
     }
 }
 
+/// Ends the attempts to replace a suspect connection, which would keep the dialer alive.
 impl<C: Connect> Drop for RuntimeConnection<C> {
     fn drop(&mut self) {
-        self.runtime_watch.abort();
+        self.dialer.abandon();
     }
 }

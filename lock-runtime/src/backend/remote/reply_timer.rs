@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 
+use super::latency::{Latency, TimeLimit};
 use crate::sync::lock;
 
 /// Into how many intervals the limit is divided. A single sleep would miss a stall that ends before the deadline.
@@ -28,11 +29,30 @@ const MAX_EXTENSION: u32 = 10;
 /// Limits the wait for the next reply of a server.
 #[derive(Debug)]
 pub(crate) struct ReplyTimer {
-    limit: Duration,
+    limit: TimeLimit,
+    interval: Duration,
+    /// Where the times of the replies are recorded.
+    latency: Option<Latency>,
     /// `None` while it is suspended.
-    deadline: Mutex<Option<Instant>>,
+    wait: Mutex<Option<Wait>>,
     /// The explanation of the [step](Self::step) that is awaited, if that is not a reply of the server.
     cause: Mutex<Option<&'static str>>,
+}
+
+/// The wait for one reply.
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    /// When it began, moved forward by the time that our runtime has lost.
+    since: Instant,
+    /// When the reply was last seen to be missing.
+    checked: Instant,
+}
+
+impl Wait {
+    fn begin() -> Self {
+        let since = Instant::now();
+        Self { since, checked: since }
+    }
 }
 
 /// The error of [`timeout`].
@@ -40,12 +60,29 @@ pub(crate) struct ReplyTimer {
 pub(crate) struct Elapsed;
 
 /// Awaits `future` for `limit`, plus the time in which the runtime is behind with its tasks.
-pub(crate) async fn timeout<F: Future>(limit: Duration, future: F) -> Result<F::Output, Elapsed> {
-    let timer = ReplyTimer::new(limit);
+pub(crate) async fn timeout<F: Future>(
+    limit: impl Into<TimeLimit>,
+    future: F,
+) -> Result<F::Output, Elapsed> {
+    let timer = ReplyTimer::with_limit(limit.into());
     tokio::select! {
         biased;
         output = future => Ok(output),
         () = timer.expired() => Err(Elapsed),
+    }
+}
+
+/// Awaits one `reply` without a limit, and records how long it has taken unless it is an error.
+pub(crate) async fn measure<T, E>(
+    latency: &Latency,
+    reply: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let timer = ReplyTimer::new(latency);
+    let mut reply = std::pin::pin!(reply);
+    tokio::select! {
+        biased;
+        reply = &mut reply => reply.inspect(|_| latency.record(timer.end_wait())),
+        () = timer.silent_for(latency.max_silence().into()) => reply.await,
     }
 }
 
@@ -55,18 +92,37 @@ pub(super) fn has_backlog() -> bool {
 }
 
 impl ReplyTimer {
-    pub(crate) fn new(limit: Duration) -> Self {
-        Self { limit, deadline: Mutex::new(Some(Instant::now() + limit)), cause: Mutex::default() }
+    /// Returns a timer that follows the limit of a server, and records the times of its replies.
+    pub(crate) fn new(latency: &Latency) -> Self {
+        Self { latency: Some(latency.clone()), ..Self::with_limit(latency.round_trips(1)) }
+    }
+
+    fn with_limit(limit: TimeLimit) -> Self {
+        let wait = Mutex::new(Some(Wait::begin()));
+        Self { interval: limit.get() / CHECKS, limit, latency: None, wait, cause: Mutex::default() }
     }
 
     /// Records a reply, after which the limit starts again.
     pub(crate) fn restart(&self) {
-        *lock(&self.deadline) = Some(Instant::now() + self.limit);
+        let delay = self.end_wait();
+        // A quick step of a handshake does not show that the server has recovered: its kernel or a proxy may answer it.
+        if let Some(latency) = self.latency.as_ref().filter(|latency| delay >= latency.timeout()) {
+            latency.record(delay);
+        }
+    }
+
+    /// Begins the next wait, and returns how long the last one has taken.
+    fn end_wait(&self) -> Duration {
+        let ended = lock(&self.wait).replace(Wait::begin());
+        // If a check is overdue, the runtime was blocked, and the reply may have lain unread for all that time.
+        ended.map_or(Duration::ZERO, |wait| {
+            Instant::now().min(wait.checked + self.interval) - wait.since
+        })
     }
 
     /// Stops the timer during a step that has a limit of its own, and restarts it afterwards.
     pub(crate) async fn suspend<F: Future>(&self, step: F) -> F::Output {
-        *lock(&self.deadline) = None;
+        *lock(&self.wait) = None;
         let output = step.await;
         self.restart();
         output
@@ -78,7 +134,7 @@ impl ReplyTimer {
         *lock(&self.cause) = Some(cause);
         let output = step.await;
         *lock(&self.cause) = None;
-        self.restart();
+        *lock(&self.wait) = Some(Wait::begin());
         output
     }
 
@@ -88,12 +144,17 @@ impl ReplyTimer {
     }
 
     /// Completes when the server has been silent for the limit.
-    pub(super) async fn expired(&self) {
-        let interval = self.limit / CHECKS;
-        let mut extension_left = self.limit * MAX_EXTENSION;
+    pub(crate) async fn expired(&self) {
+        self.silent_for(self.limit.clone()).await;
+    }
+
+    /// Completes when the server has been silent for another limit than the timer's own.
+    pub(crate) async fn silent_for(&self, limit: TimeLimit) {
+        let interval = self.interval;
+        let mut extension_left = limit.get() * MAX_EXTENSION;
         loop {
             let began = Instant::now();
-            let due = match *lock(&self.deadline) {
+            let due = match lock(&self.wait).map(|wait| wait.since + limit.get()) {
                 Some(deadline) if deadline <= began => return,
                 Some(deadline) => deadline.min(began + interval),
                 None => began + interval,
@@ -102,11 +163,11 @@ impl ReplyTimer {
             // With a backlog, the whole interval is lost. Otherwise, only the time by which the sleep ended late.
             let lost =
                 if has_backlog() { began.elapsed() } else { due.elapsed() }.min(extension_left);
+            let Some(wait) = &mut *lock(&self.wait) else { continue };
+            wait.checked = Instant::now();
             // Every sleep ends a little late. Counting that would stretch each timeout, even on an idle runtime.
-            if let Some(deadline) = &mut *lock(&self.deadline)
-                && lost > interval / 2
-            {
-                *deadline += lost;
+            if lost > interval / 2 {
+                wait.since += lost;
                 extension_left -= lost;
             }
         }

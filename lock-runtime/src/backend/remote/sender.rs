@@ -8,13 +8,15 @@
 //!   bounded number of them is in flight, or a renewal would wait behind a whole burst on the wire.
 //! - **Renewals go first, and the other kinds of request take turns** (see [`Lane`]), so that a flood of one kind holds
 //!   up no other. A release never passes its own acquire, which was either sent or withdrawn by then.
-//! - **Records go before new calls** when they fall behind, because a crash repeats each body that has no record yet.
+//! - **Records go before new calls with `once`** when they fall behind, because a crash repeats each body that has no
+//!   record yet.
 //! - **A request that is dropped in the queue is never sent.** The exceptions are a release, without which the lock
 //!   would stay held until its ttl is over, and a small record. A request that was sent runs to its end, even if its
 //!   caller has gone.
-//! - **A request fails when the whole connection has been silent for one timeout.** While other replies arrive, the
-//!   server is only busy, and the request may wait [`MAX_TIMEOUTS`](crate::store::retry::MAX_TIMEOUTS) times as long.
-//!   Where replies come in any order, that holds only until the request is sent; see [`Transport::REPLIES_IN_ORDER`].
+//! - **A request times out only when the whole connection is silent**; see [`progress`]. While other replies arrive,
+//!   the server is only busy, and the request may wait for [`MAX_TIMEOUTS`](crate::store::retry::MAX_TIMEOUTS)
+//!   timeouts. Where replies come in any order, that holds only until the request is sent; see
+//!   [`Transport::REPLIES_IN_ORDER`].
 
 mod error;
 mod lane;
@@ -26,9 +28,9 @@ mod tests;
 
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::runtime::{self, Handle};
 use tokio::sync::{Notify, oneshot};
@@ -39,9 +41,12 @@ pub(crate) use self::lane::Lane;
 #[cfg(feature = "redis")]
 pub(crate) use self::lane::MAX_SMALL;
 use self::lane::{Role, Track};
-use self::progress::{Progress, SilenceStart};
+pub(crate) use self::progress::Progress;
+use self::progress::SilenceStart;
 use self::queue::{EntryId, Queue};
 use self::task::SenderTask;
+use super::health::{Health, HealthCell};
+use super::latency::Latency;
 use crate::clock::now;
 use crate::store::BoxFuture;
 use crate::store::backpressure::Backpressure;
@@ -82,14 +87,14 @@ pub(crate) trait Transport: Send + Sync + 'static {
     /// order of the batches. They need no timeout, because the sender applies one.
     fn send(&self, batch: Vec<Self::Request>) -> impl Future<Output = Vec<Self::Reply>> + Send;
 
-    /// Called when the connection has become [stalled](Sender::is_stalled).
-    fn stalled(&self) {}
+    /// Whether the server has sent this reply. A connection that breaks after a long silence must not count as slow.
+    fn is_from_server(&self, reply: &Self::Reply) -> bool;
 
-    /// Called when the sender's task has ended, with its runtime or by a panic. That says nothing about the server, so
-    /// a transport whose `stalled` reports the server as silent has to give up only its own connection here.
-    fn ended(&self) {
-        self.stalled();
-    }
+    /// Called when the connection has become suspect, has recovered, or was given up.
+    fn health_changed(&self, health: Health);
+
+    /// Called when the sender's task has ended, with its runtime or by a panic. That says nothing about the server.
+    fn ended(&self) {}
 }
 
 /// The reply to a request.
@@ -116,7 +121,7 @@ pub(crate) struct Sender<T: Transport> {
 /// What the callers and the task share.
 struct SenderInner<T: Transport> {
     transport: T,
-    progress: Progress,
+    progress: Arc<Progress>,
     state: Mutex<SenderState<T>>,
     /// Notified when the task has work.
     wake: Notify,
@@ -141,7 +146,7 @@ type PendingBatch<T> = BoxFuture<'static, Result<Vec<<T as Transport>::Reply>, S
 
 impl<T: Transport> Sender<T> {
     /// Starts the sender's task on the current runtime.
-    pub(crate) fn new(transport: T, timeout: Duration) -> Self {
+    pub(crate) fn new(transport: T, latency: Latency) -> Self {
         let state = Mutex::new(SenderState {
             queue: Queue::default(),
             in_flight: Default::default(),
@@ -149,17 +154,32 @@ impl<T: Transport> Sender<T> {
             orphans: Vec::new(),
             is_closed: false,
         });
-        let progress = Progress::new(timeout);
         let (wake, backpressure) = (Notify::new(), Backpressure::default());
-        let inner = Arc::new(SenderInner { transport, progress, state, wake, backpressure });
+        let inner = Arc::new_cyclic(|inner: &Weak<SenderInner<T>>| {
+            let inner = Weak::clone(inner);
+            let health = HealthCell::new(move |health| {
+                if let Some(inner) = inner.upgrade() {
+                    inner.transport.health_changed(health);
+                }
+            });
+            SenderInner {
+                transport,
+                progress: Arc::new(Progress::new(latency, health)),
+                state,
+                wake,
+                backpressure,
+            }
+        });
         let task = tokio::spawn(SenderTask(Arc::clone(&inner)).run()).abort_handle();
         Self { inner, task, runtime: Handle::current().id() }
     }
 
-    /// Whether a request has waited for a timeout without any reply on the connection, and none has come since. A
-    /// sender whose task has ended is stalled for good.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.inner.progress.is_stalled()
+    pub(crate) fn progress(&self) -> &Arc<Progress> {
+        &self.inner.progress
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        self.inner.progress.health.get()
     }
 
     /// Sends a request in its lane, and returns its reply.
@@ -172,7 +192,7 @@ impl<T: Transport> Sender<T> {
         let is_local = Handle::try_current().is_ok_and(|current| current.id() == self.runtime);
         match &mut self.inner.admit(lane, request, is_local)? {
             Admitted::Direct(direct) => {
-                let reply = poll_fn(|cx| direct.poll(cx)).await?.pop();
+                let reply = direct.replies().await?.pop();
                 Ok(Sent { at: direct.at, reply: reply.ok_or(SendError::NoReply)? })
             }
             Admitted::Queued(queued, reply) => {
@@ -182,8 +202,10 @@ impl<T: Transport> Sender<T> {
                 // another runtime cannot wait for the send: the sender's runtime may be blocked for good.
                 let start =
                     if is_local { SilenceStart::FirstSend } else { SilenceStart::LastReply };
+                let progress = &self.inner.progress;
+                let due = at + progress.latency.timeout();
                 // Boxed, so that the timer does not enlarge the future of every request.
-                let reply = Box::pin(self.inner.await_reply(at, start, reply)).await;
+                let reply = Box::pin(progress.await_reply((at, due), start, reply)).await;
                 let reply = reply.map_err(|error| queued.fail(error))?;
                 // The request has left the queue, so the drop need not lock it and search.
                 queued.entry = None;
@@ -264,39 +286,30 @@ impl<T: Transport> SenderInner<T> {
     /// Stops new bodies while more records wait than the replies to one window of requests can cause. With a lower
     /// limit, most calls of an ordinary burst would be stopped, which costs each of them a request.
     ///
-    /// A stalled connection stops none. Its records fail anyway, and the calls have moved to a new connection.
+    /// A connection that was given up stops none. Its records fail anyway, and the calls have moved to a new
+    /// connection.
     fn update_backpressure(&self, state: &SenderState<T>) {
         let limit = (T::IN_FLIGHT + 1) * T::BATCH;
-        self.backpressure.set(state.queue.records() >= limit && !self.progress.is_stalled());
+        self.backpressure
+            .set(state.queue.records() >= limit && self.progress.health.get() != Health::GivenUp);
     }
 
-    /// Returns the future that sends a batch and awaits its replies, under the timeout.
+    /// Returns the future that sends a batch and awaits its replies, until the connection is given up.
     fn send_batch(self: &Arc<Self>, batch: Vec<T::Request>, at: Instant) -> PendingBatch<T> {
         let inner = Arc::clone(self);
         Box::pin(async move {
             // Tokio makes a task yield once it has used up its budget. That could stop this batch before it is written,
             // and let a later one pass it, such as the one with the release of an acquire in this batch.
             let replies = std::pin::pin!(unconstrained(inner.transport.send(batch)));
-            inner.progress.record_send(at);
-            let replies = inner.await_reply(at, SilenceStart::LastReply, replies);
-            let replies = if T::REPLIES_IN_ORDER {
-                replies.await?
-            } else {
-                // Boxed, so that the second timer does not enlarge the batches of other transports.
-                Box::pin(inner.progress.limit(at, replies, || inner.transport.stalled())).await?
-            };
-            inner.progress.record_reply();
+            let SenderInner { progress, transport, .. } = &*inner;
+            let start = progress.record_send(at, T::REPLIES_IN_ORDER);
+            let (replies, delay) = progress.await_batch(at, start, replies).await?;
+            if replies.iter().any(|reply| transport.is_from_server(reply)) {
+                progress.latency.record(delay);
+            }
+            progress.record_reply(start);
             Ok(replies)
         })
-    }
-
-    fn await_reply<F: Future + Unpin>(
-        &self,
-        since: Instant,
-        silence_start: SilenceStart,
-        reply: F,
-    ) -> impl Future<Output = Result<F::Output, SendError>> {
-        self.progress.await_reply(since, silence_start, reply, || self.transport.stalled())
     }
 }
 
@@ -308,6 +321,22 @@ struct DirectRequest<'a, T: Transport> {
 }
 
 impl<T: Transport> DirectRequest<'_, T> {
+    /// Awaits the replies for as long as the caller may. The timer of the batch wakes this task too, so the caller
+    /// needs no timer of its own until the connection is suspect.
+    async fn replies(&mut self) -> Result<Vec<T::Reply>, SendError> {
+        let progress = &*self.inner.progress;
+        let while_healthy = poll_fn(|cx| match self.poll(cx) {
+            Poll::Pending if progress.health.get() == Health::Suspect => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
+        if let Some(replies) = while_healthy.await {
+            return replies;
+        }
+        let times = (self.at, now());
+        Box::pin(progress.await_reply(times, SilenceStart::LastReply, poll_fn(|cx| self.poll(cx))))
+            .await?
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<T::Reply>, SendError>> {
         let Some(mut pending) = self.pending.take() else { return Poll::Pending };
         let replies = pending.as_mut().poll(cx);

@@ -1,107 +1,131 @@
 //! [`Silence`]: what a manager knows about the silence of one server.
 //!
 //! A manager has several connections to a server: one for each runtime or session, and those of its subscriptions. Each
-//! would need a timeout of its own to find the server silent, and a subscription has none. So the first connection that
-//! finds out reports it here, and the others stop waiting.
+//! would need a timeout of its own to find the server silent, and a subscription has none. So they share two findings:
+//!
+//! - A reply is overdue. New connections then prefer other servers, and the open ones are left alone.
+//! - A connection was given up. The others that were open when it fell silent then look for a replacement too.
 
-use std::mem;
-use std::sync::Mutex;
+use std::sync::Arc;
+use std::time::Instant;
 
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
 
-use crate::sync::lock;
+use super::health::Health;
 
 /// Whether a server is known to be silent.
 #[derive(Debug, Default)]
-pub(crate) struct Silence(Mutex<SilenceState>);
+pub(crate) struct Silence(watch::Sender<SilenceState>);
 
 #[derive(Debug, Default)]
 struct SilenceState {
     is_known: bool,
-    next_report: CancellationToken,
+    /// When the server was last found silent, after it had replied.
+    found_at: Option<Instant>,
+    /// The connections that were opened before this should move.
+    move_before: Option<Instant>,
 }
 
 impl Silence {
     /// Records that the server has not replied in time.
     pub(crate) fn report(&self) {
-        let mut state = lock(&self.0);
-        state.is_known = true;
-        let reported = mem::take(&mut state.next_report);
-        drop(state);
-        reported.cancel();
+        if !self.is_known() {
+            self.0.send_modify(|state| {
+                (state.is_known, state.found_at) = (true, Some(Instant::now()));
+            });
+        }
+    }
+
+    /// Records that the silence that was last reported has made us leave the server, or a connection to it.
+    pub(crate) fn confirm(&self) {
+        self.0.send_modify(|state| state.move_before = state.found_at);
     }
 
     /// Records that the server has replied.
     pub(crate) fn clear(&self) {
-        lock(&self.0).is_known = false;
+        if self.is_known() {
+            self.0.send_modify(|state| state.is_known = false);
+        }
     }
 
     /// Whether the server was found silent, and has not replied since.
     pub(crate) fn is_known(&self) -> bool {
-        lock(&self.0).is_known
-    }
-
-    /// Returns a token that the next report cancels. Cancelling it by other means affects no other token.
-    pub(crate) fn next_report(&self) -> CancellationToken {
-        lock(&self.0).next_report.child_token()
+        self.0.borrow().is_known
     }
 
     /// Waits until the server is known to be silent.
-    #[cfg(feature = "redis")]
     pub(crate) async fn known(&self) {
-        // Taken before the check, so that a report between the two is not missed.
-        let reported = self.next_report();
-        if !self.is_known() {
-            reported.cancelled().await;
-        }
+        let _ = self.0.subscribe().wait_for(|state| state.is_known).await;
     }
 }
 
 /// The [`Silence`] of a server, as one of its connections sees it.
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 #[derive(Debug, Clone)]
 pub(crate) struct SilenceWatch {
-    silence: std::sync::Arc<Silence>,
-    /// Cancelled when any connection finds the server silent after this one was opened.
-    pub(crate) reported: CancellationToken,
+    silence: Arc<Silence>,
+    opened: Instant,
 }
 
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "zookeeper"))]
 impl SilenceWatch {
     /// Records that the server has completed the handshake of a new connection.
-    pub(crate) fn connected(silence: &std::sync::Arc<Silence>) -> Self {
+    pub(crate) fn connected(silence: &Arc<Silence>) -> Self {
         silence.clear();
-        Self { silence: std::sync::Arc::clone(silence), reported: silence.next_report() }
+        Self { silence: Arc::clone(silence), opened: Instant::now() }
     }
 
-    /// Returns a token that only a future report cancels. With a single host, a connection stays in use after a report,
-    /// and its `reported` is then cancelled for good.
-    #[cfg(feature = "postgres")]
-    pub(crate) fn next_report(&self) -> CancellationToken {
-        self.silence.next_report()
+    /// Returns a watch that ignores all silences reported so far.
+    pub(crate) fn renewed(&self) -> Self {
+        Self { opened: Instant::now(), ..self.clone() }
     }
 
-    /// Reports the server as silent, unless this connection is out of date already. The server may be back by then, and
-    /// a second report would end the connections that have replaced this one.
-    pub(crate) fn report(&self) {
-        if !self.reported.is_cancelled() {
-            self.silence.report();
+    /// Shares a change of this connection's health, unless the connection is out of date already. The server may be
+    /// back by then, and a second report would move the connections that have replaced this one.
+    pub(crate) fn share(&self, health: Health) {
+        match health {
+            Health::Healthy => self.silence.clear(),
+            _ if self.should_move() => {}
+            Health::Suspect => self.silence.report(),
+            Health::GivenUp => self.silence.confirm(),
         }
+    }
+
+    /// Whether a connection fell silent while this one was open, and has since been given up.
+    pub(crate) fn should_move(&self) -> bool {
+        self.silence.0.borrow().move_before > Some(self.opened)
+    }
+
+    /// Waits until any connection finds a reply overdue, while this one is open.
+    pub(crate) async fn suspected(&self) {
+        let _ =
+            self.silence.0.subscribe().wait_for(|state| state.found_at > Some(self.opened)).await;
+    }
+
+    /// Waits until this connection [should move](Self::should_move).
+    pub(crate) async fn moved(&self) {
+        let _ = self
+            .silence
+            .0
+            .subscribe()
+            .wait_for(|state| state.move_before > Some(self.opened))
+            .await;
     }
 }
 
-#[cfg(all(test, any(feature = "etcd", feature = "postgres", feature = "zookeeper")))]
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn late_report_spares_a_newer_connection() {
-        let silence = std::sync::Arc::default();
+        let silence = Arc::default();
         let [first, second] = [(); 2].map(|()| SilenceWatch::connected(&silence));
-        first.report();
-        assert!(silence.is_known() && second.reported.is_cancelled());
+        first.share(Health::Suspect);
+        assert!(silence.is_known() && !second.should_move());
         let newer = SilenceWatch::connected(&silence);
-        second.report();
-        assert!(!silence.is_known() && !newer.reported.is_cancelled());
+        first.share(Health::GivenUp);
+        assert!(second.should_move());
+        second.share(Health::Suspect);
+        second.share(Health::GivenUp);
+        assert!(!silence.is_known() && !newer.should_move());
     }
 }

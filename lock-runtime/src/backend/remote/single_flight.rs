@@ -7,13 +7,13 @@
 //! so they keep a timer of their own.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::runtime;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::current_runtime;
+use super::latency::TimeLimit;
 use super::reply_timer::timeout;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -34,8 +34,9 @@ struct FlightState<T> {
 struct Attempt<T> {
     outcome: watch::Receiver<Option<Result<T, StoreError>>>,
     runtime: runtime::Id,
-    /// When callers on other runtimes give up, because its own may be blocked.
-    until: Instant,
+    began: Instant,
+    /// After how long callers on other runtimes give up, because its own may be blocked.
+    limit: TimeLimit,
 }
 
 impl<T> Default for SingleFlight<T> {
@@ -58,7 +59,7 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
     /// Cancel safe: the attempt goes on.
     pub(crate) async fn run<F>(
         &self,
-        limit: Duration,
+        limit: impl Into<TimeLimit>,
         attempt: impl FnOnce() -> F,
     ) -> Result<T, StoreError>
     where
@@ -66,6 +67,12 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
     {
         let mut attempt = self.join_or_start(limit, attempt)?;
         let is_local = attempt.is_local();
+        let expired = async {
+            // The limit may grow meanwhile.
+            while attempt.began.elapsed() < attempt.limit.get() {
+                sleep_until(attempt.began + attempt.limit.get()).await;
+            }
+        };
         let interrupted = || {
             let why = "its runtime has ended, or was built without `enable_all()`";
             StoreError::not_executed(format!("the attempt was interrupted: {why}"))
@@ -75,23 +82,18 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
             outcome = attempt.outcome.wait_for(Option::is_some) => {
                 outcome.ok().and_then(|outcome| outcome.clone()).ok_or_else(interrupted)?
             }
-            () = sleep_until(attempt.until), if !is_local => {
+            () = expired, if !is_local => {
                 Err(StoreError::no_connection())
             }
         }
     }
 
     /// Starts an attempt unless there is one in progress.
-    pub(crate) fn start<F>(&self, limit: Duration, attempt: impl FnOnce() -> F)
+    pub(crate) fn start<F>(&self, limit: impl Into<TimeLimit>, attempt: impl FnOnce() -> F)
     where
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
         let _ = self.join_or_start(limit, attempt);
-    }
-
-    /// Stores a value without running an attempt.
-    pub(super) fn set(&self, value: T) {
-        lock(&self.0).value = Some(value);
     }
 
     /// Lets the next caller start a new attempt. The one in progress goes on for its callers.
@@ -101,7 +103,7 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
 
     fn join_or_start<F>(
         &self,
-        limit: Duration,
+        limit: impl Into<TimeLimit>,
         attempt: impl FnOnce() -> F,
     ) -> Result<Attempt<T>, StoreError>
     where
@@ -114,7 +116,9 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
             return Ok(attempt.clone());
         }
         let (sender, outcome) = watch::channel(None);
-        let begun = Attempt { outcome, runtime: runtime.id(), until: Instant::now() + limit };
+        let limit = limit.into();
+        let begun =
+            Attempt { outcome, runtime: runtime.id(), began: Instant::now(), limit: limit.clone() };
         state.attempt = Some(begun.clone());
         let shared = Arc::clone(&self.0);
         let attempt = Box::pin(attempt());
@@ -137,7 +141,7 @@ impl<T> Attempt<T> {
     fn is_in_progress(&self) -> bool {
         // Fails when the sender is gone, which happens when the task ends or is dropped with its runtime.
         let is_running = self.outcome.has_changed().is_ok();
-        let has_time = self.is_local() || Instant::now() < self.until;
+        let has_time = self.is_local() || self.began.elapsed() < self.limit.get();
         is_running && self.outcome.borrow().is_none() && has_time
     }
 
@@ -149,6 +153,7 @@ impl<T> Attempt<T> {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
+    use std::time::Duration;
 
     use futures_util::future::join_all;
     use tokio::task::yield_now;

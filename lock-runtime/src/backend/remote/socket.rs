@@ -7,8 +7,9 @@
 //! A connection that ends in order is closed as usual, because a reset could discard its last releases, and some
 //! servers log each reset as an error.
 
+use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -17,6 +18,8 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
+use super::health::Health;
+use super::reply_timer::ReplyTimer;
 use crate::sync::lock;
 
 /// The sockets of one connection. A gRPC client has several, and opens them by itself.
@@ -42,6 +45,8 @@ struct SocketState {
     /// Nothing is read before the first write. A Redis that has reached `maxclients` sends its error unasked, and the
     /// client library would discard it if no request waited for a reply yet.
     has_written: bool,
+    /// Whether bytes have arrived since [`Sockets::timing`] last looked.
+    has_received: bool,
 }
 
 impl Sockets {
@@ -66,6 +71,7 @@ impl Sockets {
             stream: Some(stream),
             waker: None,
             has_written: false,
+            has_received: false,
         }));
         state.open.retain(|socket| socket.strong_count() > 0);
         state.open.push(Arc::downgrade(&socket));
@@ -74,10 +80,6 @@ impl Sockets {
 
     /// Closes the sockets, and discards what they have not delivered. This is not left to the task of a socket, because
     /// its runtime may not run again before the network has healed.
-    #[cfg_attr(
-        not(any(feature = "etcd", feature = "postgres")),
-        expect(dead_code, reason = "Redis closes a socket by dropping its connection")
-    )]
     pub(crate) fn reset(&self) {
         let mut state = lock(&self.0);
         state.is_reset = true;
@@ -94,9 +96,8 @@ impl Sockets {
         }
     }
 
-    /// Decides whether closing a socket discards what it has not delivered. The sockets stay open. The kernel keeps this
-    /// setting, so it also holds if the runtime or the process ends first.
-    #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the others reset at once"))]
+    /// Decides whether closing a socket discards what it has not delivered. The sockets stay open. The kernel keeps
+    /// this setting, so it also holds if the runtime or the process ends first.
     pub(crate) fn reset_on_close(&self, resets: bool) {
         let mut state = lock(&self.0);
         if std::mem::replace(&mut state.resets_on_close, resets) == resets {
@@ -107,6 +108,30 @@ impl Sockets {
                 set_zero_linger(stream, resets);
             }
         }
+    }
+
+    /// Follows the health of the connection. A suspect one stays open, but its process may end before it is given up.
+    pub(crate) fn follow(&self, health: Health) {
+        match health {
+            Health::GivenUp => self.reset(),
+            _ => self.reset_on_close(health == Health::Suspect),
+        }
+    }
+
+    /// Awaits a `handshake` that reads these sockets itself, and restarts `timer` at each reply. A library makes
+    /// several round trips in one step, which would otherwise have to fit into a single timeout.
+    pub(crate) async fn timing<F: Future>(&self, timer: &ReplyTimer, handshake: F) -> F::Output {
+        let mut handshake = pin!(handshake);
+        poll_fn(|cx| {
+            let polled = handshake.as_mut().poll(cx);
+            let has_received =
+                |socket: Arc<Mutex<SocketState>>| std::mem::take(&mut lock(&socket).has_received);
+            if lock(&self.0).open.iter().filter_map(Weak::upgrade).any(has_received) {
+                timer.restart();
+            }
+            polled
+        })
+        .await
     }
 
     pub(crate) fn is_reset(&self) -> bool {
@@ -131,7 +156,7 @@ pub(crate) fn configure(
     }
 }
 
-/// Sets `TCP_USER_TIMEOUT` if the user has asked for it. A kernel that lacks it, such as WSL 1, refuses even to clear it.
+/// Sets `TCP_USER_TIMEOUT` only on request. A kernel that lacks it, such as WSL 1, refuses even to clear it.
 #[cfg(any(feature = "redis", feature = "postgres"))]
 #[cfg(any(target_os = "android", target_os = "fuchsia", target_os = "linux"))]
 pub(crate) fn set_user_timeout(stream: &TcpStream, limit: Option<Duration>) -> io::Result<()> {
@@ -175,7 +200,12 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll(cx, Interest::READABLE, |stream, cx| stream.poll_read(cx, buffer))
+        let before = buffer.filled().len();
+        let polled = self.poll(cx, Interest::READABLE, |stream, cx| stream.poll_read(cx, buffer));
+        if buffer.filled().len() > before {
+            lock(&self.0).has_received = true;
+        }
+        polled
     }
 }
 

@@ -12,6 +12,7 @@ use super::registry::Sessions;
 use super::session::{IDLE_TIMEOUT, Session, SessionBackend};
 use crate::background::{Throttle, restart_after_panic};
 use crate::backoff::Backoff;
+use crate::store::patience::Patience;
 use crate::store::{Alarm, StoreError};
 
 /// How often to look for new sessions and for overdue entries. An entry is deleted up to this much too late.
@@ -105,7 +106,8 @@ async fn refresh_until_idle<B: SessionBackend>(
         sleep_until(due).await;
         session.end_if_idle();
         due = Instant::now() + interval;
-        match session.refresh(sessions.backend.refresh(session)).await {
+        match session.refresh(Patience::unlimited().scope(sessions.backend.refresh(session))).await
+        {
             // The clean-up must not delay the next refresh. That one lists any remaining strays again.
             Ok(names) => {
                 if let Ok(Err(error)) =
@@ -126,13 +128,14 @@ async fn refresh_until_idle<B: SessionBackend>(
 mod tests {
     use std::collections::{HashMap, HashSet};
     use std::future::pending;
-    use std::sync::Mutex;
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+    use std::sync::{LazyLock, Mutex};
 
     use tokio::sync::Notify;
     use tokio::time::timeout;
 
     use super::*;
+    use crate::backend::remote::latency::Latency;
     use crate::clock::lease::Clock;
     use crate::clock::now;
     use crate::store::Claim;
@@ -154,8 +157,10 @@ mod tests {
         type Handle = ();
         type Name = &'static str;
 
-        fn timeout(&self) -> Duration {
-            SECOND
+        fn latency(&self) -> &Latency {
+            static LATENCY: LazyLock<Latency> =
+                LazyLock::new(|| Latency::new("server", SECOND, SECOND));
+            &LATENCY
         }
 
         async fn begin(&self, ttl: Duration) -> Result<Session<()>, StoreError> {

@@ -75,7 +75,7 @@ impl<B: SessionBackend> SessionPool<B> {
         };
         let session = match slot.session.value().filter(|session| session.is_fresh()) {
             Some(session) => session,
-            None => slot.session.run(backend.timeout() * BEGIN_TIMEOUTS, begin).await?,
+            None => slot.session.run(backend.latency().round_trips(BEGIN_TIMEOUTS), begin).await?,
         };
         session.add_user();
         Ok(Reservation { session, ttl, _bytes: bytes })

@@ -148,7 +148,7 @@ impl<B: SessionBackend> Sessions<B> {
     /// Deletes an entry, and returns whether it existed. After a failure, it is deleted in the background.
     pub(crate) async fn delete(&self, entry: &Entry<B>) -> Result<bool, StoreError> {
         // A deletion that overtook the creation would find nothing, and the entry would appear afterwards.
-        let stage = entry.creation.withdraw_or_wait(self.backend.timeout()).await;
+        let stage = entry.creation.withdraw_or_wait(self.backend.latency().limit()).await;
         let deleted = if stage == CreationStage::Absent {
             Ok(false)
         } else {
@@ -162,7 +162,11 @@ impl<B: SessionBackend> Sessions<B> {
         } else {
             entry.delete_at(now() + DELETE_BACKOFF.delay(0));
         }
-        deleted
+        match deleted {
+            // As a success, this would let a shutdown end before the entry appears.
+            Ok(false) if stage == CreationStage::InFlight => Err(StoreError::no_reply()),
+            deleted => deleted,
+        }
     }
 
     /// Deletes the entries whose time is up, and reports each failure. A failure schedules the next attempt.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
+use crate::backend::remote::latency::Latency;
 use crate::clock::lease::Clock;
 use crate::clock::now;
 use crate::store::StoreError;
@@ -34,8 +35,8 @@ pub(crate) trait SessionBackend: Debug + Send + Sync + 'static {
     /// The name of an entry.
     type Name: AsRef<str> + Debug + Send + Sync;
 
-    /// Returns how long a reply may take.
-    fn timeout(&self) -> Duration;
+    /// Returns the reply times of the servers.
+    fn latency(&self) -> &Latency;
 
     /// Begins a session that is certain to last for `ttl` or longer after each refresh.
     fn begin(

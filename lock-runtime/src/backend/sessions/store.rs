@@ -110,7 +110,7 @@ impl<B: LockBackend> SessionStore<B> {
         let (backend, until) = (&self.sessions.backend, now() + keep);
         // The deletion is scheduled first, so that it happens even if this future is dropped. It leaves the request
         // its time: a deletion that overtook it would make the release report a lost lock.
-        let at_the_latest = until + backend.timeout() * KEEP_TIMEOUTS;
+        let at_the_latest = until + backend.latency().limit() * KEEP_TIMEOUTS;
         entry.delete_at(at_the_latest);
         let existed = backend.keep_released(&entry, keep).await;
         entry.delete_at(until);

@@ -134,7 +134,7 @@ async fn create(
 /// Whether the application now provides a login that this connection has not sent.
 async fn has_old_login(zookeeper: &ZooKeeper, connection: &Connection) -> bool {
     let connector = &zookeeper.connector;
-    matches!(connector.login(connector.timeout).await, Ok(Some(login)) if !connection.logins.contains(&login))
+    matches!(connector.login(connector.latency.timeout()).await, Ok(Some(login)) if !connection.logins.contains(&login))
 }
 
 /// A node in the queue of a lock.

@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::FutureExt as _;
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
@@ -19,7 +19,9 @@ use super::pipeline::{Caller, Pipeline, Request};
 use super::socket::Socket;
 use super::tree::{SIGNATURE, Tree};
 use super::wire::Stat;
-use crate::backend::remote::sender::{Lane, Sender};
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::Latency;
+use crate::backend::remote::sender::{Lane, Progress, Sender};
 use crate::clock::lease::Clock;
 use crate::store::StoreError;
 
@@ -51,7 +53,7 @@ impl Connection {
         host: usize,
         logins: Vec<String>,
         tree: Arc<Tree>,
-        timeout: Duration,
+        latency: Latency,
     ) -> Self {
         let heartbeat = format!("{}/.session-{:#x}", tree.root, socket.ticket.id);
         let socket = Arc::new(socket);
@@ -61,8 +63,12 @@ impl Connection {
             heartbeat: heartbeat.clone(),
             stop: socket.stop.clone(),
         };
-        let sender = Sender::new(pipeline, timeout);
+        let sender = Sender::new(pipeline, latency);
         Self { socket, host, logins, sender, tree, heartbeat, listing: AsyncMutex::new(()) }
+    }
+
+    pub(super) fn progress(&self) -> &Arc<Progress> {
+        self.sender.progress()
     }
 
     /// Creates the heartbeat node of a new session, and the root if it is missing. Returns when that write was sent, on
@@ -116,6 +122,11 @@ impl Connection {
     /// Reads the heartbeat node. This keeps the session active, but does not prove that it is alive.
     pub(super) async fn ping(&self) -> Found<()> {
         Ok(self.read(Lane::Renewal, self.heartbeat.clone()).await?.map(drop))
+    }
+
+    /// Like [`ping`](Self::ping), but ignores the reply, and so needs no room in the sender's window.
+    pub(super) fn touch(&self) {
+        drop(self.client().get_data(&self.heartbeat));
     }
 
     /// Writes the heartbeat node. A reply proves that the leader knows the session, and its `mtime` is the leader's
@@ -225,9 +236,11 @@ impl Connection {
     ) -> Result<(Instant, T), StoreError> {
         let (caller, mut reply) = oneshot::channel();
         let sent = match self.sender.send(lane, request(caller)).await {
-            // The session is moving to the next server, so a retry may work at once. The error keeps its cause, because
+            // The session may be moving to the next server, where a retry can work. The error keeps its cause, because
             // `Builder::connect` goes on trying only after a timeout.
-            Err(error) if self.socket.stop.is_cancelled() => {
+            Err(error)
+                if self.socket.stop.is_cancelled() || self.sender.health() != Health::Healthy =>
+            {
                 return Err(StoreError::from(error).with_variant(StoreError::Disconnected));
             }
             sent => sent?,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 use tokio::sync::Mutex as AsyncMutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::connection::Connection;
@@ -28,7 +28,11 @@ use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
 use crate::backend::remote::authority;
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::{Latency, TimeLimit};
 use crate::backend::remote::members::{first_to_connect, in_order};
+use crate::backend::remote::reply_timer::timeout;
+use crate::backend::remote::sender::Progress;
 use crate::backend::remote::silence::Silence;
 use crate::backoff::Backoff;
 use crate::clock::now;
@@ -51,13 +55,12 @@ pub(super) struct Connector {
     silences: Vec<Arc<Silence>>,
     /// The index of the host that accepted the last connection. It begins at random, so that clients spread.
     preferred: AtomicUsize,
-    /// Cancelled when the most recent connection of any session is lost. Until then, the servers are known to be alive.
-    latest_lost: Mutex<Option<CancellationToken>>,
+    /// The most recent connection of any session, and its `stop`. While it is healthy, the servers are known to be
+    /// alive.
+    latest: Mutex<Option<(Arc<Progress>, CancellationToken)>>,
     login: Option<(String, String)>,
     credentials: Option<Credentials>,
-    pub(super) timeout: Duration,
-    /// How long the first connection may take.
-    pub(super) connect_limit: Duration,
+    pub(super) latency: Latency,
     /// How long the last successful attempt to connect took.
     last_connect_time: Mutex<Duration>,
     pub(super) tree: Arc<Tree>,
@@ -79,12 +82,15 @@ impl Connector {
             hosts: servers.hosts.iter().map(|(host, port)| authority(host, *port)).collect(),
             silences: servers.hosts.iter().map(|_| Arc::default()).collect(),
             preferred: AtomicUsize::new(random as usize),
-            latest_lost: Mutex::default(),
+            latest: Mutex::default(),
             tree: Arc::new(Tree::new(root, login.is_some() || credentials.is_some())),
             login,
             credentials,
-            timeout: options.timeout,
-            connect_limit: options.connect_limit(),
+            latency: Latency::new(
+                &servers.name("zookeeper"),
+                options.timeout,
+                options.connect_limit(),
+            ),
             last_connect_time: Mutex::default(),
         }
     }
@@ -98,40 +104,86 @@ impl Connector {
         Ok(login.map(|(user, password)| format!("{user}:{password}")))
     }
 
-    /// Begins a session of this length, which the server clamps to its limits. The time allowed is one timeout plus
-    /// what connecting took last time, so that distant servers can be reached, and near ones still fail fast.
-    pub(super) async fn begin(&self, length: Duration) -> Result<Connection, StoreError> {
-        let min_wait = self.timeout + *lock(&self.last_connect_time);
-        self.begin_within(min_wait.min(self.timeout * ROUND_TRIPS), length).await
+    /// Begins a session, whose length the server clamps to its limits. The time allowed is one timeout plus what
+    /// connecting took last time, so that distant servers can be reached, and near ones still fail fast. It grows while
+    /// the servers are slow.
+    pub(super) async fn begin(self: &Arc<Self>, ticket: Ticket) -> Result<Connection, StoreError> {
+        let timeout = self.latency.timeout();
+        let min_wait = timeout + lock(&self.last_connect_time).max(self.latency.allowance());
+        self.begin_within(self.latency.scale(min_wait.min(timeout * ROUND_TRIPS)), ticket).await
+    }
+
+    /// Begins a session, and gives up after `min_wait`, or somewhat later if the servers are only busy.
+    pub(super) async fn begin_within(
+        self: &Arc<Self>,
+        min_wait: TimeLimit,
+        ticket: Ticket,
+    ) -> Result<Connection, StoreError> {
+        let longest = self.latency.round_trips(ROUND_TRIPS);
+        let logins = Vec::from_iter(self.login(min_wait.get().max(longest.get())).await?);
+        // Why the last server has failed, for the message of a timeout.
+        let cause = Arc::new(Mutex::new(String::new()));
+        let mut beginning =
+            Box::pin(Arc::clone(self).begin_at_any(ticket, logins, Arc::clone(&cause)));
+        let expired = async {
+            tokio::join!(
+                timeout(min_wait, pending::<()>()),
+                timeout(longest, self.wait_while_alive())
+            )
+        };
+        tokio::select! {
+            biased;
+            connected = &mut beginning => return connected,
+            _ = expired => {}
+        }
+        self.latency.keep_measuring(beginning);
+        Err(StoreError::no_connection().map_message(|message| message + &lock(&cause)))
     }
 
     /// Tries the servers side by side, each a little later than the one before, so that a silent one does not use up
-    /// the time. Gives up after `min_wait`, or somewhat later if the servers are only busy.
-    pub(super) async fn begin_within(
-        &self,
-        min_wait: Duration,
-        length: Duration,
+    /// the time.
+    async fn begin_at_any(
+        self: Arc<Self>,
+        ticket: Ticket,
+        logins: Vec<String>,
+        cause: Arc<Mutex<String>>,
     ) -> Result<Connection, StoreError> {
-        let limit = min_wait.max(self.timeout * ROUND_TRIPS);
-        let logins = &Vec::from_iter(self.login(limit).await?);
+        let (this, ticket, logins, cause) = (&*self, &ticket, &logins, &*cause);
         let first = self.preferred.load(Ordering::Relaxed);
-        // Why the last server has failed, for the message of a timeout.
-        let cause = &Mutex::new(String::new());
         let attempts = self.hosts_from(first).zip(0..).map(|(host, offset)| async move {
-            sleep(self.timeout / 10 * offset).await;
+            sleep(this.latency.timeout() / 10 * offset).await;
             tokio::select! {
                 biased;
-                connected = self.begin_at(host, length, logins) => connected,
-                refusal = self.find_mistake(host, cause) => Err(refusal),
+                connected = this.begin_at(host, ticket, logins) => connected,
+                refusal = this.find_mistake(host, cause) => Err(refusal),
             }
         });
-        tokio::select! {
-            biased;
-            connected = first_to_connect(attempts, self.timeout / 4) => connected,
-            _ = timeout(limit, self.wait_while_busy(min_wait)) => {
-                Err(StoreError::no_connection().map_message(|message| message + &lock(cause)))
-            }
-        }
+        first_to_connect(attempts, self.latency.limit() / 4).await
+    }
+
+    /// Waits until any server has begun a session, which is closed again at once. That takes a commit, so it shows that
+    /// a session whose server is silent would be better off on a new connection.
+    pub(super) async fn await_working_server(&self, ticket: &Ticket, logins: &[String]) {
+        let ticket = &Ticket::for_new_session(ticket.length, Duration::ZERO);
+        let attempts = self.hosts_from(0).zip(0..).map(|(host, offset)| {
+            Box::pin(async move {
+                sleep(RESUME_STAGGER * offset).await;
+                loop {
+                    let began = now();
+                    // The handshake must not count as a reply of the silent server on the session's own connection.
+                    let silence = Arc::default();
+                    let opened =
+                        Socket::open(&self.hosts[host], ticket, logins, &silence, &self.latency);
+                    let limit = self.latency.limit() + *lock(&self.last_connect_time);
+                    if let Ok(Ok(_) | Err(Error::AuthFailed)) = timeout(limit, opened).await {
+                        // After a slow commit, the overdue reply may be just as slow, or even wait for the same flush.
+                        return sleep(now() - began).await;
+                    }
+                    sleep(RECONNECT_BACKOFF.jittered(0)).await;
+                }
+            })
+        });
+        select_all(attempts).await;
     }
 
     /// Returns the indices of the hosts in the order in which to try them.
@@ -143,18 +195,18 @@ impl Connector {
     async fn begin_at(
         &self,
         host: usize,
-        length: Duration,
+        ticket: &Ticket,
         logins: &[String],
     ) -> Result<Connection, StoreError> {
         loop {
-            match self.connect(&Ticket::for_new_session(length), host, logins).await {
+            match self.connect(ticket, host, logins).await {
                 // An ensemble rejects connections while it elects a leader. A URL with one host is taken for a
                 // standalone server, which has no elections, so its error is reported at once.
                 Err(Error::NoSession) if self.hosts.len() > 1 => {
                     sleep(RECONNECT_BACKOFF.jittered(0)).await;
                 }
                 Err(error @ Error::NoSession) => {
-                    let found = timeout(self.timeout / 2, diagnose(&self.hosts[0])).await;
+                    let found = timeout(self.latency.limit() / 2, diagnose(&self.hosts[0])).await;
                     return Err(found.ok().flatten().unwrap_or_else(|| classify(error)));
                 }
                 connected => return connected.map_err(classify),
@@ -165,7 +217,7 @@ impl Connector {
     /// Examines a server that is slow to begin a session. Completes only if it finds a permanent mistake, and notes any
     /// other finding in `cause`.
     async fn find_mistake(&self, host: usize, cause: &Mutex<String>) -> StoreError {
-        sleep(self.timeout / 4).await;
+        sleep(self.latency.limit() / 4).await;
         match diagnose(&self.hosts[host]).await {
             Some(error) if error.is_refused() => return error,
             Some(error) => *lock(cause) = format!(": {error}"),
@@ -174,13 +226,11 @@ impl Connector {
         pending().await
     }
 
-    /// Waits for `min_wait`, and then for as long as the connection of another session shows that the servers are
-    /// alive.
-    async fn wait_while_busy(&self, min_wait: Duration) {
-        sleep(min_wait).await;
-        let latest = lock(&self.latest_lost).clone();
-        if let Some(latest) = latest {
-            latest.cancelled().await;
+    /// Waits for as long as the connection of another session shows that the servers are alive.
+    async fn wait_while_alive(&self) {
+        let latest = lock(&self.latest).clone();
+        if let Some((progress, stop)) = latest {
+            stop.run_until_cancelled(progress.health.leaves(Health::Healthy)).await;
         }
     }
 
@@ -189,7 +239,7 @@ impl Connector {
     pub(super) async fn resume(&self, lost: &Connection) -> Option<Connection> {
         // Each password is another identity to ZooKeeper. The first login is sent again, because it may be the only one
         // with access to the session's older nodes. The current one is added for new nodes.
-        let current = self.login(self.timeout).await.unwrap_or_else(|error| {
+        let current = self.login(self.latency.timeout()).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "a session is resumed with its previous login");
             lost.logins.last().cloned()
         });
@@ -217,15 +267,20 @@ impl Connector {
         turn: &AsyncMutex<()>,
     ) -> Option<Connection> {
         // With a long timeout, one handshake without a reply could otherwise use up the rest of the session.
-        let step = self.timeout.min(ticket.max_silence());
+        let step = self.latency.timeout().min(ticket.length / 2);
         let mut limit = step;
         loop {
             // With a single host there is no choice to make, and asking would only cost two round trips.
             let is_worth_trying = self.hosts.len() == 1
-                || timeout(step * ROUND_TRIPS, may_be_serving(&self.hosts[host])).await == Ok(true);
+                || timeout(
+                    self.latency.scale(step * ROUND_TRIPS),
+                    may_be_serving(&self.hosts[host]),
+                )
+                .await
+                .unwrap_or(false);
             if is_worth_trying {
                 let _turn = turn.lock().await;
-                match timeout(limit, self.connect(ticket, host, logins)).await {
+                match timeout(self.latency.scale(limit), self.connect(ticket, host, logins)).await {
                     Ok(Ok(connection)) => return Some(connection),
                     Ok(Err(error @ (Error::SessionExpired | Error::AuthFailed))) => {
                         tracing::warn!(error = %classify(error), "a session cannot be resumed, its locks are lost");
@@ -250,10 +305,14 @@ impl Connector {
         let silence =
             if self.hosts.len() > 1 { Arc::clone(&self.silences[host]) } else { Arc::default() };
         let began = now();
-        let socket = Socket::open(&self.hosts[host], ticket, logins, &silence).await?;
+        let latency = self.latency.of_member(&self.hosts[host]);
+        let socket = Socket::open(&self.hosts[host], ticket, logins, &silence, &latency).await?;
         *lock(&self.last_connect_time) = now() - began;
         self.preferred.store(host, Ordering::Relaxed);
-        *lock(&self.latest_lost) = Some(socket.stop.clone());
-        Ok(Connection::new(socket, host, logins.to_vec(), Arc::clone(&self.tree), self.timeout))
+        let connection =
+            Connection::new(socket, host, logins.to_vec(), Arc::clone(&self.tree), latency);
+        *lock(&self.latest) =
+            Some((Arc::clone(connection.progress()), connection.socket.stop.clone()));
+        Ok(connection)
     }
 }

@@ -19,6 +19,7 @@ use super::client::{Client, Mode, Write, Written};
 use super::error::{Error, Found, classify, found};
 use super::node::{self, Content, Queue};
 use super::tree::{SIGNATURE, Tree};
+use crate::backend::remote::health::Health;
 use crate::backend::remote::sender::Transport;
 use crate::backend::sessions::creation::{Creation, SentCreation};
 use crate::store::{BoxFuture, StoreError};
@@ -94,9 +95,20 @@ impl Transport for Pipeline {
         replies
     }
 
-    /// Gives up a silent connection, so that the session can move to another server before it expires.
-    fn stalled(&self) {
-        self.client.0.silence.report();
+    fn is_from_server(&self, (): &()) -> bool {
+        !self.stop.is_cancelled()
+    }
+
+    /// Stops a connection that was given up, so that the session can move to another server before it expires.
+    fn health_changed(&self, health: Health) {
+        self.client.0.silence.share(health);
+        if health == Health::GivenUp {
+            self.stop.cancel();
+        }
+    }
+
+    fn ended(&self) {
+        self.stop.cancel();
     }
 }
 

@@ -1,14 +1,16 @@
 //! [`ReconnectingClient`]: keeps a session connected.
 //!
-//! A connection counts as lost when its socket fails, when the server has been silent for one timeout or for half of
-//! the session, or when a claim finds that the login has changed. All three cancel `socket.stop`. The session pings all
-//! the time, so a silent server is noticed even while no lock is used. The first session to notice stops the others at
-//! that server too.
+//! A connection counts as lost when its socket fails, when it is [given up](Health), when the server has been silent
+//! for [longer than the session can bear](Ticket::max_silence), or when a claim finds that the login has changed. All
+//! of these cancel `socket.stop`. The session pings all the time, so a silent server is noticed even while no lock is
+//! used.
 //!
-//! [`keep_connected`] then resumes the session on a server that replies, and requests wait up to one timeout for that.
-//! It goes on trying until a server reports that the session has ended, or the session is dropped. Holders do not
-//! depend on this to stop in time: their leases run out when refreshes fail.
+//! [`keep_connected`] then resumes the session on a server that replies, and requests wait for that as long as the
+//! server's limit allows: one timeout, or more if the server is slow. It goes on trying until a server reports that the
+//! session has ended, or the session is dropped. Holders do not depend on this to stop in time: their leases run out
+//! when refreshes fail.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,16 +21,16 @@ use tokio::time::{sleep, timeout};
 use super::connection::Connection;
 use super::connector::{Connector, RECONNECT_BACKOFF};
 use super::error::Found;
+use super::socket::{MARGIN, Ticket};
 use crate::backend::remote::current_runtime;
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::session::Session;
 use crate::background::restart_after_panic;
 use crate::store::StoreError;
+use crate::store::patience::Patience;
 
-/// By how much a session has to be longer than the ttl of its locks. The leader ends sessions, and a follower reports
-/// their activity to it only twice in a tick, so the leader's view may be half a tick old. That is one second with the
-/// default tick.
-const MARGIN: Duration = Duration::from_secs(1);
 /// How often a session sends a request at least, so that each of the follower's reports includes it.
 const PING_INTERVAL: Duration = Duration::from_millis(300);
 /// How often unused directories are deleted.
@@ -41,7 +43,7 @@ const MAX_PRUNED_AT_ONCE: usize = 256;
 pub(super) struct ReconnectingClient {
     /// Closed when the session has ended.
     connection: watch::Receiver<Arc<Connection>>,
-    timeout: Duration,
+    latency: Latency,
 }
 
 impl ReconnectingClient {
@@ -52,11 +54,12 @@ impl ReconnectingClient {
     ) -> Result<Session<Self>, StoreError> {
         // The extra third is a reserve. It is not required, so that the longest ttl is close to the server's limit, and
         // the session counts as lasting only for the ttl.
-        let connection = connector.begin(ttl * 4 / 3 + MARGIN).await?;
+        let connection =
+            connector.begin(Ticket::for_new_session(ttl * 4 / 3 + MARGIN, ttl)).await?;
         check_length(&connection, ttl)?;
-        let confirmed = connection.set_up().await?;
+        let confirmed = touching(&connection, connection.set_up()).await?;
         let (current, connection) = watch::channel(Arc::new(connection));
-        let client = Self { connection, timeout: connector.timeout };
+        let client = Self { connection, latency: connector.latency.clone() };
         tokio::spawn(async move {
             tokio::select! {
                 () = current.closed() => {}
@@ -66,13 +69,35 @@ impl ReconnectingClient {
         Ok(Session::new(client, ttl, confirmed))
     }
 
-    /// Waits for a connection, but no longer than the timeout; `None` if the session has ended.
+    /// Waits for a healthy connection, but no longer than for a reply; `None` if the session has ended.
     pub(super) async fn connection(&self) -> Found<Arc<Connection>> {
-        current_runtime()?; // outside Tokio, the timer below would panic
+        self.in_time(async {
+            loop {
+                let connection = self.open_connection().await?;
+                let (health, stop) = (&connection.progress().health, &connection.socket.stop);
+                if health.get() != Health::Suspect {
+                    return Some(connection);
+                }
+                Box::pin(stop.run_until_cancelled(health.leaves(Health::Suspect))).await;
+            }
+        })
+        .await
+    }
+
+    /// Like [`connection`](Self::connection), but accepts a suspect one, because a renewal does no harm if it is late.
+    pub(super) async fn connection_for_renewal(&self) -> Found<Arc<Connection>> {
+        self.in_time(self.open_connection()).await
+    }
+
+    async fn open_connection(&self) -> Option<Arc<Connection>> {
         let mut current = self.connection.clone();
-        let open = current.wait_for(|connection| !connection.socket.stop.is_cancelled());
-        let open = timeout(self.timeout, open).await.map_err(|_| StoreError::no_connection())?;
-        Ok(open.ok().map(|connection| Arc::clone(&connection)))
+        let open = current.wait_for(|connection| !connection.socket.stop.is_cancelled()).await;
+        open.ok().map(|connection| Arc::clone(&connection))
+    }
+
+    async fn in_time<F: Future>(&self, wait: F) -> Result<F::Output, StoreError> {
+        current_runtime()?; // outside Tokio, the timer below would panic
+        timeout(self.latency.limit(), wait).await.map_err(|_| StoreError::no_connection())
     }
 
     /// Waits until the session has ended, which closes the channel.
@@ -109,6 +134,7 @@ async fn keep_connected(
             // locks stay taken until their holders have stopped.
             () = ping(&connection) => return connection.socket.stop.cancel(),
             () = prune(connector, &connection) => {}
+            () = supervise(connector, &connection) => {}
         }
         let Some(next) = reconnect(connector, connection, ttl).await else { return };
         current.send_replace(next);
@@ -132,7 +158,8 @@ async fn reconnect(
         }
         // The new server may lag behind the previous one, and not show this session's latest nodes. Once it has
         // answered a write, it has caught up.
-        if let Ok(written) = connection.write_heartbeat(Lane::Renewal).await {
+        if let Ok(written) = touching(&connection, connection.write_heartbeat(Lane::Renewal)).await
+        {
             written?;
             rejected.disarm();
             return Some(connection);
@@ -141,11 +168,43 @@ async fn reconnect(
     }
 }
 
-/// Pings until the heartbeat node is found deleted. Errors are ignored here, because the sender stops a connection that
-/// does not reply.
+/// Gives a suspect connection up as soon as a server shows that it works. A session has only one connection at a time,
+/// so unlike in a pool, its replacement cannot be opened alongside it.
+async fn supervise(connector: &Connector, connection: &Connection) {
+    let Connection { socket, logins, .. } = connection;
+    let health = &connection.progress().health;
+    while health.get() != Health::GivenUp {
+        let silence = socket.silence.renewed();
+        tokio::select! {
+            () = health.leaves(Health::Healthy) => {}
+            () = silence.moved() => health.suspect(),
+        }
+        tokio::select! {
+            biased;
+            () = health.leaves(Health::Suspect) => {}
+            () = connector.await_working_server(&socket.ticket, logins) => health.give_up(),
+        }
+    }
+}
+
+/// Pings until the heartbeat node is found deleted. Errors are ignored here, because a connection without replies is
+/// given up.
 async fn ping(connection: &Connection) {
-    while !matches!(connection.ping().await, Ok(None)) {
+    let ping = || touching(connection, Patience::unlimited().scope(connection.ping()));
+    while !matches!(ping().await, Ok(None)) {
         sleep(PING_INTERVAL).await;
+    }
+}
+
+/// Awaits a reply, and keeps the session active meanwhile. With late replies, pings that waited for each other would be
+/// too far apart for the [`MARGIN`].
+async fn touching<F: Future>(connection: &Connection, reply: F) -> F::Output {
+    let mut reply = pin!(reply);
+    loop {
+        match timeout(PING_INTERVAL, reply.as_mut()).await {
+            Ok(reply) => return reply,
+            Err(_) => connection.touch(),
+        }
     }
 }
 

@@ -14,8 +14,10 @@ use super::connector::Connector;
 use super::error::Found;
 use super::node;
 use super::reconnect::ReconnectingClient;
+use super::socket::Ticket;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::single_flight::SingleFlight;
 use crate::backend::sessions::pool::BEGIN_TIMEOUTS;
 use crate::backend::sessions::session::{Session, SessionBackend, session_ended};
@@ -64,8 +66,15 @@ impl ZooKeeper {
             return Ok(longest);
         }
         let connector = Arc::clone(&self.connector);
-        let ask = || async move { Ok(connector.begin(LONGEST).await?.socket.ticket.length) };
-        self.longest_session.run(self.connector.timeout * BEGIN_TIMEOUTS, ask).await
+        let ask = || async move {
+            Ok(connector
+                .begin(Ticket::for_new_session(LONGEST, Duration::ZERO))
+                .await?
+                .socket
+                .ticket
+                .length)
+        };
+        self.longest_session.run(self.latency().round_trips(BEGIN_TIMEOUTS), ask).await
     }
 }
 
@@ -84,8 +93,8 @@ impl SessionBackend for ZooKeeper {
     /// The path of a node without its sequence number.
     type Name = String;
 
-    fn timeout(&self) -> Duration {
-        self.connector.timeout
+    fn latency(&self) -> &Latency {
+        &self.connector.latency
     }
 
     async fn begin(&self, ttl: Duration) -> Result<Session<ReconnectingClient>, StoreError> {
@@ -95,7 +104,9 @@ impl SessionBackend for ZooKeeper {
     }
 
     async fn refresh(&self, session: &Session<ReconnectingClient>) -> Found<HashSet<String>> {
-        let Some(connection) = session.handle.connection().await? else { return Ok(None) };
+        let Some(connection) = session.handle.connection_for_renewal().await? else {
+            return Ok(None);
+        };
         // The root's permissions are read again on this occasion, so that new nodes follow an operator's change. A
         // failure of that read does not fail the refresh.
         tokio::join!(connection.refresh(), connection.read_acl()).0

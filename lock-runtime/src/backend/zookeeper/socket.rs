@@ -12,7 +12,7 @@
 //! - **The socket is dropped** while it still works. That closes the session, and frees its locks at once.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -25,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 use super::error::Error;
 use super::watches::Watches;
 use super::wire::{Reader, Writer, op};
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::reply_timer;
 use crate::backend::remote::silence::{Silence, SilenceWatch};
 
@@ -35,6 +37,10 @@ const AUTH_XID: i32 = -4;
 /// The replies of a handshake have about 40 bytes. If another kind of server replies with text, its first bytes decode
 /// as a huge length, and we would wait in vain for that many bytes.
 const MAX_HANDSHAKE_REPLY: u32 = 1_024;
+/// By how much a session has to be longer than the ttl of its locks. The leader ends sessions, and a follower reports
+/// their activity to it only twice in a tick, so the leader's view may be half a tick old. That is one second with the
+/// default tick.
+pub(super) const MARGIN: Duration = Duration::from_secs(1);
 
 /// What a server needs to begin or resume a session. This has no `Debug`, because of the password.
 #[derive(Clone)]
@@ -42,18 +48,24 @@ pub(super) struct Ticket {
     pub(super) id: i64,
     /// How long the session lasts without a request. Each server clamps this to its own limits.
     pub(super) length: Duration,
+    /// The ttl of its locks; zero if it gets none.
+    ttl: Duration,
     password: Vec<u8>,
 }
 
 impl Ticket {
-    pub(super) fn for_new_session(length: Duration) -> Self {
-        Self { id: 0, length, password: vec![0; 16] }
+    pub(super) fn for_new_session(length: Duration, ttl: Duration) -> Self {
+        Self { id: 0, length, ttl, password: vec![0; 16] }
     }
 
-    /// How long a server may be silent, however long the manager's timeout is. This is half of the session's length,
-    /// which leaves the other half for moving the session to another server before it expires.
-    pub(super) fn max_silence(&self) -> Duration {
-        self.length / 2
+    /// Returns after how long a silence the session has to be resumed, even if the server may only be slow.
+    ///
+    /// The server may have missed our pings meanwhile, so the leader's view of the session can be older by that time.
+    /// Beyond the session's reserve, it could expire before a lease that this server confirms. The handshake of a new
+    /// connection reaches the leader, and ends that doubt. Half of the session is left for it in any case.
+    pub(super) fn max_silence(&self, timeout: Duration) -> Duration {
+        let reserve = self.length.saturating_sub(self.ttl + MARGIN);
+        reserve.max(timeout).min(self.length / 2)
     }
 }
 
@@ -63,7 +75,6 @@ pub(super) struct Socket {
     pub(super) ticket: Ticket,
     /// Cancelled when the connection has ended. Cancelling it ends the connection, and leaves the session open.
     pub(super) stop: CancellationToken,
-    /// Reports the server as silent, which stops this socket and the others to the same server.
     pub(super) silence: SilenceWatch,
     pub(super) watches: Arc<Watches>,
     /// The sender's window bounds the length of this queue.
@@ -81,19 +92,23 @@ impl Socket {
         ticket: &Ticket,
         logins: &[String],
         server: &Arc<Silence>,
+        latency: &Latency,
     ) -> Result<Self, Error> {
         let (reader, mut writer) = connect(host).await.map_err(|_| Error::NoSession)?.into_split();
         let mut reader = BufReader::new(reader);
-        let ticket = match handshake(&mut reader, &mut writer, ticket, logins).await {
+        let began = Instant::now();
+        let ticket = match handshake(&mut reader, &mut writer, ticket, logins, latency).await {
             Err(error @ (Error::SessionExpired | Error::AuthFailed)) => return Err(error),
             granted => granted.map_err(|_| Error::NoSession)?,
         };
         let (requests, submitted) = mpsc::unbounded_channel();
         let silence = SilenceWatch::connected(server);
-        let stop = silence.reported.clone();
+        let stop = CancellationToken::new();
         let watches = Arc::default();
         let length = ticket.length;
-        let max_silence = ticket.max_silence();
+        let max_silence = ticket.max_silence(latency.timeout());
+        // No ping is on its way yet, so the first reply takes a round trip more.
+        let limits = (max_silence + began.elapsed(), max_silence);
         let socket = Self {
             ticket,
             stop: stop.clone(),
@@ -108,7 +123,7 @@ impl Socket {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
-                _ = read_replies(reader, unanswered, &watches, &silence, max_silence) => {}
+                _ = read_replies(reader, unanswered, &watches, &silence, limits) => {}
                 _ = write_requests(writer, submitted, sent, &stop, length) => {}
             }
         });
@@ -134,7 +149,9 @@ async fn connect(host: &str) -> std::io::Result<TcpStream> {
     stream.set_nodelay(true)?;
     // The kernel would otherwise retransmit the last bytes of a closed socket after the network has healed. A late
     // creation takes a lock that has no holder, and a late handshake takes the session from its new connection.
-    stream.set_zero_linger()?;
+    if let Err(error) = stream.set_zero_linger() {
+        tracing::debug!(%error, "the linger time cannot be set");
+    }
     Ok(stream)
 }
 
@@ -144,6 +161,7 @@ async fn handshake(
     writer: &mut OwnedWriteHalf,
     ticket: &Ticket,
     logins: &[String],
+    latency: &Latency,
 ) -> Result<Ticket, Error> {
     // A server rejects a client that has seen a later transaction than the server has. After a loss of the server's
     // data, that could go on for a very long time. So we claim to have seen no transaction. To avoid stale reads all
@@ -155,7 +173,8 @@ async fn handshake(
     let hello = Writer::default().int(version).long(last_zxid).int(millis).long(ticket.id);
     let hello = hello.bytes(&ticket.password).bool(accepts_read_only);
     write(writer, &Writer::default().frame(&hello)).await?;
-    let mut reply = Reader::receive(reader, MAX_HANDSHAKE_REPLY).await?;
+    let mut reply =
+        reply_timer::measure(latency, Reader::receive(reader, MAX_HANDSHAKE_REPLY)).await?;
     let _version = reply.int()?;
     let millis = reply.int()?;
     let id = reply.long()?;
@@ -180,7 +199,7 @@ async fn handshake(
             return Err(Error::InvalidReply);
         }
     }
-    Ok(Ticket { id, length: Duration::from_millis(millis), password })
+    Ok(Ticket { id, length: Duration::from_millis(millis), ttl: ticket.ttl, password })
 }
 
 /// Writes the requests, and passes their callers on to [`read_replies`]. Closes the session once the socket is dropped.
@@ -221,15 +240,18 @@ async fn read_replies(
     mut unanswered: mpsc::UnboundedReceiver<(i32, Caller)>,
     watches: &Watches,
     silence: &SilenceWatch,
-    max_silence: Duration,
+    (mut limit, max_silence): (Duration, Duration),
 ) -> Result<(), Error> {
     loop {
         // A session pings, so a working server is never silent for long. This limits only the wait for the first byte,
         // because a long list may take a while on a slow network.
-        let first_byte = reply_timer::timeout(max_silence, reader.fill_buf()).await;
-        if !matches!(first_byte.inspect_err(|_| silence.report()), Ok(Ok(_))) {
+        let Ok(first_byte) = reply_timer::timeout(limit, reader.fill_buf()).await else {
+            silence.share(Health::Suspect);
+            silence.share(Health::GivenUp);
             return Err(Error::ConnectionLoss);
-        }
+        };
+        first_byte.map_err(|_| Error::ConnectionLoss)?;
+        limit = max_silence;
         let mut reply = Reader::receive(&mut reader, u32::MAX).await?;
         let (xid, outcome) = reply.header()?;
         if xid == EVENT_XID {
@@ -279,9 +301,11 @@ mod tests {
             }
             server
         };
-        let ticket = Ticket::for_new_session(Duration::from_secs(60));
+        let ticket = Ticket::for_new_session(Duration::from_secs(60), Duration::ZERO);
+        let latency = Latency::new("server", ticket.length, ticket.length);
         let silence = Arc::default();
-        let (socket, server) = tokio::join!(Socket::open(&host, &ticket, &[], &silence), server);
+        let (socket, server) =
+            tokio::join!(Socket::open(&host, &ticket, &[], &silence, &latency), server);
         (socket.unwrap(), server)
     }
 

@@ -44,7 +44,9 @@ impl<'a> OpenAttempt<'a> {
             self.release(Some(first_try));
             tried
         });
-        Failure { error, failing_since, is_late: false, clean_up }
+        let (token, is_released) =
+            (self.claim.token, clean_up.is_none() || self.claim.send_count.is_all_withdrawn());
+        Failure { error, token, failing_since, is_late: false, clean_up, is_released }
     }
 
     fn release(&self, first_try: Option<oneshot::Sender<()>>) {

@@ -81,7 +81,7 @@ impl Attempts<'_> {
             let asked = tokio::select! {
                 biased;
                 () = proxy.idle() => return,
-                asked = attempts.run(started) => asked,
+                asked = attempts.patience().scope(attempts.run(started)) => asked,
             };
             match attempts.conclude(proxy, started, asked) {
                 // This passes the lock on. If it releases the lock instead, the guard logs a failure.

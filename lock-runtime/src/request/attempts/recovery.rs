@@ -11,8 +11,9 @@ use tokio::time::{timeout, timeout_at};
 use super::{Attempts, Granted, NotGranted};
 use crate::clock::{now, runtime_with_timers};
 use crate::error::LockError;
-use crate::store::StoreError;
 use crate::store::retry::{self, Retry, Situation};
+use crate::store::{Limit, StoreError, patience};
+use crate::token::Token;
 
 /// How long retries may go on beyond the end of the wait, in multiples of the manager's timeout. An attempt that begins
 /// just before the end still needs time to connect and to get its reply.
@@ -21,13 +22,16 @@ const MAX_OVERRUN: u32 = 3;
 /// Why an attempt failed.
 pub(super) struct Failure {
     pub(super) error: StoreError,
+    pub(super) token: Token,
     /// When the current outage began; `None` if the store has never replied to this attempt. Without it, the first
     /// hiccup after a wait of an hour would count as an outage of an hour.
     pub(super) failing_since: Option<Instant>,
     /// Whether the lock was granted, but the reply arrived after the lease had run out.
     pub(super) is_late: bool,
-    /// Closed when the watchdog has tried once to release what the attempt may have taken.
+    /// Completes when the watchdog has tried once to release what the attempt may have taken.
     pub(super) clean_up: Option<oneshot::Receiver<()>>,
+    /// Whether the store has confirmed that release, or none was needed.
+    pub(super) is_released: bool,
 }
 
 impl Failure {
@@ -38,7 +42,7 @@ impl Failure {
 
     async fn cleaned_up(&mut self) {
         if let Some(clean_up) = &mut self.clean_up {
-            let _ = clean_up.await;
+            self.is_released |= clean_up.await.is_ok();
         }
         self.clean_up = None;
     }
@@ -52,6 +56,7 @@ impl Attempts<'_> {
         since: Instant,
     ) -> Result<Granted, LockError> {
         let since = failure.failing_since.unwrap_or(since);
+        patience::note_failure(since);
         let first = Situation { is_first_failure: true, ..self.situation(since) };
         if retry::decide(&failure.error, first) == Retry::AtOnce {
             failure = match self.retry_at_once(failure).await {
@@ -85,6 +90,7 @@ impl Attempts<'_> {
                 Err(NotGranted::Final(LockError::Busy { .. })) if first.clean_up.is_some() => {
                     first.cleaned_up().await;
                 }
+                Err(NotGranted::Final(error)) => return Err(self.doubt_busy(error, first).into()),
                 outcome => return outcome,
             }
         }
@@ -112,10 +118,25 @@ impl Attempts<'_> {
             self.manager.check_open()?;
             failure = match self.ask().await {
                 Ok(granted) => return Ok(granted),
-                Err(NotGranted::Final(error)) => return Err(error),
+                Err(NotGranted::Final(error)) => return Err(self.doubt_busy(error, failure)),
                 Err(NotGranted::Failed(failure)) => failure,
             };
         }
+    }
+
+    /// Replaces `Busy` with the error of the call's `earlier` attempt, if that attempt may be what keeps the lock busy.
+    /// Its clean-up may have failed, or have overtaken a slow commit. A caller that takes `Busy` to mean that another
+    /// holder is doing the work would otherwise leave it undone.
+    fn doubt_busy(&self, error: LockError, earlier: Failure) -> LockError {
+        let LockError::Busy { holder, .. } = &error else { return error };
+        let is_own = match holder {
+            Some(holder) if self.spec.limit == Limit::ONE => {
+                holder.as_bytes() == earlier.token.as_bytes()
+            }
+            // A group does not name its members.
+            _ => !earlier.is_released,
+        };
+        if is_own { self.failed(earlier.error) } else { error }
     }
 
     /// Goes on after a failure of [`try_now`](Self::try_now), and fails unless the call may ask for the key again.

@@ -19,6 +19,7 @@ use crate::error::{LockError, LossCause};
 use crate::guard::LockGuard;
 use crate::request::LockRequest;
 use crate::store::StoreError;
+use crate::store::patience::Patience;
 use crate::store::retry::{self, MAX_OUTAGE};
 use crate::tasks::{End, Failure, catch_failure, end_at_mistake, unless_stopping};
 
@@ -230,9 +231,10 @@ impl Job {
     where
         F: Future<Output = Result<T, StoreError>>,
     {
-        let until = clock::now() + self.locks.timeout() * MAX_OUTAGE;
+        let max_outage = self.locks.timeout() * MAX_OUTAGE;
+        let until = clock::now() + max_outage;
         loop {
-            match request().await {
+            match Patience::new(Some(until), max_outage).scope(request()).await {
                 Err(error) if !error.is_refused() && clock::now() < until => retry::delay().await,
                 result => return result,
             }

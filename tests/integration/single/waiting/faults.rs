@@ -70,7 +70,7 @@ async fn skips_a_killed_waiter() {
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
-/// The late reply says that the waiter is still in the queue.
+/// The poll is repeated on a new connection, under the same token.
 #[tokio::test]
 async fn keeps_the_place_of_a_waiter_whose_poll_timed_out() {
     let (server, locks, mut redis) = setup().await;
@@ -81,12 +81,9 @@ async fn keeps_the_place_of_a_waiter_whose_poll_timed_out() {
     let second = wait(&locks, &mut redis).await;
     let places = queued_words(&mut redis, "k").await;
     for _ in 0..2 {
-        far.holder("k").await.unwrap(); // replies arrive in order: that to the last poll is not held
-        let poll = proxy.until_sent(&places[0]);
-        proxy.to_client(Mode::Hold);
-        poll.await;
+        proxy.lose_reply_to(&places[0]);
+        proxy.until_sent(&places[0]).await;
         proxy.until_sent(&places[0]).await; // the first poll has timed out
-        proxy.to_client(Mode::Pass);
         proxy.until_sent(&places[0]).await; // the regular poll after the reply
         assert_eq!(queued_words(&mut redis, "k").await, places);
     }

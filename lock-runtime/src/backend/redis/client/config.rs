@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::pause::Pause;
 use super::replication::Replication;
 use crate::backend::options::Credentials;
+use crate::backend::remote::latency::Latency;
 
 /// The configuration that all connections of a manager share.
 pub(crate) struct Config {
-    /// How long a caller waits for a silent server.
+    /// The time after which a reply is overdue, unless the server is known to be slow.
     pub(crate) timeout: Duration,
-    /// How long an attempt to connect may take in total.
+    /// How long an attempt to connect goes on without a reply.
     pub(crate) connect_limit: Duration,
     pub(crate) replication: Replication,
     /// Whether the URL is that of a cluster, so that requests follow redirections.
@@ -39,8 +40,17 @@ pub(crate) struct Config {
     pub(crate) newest_epoch: watch::Receiver<Epoch>,
     /// The pause for a planned failover, which only sentinels begin.
     pub(crate) pause: Arc<Pause>,
+    /// Notified when a connection becomes suspect.
+    pub(crate) suspected: Notify,
     /// Whether it was logged that push messages do not arrive.
     pub(crate) warned_no_push: AtomicBool,
+}
+
+impl Config {
+    /// Returns new measurements of the reply times of a server.
+    pub(crate) fn new_latency(&self, server: &str) -> Latency {
+        Latency::new(server, self.timeout, self.connect_limit)
+    }
 }
 
 impl fmt::Debug for Config {

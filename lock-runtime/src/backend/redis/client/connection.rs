@@ -4,7 +4,7 @@
 //!
 //! - It is *usable* until it is closed, or its server is no longer the master. A request that has to stay behind an
 //!   earlier one, such as a release behind its acquire, can still follow it on this connection.
-//! - It is *healthy* if it is usable and replies arrive. The pool hands out only healthy connections.
+//! - It is *healthy* if it is usable and replies arrive. The pool hands out a suspect connection only for renewals.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -20,7 +20,9 @@ use super::replication::Replication;
 use super::socket::Driver;
 use super::state::{ConnectionState, ReservedWait};
 use super::wire::{Request, Wire};
-use crate::backend::remote::sender::{Lane, Sender, Sent};
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::Latency;
+use crate::backend::remote::sender::{Lane, Progress, Sender, Sent};
 use crate::store::StoreError;
 use crate::sync::lock;
 
@@ -48,10 +50,11 @@ impl Connection {
         multiplexed: MultiplexedConnection,
         driver: Driver,
         state: Arc<ConnectionState>,
+        latency: &Latency,
     ) -> Self {
         let wire =
             Wire { multiplexed: multiplexed.clone(), _driver: driver, state: Arc::clone(&state) };
-        let sender = Sender::new(wire, state.config.timeout);
+        let sender = Sender::new(wire, latency.of_member(&state.address));
         Self { inner: Arc::new(ConnectionInner { sender, multiplexed, state }), asking: false }
     }
 
@@ -187,7 +190,11 @@ impl Connection {
 
     /// Whether the connection is usable, and replies arrive.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is_usable() && !self.inner.sender.is_stalled() && !self.state().is_suspect()
+        self.is_usable() && self.inner.sender.health() == Health::Healthy
+    }
+
+    pub(super) fn progress(&self) -> &Arc<Progress> {
+        self.inner.sender.progress()
     }
 
     /// Returns the time since the last reply.
@@ -230,9 +237,9 @@ impl Connection {
         self.state().config.replication
     }
 
-    /// How long a reply may take.
-    pub(crate) fn timeout(&self) -> Duration {
-        self.state().config.timeout
+    /// Returns the reply times of the server.
+    pub(crate) fn latency(&self) -> &Latency {
+        &self.progress().latency
     }
 
     pub(super) fn state(&self) -> &ConnectionState {

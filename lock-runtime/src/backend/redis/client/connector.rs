@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use redis::aio::SendError;
 use redis::{
@@ -28,8 +27,10 @@ use super::socket::Route;
 use super::state::ConnectionState;
 use super::tls_mismatch;
 use crate::backend::remote::is_for_another_name;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
+use crate::backend::remote::sender::Progress;
 use crate::store::StoreError;
 
 /// Finds the current master for each new connection. The sentinels implement it, so the client need not know them.
@@ -57,6 +58,7 @@ pub(crate) enum Target {
 pub(crate) struct Connector {
     target: Target,
     config: Arc<Config>,
+    latency: Latency,
     /// Whether to use RESP3; cleared when the server turns out not to support it.
     resp3: AtomicBool,
 }
@@ -71,19 +73,15 @@ impl fmt::Debug for Connector {
 impl Connect for Connector {
     type Connection = Connection;
 
-    fn timeout(&self) -> Duration {
-        self.config.timeout
-    }
-
-    fn limit(&self) -> Duration {
-        self.config.connect_limit
+    fn latency(&self) -> &Latency {
+        &self.latency
     }
 
     async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
         match &self.target {
             Target::Fixed(info) => self.connect_to(info, Epoch::default(), timer).await,
             Target::Resolved(resolver) => {
-                // The resolver and the check of the role have timeouts of their own.
+                // The resolver has timeouts of its own.
                 let (info, epoch) = timer.suspend(resolver.resolve()).await?;
                 let mut newest_epoch = self.config.newest_epoch.clone();
                 let replaced = async { newest_epoch.wait_for(|new| *new != epoch).await.is_ok() };
@@ -97,19 +95,23 @@ impl Connect for Connector {
                         return Err(StoreError::disconnected(format!("{address} is no longer the master")));
                     }
                 };
-                timer.suspend(checks::require_master(&connection)).await.map(|()| connection)
+                checks::require_master(&connection).await.map(|()| connection)
             }
         }
     }
 
-    fn is_healthy(connection: &Connection) -> bool {
-        connection.is_healthy()
+    fn progress(connection: &Connection) -> &Arc<Progress> {
+        connection.progress()
+    }
+
+    fn is_usable(connection: &Connection) -> bool {
+        connection.is_usable()
     }
 }
 
 impl Connector {
-    pub(crate) fn new(target: Target, config: Arc<Config>) -> Self {
-        let connector = Self { target, config, resp3: AtomicBool::new(false) };
+    pub(crate) fn new(target: Target, config: Arc<Config>, latency: Latency) -> Self {
+        let connector = Self { target, config, latency, resp3: AtomicBool::new(false) };
         let resp3 = connector.settings().redis_settings().protocol().supports_resp3();
         connector.resp3.store(resp3, Ordering::Relaxed);
         connector
@@ -129,8 +131,7 @@ impl Connector {
         epoch: Epoch,
         timer: &ReplyTimer,
     ) -> Result<Connection, StoreError> {
-        let Config { timeout, credentials, .. } = &*self.config;
-        let info = &match credentials {
+        let info = &match &self.config.credentials {
             Some(credentials) => {
                 let (user, password) = credentials.provide(timer).await?;
                 let user = if user.is_empty() { "default" } else { &user };
@@ -141,7 +142,7 @@ impl Connector {
             None => info.clone(),
         };
         let connecting = self.negotiate(info, epoch, timer);
-        let connected = tls_mismatch::explain(info.addr(), *timeout, connecting).await;
+        let connected = tls_mismatch::explain(info.addr(), self.latency.limit(), connecting).await;
         connected.map_err(|error| while_connecting(&error, info))
     }
 
@@ -224,10 +225,12 @@ impl Connector {
         let login = settings.clone().set_db(0).set_protocol(ProtocolVersion::RESP3);
         let login = if resp3 { login } else { RedisConnectionInfo::default() };
         let info = &info.clone().set_redis_settings(login.set_skip_set_lib_name());
-        let (multiplexed, driver) = Route { info, address, state: &state }.open(config).await?;
+        let route = Route { info, address, state: &state };
+        let (multiplexed, driver) =
+            state.sockets.timing(timer, Box::pin(route.open(config))).await?;
         timer.restart();
         handshake(multiplexed.clone(), settings, &state, timer).await?;
-        Ok(Connection::new(multiplexed, driver, state))
+        Ok(Connection::new(multiplexed, driver, state, &self.latency))
     }
 }
 

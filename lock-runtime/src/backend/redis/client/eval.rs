@@ -3,8 +3,6 @@
 //! A script is called by its hash. The server forgets its scripts at a restart or a `SCRIPT FLUSH`, and then replies
 //! `NOSCRIPT` without executing anything. So it is safe to repeat the call with the script in full.
 
-use std::time::Duration;
-
 use redis::{Cmd, Value, from_redis_value_ref};
 
 use super::connection::Connection;
@@ -56,22 +54,21 @@ impl Script {
         own_reply(Box::pin(recover(connection, call, error, in_full)).await?)
     }
 
-    /// Runs the script once for each call, as [`Connection::write_timed`].
-    pub(crate) async fn write_timed(
+    /// Runs the script once for each call, together and in the lane of renewals.
+    pub(crate) async fn renew(
         &self,
         connection: &Connection,
         calls: &[Call<'_>],
-        suspect_after: Duration,
     ) -> Result<Written<Vec<Reply>>, StoreError> {
         let script = self.named();
         let commands = calls.iter().map(|call| script.command(connection, *call));
-        let mut written = connection.write_timed(commands.collect(), suspect_after).await?;
+        let mut written = connection.write_all(Lane::Renewal, commands.collect()).await?;
         let is_unknown =
             |reply: &Reply| reply.as_ref().is_err_and(|error| error.is(&Cause::NoScript));
         if written.reply.iter().any(is_unknown) {
             // All in full, because a proxy may send each call to another server.
             let commands = calls.iter().map(|call| script.in_full(*call));
-            written = connection.write_timed(commands.collect(), suspect_after).await?;
+            written = connection.write_all(Lane::Renewal, commands.collect()).await?;
         }
         let replies = written.reply.into_iter().zip(calls);
         let reply = replies.map(|(reply, call)| own(connection, *call, reply?)).collect();

@@ -1,7 +1,6 @@
 //! The first commands on a new connection. Apart from the login, they share one round trip.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use redis::aio::MultiplexedConnection;
 use redis::{
@@ -13,7 +12,6 @@ use super::compare_delete::CompareDelete;
 use super::error::{self, Cause, ErrorReply as _};
 use super::state::ConnectionState;
 use crate::backend::remote::reply_timer::{self, ReplyTimer};
-use crate::sync::lock;
 use crate::token::names::process_label;
 
 /// The payload of the message that a new connection sends to itself.
@@ -51,7 +49,6 @@ pub(super) async fn handshake(
         // does.
         commands.add_command(trial_script(&[], state));
     }
-    let sent = Instant::now();
     let count = commands.len();
     let replies = connection.send_packed_commands(&commands, 0, count).await;
     // If the server closed the connection, its earlier error reply says why.
@@ -66,9 +63,8 @@ pub(super) async fn handshake(
     state.config.is_named.store(replies.next() == Some(Value::Okay), Ordering::Relaxed);
     state.compare_delete.read_dialect(&replies.next_back().unwrap_or(Value::Nil));
     state.set_unsharded(replies.next_back().is_some_and(|hello| is_standalone(&hello)));
-    *lock(&state.round_trip) = sent.elapsed();
+    timer.restart();
     if state.is_resp3 {
-        timer.restart();
         finish_trial(connection, trial, state).await?;
     }
     Ok(())

@@ -29,7 +29,7 @@ impl Connection {
         if state.push.get().is_none() {
             let connection = self.clone();
             let subscribe = || async move { connection.subscribe_to_inbox().await };
-            Box::pin(state.subscribing.run(self.timeout() * 2, subscribe)).await?;
+            Box::pin(state.subscribing.run(self.latency().round_trips(2), subscribe)).await?;
         }
         if let Some(Err(why)) = state.push.get() {
             self.warn_no_push(why);

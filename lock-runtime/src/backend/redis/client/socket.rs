@@ -58,8 +58,14 @@ impl Route<'_> {
             let secure =
                 |to| async move { tls.connect(name.clone(), self.connect(to).await?).await };
             let addresses = self.addresses(host, *port).await?.into_iter();
-            let stream = select_ok(addresses.map(|to| Box::pin(secure(to)))).await?.0;
-            return self.speak(Box::new(stream), config).await;
+            match select_ok(addresses.map(|to| Box::pin(secure(to))))
+                .await
+                .map(|(stream, _)| stream)
+            {
+                // The crate may know further authorities, from its feature `tls-rustls-webpki-roots`.
+                Err(error) if super::tls::has_unknown_issuer(&error) => {}
+                stream => return self.speak(Box::new(stream?), config).await,
+            }
         }
         if let Some(address) = self.address {
             config = config.set_dns_resolver(FixedAddress(address));

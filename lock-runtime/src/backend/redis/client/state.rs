@@ -1,9 +1,9 @@
 //! [`ConnectionState`]: what is known about one connection and its server.
 //!
 //! It stands apart from `Connection`, because the handshake, the receiver of push messages and the transport all need
-//! it before the connection exists. A connection is given up for three reasons that are recorded here: it is *broken*
-//! (closed, or a reply did not fit its request), *stale* (its server is no longer the master), or *suspect* (renewals
-//! get no reply). Its socket is then [reset](crate::backend::remote::socket) when it is closed.
+//! it before the connection exists. Two things that make a connection unusable are recorded here: it is *broken*
+//! (closed, or a reply did not fit its request), or *stale* (its server is no longer the master). Its socket is then
+//! [reset](crate::backend::remote::socket) when it is closed.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -21,10 +21,6 @@ use crate::backend::remote::socket::Sockets;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// How many renewals in a row may be late before the connection is suspect, and is replaced. The sender notices silence
-/// only after a whole timeout, by which a short lease may have expired. A single late renewal may be chance.
-const MAX_LATE: u32 = 2;
-
 /// What all users of a connection share.
 #[derive(Debug)]
 pub(super) struct ConnectionState {
@@ -40,9 +36,7 @@ pub(super) struct ConnectionState {
     /// Whether a reply did not fit its request.
     out_of_step: AtomicBool,
     disconnected: Notify,
-    last_reply: Mutex<LastReply>,
-    /// How long the last batch of renewals took; at first, how long the handshake took.
-    pub(super) round_trip: Mutex<Duration>,
+    last_reply: Mutex<Instant>,
     pub(super) unacknowledged: Mutex<Unacknowledged>,
     /// The addresses of the scripts that were called on this connection; a list, because there are few.
     called: Mutex<Vec<usize>>,
@@ -79,14 +73,6 @@ impl Drop for ReservedWait {
     }
 }
 
-/// The last reply on the connection.
-#[derive(Debug)]
-struct LastReply {
-    at: Instant,
-    /// How many renewals were sent since then, and are late.
-    late: u32,
-}
-
 impl ConnectionState {
     pub(super) fn new(config: Arc<Config>, address: String, epoch: Epoch, is_resp3: bool) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
@@ -103,8 +89,7 @@ impl ConnectionState {
             broken: AtomicBool::new(false),
             out_of_step: AtomicBool::new(false),
             disconnected: Notify::new(),
-            last_reply: Mutex::new(LastReply { at: Instant::now(), late: 0 }),
-            round_trip: Mutex::new(Duration::ZERO),
+            last_reply: Mutex::new(Instant::now()),
             unacknowledged: Mutex::new(Unacknowledged::default()),
             called: Mutex::new(Vec::new()),
             compare_delete: CompareDelete::unknown(),
@@ -146,24 +131,11 @@ impl ConnectionState {
     }
 
     pub(super) fn record_reply(&self) {
-        *lock(&self.last_reply) = LastReply { at: Instant::now(), late: 0 };
-    }
-
-    /// Records that the reply to a renewal is late, unless other replies have arrived since it was `sent`.
-    pub(super) fn record_late_renewal(&self, sent: Instant) {
-        let mut last_reply = lock(&self.last_reply);
-        last_reply.late += u32::from(last_reply.at <= sent);
-        if last_reply.late >= MAX_LATE {
-            self.sockets.reset_on_close(true);
-        }
-    }
-
-    pub(super) fn is_suspect(&self) -> bool {
-        lock(&self.last_reply).late >= MAX_LATE
+        *lock(&self.last_reply) = Instant::now();
     }
 
     pub(super) fn silent_for(&self) -> Duration {
-        lock(&self.last_reply).at.elapsed()
+        lock(&self.last_reply).elapsed()
     }
 
     /// Records what an error says about the connection, and classifies it.

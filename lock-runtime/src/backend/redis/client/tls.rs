@@ -1,8 +1,8 @@
-//! TLS for connections to Redis: [`Tls`] for the [sockets](super::socket) that we open, and [`apply`] for those that the
-//! `redis` crate opens.
+//! TLS for connections to Redis: [`Tls`] for the [sockets](super::socket) that we open, and [`apply`] for those that
+//! the `redis` crate opens.
 //!
-//! No error here quotes a parser of PEM. Its message contains the line that it rejects, and a key that has lost its line
-//! ends is a single line. That holds for certificates too, because one file may contain both.
+//! No error here quotes a parser of PEM. Its message contains the line that it rejects, and a key that has lost its
+//! line ends is a single line. That holds for certificates too, because one file may contain both.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -87,6 +87,15 @@ impl Tls {
     }
 }
 
+/// Whether a handshake has failed because we do not trust the authority of the server's certificate.
+pub(super) fn has_unknown_issuer(error: &std::io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(
+        cause,
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))
+    )
+}
+
 fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect()
 }
@@ -124,8 +133,8 @@ pub(crate) fn install_provider(address: &ConnectionAddr) {
     }
 }
 
-/// Accepts any server, for a URL that ends in `#insecure`. A signature by an unverified key proves nothing, and checking
-/// it would only reject the certificates that rustls cannot parse.
+/// Accepts any server, for a URL that ends in `#insecure`. A signature by an unverified key proves nothing, and
+/// checking it would only reject the certificates that rustls cannot parse.
 #[derive(Debug)]
 struct Unverified(Vec<SignatureScheme>);
 

@@ -13,6 +13,7 @@ use super::error::{Cause, ErrorReply as _, Reply, unexpected};
 use super::script::Script;
 use super::socket::Driver;
 use super::state::{ConnectionState, ReservedWait};
+use crate::backend::remote::health::Health;
 use crate::backend::remote::sender::Transport;
 use crate::store::StoreError;
 
@@ -100,8 +101,20 @@ impl Transport for Wire {
         vec![reply.inspect(|reply| self.notice_message(reply))]
     }
 
-    fn stalled(&self) {
-        self.state.sockets.reset_on_close(true);
+    fn is_from_server(&self, reply: &Reply) -> bool {
+        reply.is_ok()
+    }
+
+    /// Even a connection that is given up stays open until it is dropped, so that a release can follow its acquire.
+    fn health_changed(&self, health: Health) {
+        self.state.sockets.reset_on_close(health != Health::Healthy || !self.state.is_usable());
+        if health == Health::Suspect {
+            self.state.wake_waiters();
+            self.state.config.suspected.notify_one();
+        }
+    }
+
+    fn ended(&self) {
         self.state.wake_waiters();
     }
 }

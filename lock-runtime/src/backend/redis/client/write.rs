@@ -8,12 +8,8 @@
 //! - Otherwise, the write goes alone. Its caller then calls [`Connection::acknowledged`], and shares the next `WAIT`
 //!   with all others that arrive in the meantime.
 
-use std::pin::pin;
-use std::time::{Duration, Instant};
-
 use redis::{Cmd, Value};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 use super::connection::Connection;
 use super::error::{Reply, unexpected};
@@ -38,7 +34,7 @@ impl Connection {
     }
 
     /// Sends commands together, with a `WAIT` behind them unless one is pending.
-    async fn write_all(
+    pub(super) async fn write_all(
         &self,
         lane: Lane<'_>,
         mut commands: Vec<Cmd>,
@@ -51,30 +47,6 @@ impl Connection {
         let acknowledgement =
             has_wait.then(|| Acknowledgement { wanted, reply: Some(last(&mut reply)) });
         Ok(Written { at, reply, acknowledgement })
-    }
-
-    /// Sends renewals together, and records if they are late, so that a dead connection is replaced while the leases
-    /// still last. The replies are awaited in any case.
-    ///
-    /// They are late after `suspect_after`, or twice the last round trip if that is longer. Replacing a connection that
-    /// is merely slow would not help, because the next one would be as slow.
-    pub(super) async fn write_timed(
-        &self,
-        commands: Vec<Cmd>,
-        suspect_after: Duration,
-    ) -> Result<Written<Vec<Reply>>, StoreError> {
-        let state = self.state();
-        let sent = Instant::now();
-        let suspect_after = suspect_after.max(*lock(&state.round_trip) * 2);
-        let mut written = pin!(self.write_all(Lane::Renewal, commands));
-        let written = if let Ok(written) = timeout(suspect_after, written.as_mut()).await {
-            written?
-        } else {
-            state.record_late_renewal(sent);
-            written.await?
-        };
-        *lock(&state.round_trip) = sent.elapsed();
-        Ok(written)
     }
 
     /// Waits until replicas have acknowledged every write that had its reply on this connection before

@@ -153,6 +153,7 @@ impl QueueStore {
             }
             claim.note_reply();
             waiter.rely_on_messages(has_inbox);
+            let queued = queued.after(sent.elapsed(), connection.latency().timeout());
             waiter.queued(sent, queued, Instant::now());
             expects_grant = match self.wait_for_hand_over(claim, &mut waiter, &connection).await {
                 HandOver::Proved { sent, fence } => {
@@ -174,35 +175,21 @@ impl QueueStore {
         waiter: &Waiter,
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
-        let mut failures = 0;
         loop {
-            // After a poll without a reply, prefer its connection. There, the old poll cannot arrive after the new one,
-            // and the inbox stays the same. A connection that is silent gets one more try before it is left.
-            let is_worth_keeping = |connection: &Connection| {
-                connection.is_healthy() || failures < 2 && connection.is_usable()
-            };
-            let unanswered = self.pending.unanswered(claim.token).filter(is_worth_keeping);
-            match self.poll_once(unanswered, claim, waiter, expects_grant).await {
-                Err(error) if claim.outlasts_failure(&error).await => {
-                    failures += 1;
-                }
+            match self.poll_once(claim, waiter, expects_grant).await {
+                Err(error) if claim.outlasts_failure(&error).await => {}
                 polled => return polled,
             }
         }
     }
 
-    /// Sends one poll, on the connection of an unanswered one if that is given.
     async fn poll_once(
         &self,
-        unanswered: Option<Connection>,
         claim: &Claim,
         waiter: &Waiter,
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
-        let connection = match unanswered {
-            Some(connection) => connection,
-            None => self.router.connection(claim.key.as_str()).await?,
-        };
+        let connection = self.router.connection(claim.key.as_str()).await?;
         // Without an interval, the script takes the token out of the queue.
         let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
         let request = |connection| self.request(connection, claim, interval, expects_grant);
@@ -272,7 +259,11 @@ impl QueueStore {
         };
         let [ttl, interval, inbox, fenced_or_limit, epoch, floor] =
             [&ttl, &interval, inbox, fenced_or_limit, &epoch, &floor].map(str::as_bytes);
-        let args = &[value.as_ref(), ttl, interval, inbox, fenced_or_limit, epoch, floor];
+        let allowance =
+            Some(connection.latency().allowance()).filter(|it| !it.is_zero()).map(millis);
+        let extra = allowance.as_deref().unwrap_or_default().as_bytes();
+        let args = &[value.as_ref(), ttl, interval, inbox, fenced_or_limit, epoch, floor, extra];
+        let args = &args[..args.len() - usize::from(allowance.is_none())];
         let mut keys = keys.all();
         keys.extend(record.as_deref());
         let call = Call { keys: &keys, args };
@@ -290,7 +281,7 @@ impl QueueStore {
         });
         match &reply {
             Ok((_, Acquisition::Queued(_))) => self.pending.queued(claim.token),
-            // The entry stays, so that the next poll or the release can follow on the same connection.
+            // The entry stays, so that the release can follow on the same connection.
             Err(error) if error.may_have_run() => {}
             _ => drop(self.pending.end(claim.token)),
         }

@@ -47,7 +47,7 @@ pub(super) async fn renew(
         })
         .collect();
     let calls: Vec<_> = parts.iter().map(|(keys, args)| Call { keys, args }).collect();
-    leases::send(connection, &RENEW, &calls, 1, leases::suspect_after(leases)).await
+    leases::send(connection, &RENEW, &calls, 1).await
 }
 
 /// Returns the members of the group that holds a lock. It reads the lock's value first, because a Redis user who has

@@ -75,12 +75,6 @@ impl PendingAcquires {
         }
     }
 
-    /// Returns the connection of the token's last request, if that has no reply.
-    pub(super) fn unanswered(&self, token: Token) -> Option<Connection> {
-        let all = lock(&self.0);
-        all.get(&token).filter(|acquire| !acquire.replied).map(|acquire| acquire.connection.clone())
-    }
-
     /// Removes the entry of a token. Returns the connection of its last request, if that has no reply.
     pub(super) fn end(&self, token: Token) -> Option<Connection> {
         let acquire = lock(&self.0).remove(&token)?;

@@ -142,7 +142,6 @@ pub(super) struct Node {
     /// The server process at the other end of each connection, once it has identified itself.
     identities: PerConnection<SingleFlight<Identity>>,
     floor: Floor,
-    timeout: Duration,
     /// The server process that replied last.
     last: Mutex<Option<LastServer>>,
     missed: MissedReleases,
@@ -152,14 +151,17 @@ pub(super) struct Node {
 
 impl Node {
     fn new(info: ConnectionInfo, fence_floor: u64, config: &Arc<Config>) -> Self {
-        let name = url::name(&info).into();
-        let pool = Pool::new(Connector::new(Target::Fixed(info.into()), Arc::clone(config)));
+        let name: Arc<str> = url::name(&info).into();
+        let pool = Pool::new(Connector::new(
+            Target::Fixed(info.into()),
+            Arc::clone(config),
+            config.new_latency(&name),
+        ));
         Self {
             name,
             pool,
             identities: PerConnection::default(),
             floor: Floor::new(fence_floor),
-            timeout: config.timeout,
             last: Mutex::new(None),
             missed: MissedReleases::default(),
             silence: Silence::default(),
@@ -251,7 +253,7 @@ impl Node {
                 identity.compare(&mut lock(&this.last));
                 Ok(identity)
             };
-            known.run(self.timeout * 2, query).await?
+            known.run(self.pool.latency().round_trips(2), query).await?
         };
         if let Some(last) = &mut *lock(&self.last) {
             last.note_identity(&identity);

@@ -4,10 +4,11 @@
 //! slot that it does not own. `MOVED` corrects that one slot. The whole map is refreshed if a slot has no owner, or if
 //! a node is unreachable or cannot execute a request, since a replica may have taken over.
 
-use std::fmt;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use std::{fmt, mem};
 
 use futures_util::future::join_all;
 use redis::{Cmd, ConnectionInfo, Value, from_redis_value};
@@ -22,6 +23,7 @@ use crate::backend::redis::client::error::{Cause, unexpected, with_address};
 use crate::backend::redis::client::{Pool, SingleFlight};
 use crate::backend::redis::client::{checks, fan_out, url};
 use crate::backend::remote::current_runtime;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::sender::Lane;
 use crate::background::Throttle;
 use crate::backoff::Backoff;
@@ -41,6 +43,8 @@ pub(crate) struct Cluster {
     /// The nodes that the URL names. All nodes are reached with the settings of the first.
     seeds: Vec<ConnectionInfo>,
     config: Arc<Config>,
+    /// Shared by all nodes, because a refresh of the slot map waits for several of them.
+    latency: Latency,
     map: Mutex<SlotMap>,
     refreshing: SingleFlight<()>,
     failed_refreshes: Throttle,
@@ -56,6 +60,7 @@ impl Cluster {
     pub(super) fn new(seeds: Vec<ConnectionInfo>, config: Arc<Config>) -> Arc<Self> {
         Arc::new(Self {
             seeds,
+            latency: config.new_latency("cluster"),
             config,
             map: Mutex::new(SlotMap::default()),
             refreshing: SingleFlight::default(),
@@ -108,6 +113,21 @@ impl Cluster {
             match current.filter(|current| current != owner) {
                 Some(successor) => return successor,
                 None => self.refresh_soon(),
+            }
+        }
+    }
+
+    /// Refreshes the slot map while a connection is suspect. The requests that wait there for a late reply would
+    /// otherwise not learn that a replica has taken over. Runs on the manager's own thread, until it ends.
+    pub(super) async fn follow(self: &Arc<Self>) {
+        let has_suspect = || lock(&self.map).nodes.values().any(|pool| pool.has_suspect());
+        loop {
+            self.config.suspected.notified().await;
+            // The connection of a runtime that no longer runs stays suspect for ever.
+            let until = Instant::now() + self.latency.max_silence();
+            while has_suspect() && Instant::now() < until {
+                self.refresh_soon();
+                sleep(SLOW_CONNECT.delay(0)).await;
             }
         }
     }
@@ -213,7 +233,11 @@ impl Cluster {
         let new = || {
             let (host, port) = split(address).unwrap_or((address, 6_379));
             let target = Target::Fixed(url::at(&self.seeds[0], host, port).into());
-            Arc::new(Pool::new(Connector::new(target, Arc::clone(&self.config))))
+            Arc::new(Pool::new(Connector::new(
+                target,
+                Arc::clone(&self.config),
+                self.latency.of_member(address),
+            )))
         };
         let mut map = lock(&self.map);
         let pool = Arc::clone(map.nodes.entry(Arc::clone(address)).or_insert_with(new));
@@ -240,13 +264,13 @@ impl Cluster {
     /// Refreshes the slot map in the background.
     fn refresh_soon(self: &Arc<Self>) {
         let this = Arc::clone(self);
-        self.refreshing.start(self.config.timeout * 3, || this.refresh_after_backoff());
+        self.refreshing.start(self.latency.round_trips(3), || this.refresh_after_backoff());
     }
 
     /// Waits for a refresh of the slot map.
     pub(super) async fn refresh(self: &Arc<Self>) -> Result<(), StoreError> {
         let this = Arc::clone(self);
-        self.refreshing.run(self.config.timeout * 3, || this.refresh_after_backoff()).await
+        self.refreshing.run(self.latency.round_trips(3), || this.refresh_after_backoff()).await
     }
 
     /// Rebuilds the slot map, as soon as the last refresh is long enough ago.
@@ -294,10 +318,16 @@ impl Cluster {
         let in_use = |address: &Arc<str>| ranges.iter().any(|(_, _, owner)| owner == address);
         let mut map = lock(&self.map);
         // Drops the connections to nodes that own nothing, or every later refresh would still query them.
-        map.nodes.retain(|address, _| in_use(address));
+        let unused: BTreeMap<_, _>;
+        (map.nodes, unused) =
+            mem::take(&mut map.nodes).into_iter().partition(|(address, _)| in_use(address));
         map.ranges =
             ranges.into_iter().map(|(first, last, owner)| (first, (last, owner))).collect();
         self.version.fetch_add(1, Ordering::AcqRel);
+        drop(map);
+        for pool in unused.values() {
+            pool.abandon();
+        }
         Ok(())
     }
 }

@@ -34,7 +34,12 @@ pub(crate) enum Router {
 
 impl Router {
     pub(crate) fn server(info: ConnectionInfo, config: Config) -> Self {
-        Self::Server(Pool::new(Connector::new(Target::Fixed(info.into()), Arc::new(config))))
+        let latency = config.new_latency(&info.addr().to_string());
+        Self::Server(Pool::new(Connector::new(
+            Target::Fixed(info.into()),
+            Arc::new(config),
+            latency,
+        )))
     }
 
     /// Routes to the master of a service. `config` has to hold the receiver of `newest_epoch`, by which connections
@@ -44,9 +49,10 @@ impl Router {
         config: Config,
         newest_epoch: watch::Sender<Epoch>,
     ) -> Self {
+        let latency = config.new_latency(&settings.service);
         let sentinels = Arc::new(Sentinels::new(settings, &config, newest_epoch));
         let target = Target::Resolved(Arc::clone(&sentinels) as _);
-        Self::Sentinel(Pool::new(Connector::new(target, Arc::new(config))), sentinels)
+        Self::Sentinel(Pool::new(Connector::new(target, Arc::new(config), latency)), sentinels)
     }
 
     pub(crate) fn cluster(seeds: Vec<ConnectionInfo>, config: Config) -> Self {
@@ -143,10 +149,12 @@ impl Router {
         Ok(())
     }
 
-    /// Follows the announcements of the sentinels, if there are any, until the future is dropped.
+    /// Looks out for failovers, where there can be any, until the future is dropped.
     pub(crate) async fn follow(&self) {
-        if let Self::Sentinel(_, sentinels) = self {
-            sentinels.follow().await;
+        match self {
+            Self::Server(_) => {}
+            Self::Sentinel(_, sentinels) => sentinels.follow().await,
+            Self::Cluster(cluster) => cluster.follow().await,
         }
     }
 

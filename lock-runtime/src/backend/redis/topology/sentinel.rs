@@ -33,6 +33,7 @@ use crate::backend::redis::client::error;
 use crate::backend::redis::client::fan_out;
 use crate::backend::redis::client::pause::Pause;
 use crate::backend::redis::client::url::{self, SentinelSettings};
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::{authority, current_runtime, reply_timer};
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -40,7 +41,8 @@ use crate::sync::lock;
 /// The sentinels of a service.
 pub(crate) struct Sentinels {
     settings: SentinelSettings,
-    timeout: Duration,
+    /// The reply times of the sentinels, which say nothing about those of the master.
+    latency: Latency,
     known: Mutex<KnownMaster>,
     /// Publishes the epoch of the known master to the connections.
     newest_epoch: watch::Sender<Epoch>,
@@ -62,7 +64,7 @@ impl Sentinels {
         Self {
             unheard: watch::Sender::new((0..settings.sentinels.len()).collect()),
             settings,
-            timeout: config.timeout,
+            latency: config.new_latency("sentinels"),
             newest_epoch,
             known: Mutex::default(),
             pause: Arc::clone(&config.pause),
@@ -100,7 +102,7 @@ impl Sentinels {
     async fn await_first_reports(&self) {
         let mut unheard = self.unheard.subscribe();
         let all_heard = async { _ = unheard.wait_for(BTreeSet::is_empty).await };
-        if reply_timer::timeout(self.timeout / 4, all_heard).await.is_err() {
+        if reply_timer::timeout(self.latency.timeout() / 4, all_heard).await.is_err() {
             self.unheard.send_modify(BTreeSet::clear);
         }
     }
@@ -148,11 +150,14 @@ impl Sentinels {
         let query = |sentinel: &ConnectionInfo| {
             let sentinel = sentinel.clone();
             let service = service.clone();
-            let timeout = self.timeout;
+            let latency = self.latency.of_member(&sentinel.addr().to_string());
             async move {
-                let config = AsyncConnectionConfig::new().set_response_timeout(None);
-                let connection = connect(&sentinel, config, timeout).await.map_err(Some)?;
-                let report = in_time(timeout, query(connection, &service)).await.map_err(Some)?;
+                let connection = connect(&sentinel, AsyncConnectionConfig::new(), &latency)
+                    .await
+                    .map_err(Some)?;
+                let report = in_time(&latency, async move { query(connection, &service).await })
+                    .await
+                    .map_err(Some)?;
                 report.map(|report| report.master).ok_or(None) // others may know the service
             }
         };

@@ -1,54 +1,74 @@
-//! [`Dialer`]: opens the connection of one runtime, and replaces it when a caller finds it broken.
+//! [`Dialer`]: opens the connection of one runtime, and replaces it when it is broken or suspect.
 //!
-//! All callers share one attempt to connect. If the server is silent for one timeout, they fail, and the attempt is
-//! *overdue*. That has two possible causes, which need opposite cures:
+//! If a reply is overdue, on the open connection or in an attempt to connect, there are two possible causes, which need
+//! opposite cures:
 //!
-//! - The server is slow, like a database that wakes up. Starting again after each timeout would never succeed. So the
-//!   overdue attempt continues in the background, up to [`Connect::limit`].
-//! - The packets are lost, as after a failover. Waiting for that attempt would prolong the outage. So the next caller
-//!   starts another one.
+//! - The server is slow, like a database that wakes up. Starting again after each timeout would never succeed.
+//! - The packets are lost, as after a failover. Waiting for that reply would prolong the outage.
 //!
-//! The first attempt to succeed provides the connection. Only one overdue attempt is kept, so that a server that is
-//! down does not cost a further socket with every timeout.
+//! So the dialer does both. **What is overdue goes on, a new attempt starts alongside it, and the first to succeed is
+//! used.** On a slow server, that is the older one, because it has a head start. All callers share the new attempt.
+//! Only one overdue attempt is kept, so that a server that is down does not cost a further socket with every timeout.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::future::{pending, ready};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
-use tokio::time::{sleep_until, timeout_at};
+use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::backend::remote::health::Health;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::reply_timer::ReplyTimer;
+use crate::backend::remote::sender::Progress;
 use crate::backend::remote::single_flight::SingleFlight;
 use crate::backoff::Backoff;
 use crate::clock::now;
-use crate::store::StoreError;
+use crate::store::patience::Patience;
+use crate::store::{BoxFuture, StoreError};
 use crate::sync::lock;
 
-/// The shortest time between two attempts to connect. A server that drops connections, or refuses writes, would
-/// otherwise get a new connection with each request.
-const RECONNECT_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
-/// How long callers wait for an attempt in total, in timeouts. Each step of connecting restarts the timer, so the timer
-/// alone would not bound the wait.
-const MAX_TIMEOUTS: u32 = 10;
+/// The first delay is the shortest time between two attempts to connect. A server that drops connections, or refuses
+/// writes, would otherwise get a new connection with each request. The delays grow while no caller asks.
+const RECONNECT_BACKOFF: Backoff =
+    Backoff::doubling(Duration::from_millis(100), Duration::from_millis(500));
+/// For how many round trips callers wait for an attempt in total. Each step of connecting restarts the timer, so the
+/// timer alone would not bound the wait.
+const MAX_ROUND_TRIPS: u32 = 10;
+/// For how many timeouts a connection is kept if the two before it were given up in a row. The server is then probably
+/// slow in a way that [`Connect::prove`] does not show, and one late reply has to get through.
+const KEEP_REPLACEMENT: u32 = 4;
+/// For how many timeouts no further connection is opened while a new one makes its write. It would probably wait for
+/// the same disk.
+const AWAIT_PROOF: u32 = 2;
 
 /// Connects to one server.
 pub(crate) trait Connect: fmt::Debug + Send + Sync + 'static {
     type Connection: Clone + fmt::Debug + Send + Sync + 'static;
 
-    /// How long callers wait for a silent server.
-    fn timeout(&self) -> Duration;
-
-    /// How long an attempt may take in total, if it continues after its callers have failed.
-    fn limit(&self) -> Duration;
+    fn latency(&self) -> &Latency;
 
     /// Connects, without a timeout of its own. Restarts `timer` after each reply, so that every round trip gets a whole
     /// timeout, however many the handshake has.
     fn connect(&self, timer: &ReplyTimer) -> impl Future<Output = Outcome<Self>> + Send;
 
-    /// Whether a connection can be used for further requests.
-    fn is_healthy(connection: &Self::Connection) -> bool;
+    /// Makes a write on a connection that is to replace a suspect one. On a slow disk, a handshake is quick, so it does
+    /// not show that the new connection is any better. An error does not matter unless it breaks the connection.
+    fn prove(_connection: &Self::Connection) -> impl Future<Output = ()> + Send {
+        ready(())
+    }
+
+    fn progress(connection: &Self::Connection) -> &Arc<Progress>;
+
+    /// Whether a connection is open, and leads to the right server.
+    fn is_usable(connection: &Self::Connection) -> bool;
+
+    /// Whether another connection to the same server was given up, so that this one is probably silent too.
+    fn should_move(_connection: &Self::Connection) -> bool {
+        false
+    }
 }
 
 type Outcome<C> = Result<<C as Connect>::Connection, StoreError>;
@@ -56,12 +76,28 @@ type Outcome<C> = Result<<C as Connect>::Connection, StoreError>;
 #[derive(Debug)]
 pub(super) struct Dialer<C: Connect> {
     connector: Arc<C>,
-    current: SingleFlight<C::Connection>,
+    current: Mutex<Option<Current<C>>>,
+    attempts: SingleFlight<()>,
     /// When the last attempt began.
     connecting_since: Mutex<Option<Instant>>,
     overdue: Mutex<Overdue>,
-    /// Notified when the overdue attempt has succeeded.
+    /// Notified when there is a new connection.
     connected: Notify,
+}
+
+/// The connection in use.
+#[derive(Debug)]
+struct Current<C: Connect> {
+    connection: C::Connection,
+    /// When it replaced a suspect connection; `None` if its predecessor was not suspect.
+    replaced_at: Option<Instant>,
+    /// Whether that connection had just replaced a suspect one itself.
+    is_second_replacement: bool,
+    /// When its replacement began the [test write](Connect::prove); `None` once that write has ended.
+    proving_since: Option<Instant>,
+    /// Set when it [should move](Connect::should_move), but no other connection can be had, as on a full server.
+    stays: bool,
+    _supervisor: AbortOnDropHandle<()>,
 }
 
 #[derive(Debug, Default)]
@@ -76,29 +112,93 @@ impl<C: Connect> Dialer<C> {
     pub(super) fn new(connector: Arc<C>) -> Self {
         Self {
             connector,
-            current: SingleFlight::default(),
+            current: Mutex::new(None),
+            attempts: SingleFlight::default(),
             connecting_since: Mutex::new(None),
-            overdue: Mutex::new(Overdue::default()),
+            overdue: Mutex::default(),
             connected: Notify::new(),
         }
     }
 
-    /// Returns a healthy connection, without joining an attempt that is older than `max_age`.
-    pub(super) async fn connection(self: &Arc<Self>, max_age: Duration) -> Outcome<C> {
+    /// Returns a healthy connection.
+    pub(super) async fn connection(self: &Arc<Self>) -> Outcome<C> {
         if let Some(connection) = self.healthy() {
             return Ok(connection);
         }
-        if lock(&self.connecting_since).is_some_and(|since| since.elapsed() > max_age) {
-            self.current.detach();
-        }
-        // The attempt first sleeps for the backoff and its jitter, which must not shorten its time.
-        let limit = self.connector.timeout() * MAX_TIMEOUTS + RECONNECT_BACKOFF.delay(0) * 2;
         // Boxed, because most calls find a connection, and this would be part of their future.
-        Box::pin(self.current.run(limit, || Arc::clone(self).attempt(self.next_start()))).await
+        Box::pin(self.replace(Duration::MAX)).await
+    }
+
+    /// See [`Pool::connection_within`](super::Pool::connection_within).
+    pub(super) async fn connection_for_renewal(self: &Arc<Self>, patience: Duration) -> Outcome<C> {
+        let latency = self.connector.latency();
+        // A slow server gets more time, but half of the lease's reserve has to remain for another connection.
+        let patience = latency.allowance().clamp(patience, patience.saturating_mul(2));
+        if let Some(connection) = self.usable() {
+            // A little less, because the renewal before this one was sent a moment after its time began to count.
+            C::progress(&connection).suspect_after(patience / 10 * 9);
+        }
+        if let Some(connection) = self.healthy() {
+            return Ok(connection);
+        }
+        let fallback = async {
+            sleep(patience.min(latency.timeout() / 4)).await;
+            self.usable()
+        };
+        tokio::select! {
+            biased;
+            replaced = self.replace(patience) => replaced.or_else(|error| self.usable().ok_or(error)),
+            Some(connection) = fallback => Ok(connection),
+        }
+    }
+
+    /// Stops using the current connection.
+    pub(super) fn abandon(&self) {
+        let _dropped_unlocked = lock(&self.current).take();
+    }
+
+    /// Returns the progress of the current connection, if that is suspect.
+    pub(super) fn suspect(&self) -> Option<Arc<Progress>> {
+        let progress = Arc::clone(C::progress(&self.usable()?));
+        (progress.health.get() == Health::Suspect).then_some(progress)
     }
 
     fn healthy(&self) -> Option<C::Connection> {
-        self.current.value().filter(C::is_healthy)
+        let (connection, stays) =
+            lock(&self.current).as_ref().map(|it| (it.connection.clone(), it.stays))?;
+        let is_healthy = C::progress(&connection).health.get() == Health::Healthy
+            && C::is_usable(&connection)
+            && (stays || !C::should_move(&connection));
+        is_healthy.then_some(connection)
+    }
+
+    /// Returns the current connection if it may still get replies.
+    fn usable(&self) -> Option<C::Connection> {
+        self.last().filter(|it| C::progress(it).health.get() != Health::GivenUp && C::is_usable(it))
+    }
+
+    fn last(&self) -> Option<C::Connection> {
+        lock(&self.current).as_ref().map(|current| current.connection.clone())
+    }
+
+    /// Joins the attempt in progress, or starts one. An attempt that is older than `max_age` is not joined: it may have
+    /// begun in an outage, and hang until a lease has expired, although the server is back.
+    async fn replace(self: &Arc<Self>, max_age: Duration) -> Outcome<C> {
+        if lock(&self.connecting_since).is_some_and(|since| since.elapsed() > max_age) {
+            self.attempts.detach();
+        }
+        let latency = self.connector.latency();
+        // The attempt first sleeps for the backoff and its jitter, which must not shorten its time.
+        let limit =
+            latency.scale(latency.timeout() * MAX_ROUND_TRIPS + RECONNECT_BACKOFF.delay(0) * 2);
+        let attempt = || Arc::clone(self).attempt(self.next_start(), max_age);
+        if let Err(error) = self.attempts.run(limit, attempt).await {
+            if let Some(current) = &mut *lock(&self.current) {
+                current.stays = C::should_move(&current.connection);
+            }
+            return self.healthy().ok_or(error);
+        }
+        self.last().ok_or_else(StoreError::no_connection)
     }
 
     /// Reserves the time at which the next attempt begins: now, or one backoff after the previous one.
@@ -110,70 +210,172 @@ impl<C: Connect> Dialer<C> {
         *last.insert(start)
     }
 
-    /// Connects at `start`. Ends early if the overdue attempt succeeds first, or if the server is silent.
-    async fn attempt(self: Arc<Self>, start: Instant) -> Outcome<C> {
+    /// Connects at `start`. Ends early if a connection works by then, or if the server is silent.
+    async fn attempt(self: Arc<Self>, start: Instant, max_age: Duration) -> Result<(), StoreError> {
         sleep_until(start.into()).await;
-        let deadline = now() + self.connector.limit();
-        let timer = Arc::new(ReplyTimer::new(self.connector.timeout()));
-        let connector = Arc::clone(&self.connector);
-        let progress = Arc::clone(&timer);
-        let mut connecting = Box::pin(async move { connector.connect(&progress).await });
-        let outcome = tokio::select! {
+        let timer = Arc::new(ReplyTimer::new(self.connector.latency()));
+        let mut opening = self.open(Arc::clone(&timer), max_age);
+        tokio::select! {
             biased;
-            connection = self.connected() => Ok(connection),
-            outcome = &mut connecting => outcome,
-            () = timer.expired() => return Err(self.keep_overdue(connecting, deadline, timer.cause())),
-        };
-        // With a connection, the overdue attempt is no longer needed. Dropping its handle aborts it.
-        outcome.inspect(|_| *lock(&self.overdue) = Overdue::default())
-    }
-
-    /// Waits until the overdue attempt has succeeded.
-    async fn connected(&self) -> C::Connection {
-        loop {
-            // Created before the check, so that a notification between the two is not lost.
-            let notified = self.connected.notified();
-            match self.healthy() {
-                Some(connection) => return connection,
-                None => notified.await,
+            () = self.connected() => {
+                // A write that is cut off would have to be cancelled, which takes further connections.
+                if lock(&self.current).as_ref().is_some_and(|current| current.proving_since.is_some()) {
+                    self.keep_overdue(opening, timer);
+                }
+                Ok(())
+            }
+            // With a connection, the overdue attempt is no longer needed. Dropping its handle aborts it.
+            outcome = &mut opening => outcome.inspect(|()| *lock(&self.overdue) = Overdue::default()),
+            () = timer.expired() => {
+                let cause = timer.cause().map(|cause| format!(": {cause}")).unwrap_or_default();
+                self.keep_overdue(opening, timer);
+                Err(StoreError::no_connection().map_message(|message| message + &cause + &lock(&self.overdue).cause))
             }
         }
     }
 
-    /// Moves an attempt to the background, and returns the error for its callers. If an older attempt is still there,
-    /// this one is dropped instead: the older one is closer to the reply of a slow server.
+    /// Waits until the suspect connection has had a reply, or the overdue attempt has succeeded.
+    async fn connected(&self) {
+        loop {
+            // Both come before the check, so that a change right after it is not missed.
+            let (notified, suspect) = (self.connected.notified(), self.suspect());
+            if self.healthy().is_some() {
+                return;
+            }
+            let decided = async {
+                match suspect {
+                    Some(suspect) => suspect.health.leaves(Health::Suspect).await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                () = notified => {}
+                () = decided => {}
+            }
+        }
+    }
+
+    /// Returns the future that opens a connection, and makes it the current one unless that is healthy by then.
+    fn open(
+        self: &Arc<Self>,
+        timer: Arc<ReplyTimer>,
+        max_age: Duration,
+    ) -> BoxFuture<'static, Result<(), StoreError>> {
+        // Weak, because the dialer may come to own this future. A strong reference would keep both alive.
+        let this = Arc::downgrade(self);
+        let connector = Arc::clone(&self.connector);
+        let pause = self.suspect().zip(self.paused_until(max_age));
+        Box::pin(Patience::unlimited().scope(async move {
+            if let Some((suspect, until)) = pause {
+                let turn = timeout_at(until.into(), suspect.health.leaves(Health::Suspect));
+                let _ = timer.step("the server has not replied on the open connection", turn).await;
+                if this.upgrade().is_none_or(|this| this.healthy().is_some()) {
+                    return Ok(());
+                }
+            }
+            let connection = connector.connect(&timer).await?;
+            if let Some(suspect) = this.upgrade().and_then(|this| this.suspect()) {
+                let began = now();
+                Self::set_proving(&this, Some(began));
+                C::prove(&connection).await;
+                Self::set_proving(&this, None);
+                if !C::is_usable(&connection) {
+                    return Err(StoreError::no_connection());
+                }
+                // After a slow write, the overdue reply may be just as slow, or even wait for the same flush.
+                let _ = timeout(now() - began, suspect.health.leaves(Health::Suspect)).await;
+            }
+            if let Some(this) = this.upgrade().filter(|this| this.healthy().is_none()) {
+                this.adopt(connection);
+            }
+            Ok(())
+        }))
+    }
+
+    /// Returns the earliest time at which a replacement for a suspect connection may be opened. No pause is longer than
+    /// a renewal's `max_age`.
+    fn paused_until(&self, max_age: Duration) -> Option<Instant> {
+        let pause = |timeouts: u32| max_age.min(self.connector.latency().timeout() * timeouts);
+        let current = lock(&self.current);
+        let Current { replaced_at, is_second_replacement, proving_since, .. } = current.as_ref()?;
+        let kept =
+            replaced_at.filter(|_| *is_second_replacement).map(|at| at + pause(KEEP_REPLACEMENT));
+        kept.max(proving_since.map(|since| since + pause(AWAIT_PROOF)))
+            .filter(|until| *until > now())
+    }
+
+    fn set_proving(this: &Weak<Self>, since: Option<Instant>) {
+        if let Some(this) = this.upgrade()
+            && let Some(current) = &mut *lock(&this.current)
+        {
+            current.proving_since = since;
+        }
+    }
+
+    fn adopt(self: &Arc<Self>, connection: C::Connection) {
+        let supervisor = supervise(Arc::downgrade(self), Arc::clone(C::progress(&connection)));
+        let before = lock(&self.current).as_ref().and_then(|current| current.replaced_at);
+        let current = Current {
+            connection,
+            replaced_at: self.suspect().map(|_| now()),
+            is_second_replacement: before
+                .is_some_and(|at| now() - at < self.connector.latency().max_silence()),
+            proving_since: None,
+            stays: false,
+            _supervisor: AbortOnDropHandle::new(tokio::spawn(supervisor)),
+        };
+        let _dropped_unlocked = lock(&self.current).replace(current);
+        self.connected.notify_waiters();
+    }
+
+    /// Moves an attempt to the background. If an older attempt is still there, this one is dropped instead: the older
+    /// one is closer to the reply of a slow server.
     fn keep_overdue(
         self: &Arc<Self>,
-        connecting: impl Future<Output = Outcome<C>> + Send + 'static,
-        deadline: Instant,
-        cause: Option<&str>,
-    ) -> StoreError {
-        // Weak, because the dialer owns the task. A strong reference would keep both alive.
-        let this = Arc::downgrade(self);
+        opening: BoxFuture<'static, Result<(), StoreError>>,
+        timer: Arc<ReplyTimer>,
+    ) {
+        let (this, limit) = (Arc::downgrade(self), self.connector.latency().connect_limit());
         let go_on = async move {
-            if let Ok(outcome) = timeout_at(deadline.into(), connecting).await
-                && let Some(this) = this.upgrade()
-            {
-                this.finish_overdue(outcome);
+            let outcome = tokio::select! {
+                biased;
+                outcome = opening => outcome,
+                () = timer.silent_for(limit.into()) => return,
+            };
+            if let Some(this) = this.upgrade() {
+                let cause = outcome.err().map(|error| format!("; an earlier attempt: {error}"));
+                lock(&this.overdue).cause = cause.unwrap_or_default();
             }
         };
         let mut overdue = lock(&self.overdue);
         if overdue.task.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
             overdue.task = Some(AbortOnDropHandle::new(tokio::spawn(go_on)));
         }
-        let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-        StoreError::no_connection().map_message(|message| message + &cause + &overdue.cause)
     }
+}
 
-    /// Records the result of the overdue attempt. A healthy connection is not replaced, because it is already in use.
-    fn finish_overdue(&self, outcome: Outcome<C>) {
-        let cause = outcome.as_ref().err().map(|error| format!("; an earlier attempt: {error}"));
-        lock(&self.overdue).cause = cause.unwrap_or_default();
-        if let Ok(connection) = outcome
-            && self.healthy().is_none()
-        {
-            self.current.set(connection);
-            self.connected.notify_waiters();
+impl<C: Connect> Drop for Current<C> {
+    fn drop(&mut self) {
+        C::progress(&self.connection).health.replace();
+    }
+}
+
+/// Tries to replace a connection whenever it is suspect. The callers that wait for their replies on it do not ask the
+/// pool, so they would sit out their whole patience although another server works.
+async fn supervise<C: Connect>(dialer: Weak<Dialer<C>>, progress: Arc<Progress>) {
+    let health = &progress.health;
+    while health.get() != Health::GivenUp {
+        health.leaves(Health::Healthy).await;
+        let mut failures = 0;
+        while health.get() == Health::Suspect {
+            let Some(dialer) = dialer.upgrade() else { return };
+            let next = now() + RECONNECT_BACKOFF.jittered(failures);
+            // No warning, because the requests that wait report the outage if it lasts.
+            if let Err(error) = dialer.replace(Duration::MAX).await {
+                tracing::debug!(%error, "a connection without replies was not replaced");
+            }
+            failures += 1;
+            let _ = timeout_at(next.into(), health.leaves(Health::Suspect)).await;
         }
     }
 }

@@ -22,6 +22,10 @@ pub(crate) enum SendError {
     /// disconnect too, so that the manager repeats the request once.
     #[error("{}", timed_out("no reply"))]
     Dropped,
+    /// The connection was silent, and has been given up. Usually another one works by now, so this counts as a
+    /// disconnect.
+    #[error("{}", timed_out("no reply"))]
+    GivenUp,
     /// The sender's task has ended.
     #[error("the runtime of the connection has ended")]
     Closed,
@@ -49,14 +53,14 @@ impl SendError {
 impl From<SendError> for StoreError {
     fn from(error: SendError) -> Self {
         use SendError::{
-            Closed, Dropped, NoReply, NotSent, Overdue, QueueFull, QueuedTooLong, Stale,
+            Closed, Dropped, GivenUp, NoReply, NotSent, Overdue, QueueFull, QueuedTooLong, Stale,
         };
         let variant = match error {
             NoReply | Overdue(_) => Self::Unknown,
-            Stale | Dropped | Closed => Self::Disconnected,
+            Stale | Dropped | GivenUp | Closed => Self::Disconnected,
             NotSent | QueuedTooLong(_) | QueueFull(_) => Self::NotExecuted,
         };
         Self::new(variant, error.to_string())
-            .timeout_if(matches!(error, NoReply | NotSent | Stale | Dropped))
+            .timeout_if(matches!(error, NoReply | NotSent | Stale | Dropped | GivenUp))
     }
 }

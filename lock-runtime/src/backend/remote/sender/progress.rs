@@ -1,27 +1,31 @@
-//! [`Progress`]: tells a dead connection from a busy one.
+//! [`Progress`]: finds out that a connection is silent, and decides which callers go on waiting.
 //!
 //! A fixed timeout for each request would fail the tail of every large burst, although the server works well. So a
 //! request whose timer fires looks at the connection:
 //!
-//! 1. If any reply has arrived within the last timeout, the server is alive, and the request waits on.
+//! 1. If any reply has arrived within the server's [limit](Latency::limit), the server is alive.
 //! 2. If our own runtime was behind, the replies may only be unread, and the deadline is extended.
-//! 3. Otherwise, the request fails, and the connection is *stalled*, which makes the pool replace it.
+//! 3. Otherwise, the connection becomes [suspect](Health::Suspect).
 //!
-//! The first rule is right only if replies come in order. If they do not, [`Progress::limit`] also times each batch.
+//! A caller then waits for as long as its [`patience`] lasts, in [`Progress::await_reply`]. Its batch waits until the
+//! connection is given up, in [`Progress::await_batch`], so that a late reply is measured even if the caller has gone.
 //!
-//! This detector serves all requests of an open connection, and does nothing until a timer fires. A single operation
+//! This detector serves all requests of an open connection, and does little until a timer fires. A single operation
 //! such as connecting has no other replies to go by, and uses a
 //! [`ReplyTimer`](crate::backend::remote::reply_timer::ReplyTimer) instead.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use tokio::time::timeout_at;
+use tokio::time::{sleep_until, timeout_at};
 
 use super::error::SendError;
-use crate::backend::remote::reply_timer::{ReplyTimer, has_backlog};
+use crate::backend::remote::health::{Health, HealthCell};
+use crate::backend::remote::latency::Latency;
+use crate::backend::remote::reply_timer::has_backlog;
 use crate::clock::now;
+use crate::store::patience;
 use crate::store::retry::MAX_TIMEOUTS;
 use crate::sync::lock;
 
@@ -37,35 +41,231 @@ pub(super) enum SilenceStart {
     /// From the first batch after the last reply. A busy runtime may be slow to send it, and the server cannot reply to
     /// what it has not received.
     FirstSend,
+    /// From the last reply to a batch before the one with this number. A server that replies in any order may have
+    /// dropped this batch, while it serves the later ones.
+    EarlierBatch(u64),
+}
+
+/// The replies of one connection.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    pub(crate) health: HealthCell,
+    pub(crate) latency: Latency,
+    state: Mutex<ProgressState>,
 }
 
 #[derive(Debug)]
-pub(super) struct Progress {
-    timeout: Duration,
-    silence: Mutex<Silence>,
-    is_stalled: AtomicBool,
-    /// Apart from `is_stalled`, which the reply to a direct request could still clear.
-    has_ended: AtomicBool,
-    /// The timers of [`Self::limit`], in the order in which their batches were sent.
-    timers: Mutex<Vec<Weak<ReplyTimer>>>,
+struct ProgressState {
+    gap: Gap,
+    /// The silence that has made the connection suspect: how it is counted, and when it began.
+    overdue: Option<(SilenceStart, Instant)>,
+    /// Where replies come in any order: the batches in flight by their numbers, each with the start of its silence.
+    batches: BTreeMap<u64, Instant>,
 }
 
 /// The time since the last reply.
 #[derive(Debug)]
-struct Silence {
+struct Gap {
     since: Instant,
     /// When the first batch after the last reply was sent.
     first_send: Option<Instant>,
     /// When a request with a timer of its own last joined the queue. A recent one shows that a burst is still arriving.
     last_queued: Instant,
-    /// Whether the silence began with a timeout or more without requests. See [`SendError::Stale`].
+    /// Whether the gap began with a timeout or more without requests. See [`SendError::Stale`].
     began_idle: bool,
     /// The deadline after the last extension.
     extended_until: Instant,
     extensions: u8,
 }
 
-impl Silence {
+/// What a request finds when its timer fires.
+enum Finding {
+    InTimeUntil(Instant),
+    SilentSince(Instant),
+}
+
+impl Progress {
+    pub(super) fn new(latency: Latency, health: HealthCell) -> Self {
+        let state = ProgressState { gap: Gap::begin(), overdue: None, batches: BTreeMap::new() };
+        Self { health, latency, state: Mutex::new(state) }
+    }
+
+    /// Makes the connection suspect before its usual limit, if a request has had no reply for this long.
+    pub(crate) fn suspect_after(&self, limit: Duration) {
+        let first_send = lock(&self.state).gap.first_send;
+        if first_send.is_some_and(|sent| now() - sent >= limit) {
+            self.health.suspect();
+        }
+    }
+
+    /// Records a request on an idle connection.
+    pub(super) fn resume(&self, at: Instant) {
+        let gap = &mut lock(&self.state).gap;
+        gap.began_idle |= at - gap.since >= self.latency.timeout();
+    }
+
+    pub(super) fn record_queued(&self, at: Instant) {
+        lock(&self.state).gap.last_queued = at;
+    }
+
+    /// Records a batch, and returns how its silence is counted.
+    pub(super) fn record_send(&self, at: Instant, replies_in_order: bool) -> SilenceStart {
+        let mut state = lock(&self.state);
+        state.gap.first_send.get_or_insert(at);
+        if replies_in_order {
+            return SilenceStart::LastReply;
+        }
+        let number = state.batches.last_key_value().map_or(0, |(last, _)| last + 1);
+        state.batches.insert(number, at);
+        SilenceStart::EarlierBatch(number)
+    }
+
+    /// Records the reply to the batch for which [`record_send`](Self::record_send) has returned `start`.
+    pub(super) fn record_reply(&self, start: SilenceStart) {
+        let mut state = lock(&self.state);
+        state.gap = Gap::begin();
+        if let SilenceStart::EarlierBatch(number) = start {
+            state.batches.remove(&number);
+            // A busy server may only now have come to the later batches.
+            state.batches.range_mut(number..).for_each(|(_, since)| *since = now());
+            if matches!(state.overdue, Some((SilenceStart::EarlierBatch(overdue), _)) if overdue < number)
+            {
+                return;
+            }
+        }
+        state.overdue = None;
+        drop(state);
+        self.health.record_reply();
+    }
+
+    /// Awaits the reply for a caller whose request began at `since`. `due` is when to look at the connection first.
+    pub(super) async fn await_reply<F: Future + Unpin>(
+        &self,
+        (since, mut due): (Instant, Instant),
+        start: SilenceStart,
+        mut reply: F,
+    ) -> Result<F::Output, SendError> {
+        if let Ok(reply) = timeout_at(due.into(), &mut reply).await {
+            return Ok(reply);
+        }
+        let limit = self.latency.timeout() * MAX_TIMEOUTS;
+        loop {
+            let finding = self.check(since, start, due);
+            let health = self.health.get();
+            due = match finding {
+                _ if health == Health::GivenUp => return Err(SendError::GivenUp),
+                Finding::InTimeUntil(deadline) => deadline,
+                Finding::SilentSince(silent) => {
+                    let Some(deadline) = patience::deadline(silent, self.latency.allowance())
+                        .filter(|end| *end > now())
+                    else {
+                        patience::note_failure(silent);
+                        return Err(self.explain(silent));
+                    };
+                    deadline
+                }
+            };
+            if now() >= since + limit {
+                return Err(SendError::Overdue(limit));
+            }
+            due = due.min(since + limit);
+            // Boxed, because few requests come here, and this would be part of the future of each.
+            if let Some(reply) = Box::pin(self.wait(&mut reply, health, due)).await {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Awaits the replies to a batch until the connection is given up. Also returns their delay, if they are late.
+    pub(super) async fn await_batch<F: Future + Unpin>(
+        &self,
+        sent: Instant,
+        start: SilenceStart,
+        mut replies: F,
+    ) -> Result<(F::Output, Duration), SendError> {
+        let timeout = self.latency.timeout();
+        let (mut checked, mut due) = (sent, sent + timeout);
+        if let Ok(replies) = timeout_at(due.into(), &mut replies).await {
+            return Ok((replies, Duration::ZERO));
+        }
+        // The delay is added up in short steps, and a step counts only if it has ended on time. Otherwise, a runtime
+        // that was blocked would blame the server.
+        let step = timeout / 10;
+        let counted = |checked: Instant, due: Instant| {
+            if now() - due <= step && !has_backlog() { now() - checked } else { Duration::ZERO }
+        };
+        let mut delay = counted(checked, due);
+        loop {
+            if let Finding::SilentSince(silent) = self.check(sent, start, due)
+                && now() - silent >= self.latency.max_silence() + self.latency.allowance()
+            {
+                self.health.give_up();
+            }
+            let health = self.health.get();
+            if health == Health::GivenUp {
+                return Err(SendError::GivenUp);
+            }
+            (checked, due) = (now(), now() + step);
+            let arrived = Box::pin(self.wait(&mut replies, health, due)).await;
+            delay += counted(checked, due);
+            if let Some(replies) = arrived {
+                return Ok((replies, delay));
+            }
+        }
+    }
+
+    /// Waits for a reply until `due`, or until the connection leaves the state `health`.
+    async fn wait<F: Future>(&self, reply: F, health: Health, due: Instant) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            reply = reply => Some(reply),
+            () = self.health.leaves(health) => None,
+            () = sleep_until(due.into()) => None,
+        }
+    }
+
+    /// Looks at the connection for a request that began at `since`, and whose timer was set to `due`. Makes the
+    /// connection suspect if it is silent.
+    fn check(&self, since: Instant, start: SilenceStart, due: Instant) -> Finding {
+        let mut state = lock(&self.state);
+        let now = now();
+        let silent = since.max(match (start, state.overdue) {
+            (SilenceStart::EarlierBatch(number), _) => {
+                state.batches.get(&number).copied().unwrap_or(since)
+            }
+            // A request that waits behind an overdue batch is never sent, and would otherwise count no silence.
+            (SilenceStart::FirstSend, Some(_)) | (SilenceStart::LastReply, None) => state.gap.since,
+            (SilenceStart::LastReply, Some((_, silent))) => silent,
+            (SilenceStart::FirstSend, None) => state.gap.first_send.unwrap_or(now),
+        });
+        let deadline =
+            state.gap.extend(silent + self.latency.limit(), self.latency.timeout(), now, now - due);
+        if deadline > now {
+            return Finding::InTimeUntil(deadline);
+        }
+        // An overdue batch is never overwritten here, because `record_reply` needs its number to know which reply ends
+        // the silence.
+        if !matches!(state.overdue, Some((SilenceStart::EarlierBatch(_), _))) {
+            let earliest = state.overdue.map_or(silent, |(_, earlier)| earlier.min(silent));
+            state.overdue = Some((start, earliest));
+        }
+        // Outside the mutex, because this runs code of the backend.
+        drop(state);
+        self.health.suspect();
+        Finding::SilentSince(silent)
+    }
+
+    /// Returns the error for a request that has had no reply since `silent`.
+    fn explain(&self, silent: Instant) -> SendError {
+        match &lock(&self.state).gap {
+            gap if gap.since > silent => SendError::Dropped,
+            gap if gap.began_idle => SendError::Stale,
+            _ => SendError::NoReply,
+        }
+    }
+}
+
+impl Gap {
     fn begin() -> Self {
         let since = now();
         Self {
@@ -78,20 +278,16 @@ impl Silence {
         }
     }
 
-    /// Returns when the silence has lasted too long, and extends that time if our runtime is to blame. `late` is how
-    /// long after its timer the request was polled.
-    fn deadline(
+    /// Extends a `deadline` that has passed, if our runtime is to blame. `late` is how long after its timer the request
+    /// was polled.
+    fn extend(
         &mut self,
-        start: SilenceStart,
+        deadline: Instant,
         timeout: Duration,
         now: Instant,
         late: Duration,
     ) -> Instant {
-        let begin = match start {
-            SilenceStart::LastReply => self.since,
-            SilenceStart::FirstSend => self.first_send.unwrap_or(now),
-        };
-        let deadline = self.extended_until.max(begin + timeout);
+        let deadline = self.extended_until.max(deadline);
         if deadline > now || self.extensions == MAX_EXTENSIONS {
             return deadline;
         }
@@ -106,119 +302,5 @@ impl Silence {
         // The reader gets as much time again as the runtime was behind.
         (self.extended_until, self.extensions) = (now + late.min(timeout), self.extensions + 1);
         self.extended_until
-    }
-}
-
-impl Progress {
-    pub(super) fn new(timeout: Duration) -> Self {
-        Self {
-            timeout,
-            silence: Mutex::new(Silence::begin()),
-            is_stalled: AtomicBool::new(false),
-            has_ended: AtomicBool::new(false),
-            timers: Mutex::default(),
-        }
-    }
-
-    pub(super) fn is_stalled(&self) -> bool {
-        self.is_stalled.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
-    }
-
-    /// Marks the connection as stalled for good, because the sender's task has ended.
-    pub(super) fn record_end(&self) {
-        self.has_ended.store(true, Ordering::Relaxed);
-    }
-
-    /// Records a request on an idle connection. On a stalled one, the time without replies was an outage and no idle
-    /// time.
-    pub(super) fn resume(&self, at: Instant) {
-        let mut silence = lock(&self.silence);
-        silence.began_idle |= !self.is_stalled() && at - silence.since >= self.timeout;
-    }
-
-    pub(super) fn record_queued(&self, at: Instant) {
-        lock(&self.silence).last_queued = at;
-    }
-
-    pub(super) fn record_send(&self, at: Instant) {
-        lock(&self.silence).first_send.get_or_insert(at);
-    }
-
-    pub(super) fn record_reply(&self) {
-        let mut silence = lock(&self.silence);
-        *silence = Silence::begin();
-        self.is_stalled.store(false, Ordering::Relaxed);
-    }
-
-    /// Awaits the reply to a request that began at `since`, for as long as the connection makes progress. The first
-    /// request to find the connection silent calls `stalled`.
-    pub(super) async fn await_reply<F: Future + Unpin>(
-        &self,
-        since: Instant,
-        start: SilenceStart,
-        mut reply: F,
-        stalled: impl FnOnce(),
-    ) -> Result<F::Output, SendError> {
-        let mut deadline = since + self.timeout;
-        loop {
-            if let Ok(reply) = timeout_at(deadline.into(), &mut reply).await {
-                return Ok(reply);
-            }
-            let mut silence = lock(&self.silence);
-            let now = now();
-            deadline = silence.deadline(start, self.timeout, now, now - deadline);
-            if deadline <= now {
-                return Err(self.stall(silence, stalled));
-            }
-            let limit = self.timeout * MAX_TIMEOUTS;
-            if now >= since + limit {
-                return Err(SendError::Overdue(limit));
-            }
-            deadline = deadline.min(since + limit);
-        }
-    }
-
-    /// Gives a batch that was sent at `sent` one timeout, however many later batches get their replies. The reply to an
-    /// earlier batch starts that time again, because a busy server may only now have come to this one.
-    pub(super) async fn limit<R>(
-        &self,
-        sent: Instant,
-        replies: impl Future<Output = Result<R, SendError>>,
-        stalled: impl FnOnce(),
-    ) -> Result<R, SendError> {
-        let timer = Arc::new(ReplyTimer::new(self.timeout));
-        let own = Arc::downgrade(&timer);
-        lock(&self.timers).retain(|timer| timer.strong_count() > 0);
-        lock(&self.timers).push(Weak::clone(&own));
-        tokio::select! {
-            biased;
-            replies = replies => replies.inspect(|_| {
-                let timers = lock(&self.timers);
-                let later = timers.iter().skip_while(|timer| !timer.ptr_eq(&own));
-                for timer in later.filter_map(Weak::upgrade) {
-                    timer.restart();
-                }
-            }),
-            () = timer.expired() => {
-                // The other replies may have stopped a moment after this batch was sent, so a retry should not rely on
-                // this connection. The next reply shows that it is healthy.
-                let silence = lock(&self.silence);
-                let has_others = silence.since > sent;
-                let error = self.stall(silence, stalled);
-                Err(if has_others { SendError::Dropped } else { error })
-            }
-        }
-    }
-
-    /// Marks the connection as stalled, and returns the error for its silence.
-    fn stall(&self, silence: MutexGuard<'_, Silence>, stalled: impl FnOnce()) -> SendError {
-        let error = if silence.began_idle { SendError::Stale } else { SendError::NoReply };
-        let was_stalled = self.is_stalled.swap(true, Ordering::Relaxed);
-        drop(silence);
-        // Outside the mutex, because this runs code of the backend.
-        if !was_stalled {
-            stalled();
-        }
-        error
     }
 }

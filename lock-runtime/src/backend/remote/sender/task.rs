@@ -136,7 +136,7 @@ impl<T: Transport> Drop for SenderTask<T> {
             tracing::error!("the sender of a connection has panicked; the connection is replaced");
         }
         if !is_expected {
-            self.0.progress.record_end();
+            self.0.progress.health.record_end();
             self.0.transport.ended();
         }
     }

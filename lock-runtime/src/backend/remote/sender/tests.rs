@@ -1,10 +1,13 @@
 //! The sender on a made-up clock, with a server that echoes numbers.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::*;
+use crate::store::patience::Patience;
 use crate::store::send_count::SendCount;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,7 +21,7 @@ struct Echo<const IN_FLIGHT: usize = 1> {
     delay: Duration,
     batches: Mutex<Vec<Vec<usize>>>,
     finished: Mutex<Vec<usize>>,
-    stalls: Arc<Mutex<usize>>,
+    ends: Arc<Mutex<usize>>,
 }
 
 impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
@@ -36,13 +39,23 @@ impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
         batch
     }
 
-    fn stalled(&self) {
-        *lock(&self.stalls) += 1;
+    fn is_from_server(&self, _: &usize) -> bool {
+        true
+    }
+
+    fn health_changed(&self, _: Health) {}
+
+    fn ended(&self) {
+        *lock(&self.ends) += 1;
     }
 }
 
+fn latency() -> Latency {
+    Latency::new("echo", TIMEOUT, TIMEOUT)
+}
+
 fn sender(delay: Duration) -> Sender<Echo> {
-    Sender::new(Echo { delay, ..Echo::default() }, TIMEOUT)
+    Sender::new(Echo { delay, ..Echo::default() }, latency())
 }
 
 fn batches<const N: usize>(sender: &Sender<Echo<N>>) -> Vec<Vec<usize>> {
@@ -64,7 +77,7 @@ async fn sends_a_burst_in_order_beyond_the_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn keeps_the_server_busy_while_half_of_the_callers_run() {
-    let sender = Arc::new(Sender::new(Echo::<3> { delay: SLOW, ..Echo::default() }, TIMEOUT));
+    let sender = Arc::new(Sender::new(Echo::<3> { delay: SLOW, ..Echo::default() }, latency()));
     // Not polled again, so that no other request goes directly.
     let mut direct = Box::pin(sender.send(Lane::Other, 99));
     assert!(direct.as_mut().now_or_never().is_none());
@@ -200,7 +213,7 @@ async fn fails_all_requests_after_one_timeout_of_silence() {
     let errors: Vec<_> = burst(&sender, 20).await.into_iter().map(Result::unwrap_err).collect();
     assert_eq!((errors[0], errors[19]), (SendError::NoReply, SendError::NotSent));
     assert_eq!(now() - began, TIMEOUT);
-    assert!(sender.is_stalled());
+    assert_eq!(sender.health(), Health::Suspect);
 }
 
 #[tokio::test(start_paused = true)]
@@ -216,7 +229,7 @@ async fn limits_the_time_in_the_queue() {
     let last = burst(&sender, 300).await.pop().unwrap();
     assert_eq!(last.unwrap_err(), SendError::QueuedTooLong(TIMEOUT * 30));
     assert_eq!(now() - began, TIMEOUT * 30);
-    assert!(!sender.is_stalled());
+    assert_eq!(sender.health(), Health::Healthy);
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,12 +247,12 @@ async fn refuses_only_the_lane_that_is_full() {
 
 #[tokio::test(start_paused = true)]
 async fn counts_no_silence_before_a_batch_is_sent() {
-    let (progress, began) = (Progress::new(TIMEOUT), now());
+    let (progress, began) = (Progress::new(latency(), HealthCell::new(drop)), now());
     let queued =
-        progress.await_reply(began, SilenceStart::FirstSend, std::future::pending::<()>(), || {});
+        progress.await_reply((began, began), SilenceStart::FirstSend, std::future::pending::<()>());
     let send_late = async {
         sleep(SLOW * 4).await;
-        progress.record_send(now());
+        progress.record_send(now(), true);
     };
     assert_eq!(tokio::join!(queued, send_late).0, Err(SendError::NoReply));
     assert_eq!(now() - began, SLOW * 4 + TIMEOUT);
@@ -279,18 +292,18 @@ async fn gives_the_connection_up_when_its_task_ends() {
     let (direct, queued) =
         tokio::join!(sender.send(Lane::Other, 1), sender.send(Lane::Other, PANIC));
     assert_eq!((direct.unwrap().reply, queued.unwrap_err()), (1, SendError::Closed));
-    assert!(sender.is_stalled());
-    assert_eq!(*lock(&sender.inner.transport.stalls), 1);
+    assert_eq!(sender.health(), Health::GivenUp);
+    assert_eq!(*lock(&sender.inner.transport.ends), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn reports_no_stall_when_it_is_dropped() {
     let sender = sender(SLOW);
     burst(&sender, 2).await;
-    let stalls = Arc::clone(&sender.inner.transport.stalls);
+    let ends = Arc::clone(&sender.inner.transport.ends);
     drop(sender);
     sleep(SLOW).await;
-    assert_eq!((Arc::strong_count(&stalls), *lock(&stalls)), (1, 0));
+    assert_eq!((Arc::strong_count(&ends), *lock(&ends)), (1, 0));
 }
 
 #[test]
@@ -320,15 +333,61 @@ impl Transport for Unordered {
         sleep(batch[0]).await;
         vec![()]
     }
+
+    fn is_from_server(&self, (): &()) -> bool {
+        true
+    }
+
+    fn health_changed(&self, _: Health) {}
 }
 
 #[tokio::test(start_paused = true)]
 async fn fails_a_dropped_request_while_others_get_replies() {
-    let (sender, began) = (Sender::new(Unordered, TIMEOUT), now());
+    let (sender, began) = (Sender::new(Unordered, latency()), now());
     let dropped = async { (sender.send(Lane::Other, SILENT).await.unwrap_err(), now() - began) };
-    let others = join_all((0..40).map(|_| sender.send(Lane::Other, SLOW)));
+    let others = join_all((0..20).map(|_| sender.send(Lane::Other, SLOW)));
     let (dropped, others) = tokio::join!(dropped, others);
     assert_eq!(dropped, (SendError::Dropped, TIMEOUT));
     assert!(others.iter().all(Result::is_ok), "the time in the queue does not count");
-    assert!(!sender.is_stalled());
+    assert_eq!(sender.health(), Health::Suspect, "only its own reply clears a dropped request");
+}
+
+#[tokio::test(start_paused = true)]
+async fn measures_a_late_reply_after_its_caller_has_gone() {
+    let sender = sender(TIMEOUT * 3);
+    let patient = Patience::unlimited().scope(sender.send(Lane::Other, 2));
+    let (hasty, patient) = tokio::join!(sender.send(Lane::Other, 1), patient);
+    assert_eq!((hasty.unwrap_err(), patient.unwrap().reply), (SendError::NoReply, 2));
+    assert_eq!(
+        (sender.health(), sender.progress().latency.limit()),
+        (Health::Healthy, TIMEOUT * 6)
+    );
+    assert_eq!(sender.send(Lane::Other, 3).await.unwrap().reply, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lets_each_caller_wait_for_its_own_limit() {
+    let (sender, began) = (sender(SILENT), now());
+    let callers = [
+        Patience::new(Some(began), TIMEOUT * 5),
+        Patience::new(Some(began + TIMEOUT * 2), TIMEOUT * 5),
+        Patience::new(None, TIMEOUT * 5),
+        Patience::unlimited(),
+    ];
+    let waited = callers.map(async |patience| {
+        patience.scope(sender.send(Lane::Other, 1)).await.unwrap_err();
+        now() - began
+    });
+    assert_eq!(join_all(waited).await, [1, 2, 5, 10].map(|count| TIMEOUT * count));
+    assert_eq!((sender.health(), sender.progress().latency.limit()), (Health::GivenUp, TIMEOUT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn takes_no_unpolled_caller_for_a_slow_server() {
+    let sender = sender(SLOW);
+    let mut parked = Box::pin(sender.send(Lane::Other, 1));
+    assert!(parked.as_mut().now_or_never().is_none());
+    sleep(TIMEOUT * 5).await;
+    parked.await.unwrap();
+    assert_eq!(sender.progress().latency.limit(), TIMEOUT);
 }

@@ -2,7 +2,8 @@
 -- makes up for any lost message. Durations are in milliseconds. `../lua.rs` lists the shared functions before it.
 --
 -- KEYS  the lock, its queue, the hash of its waiters, and the fence counter
--- ARGV  token, ttl, poll interval, inbox, fenced, epoch, floor: see below
+-- ARGV  token, ttl, poll interval, inbox, fenced, epoch, floor: see below. On a slow server, an eighth one says for how
+--       much longer the waiter counts as alive.
 --
 -- Replies
 -- {0, fence, contended}            granted. The fence is 0 if none was asked for; contended is 1 if clients wait.

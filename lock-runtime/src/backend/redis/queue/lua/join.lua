@@ -86,8 +86,9 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark,
     turns = math.min(turns, turns_by_neighbours(queue, waiting, rank, sample, now, inbox, SLOWER))
   end
   poll_in = math.min(poll_in + SLOWER * turns, SLOWEST)
-  -- A waiter counts as dead after three missed polls, so one slow poll does not cost it its position.
-  local alive_until = now + 3 * poll_in
+  -- A waiter counts as dead after three missed polls, so one slow poll does not cost it its position. A client
+  -- whose replies are late cannot poll that often, and asks for more time.
+  local alive_until = now + 3 * poll_in + (args[8] or 0)
   local entry = string.format('%d%06d ', alive_until / 1e6, alive_until % 1e6) .. ttl .. ' ' .. fenced .. ' ' .. inbox
   local written = redis.pcall('HSET', waiting, token, entry)
   if type(written) == 'table' then

@@ -21,8 +21,10 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::Sentinels;
-use super::query::{Report, connect, query};
+use super::query::{Report, connect, in_time, query};
 use crate::backend::redis::client::{error, pubsub};
+use crate::backend::remote::latency::Latency;
+use crate::backend::remote::reply_timer::{ReplyTimer, measure};
 use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::store::StoreError;
@@ -55,7 +57,9 @@ impl Sentinels {
     /// Follows all sentinels. Runs on the manager's own thread, until it ends.
     pub(crate) async fn follow(&self) {
         let followers = self.settings.sentinels.iter().enumerate().map(|(index, sentinel)| {
-            Follower { sentinels: self, index, sentinel, failures: Throttle::default() }.run()
+            let latency = self.latency.of_member(&sentinel.addr().to_string());
+            Follower { sentinels: self, index, sentinel, latency, failures: Throttle::default() }
+                .run()
         });
         join_all(followers).await;
     }
@@ -67,7 +71,16 @@ struct Follower<'a> {
     /// The position of the sentinel in the URL.
     index: usize,
     sentinel: &'a ConnectionInfo,
+    latency: Latency,
     failures: Throttle,
+}
+
+/// The connection to a followed sentinel.
+struct Subscription {
+    connection: MultiplexedConnection,
+    announcements: mpsc::UnboundedReceiver<Announcement>,
+    /// Whether a new master will be announced.
+    is_subscribed: bool,
 }
 
 impl Follower<'_> {
@@ -86,27 +99,27 @@ impl Follower<'_> {
 
     /// Follows the announcements of the sentinel until its connection breaks.
     async fn listen(&self) -> Result<(), RedisError> {
-        let Sentinels { settings, timeout, pause, .. } = self.sentinels;
-        let (sender, mut announcements) = mpsc::unbounded_channel();
-        let service = settings.service.clone();
-        let config = AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| {
-            let Some(announcement) = Announcement::read(&push, &service) else { return Ok(()) };
-            sender.send(announcement).map_err(|_| redis::aio::SendError)
-        });
-        let config = config.set_response_timeout(Some(*timeout));
-        let mut connection = connect(self.sentinel, config, *timeout).await?;
-        let mut is_subscribed = self.subscribe(&mut connection).await?;
+        let Sentinels { settings, pause, .. } = self.sentinels;
+        let Subscription { mut connection, mut announcements, mut is_subscribed } =
+            self.open().await?;
         let mut subscribed_at = Instant::now();
         let mut last_dispute = None;
         loop {
             // The operator may have added the permission, as the warning asks.
             if !is_subscribed && subscribed_at.elapsed() > QUERY_INTERVAL {
-                is_subscribed = self.subscribe(&mut connection).await?;
+                is_subscribed = self.subscribe(&connection).await?;
                 subscribed_at = Instant::now();
             }
             // The query comes first, because an announcement may have preceded the subscription. It also follows each
             // announcement, which contains neither the epoch nor whether an operator has ordered the failover.
-            let report = query(connection.clone(), &settings.service).await?;
+            let report = tokio::select! {
+                biased;
+                report = measure(&self.latency, query(connection.clone(), &settings.service)) => report?,
+                replacement = Box::pin(self.replace_when_overdue()) => {
+                    Subscription { connection, announcements, is_subscribed } = replacement;
+                    continue;
+                }
+            };
             let until_next_query = async {
                 let interval = self.record(report.as_ref(), &mut last_dispute).await;
                 sleep(if is_subscribed && !pause.is_on() { interval } else { POLL_INTERVAL }).await;
@@ -126,15 +139,41 @@ impl Follower<'_> {
         }
     }
 
+    async fn open(&self) -> Result<Subscription, RedisError> {
+        let (sender, announcements) = mpsc::unbounded_channel();
+        let service = self.sentinels.settings.service.clone();
+        let config = AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| {
+            let Some(announcement) = Announcement::read(&push, &service) else { return Ok(()) };
+            sender.send(announcement).map_err(|_| redis::aio::SendError)
+        });
+        let connection = connect(self.sentinel, config, &self.latency).await?;
+        let is_subscribed = self.subscribe(&connection).await?;
+        Ok(Subscription { connection, announcements, is_subscribed })
+    }
+
+    /// Opens another subscription once a reply is overdue. The sentinel may only be slow, so the present one is kept
+    /// until that has succeeded.
+    async fn replace_when_overdue(&self) -> Subscription {
+        ReplyTimer::new(&self.latency).expired().await;
+        loop {
+            match self.open().await {
+                Ok(subscription) => return subscription,
+                Err(error) => self.warn(&self.explain(&error)),
+            }
+            sleep(RECONNECT_BACKOFF.delay(0)).await;
+        }
+    }
+
     /// Subscribes to both channels, and returns whether a new master will be announced.
-    async fn subscribe(&self, connection: &mut MultiplexedConnection) -> Result<bool, RedisError> {
+    async fn subscribe(&self, connection: &MultiplexedConnection) -> Result<bool, RedisError> {
         // One command for each, because a user that may not use the second channel can still follow failovers.
         let needed = [
             (SWITCH, "permissions `+subscribe &+switch-master &+try-failover`"),
             (TRY_FAILOVER, "permission `&+try-failover`"),
         ];
         for (channel, permissions) in needed {
-            match connection.subscribe(channel).await {
+            let mut connection = connection.clone();
+            match in_time(&self.latency, async move { connection.subscribe(channel).await }).await {
                 Ok(()) => {}
                 Err(error) if error.code() == Some("NOPERM") || error::is_rejected(&error) => {
                     if !self.sentinels.warned_no_pause.swap(true, Ordering::Relaxed) {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redis::{
@@ -15,6 +14,7 @@ use crate::backend::redis::client::socket::with_tcp_settings;
 #[cfg(feature = "tls")]
 use crate::backend::redis::client::tls;
 use crate::backend::redis::client::tls_mismatch;
+use crate::backend::remote::latency::Latency;
 use crate::backend::remote::reply_timer;
 use crate::clock::timed_out;
 
@@ -69,9 +69,9 @@ pub(super) async fn query(
 pub(super) async fn connect(
     sentinel: &ConnectionInfo,
     config: AsyncConnectionConfig,
-    timeout: Duration,
+    latency: &Latency,
 ) -> Result<MultiplexedConnection, RedisError> {
-    let config = config.set_connection_timeout(None);
+    let config = config.set_connection_timeout(None).set_response_timeout(None);
     // Without the name of the client, the login is the only command, and its reply is reported even if the
     // sentinel closes the connection after it.
     let settings = sentinel.redis_settings().clone().set_skip_set_lib_name();
@@ -79,15 +79,21 @@ pub(super) async fn connect(
     #[cfg(feature = "tls")]
     tls::install_provider(sentinel.addr());
     let client = Client::open(with_tcp_settings(sentinel).set_redis_settings(settings))?;
-    let connecting = client.get_multiplexed_async_connection_with_config(&config);
-    tls_mismatch::explain(sentinel.addr(), timeout, in_time(timeout, Box::pin(connecting))).await
+    let connecting =
+        async move { client.get_multiplexed_async_connection_with_config(&config).await };
+    tls_mismatch::explain(sentinel.addr(), latency.limit(), in_time(latency, connecting)).await
 }
 
-/// Awaits a reply for `limit`. A timeout becomes an error that `RedisError::is_timeout` recognises.
-pub(super) async fn in_time<T>(
-    limit: Duration,
-    reply: impl Future<Output = Result<T, RedisError>>,
+/// Awaits a reply for the limit of the sentinels. A timeout becomes an error that `RedisError::is_timeout` recognises.
+pub(super) async fn in_time<T: Send + 'static>(
+    latency: &Latency,
+    reply: impl Future<Output = Result<T, RedisError>> + Send + 'static,
 ) -> Result<T, RedisError> {
-    let reply = reply_timer::timeout(limit, reply).await;
-    reply.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, timed_out("no reply")))?
+    let measured = latency.clone();
+    let mut reply = Box::pin(async move { reply_timer::measure(&measured, reply).await });
+    if let Ok(reply) = reply_timer::timeout(latency.round_trips(1), &mut reply).await {
+        return reply;
+    }
+    latency.keep_measuring(reply);
+    Err(io::Error::new(io::ErrorKind::TimedOut, timed_out("no reply")).into())
 }

@@ -1,0 +1,105 @@
+//! [`Logins`]: the one token that all connections of a manager share.
+//!
+//! etcd takes a password once, and returns a token for the whole cluster. Checking the password takes the member
+//! about a tenth of a second of CPU time. If each new connection logged in, the reconnects after a short stall would
+//! overload the cluster, and cause further reconnects. So a manager logs in at one member at a time, and only if it
+//! has no token, or etcd has refused it.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+use tokio::time::timeout_at;
+use tonic::metadata::AsciiMetadataValue;
+
+use super::error::{are_logins_off, classify};
+use super::grpc::Grpc;
+use super::messages::{AuthenticateRequest, AuthenticateResponse};
+use crate::backoff::Backoff;
+use crate::clock::now;
+use crate::store::StoreError;
+
+/// A user and a password.
+pub(super) type Login = (String, String);
+
+/// This has no `Debug`, because of the password.
+pub(super) struct Logins {
+    state: watch::Sender<LoginState>,
+    /// For how long a login without a reply holds up the next. Its member may be silent, or its runtime blocked.
+    backoff: Backoff,
+}
+
+#[derive(Default)]
+struct LoginState {
+    token: Option<(Login, AsciiMetadataValue)>,
+    /// How many logins have begun since the last one ended.
+    unanswered: u32,
+    next_login_at: Option<Instant>,
+}
+
+impl Logins {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { state: watch::Sender::default(), backoff: Backoff::doubling(timeout, timeout * 8) }
+    }
+
+    /// Returns the last token, unless the application has changed its login since.
+    pub(super) fn token(&self, login: &Login) -> Option<AsciiMetadataValue> {
+        self.state.borrow().token.clone().filter(|(own, _)| own == login).map(|(_, token)| token)
+    }
+
+    /// Returns another token than the `refused` one, or `None` if the cluster has authentication turned off.
+    pub(super) async fn renew(
+        &self,
+        grpc: &Grpc,
+        login: &Login,
+        refused: Option<&AsciiMetadataValue>,
+    ) -> Result<Option<AsciiMetadataValue>, StoreError> {
+        let mut changes = self.state.subscribe();
+        loop {
+            if let Some(token) = self.token(login).filter(|token| Some(token) != refused) {
+                return Ok(Some(token));
+            }
+            let Err(turn) = self.take_turn() else { break };
+            let _ = timeout_at(turn.into(), changes.changed()).await;
+        }
+        let outcome = log_in(grpc, login.clone()).await;
+        self.state.send_modify(|state| {
+            (state.unanswered, state.next_login_at) = (0, None);
+            if let Ok(token) = &outcome {
+                state.token = token.clone().map(|token| (login.clone(), token));
+            }
+        });
+        outcome
+    }
+
+    /// Takes the right to log in now, or returns when to ask again.
+    fn take_turn(&self) -> Result<(), Instant> {
+        let mut later = None;
+        self.state.send_if_modified(|state| {
+            later = state.next_login_at.filter(|at| now() < *at);
+            if later.is_none() {
+                state.next_login_at = Some(now() + self.backoff.jittered(state.unanswered));
+                state.unanswered += 1;
+            }
+            false // the others wait for the end of a login, and not for its beginning
+        });
+        later.map_or(Ok(()), Err)
+    }
+}
+
+async fn log_in(
+    grpc: &Grpc,
+    (name, password): Login,
+) -> Result<Option<AsciiMetadataValue>, StoreError> {
+    let request = AuthenticateRequest { name, password };
+    let response = grpc.unary("/etcdserverpb.Auth/Authenticate", request).await;
+    let AuthenticateResponse { token } = match response.map_err(|status| classify(&status)) {
+        // The login has to be in the URL before an operator can turn authentication on.
+        Err(error) if are_logins_off(&error) => return Ok(None),
+        Err(error) if error.is_refused() => {
+            let advice = "check the user and the password of the URL";
+            return Err(StoreError::refused(format!("{error}; {advice}")));
+        }
+        response => response?,
+    };
+    token.parse().map(Some).map_err(|_| StoreError::unknown("invalid token"))
+}

@@ -1,0 +1,72 @@
+//! [`Patience`]: how long a caller waits for a reply that is late.
+//!
+//! A connection cannot tell a slow server from a silent one until the reply arrives. Whether that is worth waiting for
+//! depends on the caller:
+//!
+//! | the caller | waits |
+//! | --- | --- |
+//! | a call with a `wait`, a job or `connect` | until its deadline, or until the store has not replied for the whole outage limit |
+//! | a renewal, a probe or a ping | until its connection is given up; the watchdog stops the holder when the lease ends |
+//! | any other | for the server's limit, which is usually the timeout, so it needs no `Patience` |
+//!
+//! The value is local to the caller's task. Passing it as an argument would change the public trait `Store`.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+tokio::task_local! {
+    static PATIENCE: Patience;
+}
+
+/// Longer than any connection is kept without a reply.
+const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The limits of one caller.
+pub(crate) struct Patience {
+    until: Option<Instant>,
+    max_outage: Duration,
+    /// When the caller's requests began to fail. Without it, each retry could wait for the whole outage limit again.
+    failing_since: Cell<Option<Instant>>,
+}
+
+impl Patience {
+    /// Waits until the end of a `wait`, if it has one, but not through an outage longer than `max_outage`.
+    pub(crate) fn new(until: Option<Instant>, max_outage: Duration) -> Self {
+        Self { until, max_outage, failing_since: Cell::new(None) }
+    }
+
+    /// Waits for as long as the connection is kept.
+    pub(crate) fn unlimited() -> Self {
+        Self::new(None, UNLIMITED)
+    }
+
+    /// Applies to all requests that `work` makes on its own task.
+    pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        PATIENCE.scope(self, work)
+    }
+}
+
+/// Returns until when the current caller waits for a server that has been silent `since` then; `None` if it waits only
+/// for the server's limit. The `allowance` of a slow server does not count as an outage.
+pub(crate) fn deadline(since: Instant, allowance: Duration) -> Option<Instant> {
+    let deadline = PATIENCE.try_with(|patience| {
+        let end = patience.failing_since.get().unwrap_or(since) + allowance + patience.max_outage;
+        patience.until.map_or(end, |until| until.min(end))
+    });
+    deadline.ok()
+}
+
+/// Records that the caller's requests have failed `since` then, and returns when their outage began.
+pub(crate) fn note_failure(since: Instant) -> Instant {
+    let began = PATIENCE.try_with(|patience| {
+        let began = patience.failing_since.get().map_or(since, |earlier| earlier.min(since));
+        patience.failing_since.set(Some(began));
+        began
+    });
+    began.unwrap_or(since)
+}
+
+/// Records that the store has served the caller, which ends an outage.
+pub(crate) fn note_reply() {
+    let _ = PATIENCE.try_with(|patience| patience.failing_since.set(None));
+}
