@@ -34,6 +34,7 @@ mod hot;
 mod keys;
 mod lookalikes;
 mod model;
+mod on_loss;
 mod once;
 mod placeholder;
 #[cfg(test)]
@@ -86,6 +87,7 @@ use crate::model::Lock;
 /// | `renew` | whether the lock is renewed while the body runs | `true` |
 /// | `max_hold` | how long the body may run before it is stopped | no limit |
 /// | `min_hold` | how long the lock stays taken at least, even after a quick body | none |
+/// | `on_loss` | what a running body does if its lock expires or is taken: `"stop"` or `"finish"` | `"stop"` |
 /// | `once` | for how long after a success the body does not run again for this key, such as `"3d"` | none |
 /// | `done` | what a call returns if `once` skips its body, such as `Ok(())` | `once` needs this or `replay` |
 /// | `replay` | takes no value; a call that `once` skips returns the first call's result | none |
@@ -285,6 +287,26 @@ use crate::model::Lock;
 ///     Some(12)
 /// }
 /// ```
+///
+/// # Finishing after a loss
+///
+/// When a lock expires or is taken, its body is stopped at an `await`. If stopping halfway is worse
+/// than an overlap with the next holder, let the body finish:
+///
+/// ```
+/// # use lock_runtime::{LockError, redis_lock};
+/// # async fn exchange(_: u64) -> String { String::new() }
+/// # async fn save(_: u64, _: &str) {}
+/// #[redis_lock(key = "token:<tenant>", ttl = "30s", max_hold = "1m", on_loss = "finish")]
+/// async fn refresh(tenant: u64) -> Result<String, LockError> {
+///     let token = exchange(tenant).await; // the old token is now invalid
+///     save(tenant, &token).await;
+///     Ok(token)
+/// }
+/// ```
+///
+/// The caller gets the body's own result, and the loss is logged and counted. `max_hold` and the
+/// limit of a shutdown still stop the body, and so does a caller that drops the future.
 ///
 /// # The lease
 ///

@@ -12,6 +12,7 @@ use syn::{Error, Expr, ExprLit, Lit, Result};
 use crate::args::{Args, string, ungroup};
 use crate::duration;
 use crate::errors::{all, both, message};
+use crate::on_loss::OnLoss;
 
 pub(crate) struct Times {
     pub(crate) ttl: Time,
@@ -119,8 +120,9 @@ impl Times {
             }
             _ => Ok(()),
         };
+        let stops_at_ttl = !self.renew && matches!(OnLoss::check(args), Ok(OnLoss::Stop));
         let never_reached = match (max_hold, ttl) {
-            (Some(max_hold), Some(ttl)) if !self.renew && max_hold >= ttl => {
+            (Some(max_hold), Some(ttl)) if stops_at_ttl && max_hold >= ttl => {
                 let wrong =
                     "`max_hold` is never reached: without renewal, the lock ends after its `ttl`";
                 let help = "remove `max_hold` or `renew = false`";

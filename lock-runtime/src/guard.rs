@@ -3,7 +3,7 @@
 //! A guard owns a [`GrantedLease`], which the watchdog renews, and is the only value that can release it. With several
 //! keys, the guard of the first key owns the guards of the others.
 //!
-//! This file polls work under the lease, and stops it at a loss. [`release`] ends the hold, awaited or on drop, and
+//! [`work`] polls work under the lease, and stops it at a loss. [`release`] ends the hold, awaited or on drop, and
 //! [`stream`] holds the lock for a streamed response. [`held`] keeps the guards of a call that still lacks some keys.
 //!
 //! A guard never relies on the watchdog to learn that time is up: it reads the clock before each poll of the work.
@@ -11,27 +11,28 @@
 pub(crate) mod held;
 mod release;
 mod stream;
+pub(crate) mod work;
 
 use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{fmt, iter};
 
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use self::work::StopSignal;
 use crate::clock::noting_polls;
 use crate::error::{LockError, LossCause};
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::lease::granted::GrantedLease;
-use crate::lease::reentry;
 use crate::lease::terms::Terms;
 use crate::manager::LockManager;
 use crate::manager::hot::Place;
-use crate::store::{BoxFuture, Record};
+use crate::store::Record;
 #[cfg(feature = "serde")]
 use crate::value::RecordValue;
 
@@ -111,11 +112,11 @@ impl LockGuard {
 
     /// Begins the hold, and fills in the view of the lease that the body already has. Until now, the request could
     /// still fail, so the lock did not count as held in metrics, and `min_hold` did not apply.
-    pub(crate) fn begin(&self, view: Option<&Lease>) {
+    pub(crate) fn begin(&self, view: Option<&Lease>, max_hold: Option<Duration>) {
         if let Some(view) = view {
             view.begin(self.leases());
         }
-        self.leases().for_each(|lease| lease.begin());
+        self.leases().for_each(|lease| lease.begin(max_hold));
     }
 
     fn others(&self) -> &[Self] {
@@ -417,11 +418,19 @@ impl LockGuard {
     ///
     /// Dropping the future drops `work`; the lock stays held.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, LockError> {
-        let mut loss = LossSignal::default();
+        let mut stop = StopSignal::default();
         let mut work = pin!(work);
-        let output = poll_fn(|cx| self.poll_held(&mut loss, work.as_mut(), cx)).await?;
-        // The lease may have ended during the last poll of `work`.
-        self.check_held().map(|()| output)
+        poll_fn(|cx| {
+            let mut output = Poll::Pending;
+            let mut poll = |cx: &mut Context<'_>| {
+                work.as_mut().poll(cx).map(|value| output = Poll::Ready(value))
+            };
+            ready!(self.poll_work(&mut stop, &mut poll, cx))?;
+            // The lease may have ended during the last poll of `work`.
+            self.check_held()?;
+            output.map(Ok)
+        })
+        .await
     }
 
     /// Fails if a lease is lost. This reads the clock, because the watchdog may be late: after a suspension of the
@@ -430,39 +439,7 @@ impl LockGuard {
         self.leases()
             .try_for_each(|lease| lease.loss().map_or(Ok(()), |cause| Err(lease.lost_error(cause))))
     }
-
-    /// Polls `body` unless the lease is lost.
-    pub(crate) fn poll_held<F: Future>(
-        &self,
-        loss: &mut LossSignal,
-        body: Pin<&mut F>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<F::Output, LockError>> {
-        self.check_held()?;
-        let _entered = self.lease.enter();
-        let output = reentry::while_holding(self.manager.id(), self.keys(), || body.poll(cx));
-        // The body may now sleep for a long time, so a loss has to wake its task. The signal is created only here,
-        // which saves an allocation for bodies that never wait.
-        if output.is_pending()
-            && loss.get_or_insert_with(|| self.loss_signal()).as_mut().poll(cx).is_ready()
-        {
-            self.check_held()?;
-        }
-        output.map(Ok)
-    }
-
-    fn loss_signal(&self) -> BoxFuture<'static, LossCause> {
-        if self.others().is_empty() {
-            let lease = Arc::clone(&self.lease);
-            return Box::pin(async move { lease.ended().await });
-        }
-        let lease = self.lease();
-        Box::pin(async move { lease.lost().await })
-    }
 }
-
-/// Wakes a body's task when a lease is lost; created when the body first has to wait.
-pub(crate) type LossSignal = Option<BoxFuture<'static, LossCause>>;
 
 impl fmt::Debug for LockGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

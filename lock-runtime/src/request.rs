@@ -33,7 +33,7 @@ use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::key::Key;
 use crate::lease::Lease;
-use crate::lease::spec::Spec;
+use crate::lease::spec::{OnLoss, Spec};
 use crate::manager::LockManager;
 use crate::store::Limit;
 
@@ -458,6 +458,12 @@ impl LockRequest {
     /// ```
     pub fn hot(mut self) -> Self {
         self.0.spec.is_hot = true;
+        self
+    }
+
+    /// Sets the attribute's `on_loss`. A guard needs no such option, because it stops only work inside its `run`.
+    pub(crate) fn on_loss(mut self, on_loss: OnLoss) -> Self {
+        self.0.spec.on_loss = on_loss;
         self
     }
 

@@ -226,7 +226,8 @@ impl TestStore {
     }
 
     /// Takes a lock away from its holders, whose work is stopped at once, and hands it over to the next waiter,
-    /// whose work may begin a moment earlier. A lease without renewal notices nothing and runs to its end.
+    /// whose work may begin a moment earlier. A lease without renewal notices nothing and runs to its end. A body with
+    /// `on_loss = "finish"` sees the loss in its lease, and goes on.
     ///
     /// ```
     /// # use lock_runtime::testing::TestStore;

@@ -8,6 +8,7 @@ mod optional_key;
 mod rush;
 mod shop;
 mod tests;
+mod token;
 
 use std::time::Duration;
 

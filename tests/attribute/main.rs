@@ -13,6 +13,7 @@ mod key_macro;
 mod keys;
 mod lints;
 mod macros;
+mod on_loss;
 mod once;
 mod options;
 mod other_attributes;

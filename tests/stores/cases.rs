@@ -70,6 +70,7 @@ pub(crate) fn standard<B: Backend>() -> Cases {
     all.extend(list_cases!(queue => cases {}));
     all.extend(cases! {
         hands_over_without_polling
+        finishes_a_body_after_its_loss
         refuses_only_what_it_cannot_do
         names_a_missing_runtime
         passes_a_hot_lock_on_from_a_busy_thread

@@ -8,6 +8,7 @@ use syn::{Expr, Ident, LitStr, Path};
 use crate::holders::Holders;
 use crate::keys::{Key, Keys};
 use crate::model::Lock;
+use crate::on_loss::OnLoss;
 use crate::placeholder::Value;
 use crate::template::Part;
 use crate::times::{Time, Times, Wait};
@@ -29,7 +30,11 @@ pub(super) fn request(lock: &Lock) -> TokenStream {
         quote_spanned!(at_manager=> &(#manager),)
     });
     let request = Ident::new(if manager.is_some() { "request_on" } else { "request" }, site);
-    quote_spanned!(site=> #runtime::__private::#request(#manager #name, #keys)#times #holders #hot)
+    let request = quote_spanned!(site=> #runtime::__private::#request(#manager #name, #keys)#times #holders #hot);
+    match lock.on_loss {
+        OnLoss::Stop => request,
+        OnLoss::Finish => quote_spanned!(site=> #runtime::__private::finish_on_loss(#request)),
+    }
 }
 
 /// Generates the name of the lock, and its keys.

@@ -11,6 +11,7 @@ use std::pin::Pin;
 use crate::attribute::run::{Acquiring, Run};
 use crate::error::LockError;
 use crate::guard::LockGuard;
+use crate::lease::spec::OnLoss;
 use crate::manager::LockManager;
 
 #[cfg(feature = "macros")]
@@ -41,6 +42,11 @@ pub fn request_on(
     target: impl Target,
 ) -> LockRequest {
     target.request(Ok(manager.clone())).template(template)
+}
+
+/// Applies `on_loss = "finish"`.
+pub fn finish_on_loss(request: LockRequest) -> LockRequest {
+    request.on_loss(OnLoss::Finish)
 }
 
 /// What a function locks: one key or several.
@@ -177,8 +183,10 @@ pub fn run<F: Future, E>(
     on_failure: OnFailure<E, F::Output>,
     body: Pin<&mut Option<F>>,
 ) -> impl Future<Output = F::Output> {
-    Run::new(request.into_future(), on_failure, |_: &F::Output, _: &LockGuard| {}, body)
+    Run::new(request.into_future(), on_failure, record_nothing, body)
 }
+
+fn record_nothing<R>(_output: &R, _guard: &LockGuard) {}
 
 /// Takes the lock of a function with `once`; `None` for a duplicate.
 ///

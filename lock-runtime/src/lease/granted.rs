@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tracing::Span;
 
 use super::renewal::{Action, Event, LeaseState};
-use super::spec::Spec;
+use super::spec::{OnLoss, Spec};
 use super::terms::Terms;
 use crate::clock::lease::Clock;
 use crate::clock::now;
@@ -59,6 +59,9 @@ pub(crate) struct GrantedLease {
     pub(crate) replays: bool,
     /// Whether other calls of a `hot` run use the same token, before or after this one.
     pub(crate) is_hot: bool,
+    pub(crate) on_loss: OnLoss,
+    /// When `max_hold` stops a body that outlasts its lease; set only with [`OnLoss::Finish`].
+    finish_by: OnceLock<Instant>,
     /// The record of finished work that is still to be written.
     owed_record: Mutex<Option<Record>>,
     /// Until when the key stays taken, for `min_hold`; unset until the holder has the lock.
@@ -97,7 +100,7 @@ impl GrantedLease {
     ) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let Grant { token, fence, contended, sent, arrived, clock } = grant;
-        let Spec { template, terms, limit, once, replays, is_hot, .. } = *spec;
+        let Spec { template, terms, limit, once, replays, is_hot, on_loss, .. } = *spec;
         let granted = now();
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
@@ -110,6 +113,8 @@ impl GrantedLease {
             once,
             replays,
             is_hot,
+            on_loss,
+            finish_by: OnceLock::new(),
             owed_record: Mutex::default(),
             keep_until: OnceLock::new(),
             waited: granted - started,
@@ -226,12 +231,21 @@ impl GrantedLease {
         self.was_overdue(self.clock.now())
     }
 
-    /// Begins the hold: the caller now has the lock.
-    pub(crate) fn begin(&self) {
+    /// Begins the hold: the caller now has the lock. `max_hold` is that of the request, because with `once` or several
+    /// keys, the lease was granted without one.
+    pub(crate) fn begin(&self, max_hold: Option<Duration>) {
+        if let (OnLoss::Finish, Some(max_hold)) = (self.on_loss, max_hold) {
+            let _ = self.finish_by.set(self.clock.now() + max_hold);
+        }
         if !self.terms.min_hold.is_zero() {
             let _ = self.keep_until.set(now() + self.terms.min_hold);
         }
         self.report_grant();
+    }
+
+    /// For how much longer a body may run after the loss of this lease; `None` without a `max_hold`.
+    pub(crate) fn time_to_finish(&self) -> Option<Duration> {
+        Some(self.finish_by.get()?.saturating_duration_since(self.clock.now()))
     }
 
     /// See [`LeaseState::is_lost_outside_work`].

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::terms::Terms;
+use crate::error::LossCause;
 use crate::store::{Limit, Store};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
@@ -26,6 +27,20 @@ pub(crate) struct Spec {
     pub(crate) is_hot: bool,
     /// See [`Claim::checks_record`](crate::store::Claim::checks_record).
     pub(crate) checks_record: bool,
+    pub(crate) on_loss: OnLoss,
+}
+
+/// What becomes of a running body when its lock expires or is taken; see `guard/work.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnLoss {
+    Stop,
+    Finish,
+}
+
+impl OnLoss {
+    pub(crate) fn stops_at(self, cause: LossCause) -> bool {
+        self == Self::Stop || !matches!(cause, LossCause::Expired | LossCause::Taken)
+    }
 }
 
 impl Default for Spec {
@@ -41,6 +56,7 @@ impl Default for Spec {
             replays: false,
             is_hot: false,
             checks_record: false,
+            on_loss: OnLoss::Stop,
         }
     }
 }

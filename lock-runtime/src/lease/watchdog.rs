@@ -24,6 +24,7 @@ use std::{io, mem, process, thread};
 
 use tokio::runtime;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use super::backlog::Backlog;
 use super::granted::GrantedLease;
@@ -54,6 +55,7 @@ impl Watchdog {
             agenda: Mutex::default(),
             wake: Notify::new(),
             resume_probes: Notify::new(),
+            holders_stopped: CancellationToken::new(),
             backlog: Arc::new(Backlog::new()),
         }))
     }
@@ -140,7 +142,13 @@ impl Watchdog {
                 self.0.reschedule(&lease);
             }
         }
+        self.0.holders_stopped.cancel();
         self.0.release_orphans();
+    }
+
+    /// Returns the signal by which a shutdown stops the bodies that run on after the loss of their leases.
+    pub(crate) fn holders_stopped(&self) -> &CancellationToken {
+        &self.0.holders_stopped
     }
 
     /// Returns the leases whose guards have not released them yet, including those that are lost.
@@ -175,6 +183,7 @@ struct Worker {
     wake: Notify,
     /// Notified when a lease begins while probes are suspended.
     resume_probes: Notify,
+    holders_stopped: CancellationToken,
     backlog: Arc<Backlog>,
 }
 

@@ -69,7 +69,7 @@ impl RequestOptions {
         let guard = result.map_err(|error| failed(error, now() - started))?;
         // A shutdown may have begun just as the grant arrived. No body starts then, and the guard is dropped.
         manager.check_open()?;
-        guard.begin(self.lease.as_ref());
+        guard.begin(self.lease.as_ref(), spec.terms.max_hold);
         Ok(guard)
     }
 

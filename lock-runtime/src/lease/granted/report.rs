@@ -87,6 +87,14 @@ impl GrantedLease {
         });
     }
 
+    /// Logs that a body was stopped which had gone on after its loss. The loss is not counted again.
+    pub(crate) fn report_stop_after_loss(&self, cause: LossCause) {
+        let Self { key, template, .. } = self;
+        self.report(|| {
+            tracing::warn!(key = %key.logged(), template, %cause, "stopped a body that had lost its lock");
+        });
+    }
+
     pub(crate) fn report_release(&self) {
         let Self { key, template, waited, .. } = self;
         self.report(|| {
