@@ -159,6 +159,7 @@ impl Claim {
             wait_left: self.wait_until.map(|until| until.saturating_duration_since(now())),
             outage: now() - failing_since,
             max_outage: self.max_outage,
+            allowance: patience::allowance(),
         };
         // Before its first reply, the claim has no position to keep.
         let repeats = self.has_waited() && retry::decide(error, situation) == Retry::AfterDelay;

@@ -11,7 +11,8 @@
 //!
 //! The value is local to the caller's task. Passing it as an argument would change the public trait `Store`.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 tokio::task_local! {
@@ -27,12 +28,20 @@ pub(crate) struct Patience {
     max_outage: Duration,
     /// When the caller's requests began to fail. Without it, each retry could wait for the whole outage limit again.
     failing_since: Cell<Option<Instant>>,
+    /// The last server that has kept the caller waiting.
+    server: RefCell<Option<Arc<dyn SlowServer>>>,
+}
+
+/// A server whose reply times are measured.
+pub(crate) trait SlowServer: Send + Sync {
+    /// Returns how much of a caller's wait its recent delays explain.
+    fn allowance(&self) -> Duration;
 }
 
 impl Patience {
     /// Waits until the end of a `wait`, if it has one, but not through an outage longer than `max_outage`.
     pub(crate) fn new(until: Option<Instant>, max_outage: Duration) -> Self {
-        Self { until, max_outage, failing_since: Cell::new(None) }
+        Self { until, max_outage, failing_since: Cell::new(None), server: RefCell::new(None) }
     }
 
     /// Waits for as long as the connection is kept.
@@ -47,13 +56,25 @@ impl Patience {
 }
 
 /// Returns until when the current caller waits for a server that has been silent `since` then; `None` if it waits only
-/// for the server's limit. The `allowance` of a slow server does not count as an outage.
-pub(crate) fn deadline(since: Instant, allowance: Duration) -> Option<Instant> {
+/// for the server's limit.
+pub(crate) fn deadline(since: Instant) -> Option<Instant> {
     let deadline = PATIENCE.try_with(|patience| {
-        let end = patience.failing_since.get().unwrap_or(since) + allowance + patience.max_outage;
+        let end = patience.failing_since.get().unwrap_or(since) + allowance() + patience.max_outage;
         patience.until.map_or(end, |until| until.min(end))
     });
     deadline.ok()
+}
+
+/// Records which server the caller is waiting for.
+pub(crate) fn note_server(server: Arc<dyn SlowServer>) {
+    let _ = PATIENCE.try_with(|patience| patience.server.replace(Some(server)));
+}
+
+/// Returns by how much the caller's outage limit is extended, because its server is slow. The retry policy adds this
+/// too, or a call whose connection is replaced would have used up its limit with one late request.
+pub(crate) fn allowance() -> Duration {
+    let server = PATIENCE.try_with(|patience| patience.server.borrow().clone());
+    server.ok().flatten().map_or(Duration::ZERO, |server| server.allowance())
 }
 
 /// Records that the caller's requests have failed `since` then, and returns when their outage began.

@@ -42,6 +42,8 @@ pub(crate) struct Situation {
     pub(crate) outage: Duration,
     /// The longest outage that the call tolerates.
     pub(crate) max_outage: Duration,
+    /// How much longer it waits for a server that is known to be slow.
+    pub(crate) allowance: Duration,
 }
 
 /// The decision of the policy.
@@ -57,20 +59,20 @@ pub(crate) enum Retry {
 
 /// Decides whether a request that has failed with `error` is repeated.
 pub(crate) fn decide(error: &StoreError, situation: Situation) -> Retry {
+    // Slowness explains a timeout, but not a refused connection.
+    let allowance = if error.is_timeout() { situation.allowance } else { Duration::ZERO };
+    let is_outage_too_long = situation.outage >= situation.max_outage + allowance;
     match error {
         StoreError::Refused(_) => Retry::Never,
         // The call has waited out the whole outage for this one reply, and no other connection has worked meanwhile.
-        _ if error.is_timeout()
-            && has_time(situation.wait_left)
-            && situation.outage >= situation.max_outage =>
-        {
+        _ if error.is_timeout() && has_time(situation.wait_left) && is_outage_too_long => {
             Retry::Never
         }
         // An idle connection may have been dead for an hour. Only a new one shows whether the server is dead as well.
         StoreError::Disconnected(_) if situation.is_first_failure => Retry::AtOnce,
         _ if situation.late_grants >= MAX_LATE_GRANTS => Retry::Never,
         _ if !has_time(situation.wait_left) => Retry::Never,
-        _ if situation.outage >= situation.max_outage => Retry::Never,
+        _ if is_outage_too_long => Retry::Never,
         _ => Retry::AfterDelay,
     }
 }
@@ -98,6 +100,7 @@ mod tests {
             wait_left: Some(MS * 101),
             outage: MS * 4_999,
             max_outage: MS * 5_000,
+            allowance: Duration::ZERO,
         }
     }
 
@@ -123,6 +126,13 @@ mod tests {
         let first =
             Situation { is_first_failure: true, wait_left: Some(Duration::ZERO), ..waiting() };
         assert_eq!(decisions(first), [Retry::Never, Retry::Never, Retry::AtOnce, Retry::Never]);
+    }
+
+    #[test]
+    fn extends_the_outage_limit_only_for_timeouts() {
+        let slow = Situation { outage: MS * 6_000, allowance: MS * 2_000, ..waiting() };
+        assert_eq!(decide(&StoreError::no_reply(), slow), Retry::AfterDelay);
+        assert_eq!(decide(&StoreError::not_executed("connection refused"), slow), Retry::Never);
     }
 
     #[test]

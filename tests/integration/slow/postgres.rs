@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use harness::{Disk, Mode, Postgres, Proxy};
 use lock_runtime::LockManager;
 use tokio::time::sleep;
@@ -127,4 +128,40 @@ async fn tries_a_second_replacement_and_then_shuts_down() {
     take_turn(locks.lock("k").wait(PATIENCE)).await;
     locks.shutdown_within(TIMEOUT * 6).await;
     assert!(events.containing("shut down with").is_empty());
+}
+
+/// The waiter's request is built before the first late reply, and waits behind the batch that gets that reply.
+#[tokio::test]
+async fn allows_for_the_delay_in_a_poll_that_was_queued() {
+    let server = Postgres::start().await;
+    let (proxy, near) = (Proxy::start(server.addr()), connect(server.url()).await);
+    let url = format!("postgres://postgres@{}/postgres", proxy.addr());
+    let (slow, owner) = (LockManager::connect(url).await.unwrap(), client(&server.url()).await);
+    let _held = near.lock("queue").await.unwrap();
+    proxy.to_client(Mode::Delay(ms(3_000)));
+    let start = |key| tokio::spawn(slow.lock(key).wait_forever().into_future());
+    let _ahead = [start("direct"), start("batch")];
+    wait_until("the batch has arrived", async || near.holder("batch").await.unwrap().is_some())
+        .await;
+
+    let _waiter = start("queue");
+
+    let waiters = "SELECT count(*) FROM lock_runtime.waiter";
+    wait_until("the waiter has joined", async || count(&owner, waiters).await == 1).await;
+    assert_eq!(count(&owner, &format!("{waiters} WHERE poll_ms > 3000")).await, 1);
+}
+
+/// The batch has two kinds of call, whose commits together take longer than the limit.
+#[tokio::test]
+async fn takes_each_statement_of_a_batch_as_a_sign_of_life() {
+    let Some(events) = Capture::in_own_process().await else { return };
+    let server = Postgres::start().await;
+    let owner = delay_commits(&server, ms(1_300)).await;
+    let trigger = "CREATE CONSTRAINT TRIGGER each AFTER INSERT ON lock_runtime.lease INITIALLY DEFERRED \
+                   FOR EACH ROW WHEN (NEW.key LIKE 'k%') EXECUTE FUNCTION linger()";
+    owner.batch_execute(trigger).await.unwrap();
+    let locks = LockManager::builder().timeout(TIMEOUT * 2).connect(server.url()).await.unwrap();
+    let requests = [locks.lock("direct"), locks.lock("k1"), locks.lock("k2").shared()];
+    join_all(requests.map(|request| take_turn(request.wait(PATIENCE)))).await;
+    assert!(!events.has("k1", "abandoned") && !events.has("k2", "abandoned"));
 }

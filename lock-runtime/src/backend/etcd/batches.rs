@@ -13,7 +13,7 @@ use super::error::{classify, is_lease_gone, require_own};
 use super::grpc::{Grpc, TXN};
 use super::txn::{TxnRequest, TxnResponse};
 use crate::backend::remote::health::Health;
-use crate::backend::remote::sender::Transport;
+use crate::backend::remote::sender::{Progress, Transport};
 use crate::backend::remote::silence::SilenceWatch;
 use crate::backend::remote::socket::Sockets;
 use crate::backend::sessions::creation::Creation;
@@ -86,7 +86,7 @@ impl Transport for Batches {
         bytes + next.bytes <= MAX_BYTES && writes.all(is_compatible)
     }
 
-    async fn send(&self, batch: Vec<Job>) -> Vec<bool> {
+    async fn send(&self, batch: Vec<Job>, _: &Progress) -> Vec<bool> {
         let size = batch.len();
         let mut txns = Vec::new();
         let mut callers = Vec::new();

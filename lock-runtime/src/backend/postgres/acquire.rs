@@ -48,11 +48,7 @@ pub(super) async fn take(
     let may_wait = waiter.may_queue(Instant::now());
     let mut subscription = may_wait.then(|| listener.subscribe_if_listening(token)).flatten();
     loop {
-        // The interval also decides for how long the server counts the waiter as alive, and keeps a hand-over for it.
-        // With late replies, both would be over before the next poll arrives. The waiter still polls at the usual
-        // interval.
-        let allowance = pool.latency().allowance();
-        let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval() + allowance);
+        let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
         let key = claim.key.clone();
         let inbox = listener.channel();
         let acquire = Acquire { key, token, ttl, is_fenced, checks_record, limit, interval, inbox };
@@ -92,6 +88,8 @@ pub(super) async fn take(
             outcome => return Err(unexpected(outcome)),
         }
         let mut queued = read_queued(&reply)?;
+        // The batcher has added the allowance to the interval, but the waiter still polls as often as usual.
+        let allowance = pool.latency().allowance();
         queued.poll_in = queued.poll_in.saturating_sub(allowance).max(waiter.poll_interval());
         // Without notifications, the waiter polls early. The server is not told so, because it takes a waiter for dead
         // after three of its intervals. With 100 ms, a delay of a fifth of a second would cost the waiter its position.

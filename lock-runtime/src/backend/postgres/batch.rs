@@ -23,7 +23,7 @@ use super::session::Session;
 use super::statement::{Statement, claimant};
 use crate::backend::remote::health::Health;
 use crate::backend::remote::latency::Latency;
-use crate::backend::remote::sender::{Lane, Transport};
+use crate::backend::remote::sender::{Lane, Progress, Transport};
 use crate::key::Key;
 
 /// The most requests in a batch if each needs a statement of its own. Each may wait for the disk, and the whole batch
@@ -133,24 +133,24 @@ impl Transport for Batcher {
         !matches!((lane, request), (Lane::Other, Request::Other(_)))
     }
 
-    async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
+    async fn send(&self, batch: Vec<Request>, progress: &Progress) -> Vec<Reply> {
         // `joins` never mixes the two, so one list stays empty, and the replies keep the order of the batch.
         let mut calls = Vec::new();
         let mut statements = Vec::new();
         for request in batch {
             match request {
-                Request::Call(call, rules) => calls.push((call, rules)),
+                Request::Call(call, rules) => calls.push((self.allow_for_delay(call), rules)),
                 Request::Other(statement) => statements.push(statement),
             }
         }
         if self.dialect.has_batches && calls.len() > 1 {
-            return self.send_by_kind(&calls).await;
+            return self.send_by_kind(&calls, progress).await;
         }
         // A single call, or a schema without batches: each call is a statement, and gets all of its rows.
         for entry @ (call, _) in &calls {
             statements.push(call::statement(call.sql(self.dialect), iter::once(entry)));
         }
-        join_all(statements.iter().map(|statement| self.session.execute(statement))).await
+        self.execute(&statements, progress).await
     }
 
     fn is_from_server(&self, reply: &Reply) -> bool {
@@ -167,9 +167,32 @@ impl Transport for Batcher {
 }
 
 impl Batcher {
+    /// Extends the interval that a waiter names, which decides for how long the server counts it as alive, and keeps a
+    /// hand-over for it. With late replies, both would be over before the next poll arrives. This is done only now,
+    /// because the poll may have been queued before the first late reply.
+    fn allow_for_delay(&self, mut call: Call) -> Call {
+        if let Call::Acquire(Acquire { interval: Some(interval), .. }) = &mut call {
+            *interval += self.latency.allowance();
+        }
+        call
+    }
+
+    /// Executes the statements of a batch. Each waits for a flush of its own, so on a slow disk, the connection would
+    /// look silent if only the last reply counted.
+    async fn execute(&self, statements: &[Statement], progress: &Progress) -> Vec<Reply> {
+        let execute = |statement| async move {
+            let reply = self.session.execute(statement).await;
+            if statements.len() > 1 && reply.is_ok() {
+                progress.record_partial_reply();
+            }
+            reply
+        };
+        join_all(statements.iter().map(execute)).await
+    }
+
     /// Sends one statement for each kind of call, such as plain locks and members of groups. If a batch ended at each
     /// change of the kind, calls whose kinds alternate would commit one by one.
-    async fn send_by_kind(&self, calls: &[(Call, BatchRules)]) -> Vec<Reply> {
+    async fn send_by_kind(&self, calls: &[(Call, BatchRules)], progress: &Progress) -> Vec<Reply> {
         let mut kinds = BTreeMap::<_, Vec<_>>::new();
         for (index, entry @ (call, rules)) in calls.iter().enumerate() {
             // Acquires come last, and so find the keys free that this batch releases.
@@ -185,8 +208,7 @@ impl Batcher {
             statement.is_large |= kinds.len() > 1;
             statements.push(statement);
         }
-        let executed =
-            join_all(statements.iter().map(|statement| self.session.execute(statement))).await;
+        let executed = self.execute(&statements, progress).await;
         let mut replies = vec![Ok(Vec::new()); calls.len()];
         for (calls, reply) in kinds.values().zip(executed) {
             let claimants = calls.iter().map(|(_, (call, _))| call.claimant());

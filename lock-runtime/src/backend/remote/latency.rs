@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock::now;
+use crate::store::patience::{self, SlowServer};
 use crate::sync::lock;
 
 /// The longest limit, in timeouts. It bounds the wait for a server that is slow at first, and then falls silent.
@@ -30,6 +31,7 @@ const RECOVERED_AFTER: u32 = 30;
 pub(crate) struct Latency {
     /// The name of the server, for the log.
     server: Arc<str>,
+    shard: Option<Arc<str>>,
     shared: Arc<Measurements>,
 }
 
@@ -48,11 +50,16 @@ struct Measurements {
     overdue: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct SlowPeriod {
+    /// The shard that has sent the last late reply. Quick replies of the others do not show that it has recovered.
+    shard: Option<Arc<str>>,
     /// The longest recent delay; zero once replies are in time again.
     peak: Duration,
     peak_at: Instant,
+    /// The longest delay since the peak, which takes its place. If the latest delay did, one reply that is only a little
+    /// late would lower the limit below the usual delay.
+    next_peak: Duration,
     last_late_reply: Instant,
     /// When the first quick reply of this period arrived.
     first_quick_reply: Option<Instant>,
@@ -65,12 +72,17 @@ impl Latency {
     pub(crate) fn new(server: &str, timeout: Duration, connect_limit: Duration) -> Self {
         let (is_slow, slow, overdue) = Default::default();
         let shared = Measurements { timeout, connect_limit, is_slow, slow, overdue };
-        Self { server: server.into(), shared: Arc::new(shared) }
+        Self { server: server.into(), shard: None, shared: Arc::new(shared) }
     }
 
     /// Returns the same measurements under the name of one member, for servers that can take each other's place.
     pub(crate) fn of_member(&self, member: &str) -> Self {
-        Self { server: member.into(), shared: Arc::clone(&self.shared) }
+        Self { server: member.into(), ..self.clone() }
+    }
+
+    /// Returns the same measurements for one of several servers that are in use at the same time.
+    pub(crate) fn of_shard(&self, address: &Arc<str>) -> Self {
+        Self { shard: Some(Arc::clone(address)), ..self.of_member(address) }
     }
 
     /// Returns the manager's `timeout`.
@@ -100,6 +112,11 @@ impl Latency {
         self.allowance_in(self.period())
     }
 
+    /// Extends the outage limit of the current caller by the [allowance](Self::allowance), also for its retries.
+    pub(super) fn extend_patience(&self) {
+        patience::note_server(Arc::new(self.clone()));
+    }
+
     /// Returns a limit that is `usual` for a healthy server, and grows in proportion to [`limit`](Self::limit).
     pub(crate) fn scale(&self, usual: Duration) -> TimeLimit {
         TimeLimit(usual, Some(self.clone()))
@@ -120,8 +137,10 @@ impl Latency {
         let mut state = lock(&self.shared.slow);
         if is_late {
             let begun = SlowPeriod {
+                shard: self.shard.clone(),
                 peak,
                 peak_at: now,
+                next_peak: Duration::ZERO,
                 last_late_reply: now,
                 first_quick_reply: None,
                 is_last_reply_late: true,
@@ -131,16 +150,19 @@ impl Latency {
         }
         state.take_if(|slow| self.is_over(slow));
         if let Some(slow) = &mut *state {
-            slow.is_last_reply_late = is_late;
             if is_late {
+                (slow.is_last_reply_late, slow.shard) = (true, self.shard.clone());
                 slow.has_relapsed |=
                     slow.first_quick_reply.is_some_and(|quick| now - quick >= delay);
-            } else {
+            } else if slow.shard == self.shard {
+                slow.is_last_reply_late = false;
                 slow.first_quick_reply.get_or_insert(now);
             }
             let quiet_since = if is_late { slow.peak_at } else { slow.last_late_reply };
+            slow.next_peak = slow.next_peak.max(peak);
             if peak >= slow.peak || now - quiet_since >= self.timeout() * FALL_BACK_AFTER {
-                (slow.peak, slow.peak_at) = (peak, now);
+                let peak = if is_late { slow.next_peak } else { Duration::ZERO };
+                (slow.peak, slow.peak_at, slow.next_peak) = (peak, now, Duration::ZERO);
             }
         }
         let is_slow = state.is_some();
@@ -171,7 +193,7 @@ impl Latency {
             return None;
         }
         // An idle manager gets no quick replies, and would keep a long limit for ever.
-        lock(&self.shared.slow).filter(|slow| !self.is_over(slow))
+        lock(&self.shared.slow).clone().filter(|slow| !self.is_over(slow))
     }
 
     fn allowance_in(&self, period: Option<SlowPeriod>) -> Duration {
@@ -180,6 +202,12 @@ impl Latency {
 
     fn is_over(&self, slow: &SlowPeriod) -> bool {
         now() - slow.last_late_reply >= self.timeout() * RECOVERED_AFTER
+    }
+}
+
+impl SlowServer for Latency {
+    fn allowance(&self) -> Duration {
+        self.allowance()
     }
 }
 
@@ -217,7 +245,7 @@ mod tests {
             (3, 3_000, 6),
             (9, 1, 6),
             (0, 2_000, 6),
-            (1, 2_000, 4),
+            (1, 1_000, 4),
             (10, 1, 1),
             (0, 8_000, 10),
         ] {
@@ -227,5 +255,15 @@ mod tests {
         }
         advance(SECOND * 30).await;
         assert_eq!(latency.limit(), SECOND, "the limit has outlasted an idle time");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keeps_the_limit_until_the_slow_shard_is_quick() {
+        let slow = Latency::new("cluster", SECOND, SECOND).of_shard(&"slow".into());
+        slow.record(SECOND * 3);
+        slow.of_shard(&"other".into()).record(Duration::ZERO);
+        assert_eq!(slow.limit(), SECOND * 6);
+        slow.record(Duration::ZERO);
+        assert_eq!(slow.limit(), SECOND);
     }
 }

@@ -85,7 +85,11 @@ pub(crate) trait Transport: Send + Sync + 'static {
 
     /// Sends a batch, and returns one reply for each request, in the same order. The futures are first polled in the
     /// order of the batches. They need no timeout, because the sender applies one.
-    fn send(&self, batch: Vec<Self::Request>) -> impl Future<Output = Vec<Self::Reply>> + Send;
+    fn send(
+        &self,
+        batch: Vec<Self::Request>,
+        progress: &Progress,
+    ) -> impl Future<Output = Vec<Self::Reply>> + Send;
 
     /// Whether the server has sent this reply. A connection that breaks after a long silence must not count as slow.
     fn is_from_server(&self, reply: &Self::Reply) -> bool;
@@ -300,7 +304,8 @@ impl<T: Transport> SenderInner<T> {
         Box::pin(async move {
             // Tokio makes a task yield once it has used up its budget. That could stop this batch before it is written,
             // and let a later one pass it, such as the one with the release of an acquire in this batch.
-            let replies = std::pin::pin!(unconstrained(inner.transport.send(batch)));
+            let replies =
+                std::pin::pin!(unconstrained(inner.transport.send(batch, &inner.progress)));
             let SenderInner { progress, transport, .. } = &*inner;
             let start = progress.record_send(at, T::REPLIES_IN_ORDER);
             let (replies, delay) = progress.await_batch(at, start, replies).await?;

@@ -20,7 +20,7 @@ use super::error::{Error, Found, classify, found};
 use super::node::{self, Content, Queue};
 use super::tree::{SIGNATURE, Tree};
 use crate::backend::remote::health::Health;
-use crate::backend::remote::sender::Transport;
+use crate::backend::remote::sender::{Progress, Transport};
 use crate::backend::sessions::creation::{Creation, SentCreation};
 use crate::store::{BoxFuture, StoreError};
 
@@ -84,7 +84,7 @@ impl Transport for Pipeline {
     /// leases of three seconds are lost: sometimes with 8 batches, and usually with 16.
     const IN_FLIGHT: usize = 4;
 
-    async fn send(&self, batch: Vec<Request>) -> Vec<()> {
+    async fn send(&self, batch: Vec<Request>, _: &Progress) -> Vec<()> {
         let replies = vec![(); batch.len()];
         tokio::select! {
             biased;

@@ -159,8 +159,14 @@ impl Attempts<'_> {
     /// Waits for the clean-up of a failure. Returns `false` if the outage, which began at `failing_since`, reaches its
     /// limit first. On a silent store, the clean-ups of a burst of calls queue up for far longer than that.
     async fn await_clean_up(&self, failure: &mut Failure, failing_since: Instant) -> bool {
-        let limit = failing_since + self.max_outage();
-        timeout_at(limit.into(), failure.cleaned_up()).await.is_ok()
+        // The limit grows if a late reply arrives meanwhile.
+        let limit = || failing_since + self.max_outage() + patience::allowance();
+        while timeout_at(limit().into(), failure.cleaned_up()).await.is_err() {
+            if now() >= limit() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Describes the call to the retry policy, in an outage that began at `failing_since`.
@@ -171,6 +177,7 @@ impl Attempts<'_> {
             wait_left: self.wait_left(),
             outage: now() - failing_since,
             max_outage: self.max_outage(),
+            allowance: patience::allowance(),
         }
     }
 }

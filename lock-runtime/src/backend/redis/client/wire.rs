@@ -14,7 +14,7 @@ use super::script::Script;
 use super::socket::Driver;
 use super::state::{ConnectionState, ReservedWait};
 use crate::backend::remote::health::Health;
-use crate::backend::remote::sender::Transport;
+use crate::backend::remote::sender::{Progress, Transport};
 use crate::store::StoreError;
 
 static DELETE_ALL: Script = Script::new(include_str!("lua/delete_all.lua"));
@@ -89,7 +89,7 @@ impl Transport for Wire {
     /// Enough for a distant server, and a few milliseconds of work for a near one.
     const IN_FLIGHT: usize = 64;
 
-    async fn send(&self, batch: Vec<Request>) -> Vec<Reply> {
+    async fn send(&self, batch: Vec<Request>, _: &Progress) -> Vec<Reply> {
         let mut multiplexed = self.multiplexed.clone();
         // A lone command skips the pipeline and its allocations. That is the path of an uncontended lock.
         let command = match &batch[..] {

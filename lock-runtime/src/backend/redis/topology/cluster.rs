@@ -236,7 +236,7 @@ impl Cluster {
             Arc::new(Pool::new(Connector::new(
                 target,
                 Arc::clone(&self.config),
-                self.latency.of_member(address),
+                self.latency.of_shard(address),
             )))
         };
         let mut map = lock(&self.map);

@@ -188,6 +188,7 @@ impl<C: Connect> Dialer<C> {
             self.attempts.detach();
         }
         let latency = self.connector.latency();
+        latency.extend_patience();
         // The attempt first sleeps for the backoff and its jitter, which must not shorten its time.
         let limit =
             latency.scale(latency.timeout() * MAX_ROUND_TRIPS + RECONNECT_BACKOFF.delay(0) * 2);

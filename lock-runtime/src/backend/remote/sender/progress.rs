@@ -98,6 +98,11 @@ impl Progress {
         }
     }
 
+    /// Records the reply to a part of a batch, where replies come in order.
+    pub(crate) fn record_partial_reply(&self) {
+        self.record_reply(SilenceStart::LastReply);
+    }
+
     /// Records a request on an idle connection.
     pub(super) fn resume(&self, at: Instant) {
         let gap = &mut lock(&self.state).gap;
@@ -148,6 +153,7 @@ impl Progress {
         if let Ok(reply) = timeout_at(due.into(), &mut reply).await {
             return Ok(reply);
         }
+        self.latency.extend_patience();
         let limit = self.latency.timeout() * MAX_TIMEOUTS;
         loop {
             let finding = self.check(since, start, due);
@@ -156,8 +162,7 @@ impl Progress {
                 _ if health == Health::GivenUp => return Err(SendError::GivenUp),
                 Finding::InTimeUntil(deadline) => deadline,
                 Finding::SilentSince(silent) => {
-                    let Some(deadline) = patience::deadline(silent, self.latency.allowance())
-                        .filter(|end| *end > now())
+                    let Some(deadline) = patience::deadline(silent).filter(|end| *end > now())
                     else {
                         patience::note_failure(silent);
                         return Err(self.explain(silent));

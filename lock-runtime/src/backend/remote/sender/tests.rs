@@ -31,7 +31,7 @@ impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
     const BATCH: usize = 3;
     const IN_FLIGHT: usize = IN_FLIGHT;
 
-    async fn send(&self, batch: Vec<usize>) -> Vec<usize> {
+    async fn send(&self, batch: Vec<usize>, _: &Progress) -> Vec<usize> {
         assert!(!batch.contains(&PANIC), "a bug in the transport");
         lock(&self.batches).push(batch.clone());
         sleep(self.delay).await;
@@ -329,7 +329,7 @@ impl Transport for Unordered {
     const REPLIES_IN_ORDER: bool = false;
     const IN_FLIGHT: usize = 2;
 
-    async fn send(&self, batch: Vec<Duration>) -> Vec<()> {
+    async fn send(&self, batch: Vec<Duration>, _: &Progress) -> Vec<()> {
         sleep(batch[0]).await;
         vec![()]
     }
