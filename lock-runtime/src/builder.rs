@@ -19,9 +19,9 @@ use crate::backend::url;
 use crate::clock::now;
 use crate::error::{LockError, Step};
 use crate::manager::LockManager;
-use crate::store::Store;
 use crate::store::memory::MemoryStore;
-use crate::store::patience::Patience;
+use crate::store::patience::{self, Patience};
+use crate::store::{Store, StoreError};
 use crate::token;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -464,20 +464,25 @@ impl Builder {
     }
 }
 
-/// Returns the manager once its store works and its thread runs. A silent store gets `limit` to reply.
-async fn verify_and_start(manager: LockManager, limit: Duration) -> Result<LockManager, LockError> {
-    let deadline = now() + limit;
-    let failed = |source| manager.unavailable(None, Step::Connect, source);
-    while let Err(error) =
-        Patience::new(Some(deadline), limit).scope(manager.store().verify()).await
-    {
+/// Tries the store for `limit`, or somewhat longer if its replies show that it is only slow.
+async fn verify(store: &dyn Store, limit: Duration) -> Result<(), StoreError> {
+    // The limit counts from here for all requests, or each try could wait for all of it again.
+    let deadline = patience::note_failure(now()) + limit;
+    while let Err(error) = store.verify().await {
         // A silent server may be a database that is waking up, so only a timeout is worth another try. It needs no
         // backoff, because the try itself has taken that long. An error that sums up several servers can be a timeout
         // and a refusal at once, and waiting does not mend the refusal.
-        if !error.is_timeout() || error.is_refused() || now() >= deadline {
-            return Err(failed(error));
+        if !error.is_timeout() || error.is_refused() || now() >= deadline + patience::allowance() {
+            return Err(error);
         }
     }
+    Ok(())
+}
+
+/// Returns the manager once its store works and its thread runs. A silent store gets `limit` to reply.
+async fn verify_and_start(manager: LockManager, limit: Duration) -> Result<LockManager, LockError> {
+    let failed = |source| manager.unavailable(None, Step::Connect, source);
+    Patience::new(None, limit).scope(verify(manager.store(), limit)).await.map_err(failed)?;
     // The thread runs the store's background work, such as following the sentinels. If it started only with the
     // first lock, that lock could go to a master that has been replaced since.
     manager.start().map_err(failed)?;

@@ -17,14 +17,15 @@ use crate::support::{PATIENCE, ms};
 /// On a slow disk, a handshake is quick and only writes are late, so a new connection seems better than the open one.
 async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk) {
     const TTL: Duration = ms(20_000);
-    let locks = LockManager::connect(url).await.unwrap();
+    let locks = LockManager::connect(&url).await.unwrap();
     let held = locks.lock("held").ttl(TTL).wait(PATIENCE).await.unwrap();
     disk.delay_flushes(ms(1_100));
     let calls = (0..12).map(async |number| {
         sleep(ms(1_000) * number).await;
         drop(locks.lock(format!("k{number}")).ttl(TTL).wait(PATIENCE).await.unwrap());
     });
-    tokio::join!(held.run(sleep(held.remaining())), join_all(calls)).0.unwrap();
+    let connect = async { LockManager::connect(&url).await.unwrap() };
+    tokio::join!(held.run(sleep(held.remaining())), join_all(calls), connect).0.unwrap();
     disk.delay_flushes(Duration::ZERO);
     take_turn(locks.lock("k0").ttl(TTL).wait(PATIENCE)).await;
 }

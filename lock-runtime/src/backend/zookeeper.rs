@@ -52,6 +52,7 @@ use super::remote::sender::Lane;
 use super::sessions::registry::{Entry, Sessions};
 use super::sessions::store::{LockBackend, SessionStore};
 use crate::error::LockError;
+use crate::store::patience::Patience;
 use crate::store::{Acquired, Claim, Store, StoreError};
 
 /// The port of a server if the URL names none.
@@ -78,7 +79,9 @@ impl LockBackend for ZooKeeper {
         let limit = self.connector.latency.connect_limit();
         own_thread::run(async move {
             let ticket = Ticket::for_new_session(limit * 3, Duration::ZERO);
-            connector.begin_within(limit.into(), ticket).await?.set_up().await.map(drop)
+            let connection = connector.begin_within(limit.into(), ticket).await?;
+            // The caller's patience does not reach this thread. Half of the limit leaves time to try another server.
+            Patience::new(None, limit / 2).scope(connection.set_up()).await.map(drop)
         })
         .await
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use redis::ConnectionInfo;
 use tokio::sync::watch;
 
@@ -142,11 +143,12 @@ impl Router {
     /// Checks all servers, for the store with this name.
     pub(crate) async fn verify(&self, store: &str) -> Result<(), StoreError> {
         let role = if self.is_cluster() { Role::ClusterNode } else { Role::Standalone };
-        for connection in self.connections().await? {
+        // All at once, or the delays of slow masters would add up to more than the time for connecting.
+        let verify = |connection: Connection| async move {
             let verified = checks::verify(&connection, store, role).await;
-            verified.map_err(|error| self.with_address(&connection, error))?;
-        }
-        Ok(())
+            verified.map_err(|error| self.with_address(&connection, error))
+        };
+        try_join_all(self.connections().await?.into_iter().map(verify)).await.map(drop)
     }
 
     /// Looks out for failovers, where there can be any, until the future is dropped.
