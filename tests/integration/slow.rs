@@ -9,10 +9,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use harness::{Disk, Etcd, Mode, Postgres, Proxy, ZooKeeper};
 use lock_runtime::LockManager;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::patience::{take_turn, wait_until};
-use crate::support::{PATIENCE, ms};
+use crate::patience::{connect, take_turn, wait_until};
+use crate::support::{LONG_TTL, PATIENCE, ms};
 
 /// On a slow disk, a handshake is quick and only writes are late, so a new connection seems better than the open one.
 async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk) {
@@ -24,8 +24,8 @@ async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk) {
         sleep(ms(1_000) * number).await;
         drop(locks.lock(format!("k{number}")).ttl(TTL).wait(PATIENCE).await.unwrap());
     });
-    let connect = async { LockManager::connect(&url).await.unwrap() };
-    tokio::join!(held.run(sleep(held.remaining())), join_all(calls), connect).0.unwrap();
+    let another = async { LockManager::connect(&url).await.unwrap() };
+    tokio::join!(held.run(sleep(held.remaining())), join_all(calls), another).0.unwrap();
     disk.delay_flushes(Duration::ZERO);
     take_turn(locks.lock("k0").ttl(TTL).wait(PATIENCE)).await;
 }
@@ -68,4 +68,21 @@ async fn keeps_its_position(slow: &LockManager, proxy: &Proxy, near: &LockManage
     held.release().await.unwrap();
     let fences: Vec<_> = join_all(waiters).await.into_iter().map(Result::unwrap).collect();
     assert!(fences.is_sorted(), "the first waiter was passed");
+}
+
+/// This session keeps its silent connection for half a minute, and a waiter polls only every 20 seconds.
+#[tokio::test]
+async fn fails_a_waiter_soon_when_zookeeper_falls_silent() {
+    let server = ZooKeeper::start_with(1, "").await;
+    let (proxy, near) = (Proxy::start(server.addr(0)), connect(server.url()).await);
+    let builder = LockManager::builder().connect_timeout(LONG_TTL);
+    let locks = builder.connect(format!("zookeeper://{}", proxy.addr())).await.unwrap();
+    let _held = near.lock("queue").await.unwrap();
+    let waiter = tokio::spawn(locks.lock("queue").ttl(LONG_TTL).wait_forever().into_future());
+    wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
+    sleep(ms(500)).await; // for its watch, because a request without a reply would end the wait too
+
+    proxy.both_ways(Mode::Lose);
+
+    assert!(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap_err().is_unavailable());
 }

@@ -22,6 +22,7 @@ use super::node::{self, Ahead, Content};
 use super::pipeline::{Created, Request};
 use super::reconnect::ReconnectingClient;
 use super::session::{ZooKeeper, connection};
+use crate::backend::remote::health::Health;
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::blockers::Blockers;
 use crate::backend::sessions::group;
@@ -162,6 +163,21 @@ impl QueuedNode<'_> {
         Ok(())
     }
 
+    /// Waits until enough of the nodes ahead may be gone.
+    async fn watch_blockers(&self, mut blockers: Blockers<String>) -> Result<(), StoreError> {
+        if blockers.are_many() {
+            return self.watch_directory(blockers).await;
+        }
+        let mut changes: FuturesUnordered<_> =
+            blockers.names().into_iter().map(|name| self.watch_node(name)).collect();
+        while let Some(name) = changes.next().await {
+            if !blockers.block_without(&name?) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until another node may be gone, and returns its name. If the node is only kept for a `min_hold`, it is
     /// deleted when that is over, because its process may have exited.
     async fn watch_node(&self, name: String) -> Result<String, StoreError> {
@@ -219,17 +235,13 @@ impl QueuedEntry for QueuedNode<'_> {
         Ok(queue.position(node::name(&self.path)))
     }
 
-    async fn watch(&self, Ahead { mut blockers, .. }: Ahead) -> Result<(), StoreError> {
-        if blockers.are_many() {
-            return self.watch_directory(blockers).await;
+    async fn watch(&self, ahead: Ahead) -> Result<(), StoreError> {
+        let connection = connection(self.session).await?;
+        tokio::select! {
+            biased;
+            watched = self.watch_blockers(ahead.blockers) => watched,
+            // A suspect connection may be kept for a third of the ttl. The next poll finds an outage sooner.
+            () = connection.progress().health.leaves(Health::Healthy) => Ok(()),
         }
-        let mut changes: FuturesUnordered<_> =
-            blockers.names().into_iter().map(|name| self.watch_node(name)).collect();
-        while let Some(name) = changes.next().await {
-            if !blockers.block_without(&name?) {
-                break;
-            }
-        }
-        Ok(())
     }
 }
