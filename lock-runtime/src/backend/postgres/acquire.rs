@@ -51,7 +51,9 @@ pub(super) async fn take(
         let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
         let key = claim.key.clone();
         let inbox = listener.channel();
-        let acquire = Acquire { key, token, ttl, is_fenced, checks_record, limit, interval, inbox };
+        let is_poll = claim.has_waited();
+        let acquire =
+            Acquire { key, token, ttl, is_fenced, checks_record, limit, interval, is_poll, inbox };
         let Sent { at: sent, reply } = match request(pool, unanswered, claim, acquire).await {
             Ok(reply) => reply,
             // Repeating the request with the same token keeps the position in the queue.

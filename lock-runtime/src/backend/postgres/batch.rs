@@ -139,7 +139,7 @@ impl Transport for Batcher {
         let mut statements = Vec::new();
         for request in batch {
             match request {
-                Request::Call(call, rules) => calls.push((self.allow_for_delay(call), rules)),
+                Request::Call(call, rules) => calls.push(self.allow_for_delay(call, rules)),
                 Request::Other(statement) => statements.push(statement),
             }
         }
@@ -167,14 +167,18 @@ impl Transport for Batcher {
 }
 
 impl Batcher {
-    /// Extends the interval that a waiter names, which decides for how long the server counts it as alive, and keeps a
-    /// hand-over for it. With late replies, both would be over before the next poll arrives. This is done only now,
-    /// because the poll may have been queued before the first late reply.
-    fn allow_for_delay(&self, mut call: Call) -> Call {
-        if let Call::Acquire(Acquire { interval: Some(interval), .. }) = &mut call {
-            *interval += self.latency.allowance();
+    /// Keeps a slow server from taking a waiter for dead. This is done only when the request is sent, because it may have
+    /// been queued before the first late reply.
+    fn allow_for_delay(&self, mut call: Call, mut rules: BatchRules) -> (Call, BatchRules) {
+        if let Call::Acquire(Acquire { interval: Some(interval), is_poll, .. }) = &mut call {
+            let allowance = self.latency.allowance();
+            // The interval decides for how long the server counts the waiter as alive, and keeps a hand-over for it.
+            *interval += allowance;
+            // A statement with a grant sends its polls back, which would now cost seconds. So a poll goes straight into
+            // the statement for repeated requests.
+            rules.is_repeated |= *is_poll && !allowance.is_zero();
         }
-        call
+        (call, rules)
     }
 
     /// Executes the statements of a batch. Each waits for a flush of its own, so on a slow disk, the connection would
@@ -195,9 +199,10 @@ impl Batcher {
     async fn send_by_kind(&self, calls: &[(Call, BatchRules)], progress: &Progress) -> Vec<Reply> {
         let mut kinds = BTreeMap::<_, Vec<_>>::new();
         for (index, entry @ (call, rules)) in calls.iter().enumerate() {
-            // Acquires come last, and so find the keys free that this batch releases.
+            // Acquires come last, and so find the keys free that this batch releases. Repeated ones go before new
+            // ones, whose commits wait for the disk.
             kinds
-                .entry((call.is_acquire(), rules.is_repeated, call.sql(self.dialect)))
+                .entry((call.is_acquire(), !rules.is_repeated, call.sql(self.dialect)))
                 .or_default()
                 .push((index, entry));
         }

@@ -54,6 +54,8 @@ pub(super) struct Acquire {
     pub(super) limit: Limit,
     /// The poll interval, or `None` if the request must not join the queue, or has to leave it.
     pub(super) interval: Option<Duration>,
+    /// Whether the token is known to be in the queue.
+    pub(super) is_poll: bool,
     /// The channel on which the manager listens for notifications.
     pub(super) inbox: Arc<str>,
 }
