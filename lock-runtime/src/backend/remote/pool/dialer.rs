@@ -78,8 +78,8 @@ pub(super) struct Dialer<C: Connect> {
     connector: Arc<C>,
     current: Mutex<Option<Current<C>>>,
     attempts: SingleFlight<()>,
-    /// When the last attempt began.
-    connecting_since: Mutex<Option<Instant>>,
+    /// When the last attempt began, or timed out.
+    last_attempt: Mutex<Option<Instant>>,
     overdue: Mutex<Overdue>,
     /// Notified when there is a new connection.
     connected: Notify,
@@ -114,7 +114,7 @@ impl<C: Connect> Dialer<C> {
             connector,
             current: Mutex::new(None),
             attempts: SingleFlight::default(),
-            connecting_since: Mutex::new(None),
+            last_attempt: Mutex::new(None),
             overdue: Mutex::default(),
             connected: Notify::new(),
         }
@@ -184,7 +184,7 @@ impl<C: Connect> Dialer<C> {
     /// Joins the attempt in progress, or starts one. An attempt that is older than `max_age` is not joined: it may have
     /// begun in an outage, and hang until a lease has expired, although the server is back.
     async fn replace(self: &Arc<Self>, max_age: Duration) -> Outcome<C> {
-        if lock(&self.connecting_since).is_some_and(|since| since.elapsed() > max_age) {
+        if lock(&self.last_attempt).is_some_and(|since| since.elapsed() > max_age) {
             self.attempts.detach();
         }
         let latency = self.connector.latency();
@@ -205,7 +205,7 @@ impl<C: Connect> Dialer<C> {
     /// Reserves the time at which the next attempt begins: now, or one backoff after the previous one.
     fn next_start(&self) -> Instant {
         let now = Instant::now();
-        let mut last = lock(&self.connecting_since);
+        let mut last = lock(&self.last_attempt);
         let interval = RECONNECT_BACKOFF.jittered(0);
         let start = last.map_or(now, |last| now.max(last + interval));
         *last.insert(start)
@@ -228,6 +228,8 @@ impl<C: Connect> Dialer<C> {
             // With a connection, the overdue attempt is no longer needed. Dropping its handle aborts it.
             outcome = &mut opening => outcome.inspect(|()| *lock(&self.overdue) = Overdue::default()),
             () = timer.expired() => {
+                // The server may be struggling, so the next attempt does not follow at once.
+                *lock(&self.last_attempt) = Some(Instant::now());
                 let cause = timer.cause().map(|cause| format!(": {cause}")).unwrap_or_default();
                 self.keep_overdue(opening, timer);
                 Err(StoreError::no_connection().map_message(|message| message + &cause + &lock(&self.overdue).cause))
