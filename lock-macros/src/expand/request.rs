@@ -27,7 +27,9 @@ pub(super) fn request(lock: &Lock) -> TokenStream {
     let hot = is_hot.then(|| quote_spanned!(site=> .hot()));
     let manager = manager.as_ref().map(|manager| {
         let at_manager = site.located_at(manager.span());
-        quote_spanned!(at_manager=> &(#manager),)
+        // The tuple hides the expected type from the expression. Otherwise each branch of an `if`,
+        // a `match` or a `?` would have to be a `LockManager`, and could not be a reference to one.
+        quote_spanned!(at_manager=> (&(#manager),).0,)
     });
     let request = Ident::new(if manager.is_some() { "request_on" } else { "request" }, site);
     let request = quote_spanned!(site=> #runtime::__private::#request(#manager #name, #keys)#times #holders #hot);
