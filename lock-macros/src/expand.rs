@@ -50,7 +50,8 @@ pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     let request = request(lock);
     let lease = lease(lock);
     let done = done(lock, func);
-    let body = body(lock, func, &quote_spanned!(site=> #request #done));
+    let or_else = &lock.or_else;
+    let body = body(lock, func, &quote_spanned!(site=> #request #done #or_else));
     let body = conversion::apply(lock, func, "body", body);
     let open_conversion = conversion::open(lock, func);
     let choose_conversion = conversion::choose(lock, func);
@@ -66,8 +67,15 @@ pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     };
     let locked = match &lock.output {
         Output::Async(_) => locked,
+        // Attributes such as `#[instrument]` look for exactly this last expression. With a `return`,
+        // they would wrap only the creation of the future. `instrument(err)` also declares variables
+        // with the span of the block's braces, and finds them only if those are the user's.
         Output::Boxed(_) => {
-            quote_spanned!(site=> return ::std::boxed::Box::pin(async move { #locked });)
+            let block = braces(locked, func);
+            quote_spanned! {site=>
+                #[allow(clippy::implicit_return)]
+                ::std::boxed::Box::pin(async move #block)
+            }
         }
     };
     let braces = braces(locked, func);
@@ -160,7 +168,7 @@ fn done(lock: &Lock, func: &Func) -> Option<TokenStream> {
 
 // async move {
 //     if let Some(__redis_lock_never) = None::<Result<Receipt, AppError>> {
-//         let _ = &id;
+//         let _ = &order;
 //         return __redis_lock_never;
 //     }
 //     #[allow()] { BODY }
@@ -173,12 +181,15 @@ fn done(lock: &Lock, func: &Func) -> Option<TokenStream> {
 // field by field. The parameter is then dropped with the body, before the release, and no
 // assignment to one of its fields is reported as never read.
 //
+// A mention counts as a use, and `order.amount` looks as if it named a parameter `amount`. So
+// immutable plain data, which needs no mention, gets none, and the compiler can report it as unused.
+//
 // The mentions are in reverse order, to keep the order of drops: a function drops its last
 // parameter first, and an async block drops its captures in the order of their first mention.
-fn body(lock: &Lock, func: &Func, before_body: &TokenStream) -> TokenStream {
+fn body(lock: &Lock, func: &Func, outside_body: &TokenStream) -> TokenStream {
     let site = Span::mixed_site();
     let named = func.params().into_iter().rev().filter(|param| func.body_names(param));
-    let mentions = named.map(|param| {
+    let mentions = named.filter(|param| param.is_mutable || !param.is_plain_data).map(|param| {
         let cfgs = param.cfgs;
         let ident = param.ident;
         quote_spanned!(site=> #(#cfgs)* let _ = &#ident;)
@@ -188,13 +199,9 @@ fn body(lock: &Lock, func: &Func, before_body: &TokenStream) -> TokenStream {
     // empty `allow` silences `unused_braces`.
     let (output, body) = match &lock.output {
         Output::Async(output) => (output, quote_spanned!(site=> #[allow()] #body)),
-        // This body evaluates to a boxed future, and a `return` in it returns that future. Inside a
-        // closure, it still does.
         Output::Boxed(output) => {
-            let mut future = func.sig.output.clone();
-            Infer.visit_return_type_mut(&mut future);
-            let body = rebinding::mark_used(body, before_body);
-            (output, quote_spanned!(site=> (move || #future #body)().await))
+            let future = boxed_future(func, outside_body);
+            (output, quote_spanned!(site=> #future.await))
         }
     };
     let mut output = output.clone();
@@ -210,6 +217,25 @@ fn body(lock: &Lock, func: &Func, before_body: &TokenStream) -> TokenStream {
     };
     let block = braces(block, func);
     quote_spanned!(site=> async move #block)
+}
+
+/// Evaluates the body of a function that returns a boxed future. It stands in a closure, so that a
+/// `return` in it still returns that future.
+fn boxed_future(func: &Func, outside_body: &TokenStream) -> TokenStream {
+    let site = Span::mixed_site();
+    let mut future = func.sig.output.clone();
+    Infer.visit_return_type_mut(&mut future);
+    let body = rebinding::mark_used(&func.body, outside_body);
+    let closure = quote_spanned!(site=> move || #future #body);
+    if func.params().iter().all(|param| param.is_plain_data || !func.body_names(param)) {
+        // Only an `FnOnce` may return a future that reborrows a `&mut`, as `Box::pin(add(n))` does.
+        // The bound of `unwrap_or_else` makes the closure one.
+        quote_spanned!(site=> ::core::option::Option::None.unwrap_or_else(#closure))
+    } else {
+        // A parameter may be a guard that the body only borrows. An `FnOnce` would drop it before the
+        // future runs, so the compiler chooses the kind of closure.
+        quote_spanned!(site=> (#closure)())
+    }
 }
 
 /// Puts code in braces with the span of the user's. Coverage counts only the code within the braces

@@ -4,7 +4,10 @@
 //! come from the compiler. The signature is parsed only to be read. The expansion prints the
 //! original tokens.
 
+mod param_type;
+
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
+use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
 use syn::parse::{ParseStream, Parser as _};
 use syn::visit_mut::{self, VisitMut};
@@ -40,6 +43,10 @@ pub(crate) struct Param {
     /// The `#[cfg]` attributes of the parameter. Generated code that mentions it needs the same
     /// ones, or it would not compile where the parameter is left out.
     pub(crate) cfgs: Vec<Attribute>,
+    /// Whether its type shows that the time of its drop does not matter.
+    pub(crate) is_plain_data: bool,
+    /// Whether its pattern or its type contains `mut`.
+    pub(crate) is_mutable: bool,
 }
 
 impl Func {
@@ -95,7 +102,15 @@ impl Func {
             };
             let cfgs = attrs.iter().filter(|attr| attr.path().is_ident("cfg"));
             let cfgs: Vec<_> = cfgs.cloned().collect();
-            params.extend(bindings.0.into_iter().map(|ident| Param { ident, cfgs: cfgs.clone() }));
+            let is_plain_data = param_type::is_plain_data(input);
+            let is_mutable =
+                mentions(input.to_token_stream(), &Ident::new("mut", Span::call_site()));
+            params.extend(bindings.0.into_iter().map(|ident| Param {
+                ident,
+                cfgs: cfgs.clone(),
+                is_plain_data,
+                is_mutable,
+            }));
         }
         params
     }
@@ -103,7 +118,7 @@ impl Func {
     /// Returns whether the body contains an identifier with the name of `param`.
     ///
     /// This compares names only. A field or a local of the same name counts too, and then the
-    /// parameter is merely dropped before the release instead of after it.
+    /// parameter is dropped before the release instead of after it, which programs may rely on.
     pub(crate) fn body_names(&self, param: &Param) -> bool {
         mentions(self.body.stream(), &param.ident.unraw())
     }
@@ -179,7 +194,7 @@ pub(crate) fn mentions(tokens: TokenStream, name: &Ident) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quote::{ToTokens as _, quote};
+    use quote::quote;
 
     use super::*;
 

@@ -336,7 +336,8 @@ use crate::model::Lock;
 /// - above `#[axum::debug_handler]` if it has a `lease`, because that attribute copies the body.
 ///
 /// If `#[tracing::instrument]` stands above `#[redis_lock]`, its span covers only the body; if it
-/// stands below, the span also covers waiting and releasing.
+/// stands below, the span also covers waiting and releasing, and `err` logs a failure of the lock
+/// too. Both orders work under `#[async_trait]`.
 ///
 /// # Limits
 ///
@@ -347,7 +348,13 @@ use crate::model::Lock;
 /// - A function that calls itself with the same key finds its own lock held, which is an error at
 ///   once.
 /// - `or_else` is evaluated after the parameters were moved into the body: it can use parameters
-///   that are `Copy` or that the body does not name.
+///   that are `Copy` or that the body does not name. `#[async_trait]` moves all owned parameters into
+///   the body, so there it cannot use a `String`, but it can use a `&str`.
+/// - An unused parameter `amount` may get no warning if the body has that name elsewhere, as in
+///   `order.amount`. Immutable numbers, strings and references do get one.
+/// - In a function that returns `Pin<Box<dyn Future>>`, prefer `Box::pin(async move { add(n).await })`
+///   to `Box::pin(add(n))`. An `#[instrument]` above covers only the first form. The second may also
+///   fail to compile if `n` is a `&mut`, and the body uses an owned parameter of your own type.
 /// - Values are compared as text: `"01"` and `"1"` are two different strings, and two locks.
 #[proc_macro_attribute]
 pub fn redis_lock(

@@ -144,3 +144,27 @@ async fn converts_nothing_that_the_signature_fixes() {
     check!(|status: StatusCode| -> Reply<impl IntoResponse + Copy> { Ok(status) });
     check!(|status: StatusCode| -> Reply<(StatusCode, impl IntoResponse)> { Ok((status, "text")) });
 }
+
+#[tokio::test(start_paused = true)]
+async fn reads_the_status_through_instrument() {
+    #[tracing::instrument(err)]
+    #[redis_lock(key = "above", ttl = "30s", once = "1h", done = Ok((status, "done")))]
+    async fn above(status: StatusCode) -> Reply<impl IntoResponse> {
+        Ok((status, "text"))
+    }
+
+    #[redis_lock(key = "below", ttl = "30s", once = "1h", done = Ok((status, "done")))]
+    #[tracing::instrument(err)]
+    async fn below(status: StatusCode) -> Reply<impl IntoResponse> {
+        Ok((status, "text"))
+    }
+
+    let locks = LockManager::in_memory();
+    for status in [StatusCode::BAD_GATEWAY, StatusCode::OK] {
+        assert_eq!(locks.scope(above(status)).await.into_response().status(), status);
+        assert_eq!(locks.scope(below(status)).await.into_response().status(), status);
+        for key in ["above", "below"] {
+            assert_eq!(locks.record(key).await.unwrap().is_some(), status.is_success(), "{key}");
+        }
+    }
+}

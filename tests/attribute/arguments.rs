@@ -118,6 +118,11 @@ async fn aside(id: u64, permit: Permit) -> Result<(), AppError> {
     work(id).await?;
     Ok(())
 }
+/// To the attribute, the field looks like the parameter.
+#[redis_lock(key = "namesake", ttl = "5s")]
+async fn namesake(shop: Shop, base: Option<Permit>) -> Result<u64, AppError> {
+    work(shop.base).await
+}
 
 #[tokio::test]
 async fn drops_used_arguments_before_the_release() {
@@ -133,4 +138,6 @@ async fn drops_used_arguments_before_the_release() {
     assert!(Permit::dropped() < released("whole:1").await);
     holding("aside:1", aside(1, Permit)).await.unwrap();
     assert!(Permit::dropped() < released("aside:1").await);
+    holding("namesake", namesake(Shop { base: 1 }, Some(Permit))).await.unwrap();
+    assert!(Permit::dropped() < released("namesake").await);
 }

@@ -2,9 +2,11 @@
 //!
 //! The whole binary denies warnings; these lints need a function of their own.
 
-use lock_runtime::redis_lock;
+use std::pin::Pin;
 
-use super::support::{AppError, locking, work};
+use lock_runtime::{LockManager, redis_lock};
+
+use super::support::{AppError, locking, server, work};
 
 #[expect(dead_code)]
 #[redis_lock(key = "dead:<id>", ttl = "5s")]
@@ -56,6 +58,56 @@ async fn counts_parameters_in_the_key_as_used() {
     assert_eq!(locking("sh:2:1", sharded(1, 2)).await.unwrap(), 1);
     locking("key:1", in_the_key_only(1)).await.unwrap();
     assert_eq!(locking("unused:1", unused(1, 2)).await.unwrap(), 1);
+}
+
+#[async_trait::async_trait]
+trait Fallback {
+    #[redis_lock(key = "fallback", ttl = "5s", or_else = |_| format!("{} {}", name.trim(), id + 1))]
+    async fn in_or_else_only(&self, id: u64, name: &str) -> String {
+        String::new()
+    }
+}
+impl Fallback for () {}
+
+#[tokio::test]
+async fn counts_parameters_in_or_else_as_used_under_async_trait() {
+    server().await;
+    let locks = LockManager::in_memory();
+    let _held = locks.lock("fallback").await.unwrap();
+    assert_eq!(locks.scope(().in_or_else_only(1, "ada")).await, "ada 2");
+}
+
+struct Order {
+    amount: u64,
+}
+
+#[redis_lock(key = "refund", ttl = "5s")]
+async fn refund(
+    order: Order,
+    #[expect(unused_variables)] amount: u64,
+    #[expect(unused_variables)] max: &Order,
+    #[expect(unused_variables)] total: Option<String>,
+) -> Result<u64, AppError> {
+    let total = order.amount.max(1);
+    Ok(total)
+}
+#[redis_lock(key = "refund:<amount>", ttl = "5s")]
+async fn barely_used(
+    order: Order,
+    amount: u64,
+    max: u64,
+    note: String,
+) -> Result<String, AppError> {
+    let _ = note;
+    Ok(format!("{} of {max}", order.amount.max(1)))
+}
+
+#[tokio::test]
+async fn tells_a_parameter_from_a_field_method_or_local() {
+    let order = || Order { amount: 5 };
+    assert_eq!(locking("refund", refund(order(), 1, &order(), None)).await.unwrap(), 5);
+    let call = barely_used(order(), 1, 9, String::new());
+    assert_eq!(locking("refund:1", call).await.unwrap(), "5 of 9");
 }
 
 macro_rules! many {
@@ -139,8 +191,15 @@ async fn keeps_lints_of_the_body() {
 async fn explicit_return(id: u64) -> Result<u64, AppError> {
     return work(id).await;
 }
+#[deny(clippy::implicit_return)]
+#[allow(clippy::needless_return)]
+#[redis_lock(key = "return:<id>", ttl = "5s")]
+fn boxed_return(id: u64) -> Pin<Box<dyn Future<Output = Result<u64, AppError>>>> {
+    return Box::pin(work(id));
+}
 
 #[tokio::test]
 async fn returns_explicitly_where_the_body_does() {
     assert_eq!(locking("return:1", explicit_return(1)).await.unwrap(), 1);
+    assert_eq!(locking("return:2", boxed_return(2)).await.unwrap(), 2);
 }

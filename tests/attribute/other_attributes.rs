@@ -1,10 +1,13 @@
 //! Combinations with other attributes.
 
 use std::pin::Pin;
+use std::time::SystemTime;
 
 use lock_runtime::redis_lock;
 
-use super::support::{AppError, Shop, exists, holding, locking, manager, server, tick, work};
+use super::support::{
+    AppError, Permit, Shop, exists, holding, locking, manager, server, tick, work,
+};
 
 #[async_trait::async_trait]
 trait Repo {
@@ -64,6 +67,48 @@ async fn accepts_a_function_that_returns_a_boxed_future() {
     // Nothing happens before the first poll.
     drop(boxed(2, "text"));
     assert!(!exists(&mut server().await.connection().await, "hand:2").await);
+}
+
+async fn add(n: &mut u64, amount: u64) -> Result<(), AppError> {
+    *n += work(amount).await?;
+    Ok(())
+}
+#[redis_lock(key = "reborrow", ttl = "5s")]
+fn reborrow(n: &mut u64) -> Pin<Box<dyn Future<Output = Result<(), AppError>> + Send + '_>> {
+    Box::pin(add(n, 1))
+}
+impl Shop {
+    #[redis_lock(key = "reborrow", ttl = "5s")]
+    fn reborrow(
+        &mut self,
+        amount: u64,
+    ) -> Pin<Box<dyn Future<Output = Result<(), AppError>> + '_>> {
+        let future = add(&mut self.base, amount);
+        Box::pin(future)
+    }
+}
+
+#[tokio::test]
+async fn accepts_a_boxed_future_that_reborrows_a_parameter() {
+    let mut shop = Shop { base: 10 };
+    holding("reborrow", reborrow(&mut shop.base)).await.unwrap();
+    holding("reborrow", shop.reborrow(2)).await.unwrap();
+    assert_eq!(shop.base, 13);
+}
+
+#[redis_lock(key = "guarded", ttl = "5s")]
+fn guarded(permit: Permit) -> Pin<Box<dyn Future<Output = Result<SystemTime, AppError>>>> {
+    std::hint::black_box(&permit);
+    Box::pin(async {
+        tick().await;
+        Ok(SystemTime::now())
+    })
+}
+
+#[tokio::test]
+async fn keeps_a_borrowed_guard_while_a_boxed_future_runs() {
+    let end = holding("guarded", guarded(Permit)).await.unwrap();
+    assert!(end <= Permit::dropped());
 }
 
 /// A test of its own, before which no manager can be installed.

@@ -67,6 +67,8 @@ pub(super) struct Journal;
 
 thread_local! {
     static LINES: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+    /// For each span around each event: the label of the span, and the name of the event.
+    static IN_SPANS: RefCell<Vec<(String, String)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Installs the journal of all threads.
@@ -86,10 +88,22 @@ impl Journal {
     pub(super) fn take() -> Vec<String> {
         LINES.take()
     }
+
+    /// Returns the names of the events inside the spans with a label such as `pay{id=7}`.
+    pub(super) fn take_in(label: &str) -> Vec<String> {
+        let events = IN_SPANS.take().into_iter();
+        events.filter(|(span, _)| span == label).map(|(_, event)| event).collect()
+    }
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Journal {
-    fn on_new_span(&self, attributes: &Attributes<'_>, _: &Id, _: Context<'_, S>) {
+    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        let mut fields = Vec::new();
+        attributes.record(&mut |field: &Field, value: &dyn Debug| {
+            fields.push(format!("{field}={value:?}"));
+        });
+        let label = format!("{}{{{}}}", attributes.metadata().name(), fields.join(" "));
+        context.span(id).unwrap().extensions_mut().insert(label);
         if !is_own(attributes.metadata()) {
             Self::push(format!("+{}", attributes.metadata().name()));
         }
@@ -102,9 +116,24 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Journal {
         }
     }
 
-    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, S>) {
         event.record(&mut Line);
+        for span in context.event_scope(event).into_iter().flatten() {
+            let label = span.extensions().get::<String>().unwrap().clone();
+            IN_SPANS.with_borrow_mut(|events| events.push((label, name_of(event))));
+        }
     }
+}
+
+/// Returns the message of an event, or else the name of its first field.
+fn name_of(event: &Event<'_>) -> String {
+    let mut name = event.fields().next().map(|field| field.to_string()).unwrap_or_default();
+    event.record(&mut |field: &Field, value: &dyn Debug| {
+        if field.name() == "message" {
+            name = format!("{value:?}");
+        }
+    });
+    name
 }
 
 /// Whether a span belongs to the lock itself.

@@ -3,50 +3,57 @@
 //! That macro has turned the body into `{ Box::pin(async move { …; let id = id; … }) }`. The key uses the outer `id`,
 //! so the compiler would call the inner one unused, and suggest `_id`, which the key cannot find.
 
-use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream, TokenTree};
 use quote::quote_spanned;
 use syn::ext::IdentExt as _;
 
 use crate::func::mentions;
 
-/// Adds `let _ = &id;` after each such `let id = id;`, if `generated` contains that name.
+/// Adds `let _ = id;` after each such `let id = id;`, if `generated` contains that name.
+///
+/// The async block can lie at any depth, because an attribute above, such as `#[instrument]`, wraps it in its own code.
 pub(super) fn mark_used(body: &Group, generated: &TokenStream) -> Group {
-    descend(body, &[Delimiter::Parenthesis, Delimiter::Brace], generated)
+    marked(body, false, generated).unwrap_or_else(|| body.clone())
 }
 
-/// Follows the delimiters of `path` to the async block. The user's own statements lie deeper, and stay as they are.
-fn descend(group: &Group, path: &[Delimiter], generated: &TokenStream) -> Group {
-    let tokens = match path.split_first() {
-        None => mark_statements(group.stream(), generated),
-        Some((next, rest)) => (group.stream().into_iter())
-            .map(|token| match token {
-                TokenTree::Group(inner) if inner.delimiter() == *next => {
-                    descend(&inner, rest, generated).into()
-                }
-                token => token,
-            })
-            .collect(),
-    };
-    let mut changed = Group::new(group.delimiter(), tokens);
-    changed.set_span(group.span());
-    changed
-}
-
-fn mark_statements(block: TokenStream, generated: &TokenStream) -> TokenStream {
-    use TokenTree::{Ident, Punct};
-
+/// Returns `None` if there is nothing to mark. The group is then kept, because a rebuilt one has less exact spans.
+fn marked(group: &Group, is_async_block: bool, generated: &TokenStream) -> Option<Group> {
     let mut tokens = Vec::new();
-    for token in block {
+    let mut has_changed = false;
+    for mut token in group.stream() {
+        let follows_move = matches!(tokens.last(), Some(TokenTree::Ident(last)) if last == "move");
+        // A group without delimiters is an `$expr` of a `macro_rules`. Rebuilt, it would lose its precedence.
+        if let TokenTree::Group(inner) = &mut token
+            && inner.delimiter() != Delimiter::None
+            && let Some(changed) = marked(inner, follows_move, generated)
+        {
+            *inner = changed;
+            has_changed = true;
+        }
         tokens.push(token);
-        if let [.., Ident(keyword), Ident(name), Punct(equals), Ident(value), Punct(end)] =
-            &tokens[..]
-            && (keyword == "let" && name == value)
-            && (equals.as_char(), end.as_char()) == ('=', ';')
+        if is_async_block
+            && let Some(name) = rebound_name(&tokens)
             && mentions(generated.clone(), &name.unraw())
         {
-            let mention = quote_spanned!(Span::mixed_site()=> let _ = &#name;);
+            let mention = quote_spanned!(Span::mixed_site()=> let _ = #name;);
             tokens.extend(mention);
+            has_changed = true;
         }
     }
-    tokens.into_iter().collect()
+    has_changed.then(|| {
+        let mut changed = Group::new(group.delimiter(), tokens.into_iter().collect());
+        changed.set_span(group.span());
+        changed
+    })
+}
+
+/// Returns `id` if the tokens end with `let id = id;`.
+fn rebound_name(tokens: &[TokenTree]) -> Option<&Ident> {
+    use TokenTree::{Ident, Punct};
+
+    let [.., Ident(keyword), Ident(name), Punct(equals), Ident(value), Punct(end)] = tokens else {
+        return None;
+    };
+    let is_binding = keyword == "let" && (equals.as_char(), end.as_char()) == ('=', ';');
+    (is_binding && name == value).then_some(name)
 }
