@@ -7,7 +7,7 @@ use harness::Signal;
 use tokio::task::JoinSet;
 use tonic::Code;
 
-use crate::support::{end, start};
+use crate::support::{LIMIT, end, start};
 
 #[tokio::test]
 async fn pays_out_no_more_than_the_balance() {
@@ -32,5 +32,22 @@ async fn pays_out_no_more_than_the_balance() {
     assert_eq!(balances, [0, 10, 20, 30, 40, 50, 60, 70, 80, 90]);
     let mut refusals = results.iter().filter_map(|result| result.as_ref().err());
     assert!(refusals.all(|status| status.code() == Code::FailedPrecondition), "{results:?}");
+    end(&process, Signal::TERM).await;
+}
+
+#[tokio::test]
+async fn logs_in_the_span_of_the_withdrawal() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_wallet"));
+    command.args(["--port", "0"]).env("NO_COLOR", "1").env("RUST_LOG", "info");
+    let (process, url) = start(&command).await;
+    let mut client = WalletClient::connect(url).await.unwrap();
+
+    client.withdraw(Withdrawal { account: "ada".to_owned(), amount: 10 }).await.unwrap();
+    let paid = process.line_matching("paid", LIMIT).await;
+    assert!(paid.contains(r#"withdraw{account="ada"}"#), "{paid}");
+
+    client.withdraw(Withdrawal { account: String::new(), amount: 10 }).await.unwrap_err();
+    let refused = process.line_matching("the account is missing", LIMIT).await;
+    assert!(refused.contains(r#"withdraw{account=""}"#), "{refused}");
     end(&process, Signal::TERM).await;
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use examples::wallet::{Balance, Wallet, WalletServer, Withdrawal};
-use lock_runtime::{LockError, LockManager, redis_lock};
+use lock_runtime::{LockError, LockManager, key, redis_lock};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 use tonic::transport::Server;
@@ -38,31 +38,35 @@ struct Accounts(Mutex<HashMap<String, u64>>);
 
 #[tonic::async_trait]
 impl Wallet for Accounts {
+    #[redis_lock(
+        key = { let account = &request.get_ref().account; key!("account:<account>") },
+        ttl = "10s",
+        wait = "2s",
+        or_else = |error| refused(&error),
+    )]
+    // Below the lock, so that the span also covers the wait and a refusal.
+    #[tracing::instrument(skip_all, fields(account = request.get_ref().account), err(level = "info"))]
     async fn withdraw(&self, request: Request<Withdrawal>) -> Result<Response<Balance>, Status> {
-        self.take(request.into_inner()).await.map(Response::new)
-    }
-}
-
-impl Accounts {
-    #[redis_lock(key = "account:<from.account>", ttl = "10s", wait = "2s", or_else = |error| refused(&error))]
-    async fn take(&self, from: Withdrawal) -> Result<Balance, Status> {
-        let Withdrawal { account, amount } = from;
+        let Withdrawal { account, amount } = request.into_inner();
         let balance = self.with(|balances| *balances.entry(account.clone()).or_insert(100));
         let Some(balance) = balance.checked_sub(amount) else {
             return Err(Status::failed_precondition("the balance is too low"));
         };
         sleep(Duration::from_millis(5)).await; // Simulates a call to another service.
         self.with(|balances| balances.insert(account, balance));
-        Ok(Balance { amount: balance })
+        tracing::info!(amount, "paid");
+        Ok(Response::new(Balance { amount: balance }))
     }
+}
 
+impl Accounts {
     fn with<T>(&self, work: impl FnOnce(&mut HashMap<String, u64>) -> T) -> T {
         work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// What the client gets on a lock failure, without the names of keys and servers.
-fn refused(error: &LockError) -> Result<Balance, Status> {
+fn refused(error: &LockError) -> Result<Response<Balance>, Status> {
     tracing::warn!(%error, "refused");
     Err(match error {
         LockError::Busy { .. } => Status::aborted("another withdrawal is going on; try again"),
