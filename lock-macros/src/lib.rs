@@ -413,7 +413,7 @@ mod tests {
     #[test]
     fn lists_arguments_as_the_readme_does() {
         let expected = table(include_str!("lib.rs"));
-        assert_eq!(expected.len(), 19);
+        assert_eq!(expected.len(), 20);
         let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lock-runtime/README.md");
         // A packaged crate comes without it.
         if let Ok(text) = fs::read_to_string(readme) {
