@@ -55,16 +55,18 @@ impl Route<'_> {
             && let Some(tls) = &tls.connector(*insecure)?
         {
             let name = &rustls::pki_types::ServerName::try_from(host.clone())?;
-            let secure =
-                |to| async move { tls.connect(name.clone(), self.connect(to).await?).await };
+            let secure = |to| async move {
+                match tls.connect(name.clone(), self.connect(to).await?).await {
+                    // The crate may know further authorities, from its feature `tls-rustls-webpki-roots`. As an error,
+                    // this would be hidden by another address that fails later, or is silent.
+                    Err(error) if super::tls::has_unknown_issuer(&error) => Ok(None),
+                    stream => stream.map(|stream| Some(Box::new(stream))),
+                }
+            };
             let addresses = self.addresses(host, *port).await?.into_iter();
-            match select_ok(addresses.map(|to| Box::pin(secure(to))))
-                .await
-                .map(|(stream, _)| stream)
-            {
-                // The crate may know further authorities, from its feature `tls-rustls-webpki-roots`.
-                Err(error) if super::tls::has_unknown_issuer(&error) => {}
-                stream => return self.speak(Box::new(stream?), config).await,
+            let stream = select_ok(addresses.map(|to| Box::pin(secure(to)))).await?.0;
+            if let Some(stream) = stream {
+                return self.speak(stream, config).await;
             }
         }
         if let Some(address) = self.address {
