@@ -3,5 +3,6 @@
 mod libpq;
 mod limits;
 mod managed;
+mod secrets;
 #[cfg(target_os = "linux")]
 mod socket_options;

@@ -14,7 +14,7 @@
 //! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
 //! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
 //! | `probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
-//! | [`address`], `certificates` | split URLs; check certificates |
+//! | [`address`], `pem`, `certificates` | split URLs; read and check certificates |
 //!
 //! Four rules explain most of the code:
 //!
@@ -35,6 +35,8 @@ pub(crate) mod health;
 pub(crate) mod latency;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod members;
+#[cfg(feature = "tls")]
+pub(crate) mod pem;
 pub(crate) mod pool;
 #[cfg(any(feature = "redis", feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod probe;

@@ -2,6 +2,7 @@
 //! belong to another server.
 
 use std::fs::{self, Permissions};
+use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,15 +28,15 @@ hostnossl all tls,client all reject
 host all,replication all all trust";
 
 /// Servers, and the values of the placeholders in a case.
-struct Setup {
+pub(super) struct Setup {
     servers: Vec<(Postgres, Client)>,
-    certificates: Certificates,
+    pub(super) certificates: Certificates,
     values: Vec<(&'static str, String)>,
 }
 
 impl Setup {
     /// Starts a server with TLS, after running these `openssl` commands on its certificates.
-    async fn start(commands: &[&str]) -> Self {
+    pub(super) async fn start(commands: &[&str]) -> Self {
         let (mut server, certificates) = (Postgres::start().await, Certificates::generate());
         let files = certificates.authority().with_file_name("");
         for command in commands {
@@ -70,7 +71,11 @@ impl Setup {
         self.servers.push((server, observer));
     }
 
-    fn file(&self, name: &str) -> PathBuf {
+    pub(super) fn addr(&self) -> SocketAddr {
+        self.servers[0].0.addr()
+    }
+
+    pub(super) fn file(&self, name: &str) -> PathBuf {
         self.certificates.authority().with_file_name(name)
     }
 
@@ -150,7 +155,7 @@ impl Setup {
 }
 
 /// Writes a file that only the owner of its folder may read.
-fn write(path: &Path, content: impl AsRef<[u8]>) {
+pub(super) fn write(path: &Path, content: impl AsRef<[u8]>) {
     let folder = path.parent().unwrap();
     fs::create_dir_all(folder).unwrap();
     fs::write(path, content).unwrap();
@@ -222,6 +227,7 @@ async fn chooses_a_host_as_psql() {
         postgres://postgres@{db}?host=127.0.0.1
         postgres://postgres@{no_tls}?ssl=true ! does not support TLS
         PGSSLCERT={files}/client.pem postgres://postgres@{no_tls}
+        PGSSLROOTCERT=/dev/null postgres://postgres@{no_tls}
         PGREQUIRESSL=1 postgres://postgres@{no_tls} ! does not support TLS
         PGREQUIRESSL=1 PGSSLMODE=prefer postgres://postgres@{no_tls}
         PGSSLMODE=require postgres://postgres@{no_tls} ! does not support TLS";
@@ -377,6 +383,24 @@ async fn finds_the_password_as_psql() {
         PGPASSFILE={files}/home/.pgpass postgres://app@{db}/postgres
         postgres://app@{db}/postgres?passfile={files}/home/.pgpass
         postgres://app@{db}/postgres?passfile={files}/public ! password missing";
+    setup.compare(cases).await;
+}
+
+#[tokio::test]
+async fn names_the_source_of_a_wrong_password_or_authority() {
+    let setup = Setup::start(&[]).await;
+    write(&setup.file("home/.pgpass"), "*:*:postgres:app:wrong");
+    write(&setup.file("home/.postgresql/root.crt"), "");
+    write(&setup.file("other.pem"), Certificates::generate().root());
+    let cases = "postgres://app@{db}/postgres?passfile={files}/home/.pgpass ! password in {files}/home/.pgpass
+        HOME={files}/home postgres://app@{db}/postgres ! password in {files}/home/.pgpass
+        HOME={files}/home postgres://app@{db}/other ! no password was found in {files}/home/.pgpass
+        HOME={files}/home postgres://app:wrong@{db}/postgres ! password of the URL
+        HOME={files}/home PGPASSWORD=wrong postgres://app@{db}/postgres ! password in `PGPASSWORD`
+        PGPASSWORD=wrong postgres://app@{db}/postgres?password=wrong ! password of the URL
+        HOME={files}/home postgres://postgres@{db}?sslmode=require ! root.crt is empty
+        postgres://postgres@{db}?sslrootcert=/dev/null ~ /dev/null (`sslrootcert`) is empty
+        postgres://postgres@{db}?sslmode=require&sslrootcert={files}/other.pem ! other.pem (`sslrootcert`) has no";
     setup.compare(cases).await;
 }
 

@@ -79,6 +79,8 @@ impl Connector {
         servers: &ServerList,
         options: &Options,
     ) -> Result<Self, String> {
+        // This checks the certificates, so it comes first. tonic would not say which of them it rejects.
+        let diagnosis = Diagnosis::new(scheme, options)?;
         let member = |(host, port): &(String, u16)| {
             let protocol = if scheme == "etcds" { "https" } else { "http" };
             let endpoint = format!("{protocol}://{}", authority(host, *port));
@@ -100,7 +102,7 @@ impl Connector {
             logins: Logins::new(options.timeout),
             latency: Latency::new(&servers.name(scheme), options.timeout, options.connect_limit()),
             failures: Arc::default(),
-            diagnosis: Diagnosis::new(scheme, options)?,
+            diagnosis,
             versions: VersionCheck::new(servers.name(scheme)),
         })
     }
@@ -222,13 +224,12 @@ fn secure(scheme: &str, endpoint: Endpoint, options: &Options) -> Result<Endpoin
     if scheme != "etcds" {
         return Ok(endpoint);
     }
-    options.certificates.check()?;
-    let tls = match &options.certificates.roots {
-        Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)),
+    let tls = match options.certificates.roots_pem() {
+        Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem.text())),
         None => ClientTlsConfig::new().with_native_roots(),
     };
-    let tls = match &options.certificates.client {
-        Some((pem, key)) => tls.identity(Identity::from_pem(pem, key)),
+    let tls = match options.certificates.client_pem() {
+        Some((pem, key)) => tls.identity(Identity::from_pem(pem.text(), key.text())),
         None => tls,
     };
     endpoint.tls_config(tls).map_err(|error| format!("the certificates cannot be used ({error})"))

@@ -37,8 +37,7 @@ impl Diagnosis {
         if scheme != "etcds" {
             return Ok(Self::Plain);
         }
-        let config = tls::config(&options.certificates);
-        config.map(Self::Tls).map_err(|error| format!("the certificates cannot be used ({error})"))
+        tls::config(&options.certificates).map(Self::Tls)
     }
 
     /// Returns the mistake, if there is evidence of one. The timeout is the caller's job.
@@ -67,12 +66,10 @@ fn is_http2(reply: &[u8]) -> bool {
 
 #[cfg(feature = "etcd-tls")]
 mod tls {
-    use std::error::Error;
     use std::io;
     use std::sync::Arc;
 
-    use rustls::pki_types::pem::PemObject as _;
-    use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+    use rustls::pki_types::ServerName;
     use rustls::{ClientConfig, ProtocolVersion, RootCertStore};
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpStream;
@@ -85,20 +82,21 @@ mod tls {
     use crate::backend::remote::rejects_certificate;
 
     /// Returns the same settings as those of the real connections, which tonic keeps to itself.
-    pub(super) fn config(given: &Certificates) -> Result<Arc<ClientConfig>, Box<dyn Error>> {
-        let parse = |pem| CertificateDer::pem_slice_iter(pem).flatten().collect::<Vec<_>>();
+    pub(super) fn config(given: &Certificates) -> Result<Arc<ClientConfig>, String> {
+        given.check()?;
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &given.roots {
-            Some(pem) => parse(pem),
+        roots.add_parsable_certificates(match given.roots_pem() {
+            Some(pem) => pem.certificates()?,
             None => rustls_native_certs::load_native_certs().certs,
         });
         let config = ClientConfig::builder_with_provider(Arc::new(provider()))
-            .with_safe_default_protocol_versions()?
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
             .with_root_certificates(roots);
-        let mut config = match &given.client {
-            Some((pem, key)) => {
-                config.with_client_auth_cert(parse(pem), PrivateKeyDer::from_pem_slice(key)?)?
-            }
+        let mut config = match given.client_pem() {
+            Some((pem, key)) => config
+                .with_client_auth_cert(pem.certificates()?, key.private_key()?)
+                .map_err(|error| key.explain_rejected_key(&error))?,
             None => config.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];

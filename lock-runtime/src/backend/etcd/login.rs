@@ -96,7 +96,7 @@ async fn log_in(
         // The login has to be in the URL before an operator can turn authentication on.
         Err(error) if are_logins_off(&error) => return Ok(None),
         Err(error) if error.is_refused() => {
-            let advice = "check the user and the password of the URL";
+            let advice = "check the user and the password";
             return Err(StoreError::refused(format!("{error}; {advice}")));
         }
         response => response?,

@@ -23,7 +23,7 @@ use super::settings::{Settings, SettingsReader};
 use super::socket::{self, OpenError, Opened};
 use super::statement::Statement;
 use super::tls::Tls;
-use super::url::{SslMode, Url, UrlOptions, is_tcp};
+use super::url::{PasswordSource, SslMode, Url, UrlOptions, is_tcp};
 use super::{inspect, login};
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
@@ -124,7 +124,7 @@ impl Connector {
     }
 
     async fn log_in(&self, timer: &ReplyTimer) -> Result<(Opened, SilenceWatch), StoreError> {
-        let Settings { mut hosts, tls, .. } = self.settings.read();
+        let Settings { mut hosts, tls, found } = self.settings.read();
         for host in &mut hosts {
             // The addresses of a host are tried in order, each for this long. Half a timeout leaves time for a second
             // one.
@@ -136,10 +136,14 @@ impl Connector {
                 host.user(&user).password(&password);
             }
         }
-        // A URL has at least one host, and all of its hosts have the same user and database.
-        self.open_first(&hosts, &tls, timer)
-            .await
-            .map_err(|error| login::explain(&error, &hosts[0]))
+        self.open_first(&hosts, &tls, timer).await.map_err(|error| {
+            let source = match self.credentials {
+                Some(_) => PasswordSource::Credentials,
+                None => self.settings.url.password_source(),
+            };
+            // A URL has at least one host, and all of its hosts have the same user and database.
+            login::explain(&error, &hosts[0], &source, &found)
+        })
     }
 
     /// Returns the first connection that succeeds. The hosts are started in order, each when the one before it has

@@ -4,16 +4,18 @@
 //! there before, or a file that has vanished could turn the verification of the server off.
 
 /// The result of one reading of the files. Without TLS, nothing is found.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Found {
     /// How many sets of CAs contain at least one certificate.
     pub(super) authorities: usize,
     pub(super) has_identity: bool,
+    /// What is wrong with the application's own CAs, in case they do not vouch for the server. `None` without any.
+    pub(super) why_untrusted: Option<String>,
 }
 
 impl Found {
     /// Fails if certificates that were there `before` are gone.
-    pub(super) fn check_against(self, before: Self) -> Result<(), String> {
+    pub(super) fn check_against(&self, before: &Self) -> Result<(), String> {
         if self.authorities < before.authorities {
             Err("the certificates of the CA are missing".into())
         } else if before.has_identity && !self.has_identity {

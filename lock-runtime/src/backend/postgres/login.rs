@@ -9,12 +9,15 @@ use tokio_postgres::Config;
 use tokio_postgres::error::SqlState;
 
 use super::error::text;
+use super::found::Found;
 use super::socket::OpenError;
 use super::tls;
+use super::url::PasswordSource;
 use crate::backend::remote::rejects_certificate;
 use crate::store::StoreError;
 
-const CHECK_LOGIN: &str = "; check the user and the password of the URL";
+/// [`explain`] adds where the password has come from.
+const CHECK_LOGIN: &str = "; check the user and the password";
 const CHECK_DATABASE: &str = "; check the name of the database in the URL";
 const CHECK_OPTIONS: &str = "; check `options` in the URL";
 const CHECK_PRIVILEGE: &str = "; check that the user has the privilege `CONNECT` on the database, and may \
@@ -23,8 +26,7 @@ const CHECK_ALL: &str = "; check the user and the password that the pooler uses,
     the privilege `CONNECT`";
 
 /// The driver's messages for a URL and a server that disagree about the login.
-const DRIVER_REFUSALS: [&str; 3] =
-    ["password missing", "does not support TLS", "did not use channel binding"];
+const DRIVER_REFUSALS: [&str; 2] = ["does not support TLS", "did not use channel binding"];
 
 /// PgBouncer's messages for a login that it does not accept, each with its advice.
 const POOLER_REFUSALS: [(&str, &str); 9] = [
@@ -43,23 +45,54 @@ const POOLER_REFUSALS: [(&str, &str); 9] = [
 const MAX_NAME: usize = 63;
 
 /// Converts the error of a login. A mistake in the configuration becomes `Refused`, so that callers stop retrying.
-pub(super) fn explain(error: &OpenError, login: &Config) -> StoreError {
+pub(super) fn explain(
+    error: &OpenError,
+    login: &Config,
+    source: &PasswordSource,
+    found: &Found,
+) -> StoreError {
     let error = match error {
         OpenError::Host(error) if is_connect_timeout(error) => return StoreError::no_connection(),
         OpenError::Host(error) => return StoreError::not_executed(error.to_string()),
         OpenError::Login(error) => error,
     };
     let text = text(error);
+    let with_source = |advice: &str| match advice {
+        CHECK_LOGIN => format!("{advice} {}", describe(source, login)),
+        _ => advice.to_owned(),
+    };
     let advice = match error.code() {
-        Some(&SqlState::PROTOCOL_VIOLATION) => advice_for_pooler(&text, login),
-        Some(code) => advice_for_server(code),
-        None if rejects_certificate(error) => Some(tls::advice(error)),
-        None => DRIVER_REFUSALS.iter().any(|cause| text.contains(cause)).then_some(""),
+        Some(&SqlState::PROTOCOL_VIOLATION) => advice_for_pooler(&text, login).map(with_source),
+        Some(code) => advice_for_server(code).map(with_source),
+        None if rejects_certificate(error) => Some(tls::advice(error, found)),
+        None if text.contains("password missing") => Some(match source {
+            PasswordSource::File(Some(path)) => {
+                format!(
+                    "; no password was found in {} for this host, port, database and user",
+                    path.display()
+                )
+            }
+            _ => "; the URL has none, and no password file was found".to_owned(),
+        }),
+        None => DRIVER_REFUSALS.iter().any(|cause| text.contains(cause)).then(String::new),
     };
     let text = without_user(text, login.get_user().unwrap_or_default());
     match advice {
-        Some(advice) => StoreError::refused(text + advice),
+        Some(advice) => StoreError::refused(text + &advice),
         None => StoreError::not_executed(text),
+    }
+}
+
+/// Returns the words that follow "the password".
+fn describe(source: &PasswordSource, login: &Config) -> String {
+    match source {
+        PasswordSource::File(Some(path)) => format!("in {}", path.display()),
+        PasswordSource::File(None) if login.get_password().is_some() => {
+            "in the password file, which no longer exists".to_owned()
+        }
+        PasswordSource::Url | PasswordSource::File(None) => "of the URL".to_owned(),
+        PasswordSource::Variable => "in `PGPASSWORD`".to_owned(),
+        PasswordSource::Credentials => "that `credentials` provides".to_owned(),
     }
 }
 

@@ -23,6 +23,6 @@ pub(super) fn connector(
     Ok((tokio_postgres::NoTls, Found::default()))
 }
 
-pub(super) fn advice(_error: &tokio_postgres::Error) -> &'static str {
-    ""
+pub(super) fn advice(_error: &tokio_postgres::Error, _found: &Found) -> String {
+    String::new()
 }

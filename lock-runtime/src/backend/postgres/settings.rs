@@ -20,7 +20,7 @@ pub(super) struct Settings {
     /// The settings for each host.
     pub(super) hosts: Vec<Config>,
     pub(super) tls: Tls,
-    found: Found,
+    pub(super) found: Found,
 }
 
 /// Reads the [`Settings`] of a URL.
@@ -54,7 +54,7 @@ impl SettingsReader {
         let mut settings = self.last();
         self.url.read_passwords(&mut settings.hosts);
         let read = tls::connector(&self.url, &self.given, &self.system)
-            .and_then(|(tls, found)| found.check_against(settings.found).map(|()| (tls, found)));
+            .and_then(|(tls, found)| found.check_against(&settings.found).map(|()| (tls, found)));
         let previous = mem::replace(&mut *lock(&self.problem), read.as_ref().err().cloned());
         match read {
             Ok(read) => (settings.tls, settings.found) = read,

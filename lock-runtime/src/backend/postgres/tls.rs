@@ -5,14 +5,11 @@
 
 mod verifier;
 
-use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, InconsistentKeys, SupportedProtocolVersion};
@@ -23,6 +20,7 @@ use super::found::Found;
 use super::url::{SslMode, Url, UrlOptions};
 use crate::backend::options::Certificates;
 use crate::backend::remote::certificates::{is_for_another_name, provider, tls_error};
+use crate::backend::remote::pem::Pem;
 use crate::sync::lock;
 
 pub(super) type Tls = MakeRustlsConnect;
@@ -55,9 +53,8 @@ pub(super) fn connector(
     given: &Certificates,
     system: &SystemRoots,
 ) -> Result<(Tls, Found), String> {
-    given.check_pem()?;
     let provider = Arc::new(provider());
-    let roots = roots(url, given, system)?;
+    let (roots, why_untrusted) = roots(url, given, system)?;
     let authorities = roots.iter().filter(|roots| !roots.is_empty()).count();
     let verifier = Verifier {
         roots,
@@ -69,11 +66,11 @@ pub(super) fn connector(
         .map_err(|_| "`ssl_max_protocol_version` is below `ssl_min_protocol_version`")?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let identify = |(pem, key): (Vec<u8>, Vec<u8>)| {
+    let identify = |(pem, key): (Pem, Pem)| {
         let identity = SingleCertAndKey::from(identity(&pem, &key, &provider)?);
         Ok::<_, String>(config.clone().with_client_cert_resolver(Arc::new(identity)))
     };
-    let identified = if let Some(client) = given.client.clone() {
+    let identified = if let Some(client) = given.client_pem() {
         Some(identify(client)?)
     } else {
         let key = file(url, "sslkey")?.or_else(|| default_file("postgresql.key").ok());
@@ -87,7 +84,7 @@ pub(super) fn connector(
                 .and_then(|client| identify(client).ok()),
         }
     };
-    let found = Found { authorities, has_identity: identified.is_some() };
+    let found = Found { authorities, has_identity: identified.is_some(), why_untrusted };
     let mut config = identified.unwrap_or_else(|| config.with_no_client_auth());
     config.enable_sni = url.options.get("sslsni") != Some("0");
     if url.options.get("sslnegotiation") == Some("direct") {
@@ -101,40 +98,60 @@ pub(super) fn connector(
 ///
 /// rustls cannot parse a certificate of X.509 version 1, which `openssl x509 -req` makes and the server accepts. The
 /// client only has to send it, so such a certificate is not compared with its key.
-fn identity(pem: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, String> {
-    let key =
-        PrivateKeyDer::from_pem_slice(key).map_err(|_| invalid("no unencrypted key in PEM"))?;
-    let key = provider.key_provider.load_private_key(key).map_err(invalid)?;
-    let identity = CertifiedKey::new(parse(pem), key);
+fn identity(pem: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let chain = pem.certificates()?;
+    let loaded = provider.key_provider.load_private_key(key.private_key()?);
+    let identity =
+        CertifiedKey::new(chain, loaded.map_err(|error| key.explain_rejected_key(&error))?);
     match identity.keys_match() {
-        Err(rustls::Error::NoCertificatesPresented) => Err(invalid("no client certificate in PEM")),
-        Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
-            Err(invalid("the key does not belong to the client certificate"))
+        Err(error @ rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
+            Err(key.explain_rejected_key(&error))
         }
         _ => Ok(identity),
     }
 }
 
 /// Returns what to append to the message of a rejected certificate, or an empty text for other errors.
-pub(super) fn advice(error: &tokio_postgres::Error) -> &'static str {
-    const WRONG_NAME: &str = "; with `sslrootcert`, the mode `verify-ca` does not check the name";
-    const UNTRUSTED: &str = "; set `sslrootcert` to the file of the authority that signed it";
-    let Some(rustls::Error::InvalidCertificate(problem)) = tls_error(error) else { return "" };
-    match problem {
+pub(super) fn advice(error: &tokio_postgres::Error, found: &Found) -> String {
+    const WRONG_NAME: &str = "with `sslrootcert`, the mode `verify-ca` does not check the name";
+    const NO_AUTHORITY: &str = "set `sslrootcert` to the file of the authority that signed it";
+    let Some(rustls::Error::InvalidCertificate(problem)) = tls_error(error) else {
+        return String::new();
+    };
+    let untrusted = found.why_untrusted.as_deref().unwrap_or(NO_AUTHORITY);
+    let advice = match problem {
         _ if is_for_another_name(error) => WRONG_NAME,
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => UNTRUSTED,
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => untrusted,
         // A self-signed certificate. rustls has no variant for this, and does not export the type that it wraps.
         CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
-            UNTRUSTED
+            untrusted
         }
-        _ => "",
-    }
+        _ => return String::new(),
+    };
+    format!("; {advice}")
 }
 
-/// Returns the CA certificates that may vouch for the server. Without any, the server is not verified.
-fn roots(url: &Url, given: &Certificates, system: &SystemRoots) -> Result<Vec<Roots>, String> {
-    let private = |pem: &[u8]| Roots::new(parse(pem), url.ssl_mode == SslMode::VerifyFull);
-    Ok(if let Some(pem) = &given.roots {
+/// Returns the CA certificates that may vouch for the server, and [`Found::why_untrusted`]. Without any set of them,
+/// the server is not verified.
+fn roots(
+    url: &Url,
+    given: &Certificates,
+    system: &SystemRoots,
+) -> Result<(Vec<Roots>, Option<String>), String> {
+    const OTHER_AUTHORITY: &str = "has no intact certificate of the authority that signed it";
+    let mut why_untrusted = None;
+    // An unusable file trusts no server, and is reported only when a handshake fails. The server may have no TLS, or
+    // the file may be complete by the next connection.
+    let mut private = |pem: &Pem| {
+        let (certificates, why) = match pem.certificates() {
+            Ok(certificates) => (certificates, pem.error(OTHER_AUTHORITY)),
+            Err(error) => (Vec::new(), error),
+        };
+        why_untrusted = Some(why);
+        Roots::new(certificates, url.ssl_mode == SslMode::VerifyFull)
+    };
+    let roots = if let Some(pem) = &given.roots_pem() {
+        pem.certificates()?; // unlike a file, this text never changes
         vec![private(pem)]
     } else if url.options.get("sslrootcert") == Some("system") {
         vec![system.get()]
@@ -153,7 +170,8 @@ fn roots(url: &Url, given: &Certificates, system: &SystemRoots) -> Result<Vec<Ro
             _ if url.ssl_mode >= SslMode::VerifyCa => vec![system.get()],
             _ => Vec::new(),
         }
-    })
+    };
+    Ok((roots, why_untrusted))
 }
 
 /// Returns the versions of TLS that the options allow. rustls has only 1.2 and 1.3.
@@ -165,29 +183,24 @@ fn versions(options: &UrlOptions) -> Result<Vec<&'static SupportedProtocolVersio
 }
 
 /// Reads the file that an option names. It may be missing where TLS is optional.
-fn file(url: &Url, option: &'static str) -> Result<Option<Vec<u8>>, String> {
+fn file(url: &Url, option: &'static str) -> Result<Option<Pem>, String> {
     let path = url.options.get(option).filter(|_| url.ssl_mode != SslMode::Disable);
-    match path.map(fs::read).transpose() {
+    let Some(path) = path else { return Ok(None) };
+    let option = UrlOptions::label(option);
+    match fs::read(path) {
+        Ok(content) => Ok(Some(Pem::new(format!("the file {path} ({option})"), &content))),
         Err(error) if is_missing(&error) && url.ssl_mode < SslMode::Require => Ok(None),
-        read => read.map_err(|error| {
-            format!("the file of {} cannot be read ({error})", UrlOptions::label(option))
-        }),
+        // The value is not shown, because it may be the key itself instead of its path.
+        Err(error) => Err(format!("the file of {option} cannot be read ({error})")),
     }
 }
 
-fn default_file(name: &str) -> io::Result<Vec<u8>> {
-    fs::read(env::home_dir().ok_or(io::ErrorKind::NotFound)?.join(".postgresql").join(name))
+fn default_file(name: &str) -> io::Result<Pem> {
+    let path = env::home_dir().ok_or(io::ErrorKind::NotFound)?.join(".postgresql").join(name);
+    Ok(Pem::new(format!("the file {}", path.display()), &fs::read(path)?))
 }
 
 /// Whether a file does not exist. The home of a service may be `/dev/null`, which gives `NotADirectory`.
 fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
-}
-
-fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect()
-}
-
-fn invalid(error: impl Display) -> String {
-    format!("the certificates cannot be used ({error})")
 }

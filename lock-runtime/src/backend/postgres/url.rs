@@ -8,6 +8,7 @@ mod options;
 mod passfile;
 
 use std::env;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
@@ -30,6 +31,17 @@ pub(super) struct Url {
     /// For each of `hosts`, the fields that a line of the password file has to match. Empty if the URL or the
     /// environment has a password.
     passfile_keys: Vec<[String; 4]>,
+    /// Whether the URL itself has a password.
+    has_password: bool,
+}
+
+/// Where the password of a login comes from, and so where a wrong one has to be corrected.
+pub(super) enum PasswordSource {
+    Url,
+    Variable,
+    /// The password file, with its path if it exists. Any other value of `passfile` may be a misplaced password.
+    File(Option<PathBuf>),
+    Credentials,
 }
 
 /// Returns the `connect_timeout` of a PostgreSQL URL, if it has one.
@@ -74,9 +86,26 @@ impl Url {
         if contains_password(&name) || common.get_user().is_some_and(contains_password) {
             return Err("the host, user or database contains `password=`".to_owned());
         }
+        // A host whose `@` was percent-encoded has the login in its name. Only the path of a socket may contain one.
+        let has_login = |host: &Host| host.name.contains('@') && !host.name.starts_with('/');
+        if hosts.iter().any(has_login) || database.contains("://") && database.contains('@') {
+            return Err("the host or the database contains a login".to_owned());
+        }
+        let has_password =
+            options.get("password").or(parts.password).is_some_and(|text| !text.is_empty());
         let ssl_mode = options.ssl_mode()?;
         let ssl_mode = if configs.iter().any(is_tcp) { ssl_mode } else { SslMode::Disable };
-        Ok(Self { name, hosts: configs, ssl_mode, options, passfile_keys })
+        Ok(Self { name, hosts: configs, ssl_mode, options, passfile_keys, has_password })
+    }
+
+    pub(super) fn password_source(&self) -> PasswordSource {
+        if self.has_password {
+            PasswordSource::Url
+        } else if self.passfile_keys.is_empty() {
+            PasswordSource::Variable
+        } else {
+            PasswordSource::File(passfile::locate(self.options.get("passfile")))
+        }
     }
 
     /// Reads the password file, and sets the password of each host. `hosts` has to be a copy of [`Self::hosts`].

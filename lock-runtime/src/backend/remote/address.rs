@@ -91,7 +91,9 @@ impl<'a> UrlParts<'a> {
                 // password.
                 let is_plain_name =
                     name.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
-                let may_be_secret = options.iter().any(|(earlier, _)| earlier.contains("pass"));
+                let may_be_secret = options.iter().any(|(earlier, _)| {
+                    ["pass", "secret", "_key"].iter().any(|word| earlier.contains(word))
+                });
                 let name = if is_plain_name && !may_be_secret { &format!(" `{name}`") } else { "" };
                 return Err(format!("unknown option{name}: {help}"));
             }

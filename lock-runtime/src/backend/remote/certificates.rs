@@ -5,50 +5,46 @@ use std::sync::Arc;
 use std::{io, iter};
 
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::ParsedCertificate;
 use rustls::{AlertDescription, CertificateError};
 
+use super::pem::Pem;
 use crate::backend::options::Certificates;
 
+// `lockctl` looks for the three names below in an error, to add the name of the file.
 impl Certificates {
-    /// Fails unless rustls can use the certificates. Its own error for a client certificate that it cannot parse is
-    /// "invalid peer certificate", which seems to blame the server.
+    pub(crate) fn roots_pem(&self) -> Option<Pem> {
+        self.roots.as_ref().map(|roots| Pem::new("the PEM of the CA", roots))
+    }
+
+    /// Returns the client's certificate and its key.
+    pub(crate) fn client_pem(&self) -> Option<(Pem, Pem)> {
+        let (certificate, key) = self.client.as_ref()?;
+        Some((
+            Pem::new("the PEM of the client certificate", certificate),
+            Pem::new("the PEM of the private key", key),
+        ))
+    }
+
+    /// Fails unless the libraries for Redis and etcd can parse the certificates. Their own errors may quote a key.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.check_pem()?;
-        if let Some((_, key)) = &self.client {
-            private_key(key)?;
+        if let Some(roots) = self.roots_pem() {
+            roots.check_syntax()?;
+            roots.certificates()?;
         }
-        let client =
-            self.client.as_ref().and_then(|(pem, _)| CertificateDer::from_pem_slice(pem).ok());
-        if client.is_some_and(|client| ParsedCertificate::try_from(&client).is_err()) {
-            let advice = "the client certificate needs X.509 version 3, and this one is older or damaged; sign it \
-                          again with an extension, as by `openssl x509 -req -extfile FILE` with the line \
-                          `extendedKeyUsage=clientAuth` in FILE";
-            return Err(advice.into());
-        }
-        Ok(())
-    }
-
-    /// Fails if a PEM text contains no certificate, as when a path was passed instead of the file's content. Otherwise,
-    /// the mistake would show only later, as a failed handshake.
-    pub(crate) fn check_pem(&self) -> Result<(), String> {
-        let client = self.client.as_ref().map(|(certificate, _)| certificate);
-        for pem in self.roots.iter().chain(client) {
-            if CertificateDer::pem_slice_iter(pem).next().is_none() {
-                return Err("the given PEM contains no certificate".into());
-            }
+        let Some((client, key)) = self.client_pem() else { return Ok(()) };
+        client.check_syntax()?;
+        let chain = client.certificates()?;
+        key.private_key()?;
+        // rustls would report "invalid peer certificate", which seems to blame the server.
+        if chain.first().is_some_and(|own| ParsedCertificate::try_from(own).is_err()) {
+            return Err(client.error(
+                "needs X.509 version 3, and this one is older or damaged; sign it again with an extension, as by \
+                 `openssl x509 -req -extfile FILE` with the line `extendedKeyUsage=clientAuth` in FILE",
+            ));
         }
         Ok(())
     }
-}
-
-/// Reads a private key. The parser's error is not passed on, because it quotes the line that it rejects. That is the
-/// whole key if its line ends were lost.
-pub(crate) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str> {
-    PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|_| "the given PEM contains no unencrypted private key; check its line ends")
 }
 
 /// Returns the algorithms of TLS connections.

@@ -33,7 +33,7 @@ pub(super) enum Error {
     SessionExpired,
     #[error("the server rejects the ACL as invalid")]
     InvalidAcl,
-    #[error("authentication failed; check the user and the password of the URL")]
+    #[error("authentication failed; check the user and the password")]
     AuthFailed,
     #[error("the session has moved to another server")]
     SessionMoved,

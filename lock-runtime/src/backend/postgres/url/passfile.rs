@@ -6,12 +6,15 @@ use std::{env, fs, mem};
 /// The default folders of the socket in common builds of libpq, which `localhost` matches.
 const DEFAULT_SOCKETS: [&str; 3] = ["/var/run/postgresql", "/run/postgresql", "/tmp"];
 
-/// Returns the text of this file, or else of `~/.pgpass`, unless other users have access to it.
-pub(super) fn read(path: Option<&str>) -> Option<String> {
+/// Returns this path, or else that of `~/.pgpass`, if there is such a file.
+pub(super) fn locate(path: Option<&str>) -> Option<PathBuf> {
     let path = path.map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".pgpass")))?;
-    if !path.is_file() {
-        return None;
-    }
+    path.is_file().then_some(path)
+}
+
+/// Returns the text of the file that [`locate`] finds, unless other users have access to it.
+pub(super) fn read(path: Option<&str>) -> Option<String> {
+    let path = locate(path)?;
     #[cfg(unix)]
     if std::os::unix::fs::MetadataExt::mode(&path.metadata().ok()?) & 0o077 != 0 {
         tracing::warn!(?path, "the password file is ignored until its permissions are 0600");

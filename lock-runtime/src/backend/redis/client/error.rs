@@ -207,10 +207,12 @@ pub(crate) fn text(error: &RedisError) -> String {
 
 /// Whether the error contains the password: some servers quote the command that they reject.
 pub(crate) fn quotes_password(error: &RedisError, settings: &ConnectionInfo) -> bool {
-    let password = settings.redis_settings().password().filter(|password| !password.is_empty());
+    // A reply cannot repeat the line end of a password that was read from a file, and `text` cuts off a full stop.
+    let password = settings.redis_settings().password().unwrap_or_default();
+    let password = password.trim_end().trim_end_matches('.');
     let text = text(error);
     // An error of the operating system may contain a short password by chance, such as `111`.
-    !text.contains("(os error ") && password.is_some_and(|password| text.contains(password))
+    !text.contains("(os error ") && !password.is_empty() && text.contains(password)
 }
 
 /// Whether connecting failed for a permanent reason.
@@ -274,7 +276,7 @@ fn lacks_data_commands(error: &RedisError) -> bool {
 /// The text of an error, with advice if there is any.
 fn explained(error: &RedisError) -> String {
     let advice = match error.code() {
-        Some("WRONGPASS" | "NOAUTH") => "check the user and the password of the URL",
+        Some("WRONGPASS" | "NOAUTH") => "check the user and the password",
         code if code == Some("NOPERM") || is_forbidden_in_script(error) => SEE_PERMISSIONS,
         Some("ERR") if text(error).contains(NO_CLUSTER) => "use redis:// for a single server",
         Some("ERR") if lacks_data_commands(error) => {
@@ -327,10 +329,12 @@ mod tests {
 
     #[test]
     fn hides_a_password_that_the_server_quotes() {
-        let quoted = (ErrorKind::Io, "rejected", "HELLO 3 AUTH default hunter2".to_owned());
-        let error = connecting(quoted, "redis://:hunter2@a");
-        assert!(error.is_refused());
-        assert_eq!(error.to_string(), "the server does not accept the login");
+        for url in ["redis://:hunter2@a", "redis://:hunter2%0D%0A@a", "redis://:hunter2.@a"] {
+            let quoted = (ErrorKind::Io, "rejected", "HELLO 3 AUTH default hunter2.".to_owned());
+            let error = connecting(quoted, url);
+            assert!(error.is_refused());
+            assert_eq!(error.to_string(), "the server does not accept the login");
+        }
     }
 
     #[test]

@@ -1,8 +1,5 @@
 //! TLS for connections to Redis: [`Tls`] for the [sockets](super::socket) that we open, and [`apply`] for those that
 //! the `redis` crate opens.
-//!
-//! No error here quotes a parser of PEM. Its message contains the line that it rejects, and a key that has lost its
-//! line ends is a single line. That holds for certificates too, because one file may contain both.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -12,13 +9,12 @@ use redis::{
     TlsCertificates,
 };
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
 use crate::backend::options::Certificates;
-use crate::backend::remote::certificates::{private_key, provider};
+use crate::backend::remote::certificates::provider;
 use crate::sync::lock;
 
 const UNUSABLE: &str = "the certificates cannot be used";
@@ -53,16 +49,13 @@ impl Tls {
             let Some(roots) = self.roots() else { return Ok(None) };
             builder.with_root_certificates(roots)
         };
-        let unusable = |why: &str| (ErrorKind::InvalidClientConfig, UNUSABLE, why.to_owned());
-        let mut config = match &self.certificates.client {
-            Some((pem, key)) => {
-                let key = private_key(key).map_err(unusable)?;
-                builder.with_client_auth_cert(parse(pem), key).map_err(|error| match error {
-                    rustls::Error::InconsistentKeys(_) => {
-                        unusable("the key does not belong to the client certificate")
-                    }
-                    _ => unusable("the private key is damaged, or of an unsupported kind"),
-                })?
+        let unusable = |why: String| (ErrorKind::InvalidClientConfig, UNUSABLE, why);
+        let mut config = match self.certificates.client_pem() {
+            Some((client, key)) => {
+                let chain = client.certificates().map_err(unusable)?;
+                builder
+                    .with_client_auth_cert(chain, key.private_key().map_err(unusable)?)
+                    .map_err(|error| unusable(key.explain_rejected_key(&error)))?
             }
             None => builder.with_no_client_auth(),
         };
@@ -77,8 +70,8 @@ impl Tls {
             return Some(roots);
         }
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &self.certificates.roots {
-            Some(pem) => parse(pem),
+        roots.add_parsable_certificates(match self.certificates.roots_pem() {
+            Some(pem) => pem.certificates().ok()?, // `apply` has checked them
             None => rustls_native_certs::load_native_certs().certs,
         });
         let roots = (!roots.is_empty()).then(|| Arc::new(roots))?;
@@ -96,10 +89,6 @@ pub(super) fn has_unknown_issuer(error: &std::io::Error) -> bool {
     )
 }
 
-fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect()
-}
-
 /// Adds certificates to the settings of a server, or explains why they cannot be used.
 pub(crate) fn apply(
     certificates: &Certificates,
@@ -112,13 +101,18 @@ pub(crate) fn apply(
     if !matches!(server.addr(), ConnectionAddr::TcpTls { .. }) {
         return Err("certificates need TLS; write the URL as in rediss://host:6379/0".into());
     }
-    let Certificates { roots, client } = certificates.clone();
-    let client =
-        client.map(|(client_cert, client_key)| ClientTlsConfig { client_cert, client_key });
-    let certificates = TlsCertificates { client_tls: client, root_cert: roots };
-    let client = Client::build_with_tls(server, certificates);
-    let client = client
-        .map_err(|_| format!("{UNUSABLE} (invalid certificate in PEM; check its line ends)"))?;
+    let roots = certificates.roots_pem();
+    let root_cert = roots.as_ref().map(|roots| roots.text().into());
+    let client_tls = certificates.client_pem().map(|(client, key)| ClientTlsConfig {
+        client_cert: client.text().into(),
+        client_key: key.text().into(),
+    });
+    let client = Client::build_with_tls(server, TlsCertificates { client_tls, root_cert });
+    // The crate's message may quote a key. All that it checks beyond `check` is the content of each authority.
+    let client = client.map_err(|_| match roots {
+        Some(roots) => roots.error("contains a damaged certificate"),
+        None => UNUSABLE.to_owned(),
+    })?;
     Ok(client.get_connection_info().clone())
 }
 
