@@ -73,7 +73,7 @@ pub(crate) async fn inspect(
         }
     }
     if lines.is_empty() {
-        hint_for_key(locks, &key).await;
+        hint_for_key(locks, &key, "list").await;
     } else if json {
         print(&json_line(&fields))?;
     } else {

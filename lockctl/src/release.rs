@@ -26,7 +26,7 @@ pub(crate) async fn release(
             Some(_) => return Ok(1),
             None => {
                 report(&format!("the lock {key:?} is free"));
-                hint_for_key(locks, &key).await;
+                hint_for_key(locks, &key, "list").await;
                 return Ok(1);
             }
         },
@@ -34,7 +34,7 @@ pub(crate) async fn release(
     let is_released = locks.force_release(&key, &token).await?;
     if !is_released {
         report(&format!("the lock {key:?} is not held by {token}"));
-        hint_for_key(locks, &key).await;
+        hint_for_key(locks, &key, "list").await;
     } else if locks.are_connected(&[&token]).await == [Some(true)] {
         report(&"warning: the holder is still connected, and may work until its next renewal");
     }
@@ -47,7 +47,7 @@ pub(crate) async fn forget(locks: &LockManager, key: String) -> Result<u8, Error
     let was_done = locks.forget(&key).await?;
     if !was_done {
         report(&format!("the lock {key:?} has no record"));
-        hint_for_key(locks, &key).await;
+        hint_for_key(locks, &key, "records").await;
     }
     Ok(u8::from(!was_done))
 }

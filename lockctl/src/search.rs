@@ -3,7 +3,7 @@
 //! Two mistakes are easy to make. A pattern has to match the whole key, so `export` misses `export:7`. And the values
 //! in a key are escaped, so `webhook:<id>` with the id `evt:1` is `webhook:evt%3A1`. Either looks as if all were well.
 //!
-//! A hint is given only if its key or pattern does find something. It goes to standard error, and a look-up that fails
+//! Another spelling is suggested only if it does find something. Hints go to standard error, and a look-up that fails
 //! just gives no hint, so that the output and the exit code stay the same for scripts.
 
 use std::fmt::Write as _;
@@ -68,7 +68,8 @@ pub(crate) async fn matching_or_hint<T>(
 }
 
 /// Gives a hint for a key under which a command has found nothing, if another spelling has a holder or a record.
-pub(crate) async fn hint_for_key(locks: &LockManager, key: &Key) {
+/// If the key looks like a pattern, the hint names `listing`, the command that takes one.
+pub(crate) async fn hint_for_key(locks: &LockManager, key: &Key, listing: &str) {
     for other in spellings(key.as_str()) {
         let is_used = match locks.holder(&*other).await {
             Ok(Some(_)) => true,
@@ -79,6 +80,13 @@ pub(crate) async fn hint_for_key(locks: &LockManager, key: &Key) {
         if is_used {
             return report(&format!("hint: {ESCAPING}; try {}", quoted(&other)));
         }
+    }
+    // The pattern is not tried, because that would scan all keys of Redis. A `?` is too common in real keys for a hint.
+    if key.as_str().contains('*') {
+        let pattern = quoted(key.as_str());
+        report(&format!(
+            "hint: this command takes one key, not a pattern; try {listing} {pattern}"
+        ));
     }
 }
 
