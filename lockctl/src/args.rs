@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Parser, Subcommand};
 use clap_complete::Shell;
-use humantime::parse_duration;
 
+use crate::duration::{UNITS, parse_duration};
 #[cfg(target_os = "linux")]
 use crate::run::args::{ABOUT, Exec, Run};
 use crate::store::Store;
 
 /// Runs commands while holding a distributed lock, and inspects locks
 #[derive(Parser)]
-#[command(version, after_help = EXIT_CODES)]
+#[command(version, after_help = format!("{UNITS}\n\n{EXIT_CODES}"))]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) action: Action,
@@ -41,7 +41,7 @@ Exit codes:
 pub(crate) enum Action {
     /// Run a command while holding a lock
     #[cfg(target_os = "linux")]
-    #[command(long_about = ABOUT, after_help = EXIT_CODES)]
+    #[command(long_about = ABOUT, after_help = format!("{UNITS}\n\n{EXIT_CODES}"))]
     Run(Run),
 
     #[command(flatten)]
@@ -100,6 +100,7 @@ pub(crate) enum StoreAction {
     },
 
     /// Print each change of a holder, until interrupted
+    #[command(after_help = UNITS)]
     Watch {
         /// Only locks whose keys match, such as 'order:*'
         #[arg(default_value = "*")]

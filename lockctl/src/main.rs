@@ -4,6 +4,7 @@
 //! that uses the same store and keys. Its parts:
 //!
 //! - `args` and `store` are the command line. Their doc comments are the text of `--help`.
+//!   `duration` reads its times, and `secrets` keeps misplaced keys and URLs out of its errors.
 //! - `run` holds a lock around a command. It is the delicate part, and exists only on Linux,
 //!   because it relies on the kernel to track and kill the command's processes.
 //! - `list`, `inspect` and `release` are the commands for operators. `search` finds their keys and
@@ -15,6 +16,7 @@
 
 mod args;
 mod client;
+mod duration;
 mod exit;
 mod inspect;
 mod list;
@@ -24,6 +26,7 @@ mod release;
 #[cfg(target_os = "linux")]
 mod run;
 mod search;
+mod secrets;
 mod store;
 
 use std::process::ExitCode;
@@ -44,21 +47,25 @@ async fn main() -> ExitCode {
     // `--version` arrive as errors too, and exit with 0.
     let args = match Args::try_parse() {
         Ok(args) => args,
-        Err(error) => {
+        Err(mut error) => {
+            secrets::hide_in(&mut error);
             let _ = error.print();
             return if error.use_stderr() { USAGE } else { 0 }.into();
         }
     };
     let _flushed_at_the_end = log::start();
-    execute(args).await.unwrap_or_else(|error| exit::fail(&error)).into()
+    let outcome = execute(&args.store, args.action).await;
+    #[cfg(feature = "tls")]
+    let outcome = outcome.map_err(|error| args.store.name_file(error));
+    outcome.unwrap_or_else(|error| exit::fail(&error)).into()
 }
 
 /// Carries out the command, and returns the exit code.
-async fn execute(args: Args) -> Result<u8, Error> {
-    match args.action {
+async fn execute(store: &Store, action: Action) -> Result<u8, Error> {
+    match action {
         #[cfg(target_os = "linux")]
-        Action::Run(options) => run::run(&args.store, &options).await,
-        Action::WithStore(action) => with_store(&args.store, action).await,
+        Action::Run(options) => run::run(store, &options).await,
+        Action::WithStore(action) => with_store(store, action).await,
         Action::Completions { shell } => {
             clap_complete::generate(shell, &mut Args::command(), "lockctl", &mut io::stdout());
             Ok(0)

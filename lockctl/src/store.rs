@@ -5,9 +5,9 @@ use std::time::Duration;
 use std::{fs, path::PathBuf};
 
 use clap::Args;
-use humantime::parse_duration;
 use lock_runtime::{Builder, LockManager};
 
+use crate::duration::parse_duration;
 use crate::exit::Usage;
 
 const URL: &str = "The store: redis://127.0.0.1, postgres://host/database, etcd://host, zookeeper://host and others";
@@ -37,17 +37,35 @@ pub(crate) struct Store {
 
     /// Trust the certificate authorities in this PEM file instead of the system's
     #[cfg(feature = "tls")]
-    #[arg(long, global = true, env = "LOCKCTL_TLS_CA", value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "LOCKCTL_TLS_CA",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     tls_ca: Option<PathBuf>,
 
     /// Authenticate with the certificate in this PEM file
     #[cfg(feature = "tls")]
-    #[arg(long, global = true, env = "LOCKCTL_TLS_CERT", value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "LOCKCTL_TLS_CERT",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     tls_cert: Option<PathBuf>,
 
     /// The PEM file with the private key of that certificate
     #[cfg(feature = "tls")]
-    #[arg(long, global = true, env = "LOCKCTL_TLS_KEY", value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "LOCKCTL_TLS_KEY",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     tls_key: Option<PathBuf>,
 }
 
@@ -94,18 +112,36 @@ impl Store {
         self.timeout.unwrap_or(Duration::from_secs(1)).min(Duration::from_secs(60)) * 3
     }
 
+    /// Adds the name of the file to an error about its content. The library has only seen the content, and only the
+    /// text of its error says which one it means.
+    #[cfg(feature = "tls")]
+    pub(crate) fn name_file(&self, error: anyhow::Error) -> anyhow::Error {
+        let files = [
+            ("the PEM of the CA", &self.tls_ca),
+            ("the PEM of the client certificate", &self.tls_cert),
+            ("the PEM of the private key", &self.tls_key),
+        ];
+        match files.into_iter().find(|(name, _)| error.to_string().contains(name)) {
+            Some((_, Some(path))) => error.context(path.display().to_string()),
+            _ => error,
+        }
+    }
+
     #[cfg(feature = "tls")]
     fn with_certificates(&self, mut builder: Builder) -> Result<Builder, Usage> {
-        let read = |path: &PathBuf| {
-            fs::read(path).map_err(|error| Usage::new(format!("{}: {error}", path.display())))
+        let read = |option: &str, path: &PathBuf| {
+            fs::read(path).map_err(|error| {
+                let path = path.to_string_lossy();
+                let path = crate::secrets::shown(&path);
+                Usage::new(format!("`{option}` needs the path of a file: {path}: {error}"))
+            })
         };
         if let Some(roots) = &self.tls_ca {
-            builder = builder.root_certificates(read(roots)?);
+            builder = builder.root_certificates(read("--tls-ca", roots)?);
         }
         match (&self.tls_cert, &self.tls_key) {
-            (Some(certificate), Some(key)) => {
-                Ok(builder.client_certificate(read(certificate)?, read(key)?))
-            }
+            (Some(certificate), Some(key)) => Ok(builder
+                .client_certificate(read("--tls-cert", certificate)?, read("--tls-key", key)?)),
             (None, None) => Ok(builder),
             _ => Err(Usage::new("`--tls-cert` and `--tls-key` need each other")),
         }

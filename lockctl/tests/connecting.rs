@@ -73,6 +73,55 @@ async fn connects_with_certificates() {
     assert!(lines[0].contains("missing.pem: No such file"), "{lines:?}");
 }
 
+#[cfg(feature = "tls")]
+#[tokio::test]
+async fn names_the_file_that_cannot_be_used() {
+    let certificates = harness::Certificates::generate();
+    let redis = Server::builder().tls(&certificates).start().await;
+    let file = |name| certificates.authority().with_file_name(name).display().to_string();
+    fs::write(file("empty"), "").unwrap();
+    for (names, code, cause) in [
+        (["empty", "client.pem", "client.key"], 64, "/empty: "),
+        (["ca.pem", "empty", "client.key"], 64, "/empty: "),
+        (["ca.pem", "client.pem", "empty"], 64, "/empty: "),
+        (["ca.pem", "client.pem", "server.key"], 69, "/server.key: "),
+    ] {
+        let [ca, cert, key] = names.map(file);
+        let args = ["list", "--tls-ca", &ca, "--tls-cert", &cert, "--tls-key", &key];
+        let lines = exits_with(code, &redis.url(), &args).await;
+        assert!(lines.concat().contains(cause), "{lines:?}");
+    }
+}
+
+#[cfg(feature = "tls")]
+#[tokio::test]
+async fn hides_a_secret_in_the_wrong_place() {
+    let certificates = harness::Certificates::generate();
+    let redis = Server::builder().tls(&certificates).start().await;
+    let key = String::from_utf8(certificates.client().1).unwrap();
+    let secret = key.lines().nth(2).unwrap();
+    let url = redis.url_as("app", "s3cret");
+    let variables = ["LOCKCTL_TLS_CA", "LOCKCTL_TLS_CERT", "LOCKCTL_TLS_KEY"];
+    let check = |code, variable: Option<(&str, &str)>, args: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+        command.env("LOCK_URL", &url).envs(variables.map(|name| (name, certificates.authority())));
+        let output = command.envs(variable).args(args).output().unwrap();
+        let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!shown.contains(&secret[..12]) && !shown.contains("s3cret"), "{shown}");
+        assert_eq!(output.status.code(), Some(code), "{shown}");
+    };
+    for text in [&key, &key.replace('\n', r"\n"), secret] {
+        for variable in variables {
+            check(64, Some((variable, text)), &["list"]);
+            check(0, Some((variable, text)), &["--help"]);
+        }
+        check(64, None, &["list", "--tls-key", text]);
+    }
+    check(64, None, &[&url, "list"]);
+    check(64, None, &["inspect", "k", &url]);
+    check(64, None, &["list", "--timeout", &url]);
+}
+
 #[tokio::test]
 async fn applies_prefix_and_busy_exit_code() {
     let redis = Server::start().await;

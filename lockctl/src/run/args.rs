@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use humantime::parse_duration;
 
+use crate::duration::parse_duration;
 use crate::exit::BUSY;
 
 /// The description of `lockctl run`.

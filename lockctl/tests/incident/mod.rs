@@ -240,6 +240,10 @@ async fn hints_at_escaping_and_at_a_missing_star() {
         ("list webhook:evt:*", 0, Some("'webhook:evt%3A*'")),
         ("records webhook", 0, Some("'webhook*'")),
         ("records webhook:evt:", 0, Some("'webhook:evt%3A*'")),
+        ("inspect export:*", 1, Some("list 'export:*'")),
+        ("release export:* --force", 1, Some("list 'export:*'")),
+        ("forget webhook:*", 1, Some("records 'webhook:*'")),
+        ("inspect page?id=1", 1, None),
         ("inspect webhook:evt:2", 1, None),
         ("list import", 0, None),
         ("list webhook:other:*", 0, None),
@@ -249,4 +253,25 @@ async fn hints_at_escaping_and_at_a_missing_star() {
         assert_eq!((code, &*text, given), (expected_code, "", hint), "{words}");
     }
     lockctl_at(&url, &["watch", "export"]).line_matching("try 'export*'", LIMIT).await;
+}
+
+#[tokio::test]
+async fn warns_that_a_capital_m_means_months() {
+    let redis = Server::start().await;
+    let url = redis.url();
+    let (code, text, messages) = call(&url, "run --key k --once 10M -- echo ran");
+    assert_eq!((code, &*text), (0, "ran\n"));
+    assert!(messages.contains("304 days") && messages.contains("`10m`"), "{messages}");
+    let kept = LockManager::connect(&url).await.unwrap().record("k").await.unwrap();
+    assert!(kept.unwrap() > DAY * 304);
+
+    for (option, warnings) in
+        [("--wait 1M", 1), ("--connect-timeout 1M", 1), ("--wait 1m", 0), ("--wait 1month", 0)]
+    {
+        let (code, _, messages) = call(&url, &format!("run --key other {option} -- true"));
+        assert_eq!((code, messages.matches("months").count()), (0, warnings), "{messages}");
+    }
+    for words in ["--help", "run --help", "watch --help"] {
+        assert!(call(&url, words).1.contains("m (minutes)"), "{words}");
+    }
 }
