@@ -21,7 +21,7 @@ use syn::{Error, Ident, Path, ReturnType, Token, Type, TypeInfer};
 
 use self::request::request;
 pub(crate) use self::request::template;
-use crate::func::{Func, Output};
+use crate::func::{Func, Output, Param};
 use crate::holders::Holders;
 use crate::keys::Keys;
 use crate::model::Lock;
@@ -227,7 +227,8 @@ fn boxed_future(func: &Func, outside_body: &TokenStream) -> TokenStream {
     Infer.visit_return_type_mut(&mut future);
     let body = rebinding::mark_used(&func.body, outside_body);
     let closure = quote_spanned!(site=> move || #future #body);
-    if func.params().iter().all(|param| param.is_plain_data || !func.body_names(param)) {
+    let is_captured = |param: &Param| func.body_names(param) || func.body_formats(param);
+    if func.params().iter().all(|param| param.is_plain_data || !is_captured(param)) {
         // Only an `FnOnce` may return a future that reborrows a `&mut`, as `Box::pin(add(n))` does.
         // The bound of `unwrap_or_else` makes the closure one.
         quote_spanned!(site=> ::core::option::Option::None.unwrap_or_else(#closure))

@@ -122,6 +122,12 @@ impl Func {
     pub(crate) fn body_names(&self, param: &Param) -> bool {
         mentions(self.body.stream(), &param.ident.unraw())
     }
+
+    /// Returns whether the body seems to use `param` inside a format string, as in `"{permit:?}"`.
+    pub(crate) fn body_formats(&self, param: &Param) -> bool {
+        let (body, name) = (self.body.to_string(), param.ident.unraw());
+        ['}', ':'].iter().any(|end| body.contains(&format!("{{{name}{end}")))
+    }
 }
 
 fn attributes_and_signature(input: ParseStream<'_>) -> Result<(Vec<Attribute>, Signature)> {

@@ -111,6 +111,21 @@ async fn keeps_a_borrowed_guard_while_a_boxed_future_runs() {
     assert!(end <= Permit::dropped());
 }
 
+#[redis_lock(key = "logged", ttl = "5s")]
+fn logged(permit: Permit) -> Pin<Box<dyn Future<Output = Result<SystemTime, AppError>>>> {
+    tracing::debug!("working with {permit:?}");
+    Box::pin(async {
+        tick().await;
+        Ok(SystemTime::now())
+    })
+}
+
+#[tokio::test]
+async fn keeps_a_guard_that_only_a_format_string_names() {
+    let end = holding("logged", logged(Permit)).await.unwrap();
+    assert!(end <= Permit::dropped());
+}
+
 /// A test of its own, before which no manager can be installed.
 #[redis_lock(key = "t:2", ttl = "5s", manager = manager().await)]
 #[tokio::test]

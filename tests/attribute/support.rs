@@ -38,6 +38,7 @@ pub(super) struct Shop {
 }
 
 /// A value that records the time of its drop.
+#[derive(Debug)]
 pub(super) struct Permit;
 
 thread_local! {
