@@ -74,6 +74,8 @@ pub(crate) struct GrantedLease {
     /// Whether the metrics count the lock as held. Both a loss and a release end that, and only the first may subtract
     /// it.
     is_counted: AtomicBool,
+    /// Whether the last renewal has failed. About ten retries follow, and only the first failure is a warning.
+    is_failing: AtomicBool,
     /// The parent of all spans of the holder's work.
     span: OnceLock<Span>,
     /// Whether other clients were seen waiting for the lock. The store can then skip its cheap release, which would not
@@ -122,6 +124,7 @@ impl GrantedLease {
             clock,
             meter,
             is_counted: AtomicBool::new(false),
+            is_failing: AtomicBool::new(false),
             span: OnceLock::new(),
             contended: contended.into(),
             state: Mutex::new(LeaseState::granted(terms, sent, arrived, token.seed())),

@@ -52,6 +52,7 @@ impl GrantedLease {
         let Self { key, template, waited, .. } = self;
         let held = self.held_for();
         self.report(|| {
+self.is_failing.store(false, Ordering::Relaxed);
             self.meter.renewed(*template, Some(margin));
             // A healthy renewal has about a third of the ttl left. This one was close to a loss, so the operator should
             // know.
@@ -68,6 +69,10 @@ impl GrantedLease {
         let held = self.held_for();
         self.report(|| {
             self.meter.renewed(*template, None);
+            if self.is_failing.swap(true, Ordering::Relaxed) {
+                tracing::debug!(key = %key.logged(), template, ?waited, ?held, store, %error, "renewal failed again");
+                return;
+            }
             tracing::warn!(
                 key = %key.logged(), template, ?waited, ?held, store, %error,
                 "renewal failed, will be retried"
