@@ -126,6 +126,7 @@ impl LockRequest {
             keys: Vec::new(),
             wait: Some(Duration::ZERO),
             has_wait: false,
+            is_quiet: false,
             spec: Spec::default(),
             lease: None,
         }))
@@ -464,6 +465,12 @@ impl LockRequest {
     /// Sets the attribute's `on_loss`. A guard needs no such option, because it stops only work inside its `run`.
     pub(crate) fn on_loss(mut self, on_loss: OnLoss) -> Self {
         self.0.spec.on_loss = on_loss;
+        self
+    }
+
+    /// Logs a failure only at the level `debug`, for a caller that keeps retrying and logs its own warning.
+    pub(crate) fn quiet(mut self) -> Self {
+        self.0.is_quiet = true;
         self
     }
 

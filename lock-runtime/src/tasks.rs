@@ -27,6 +27,8 @@
 //! Both are loops around ordinary locks, so they exclude locked functions with the same keys. They outlast failures of
 //! the work, lost locks and outages, and return `Ok` when a shutdown begins. They log and return an error only for a
 //! mistake in the program, such as an invalid option.
+//!
+//! A locked function inside the work uses the manager of the job or leader if it finds no other.
 
 mod job;
 mod leader;
@@ -89,7 +91,8 @@ pub enum Failure {
     /// The run was not begun, because more than half of the job's [`once`](Job::once) has passed since its time.
     #[error("the run is too late: it may have been done, and its record may have expired")]
     TooLate,
-    /// This instance has skipped the time: the previous run was still going on, or the store or the process was away.
+    /// This instance has skipped the time: the previous run was still going on, a later one has begun, or the store or
+    /// the process was away.
     #[error(
         "the run was skipped: an earlier one was still going on, or the store or the process was away"
     )]
@@ -147,10 +150,11 @@ async fn run_loop(key: &Key, work: impl Future<Output = Result<(), End>>) -> Res
 
 /// Awaits the application's work. A panic becomes a failure, or it would end the loop while the process lives on.
 async fn catch_failure<E: Display>(
+    locks: &LockManager,
     work: impl Future<Output = Result<(), E>>,
 ) -> Result<(), Failure> {
     let mut contained = Contained(None);
-    let work = contained.0.insert(Box::pin(work));
+    let work = contained.0.insert(Box::pin(locks.as_fallback(work)));
     // The error's `Display` is the application's code too. With `#`, the errors of `anyhow` include their causes.
     let outcome = async { work.await.map_err(|error| Failure::Work(format!("{error:#}"))) };
     let caught = AssertUnwindSafe(outcome).catch_unwind().await;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::future::pending;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use harness::{Server, eventually, redlock_url, run};
 use lock_runtime::tasks::{Failure, Run};
@@ -61,6 +61,50 @@ async fn goes_on_when_a_permission_is_given_back() {
     expect("refused").await;
     run(&mut redis, "ACL SETUSER app ~*").await;
     expect("ran").await;
+}
+
+#[tokio::test]
+async fn reports_a_run_once_while_writes_are_refused() {
+    let (_server, locks, mut redis) = setup().await;
+    run(&mut redis, "CONFIG SET maxmemory 1").await;
+    let (report, reports) = unbounded_channel();
+    let job = locks.job("sync").catch_up(DAY).on_failure(move |due, _| report.send(due).unwrap());
+    let job = tokio::spawn(job.at([SystemTime::now()], async |_| Ok::<_, LockError>(())));
+    // The first two requests are the trial at the job's start.
+    eventually("the job has tried twice", LIMIT, async || locks.stats().failed >= 4).await;
+
+    run(&mut redis, "CONFIG SET maxmemory 0").await;
+
+    timeout(LIMIT, job).await.unwrap().unwrap().unwrap();
+    assert_eq!(locks.records("sync:").await.unwrap().len(), 1);
+    assert_eq!(reports.len(), 1);
+}
+
+#[tokio::test]
+async fn lends_its_manager_to_work_that_finds_no_other() {
+    #[redis_lock(key = "inner", ttl = "30s")]
+    async fn is_locked_in(expected: &LockManager) -> Result<bool, LockError> {
+        Ok(expected.holder("inner").await?.is_some())
+    }
+    async fn check(expected: &LockManager, locks: &LockManager, key: &str) {
+        let uses = Cell::new(0);
+        let work =
+            async || is_locked_in(expected).await.map(|it| uses.set(uses.get() + u8::from(it)));
+        let job = locks.job(key).catch_up(DAY);
+        job.at([SystemTime::now()], async |_| work().await).await.unwrap();
+        assert_eq!(uses.get(), 1, "{key}");
+        locks.lead(key, async |_| work().await).await.unwrap();
+        assert_eq!(uses.get(), 2, "{key}");
+    }
+
+    if !harness::in_own_process().await {
+        return;
+    }
+    let [own, scoped, installed] = [(); 3].map(|()| LockManager::in_memory());
+    check(&own, &own, "own").await;
+    scoped.scope(check(&scoped, &own, "scoped")).await;
+    installed.install();
+    check(&installed, &own, "installed").await;
 }
 
 /// The work is not `Send`, as is usual with actix-web.

@@ -1,14 +1,17 @@
-//! Warnings about mistakes that compile.
+//! Warnings about mistakes that compile, and what jobs and leaders log.
 
 use std::fmt::{Debug, Write as _};
 use std::mem;
 use std::sync::Mutex;
+use std::time::{Duration, SystemTime};
 
 use actix_web::http::StatusCode as ActixStatus;
 use actix_web::{HttpResponse, Responder, web};
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
+use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager, redis_lock};
+use tokio::time::sleep;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
@@ -17,11 +20,12 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 /// The fields of each warning, as text.
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-struct Recorder;
+/// Records the events of these levels.
+struct Recorder(&'static [Level]);
 
 impl<S: Subscriber> Layer<S> for Recorder {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        if *event.metadata().level() == Level::WARN {
+        if self.0.contains(event.metadata().level()) {
             let mut text = String::new();
             event.record(&mut |name: &Field, value: &dyn Debug| {
                 write!(text, "{name}={value:?} ").unwrap();
@@ -33,10 +37,15 @@ impl<S: Subscriber> Layer<S> for Recorder {
 
 /// Returns whether this is the process that records warnings. Otherwise, it runs the test in such a process.
 async fn records_warnings() -> bool {
+    records(&[Level::WARN]).await
+}
+
+async fn records(levels: &'static [Level]) -> bool {
     if !harness::in_own_process().await {
         return false;
     }
-    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Recorder)).unwrap();
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Recorder(levels)))
+        .unwrap();
     true
 }
 
@@ -133,7 +142,7 @@ async fn warns_about_a_response_of_a_generic_function() {
     assert_eq!(warnings((StatusCode::BAD_GATEWAY, "text")).await, 1);
     assert_eq!(warnings(HttpResponse::BadGateway().finish()).await, 1);
     assert_eq!(warnings(("text", ActixStatus::BAD_GATEWAY)).await, 1);
-    assert_eq!(warnings(std::time::Duration::ZERO).await, 0);
+    assert_eq!(warnings(Duration::ZERO).await, 0);
 }
 
 #[tokio::test]
@@ -158,7 +167,7 @@ async fn warns_of_a_leader_that_returns_and_of_two_jobs_with_one_key() {
     }
     let locks = LockManager::in_memory();
     locks.lead("outbox", async |_| Ok::<_, LockError>(())).await.unwrap();
-    let year = std::time::Duration::from_secs(365 * 24 * 3_600);
+    let year = Duration::from_secs(365 * 24 * 3_600);
     let job = |key| locks.job(key).every(year, async |_| Ok::<_, LockError>(()));
     let jobs = futures_util::future::join_all(["sync", "report", "sync"].map(job));
     assert!(futures_util::FutureExt::now_or_never(jobs).is_none());
@@ -168,4 +177,43 @@ async fn warns_of_a_leader_that_returns_and_of_two_jobs_with_one_key() {
         "{leader}"
     );
     assert!(job.contains("two jobs have the same key") && job.contains("key=sync"), "{job}");
+}
+
+#[tokio::test]
+async fn logs_the_changes_of_a_leader_and_a_job_but_no_retry() {
+    if !records(&[Level::INFO, Level::WARN]).await {
+        return;
+    }
+    tokio::time::pause();
+    let (store, half_a_minute) = (TestStore::new(), Duration::from_secs(30));
+    sleep(half_a_minute).await;
+    let locks = store.manager();
+    let job =
+        locks.job("sync").at([SystemTime::now() + half_a_minute * 2], async |_| anyhow::Ok(()));
+    job.await.unwrap();
+    let leader =
+        tokio::spawn(locks.lead("outbox", |_| std::future::pending::<anyhow::Result<()>>()));
+    sleep(half_a_minute).await;
+    store.disconnect();
+    sleep(half_a_minute).await;
+    store.reconnect();
+    sleep(half_a_minute).await;
+    leader.abort();
+    leader.await.unwrap_err();
+
+    let events = take_warnings();
+    let messages =
+        events.iter().filter_map(|it| it.split_once(" key=")?.0.strip_prefix("message="));
+    let expected = [
+        "the run has succeeded",
+        "this instance has become the leader",
+        "renewal failed, will be retried",
+        "lost",
+        "this instance has stepped down",
+        "this instance does not lead",
+        "release failed, the lock will expire",
+        "this instance has become the leader",
+        "this instance has stepped down",
+    ];
+    assert_eq!(messages.collect::<Vec<_>>(), expected);
 }

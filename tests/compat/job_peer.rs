@@ -1,7 +1,7 @@
-//! A process that makes up one run of a job for each line `<key> <Unix time>` of its input.
+//! A process that starts a job with one time for each line `<key> <Unix time> <seconds of catch_up>` of its input.
 //!
-//! Its work prints `began`, and succeeds if the next line is `succeed`. The process prints `ended` when the job has
-//! returned. `.ci/compat` builds this file with each release that has jobs.
+//! Its work prints `began`, and then does what the next line says: `succeed`, `fail` or `shut-down`. The process prints
+//! `ended` when the job has returned. `.ci/compat` builds this file with each release that has jobs.
 
 use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};
@@ -17,13 +17,22 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("connected");
     let mut lines = io::stdin().lines().map_while(Result::ok);
     while let Some(line) = lines.next() {
-        let (key, due) = line.split_once(' ').ok_or("the time is missing")?;
+        let [key, due, catch_up] = line.split(' ').collect::<Vec<_>>()[..] else {
+            return Err("a line has three words".into());
+        };
         let due = UNIX_EPOCH + Duration::from_secs(due.parse()?);
         let work = async |_| {
             println!("began");
-            lines.next().filter(|line| line == "succeed").map(drop).ok_or("the work fails")
+            match lines.next().as_deref() {
+                Some("succeed") => Ok(()),
+                Some("shut-down") => {
+                    locks.shutdown_within(Duration::from_millis(500)).await;
+                    std::future::pending().await
+                }
+                _ => Err("the work fails"),
+            }
         };
-        locks.job(key).catch_up(Duration::from_secs(3_600)).at([due], work).await?;
+        locks.job(key).catch_up(Duration::from_secs(catch_up.parse()?)).at([due], work).await?;
         println!("ended");
     }
     Ok(())

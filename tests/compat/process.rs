@@ -29,6 +29,11 @@ pub(crate) fn release_has_jobs() -> bool {
     env::var_os("RELEASED_JOB_PEER").is_some()
 }
 
+/// Whether the jobs of the release under test note which run has begun.
+pub(crate) fn release_has_notes() -> bool {
+    env::var_os("RELEASE_HAS_NOTES").is_some()
+}
+
 /// Whether the release under test has `keys`, `once`, `permits` and `shared`.
 pub(crate) fn release_has_shapes() -> bool {
     env::var_os("RELEASED_SHAPES_PEER").is_some()

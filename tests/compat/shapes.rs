@@ -5,7 +5,7 @@ use std::time::Duration;
 use lock_runtime::LockManager;
 use stores::Backend;
 
-use crate::jobs::share_a_job;
+use crate::jobs::{share_a_job, share_a_note};
 use crate::process::Version::{Released, ReleasedShapes, Shapes};
 use crate::process::{Peer, release_has_jobs, release_has_replay, release_has_shapes};
 
@@ -20,6 +20,7 @@ pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
     }
     if B::offers("once") && release_has_jobs() {
         share_a_job(new_url).await;
+        share_a_note(new_url).await;
     }
     if B::offers("permits") {
         take_turns_with_a_group(&mut old, &mut new, "shared").await;

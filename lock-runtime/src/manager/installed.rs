@@ -1,5 +1,5 @@
 //! How a locked function finds its manager if it does not name one: that of the current scope, or else the one that is
-//! installed for the whole process.
+//! installed for the whole process, or else that of the job or leader whose work calls it.
 
 use std::sync::Mutex;
 
@@ -13,6 +13,8 @@ static INSTALLED: Mutex<Option<LockManager>> = Mutex::new(None);
 tokio::task_local! {
     /// For one future, in place of the installed one.
     static SCOPED: LockManager;
+    /// For the work of a job or a leader, if there is no other.
+    static FALLBACK: LockManager;
 }
 
 impl LockManager {
@@ -62,6 +64,14 @@ impl LockManager {
         SCOPED.scope(self.clone(), work)
     }
 
+    /// Runs `work` with this as the manager of the locked functions that find no other.
+    pub(crate) fn as_fallback<F: Future>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        FALLBACK.scope(self.clone(), work)
+    }
+
     /// Carries the current scope, if there is one, over to `work`.
     pub(crate) fn in_current_scope<F: Future>(work: F) -> impl Future<Output = F::Output> {
         use futures_util::future::Either;
@@ -72,7 +82,8 @@ impl LockManager {
         }
     }
 
-    /// Returns the manager of the current [scope](Self::scope), or else the [installed](Self::install) one.
+    /// Returns the manager of the current [scope](Self::scope), or else the [installed](Self::install) one. Without
+    /// either, the work of a [job](Self::job) or a [leader](Self::lead) gets the manager that runs it.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};
@@ -113,7 +124,8 @@ impl LockManager {
     }
 
     fn find() -> Option<Self> {
-        SCOPED.try_with(Clone::clone).ok().or_else(|| lock(&INSTALLED).clone())
+        let chosen = SCOPED.try_with(Clone::clone).ok().or_else(|| lock(&INSTALLED).clone());
+        chosen.or_else(|| FALLBACK.try_with(Clone::clone).ok())
     }
 
     /// Returns the same manager as [`current`](Self::current).

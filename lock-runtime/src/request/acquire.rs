@@ -30,6 +30,8 @@ pub(super) struct RequestOptions {
     pub(super) wait: Option<Duration>,
     /// Whether the request has named a wait, even one of zero.
     pub(super) has_wait: bool,
+    /// Whether the caller logs the warning for a failure.
+    pub(super) is_quiet: bool,
     pub(super) spec: Spec,
     /// The view of the lease that the body of a locked function already has, and that the grant has to fill in.
     pub(super) lease: Option<Lease>,
@@ -40,7 +42,7 @@ impl RequestOptions {
         let key = &self.key;
         let spec = &self.spec;
         let failed = |error, waited| {
-            report_failure(&error, key, spec.template, waited);
+            report_failure(&error, key, spec.template, waited, self.is_quiet);
             error
         };
         let manager = match self.manager {
@@ -134,7 +136,13 @@ impl RequestOptions {
 }
 
 /// Logs a failed request. `Busy` and `Done` are the lock doing its job, so they are no warnings.
-fn report_failure(error: &LockError, key: &Key, template: Option<&'static str>, waited: Duration) {
+fn report_failure(
+    error: &LockError,
+    key: &Key,
+    template: Option<&'static str>,
+    waited: Duration,
+    is_quiet: bool,
+) {
     let key = error.key().unwrap_or(key);
     match error {
         LockError::Done { .. } => {
@@ -143,6 +151,9 @@ fn report_failure(error: &LockError, key: &Key, template: Option<&'static str>, 
         LockError::Busy { holder, retry_after, .. } => {
             let holder = holder.as_deref().map(|holder| display(printable(holder, SHOWN)));
             tracing::debug!(key = %key.logged(), template, ?waited, holder, ?retry_after, "busy");
+        }
+        error if is_quiet => {
+            tracing::debug!(key = %key.logged(), template, ?waited, %error, "acquire failed");
         }
         error => tracing::warn!(key = %key.logged(), template, ?waited, %error, "acquire failed"),
     }

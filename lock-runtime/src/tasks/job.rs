@@ -4,15 +4,17 @@
 //!
 //! | part | job |
 //! | --- | --- |
-//! | [`plan`] | decides what an instance does next; start reading there |
+//! | [`rules`] | decides whether an instance may begin a run; start reading there |
+//! | [`plan`] | decides when an instance queues, and when it looks at the store |
 //! | [`runner`] | the loop, which follows the clock, carries out the plan, and reports |
 //! | [`attempt`] | takes the two locks of a run, and runs the work |
-//! | [`note`] | stores which run has begun |
+//! | [`note`] | stores which run has begun, and its outcome |
 //! | [`times`] | the scheduled times of `every` and `at` |
 
 mod attempt;
 mod note;
 mod plan;
+mod rules;
 mod runner;
 #[cfg(all(test, feature = "test-util"))]
 mod tests;
@@ -33,9 +35,9 @@ use crate::manager::LockManager;
 
 /// A scheduled job: set its options, and then spawn [`every`](Self::every) or [`at`](Self::at) on every instance.
 ///
-/// The work runs once for each scheduled time, and never beside another run of the job. A run that has begun, and has
-/// not succeeded, is repeated until the next run is due. An instance whose work has failed leaves it to the others. A
-/// run that was interrupted, as by a crash or a deployment, is repeated by any instance, even one that starts later.
+/// The work runs once for each scheduled time, and never beside another run of the job. If the work fails, each other
+/// instance that is up tries that run once. A run that was interrupted, as by a crash or a deployment, is repeated until
+/// the next run is due, even by an instance that starts later.
 /// The store has to support [`once`](crate::LockRequest::once).
 ///
 /// ```
@@ -227,8 +229,11 @@ impl Job {
         self
     }
 
-    /// Calls `report` with the scheduled time whenever a run fails on this instance, cannot begin, or is skipped. A
-    /// warning is logged in any case. `report` must not block.
+    /// Calls `report` with the scheduled time when a run fails on this instance, cannot begin, or is skipped. A warning
+    /// is logged in any case. `report` must not block.
+    ///
+    /// A run is reported once, however long an outage lasts. A second report follows only if the work then ends here
+    /// with a failure, or the run is given up.
     ///
     /// ```
     /// # use std::time::{Duration, SystemTime};

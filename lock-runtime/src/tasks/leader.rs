@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{BACKOFF, End, Failure, catch_failure, end_at_mistake, run_loop, unless_stopping};
+use crate::background::Throttle;
 use crate::error::LockError;
 use crate::key::Key;
 use crate::lease::Lease;
@@ -251,12 +252,17 @@ async fn stand_for_election<E: Display>(
     mut work: impl AsyncFnMut(Term) -> Result<(), E>,
 ) -> Result<(), End> {
     let _candidate = locks.meter().candidate(template);
+    let mut warnings = Throttle::default();
     loop {
-        let request = locks.lock(key).ttl(ttl).template(template).fenced().wait_forever();
+        let request = locks.lock(key).ttl(ttl).template(template).fenced().wait_forever().quiet();
         let error = match unless_stopping(locks, request).await? {
             Ok(guard) => {
+                // The end of each term is news, unlike each retry in an outage.
+                warnings = Throttle::default();
                 let term = Term { lease: guard.lease(), locks: locks.clone() };
-                let outcome = guard.run(catch_failure(async { work(term).await })).await;
+                let logged = LoggedTerm::begin(key, template);
+                let outcome = guard.run(catch_failure(locks, async { work(term).await })).await;
+                drop(logged);
                 // The work has ended, so a failure of the release changes nothing. The guard logs it.
                 let _ = guard.release().await;
                 match outcome {
@@ -267,7 +273,9 @@ async fn stand_for_election<E: Display>(
             }
             Err(error) => Failure::Lock(end_at_mistake(error)?),
         };
-        tracing::warn!(key = %key.logged(), template, %error, "this instance does not lead");
+        if warnings.allows() {
+            tracing::warn!(key = %key.logged(), template, %error, "this instance does not lead");
+        }
         unless_stopping(locks, sleep(BACKOFF.jittered(0))).await?;
     }
     // Work that lacks its loop returns after one task on each instance, and the service is then left without a leader.
@@ -278,4 +286,23 @@ async fn stand_for_election<E: Display>(
         );
     }
     Ok(())
+}
+
+/// Logs the beginning of a term, and its end, even if the program drops the leader.
+struct LoggedTerm<'a> {
+    key: &'a Key,
+    template: &'static str,
+}
+
+impl<'a> LoggedTerm<'a> {
+    fn begin(key: &'a Key, template: &'static str) -> Self {
+        tracing::info!(key = %key.logged(), template, "this instance has become the leader");
+        Self { key, template }
+    }
+}
+
+impl Drop for LoggedTerm<'_> {
+    fn drop(&mut self) {
+        tracing::info!(key = %self.key.logged(), template = self.template, "this instance has stepped down");
+    }
 }

@@ -4,7 +4,7 @@
 use std::future::pending;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use harness::eventually;
 use lock_runtime::tasks::{Failure, Job};
@@ -92,6 +92,60 @@ pub async fn repeats_a_run_after_a_deployment(store: &dyn Store) {
 
     assert_eq!(timeout(LIMIT, beginnings.recv()).await.expect("the run is repeated"), Some(due));
     new.shutdown_within(SOON).await;
+}
+
+/// An instance that starts later repeats neither a run that has failed, nor a success whose record is gone.
+pub async fn leaves_an_ended_run_alone_after_a_deployment(store: &dyn Store) {
+    let ((old, new), due) = (pair(store).await, SystemTime::now() - ms(1_000));
+    for (key, result) in [("failed-job", Err("no database")), ("evicted-job", Ok(()))] {
+        let tries = Arc::new(AtomicU32::new(0));
+        let run = |job: Job| {
+            let tries = Arc::clone(&tries);
+            spawn(job.at([due], async move |_| {
+                tries.fetch_add(1, Ordering::Relaxed);
+                result
+            }))
+        };
+        run(old.job(key).catch_up(DAY)).await.unwrap().unwrap();
+        let record = format!("{key}:{}", due.duration_since(UNIX_EPOCH).unwrap().as_secs());
+        assert_eq!(old.forget(record).await.unwrap(), result.is_ok());
+
+        run(new.job(key)).await.unwrap().unwrap();
+
+        assert_eq!(tries.load(Ordering::Relaxed), 1, "{key}");
+    }
+}
+
+/// The standby for a run that has lost its lock stays ahead of the instance that is queued for the next run.
+pub async fn keeps_runs_in_order_after_a_loss(store: &dyn Store) {
+    let ((standby, next), key) = (pair(store).await, "ordered-job");
+    let victim = store.connect_extended().await;
+    let times = [2_000, 1_000].map(|ago| SystemTime::now() - ms(ago));
+    let (begin, mut beginnings) = unbounded_channel();
+    let start = |job: Job, due, hangs| {
+        let begin = begin.clone();
+        spawn(job.catch_up(DAY).at([due, due + DAY], async move |run| {
+            begin.send(run.due()).unwrap();
+            if hangs { pending().await } else { Ok::<_, LockError>(()) }
+        }))
+    };
+    start(victim.job(key).ttl(SHORT), times[0], true);
+    assert_eq!(timeout(LIMIT, beginnings.recv()).await.unwrap(), Some(times[0]));
+    for (ahead, locks) in [&standby, &next].into_iter().enumerate() {
+        start(locks.job(key), times[ahead], false);
+        let is_queued = async || locks.waiters(key).await.unwrap().unwrap().len() > ahead;
+        eventually("the instance is queued", LIMIT, is_queued).await;
+    }
+
+    let holder = next.holder(key).await.unwrap().unwrap();
+    assert!(next.force_release(key, &holder.token).await.unwrap());
+
+    for due in times {
+        assert_eq!(timeout(LIMIT, beginnings.recv()).await.unwrap(), Some(due));
+    }
+    for locks in [victim, standby, next] {
+        locks.shutdown_within(SOON).await;
+    }
 }
 
 /// The times that pass behind a run that hangs reach `on_failure` while it still hangs.

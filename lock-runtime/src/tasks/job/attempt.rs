@@ -5,60 +5,48 @@
 //! also take these keys with the attribute, and so do older versions, so their form must never change.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::sleep;
 
-use super::note::Note;
-use super::plan::RECORD_LEAD;
+use super::note::{Note, Outcome};
+use super::plan::{Attempt, Ending};
+use super::rules::{Verdict, decide};
 use super::times::unix_seconds;
 use super::{Job, Run};
-use crate::clock::{self, wall};
-use crate::error::{LockError, LossCause};
+use crate::backoff::Backoff;
+use crate::clock;
+use crate::error::{LockError, LossCause, Step};
 use crate::guard::LockGuard;
 use crate::request::LockRequest;
 use crate::store::StoreError;
 use crate::store::patience::Patience;
 use crate::store::retry::{self, MAX_OUTAGE};
-use crate::tasks::{End, Failure, catch_failure, end_at_mistake, unless_stopping};
+use crate::tasks::{End, catch_failure, end_at_mistake, unless_stopping};
 
-/// After how many tries without an outcome a run is given up. A run that kills its process would otherwise take down
-/// one instance after another, and each again after its restart.
-const MAX_CRASHES: u32 = 5;
+/// How long an instance waits before it repeats a run that may have succeeded during an outage. The instance that did
+/// the run retries its record each second, and has to come first.
+const RECORD_WAIT: Duration = Duration::from_secs(3);
 
-/// The locks of a run.
-pub(super) struct Locks {
-    job: LockGuard,
-    run: LockGuard,
+/// The delays after which a queued instance reads the note, until that shows its run.
+const PEEKS: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(10));
+
+/// A try that may begin its work.
+pub(super) struct Try<'a> {
+    run_lock: LockGuard,
+    note: OpenNote<'a>,
 }
 
-/// The note of the job, as it was read under the locks.
-type StoredNote = Result<Option<Note>, StoreError>;
-
-/// What has become of a run on this instance.
-pub(super) enum Outcome {
-    /// The work has succeeded. A `loss` of a lock, found afterwards, means that another run may have overlapped it.
-    Succeeded { loss: Option<LockError> },
-    /// The run has a record.
-    FoundDone,
-    /// The work has returned an error, has panicked, or has reached `max_hold`.
-    Failed(Failure),
-    /// A lock was lost, or a shutdown has stopped the work.
-    Interrupted(LockError),
-    /// The run must not begin.
-    Refused(Failure),
-    /// The locks could not be had.
-    Unavailable(LockError),
-}
-
-impl Locks {
-    /// Releases the locks of a try that has not succeeded, so a loss no longer matters. A release that the store has
-    /// not confirmed goes on in the background.
-    pub(super) async fn release(self) {
-        let _ = self.run.release().await;
-        let _ = self.job.release().await;
-    }
+/// The note of a try whose outcome is still to be written. If the job is dropped, that happens in the background.
+struct OpenNote<'a> {
+    job: &'a Job,
+    /// Shared with the write of the outcome, so that the lock is not released before it.
+    job_lock: Arc<LockGuard>,
+    /// `None` if there is nothing to write.
+    begun: Option<Note>,
+    outcome: Outcome,
 }
 
 impl Job {
@@ -80,150 +68,109 @@ impl Job {
         Ok(has_replied)
     }
 
-    /// Takes the locks of a run and reads the note, or fails with [`LockError::Done`].
-    ///
-    /// A try without an outcome may have succeeded during an outage, and its record may still be on its way. Only a
-    /// grant shows that the store accepts writes again, so the record gets its lead from then on. The locks are released
-    /// meanwhile, or the lead would use up their `max_hold`.
-    pub(super) async fn acquire(&self, due: SystemTime) -> Result<(Locks, StoredNote), LockError> {
-        let mut crashes_with_lead = 0;
-        loop {
-            let locks = self.take_locks(due).await?;
-            let stored = locks.job.run(self.persist(|| Note::read(&self.locks, &self.key))).await?;
-            match stored {
-                Ok(Some(note)) if note.is_of(due) && note.crashes > crashes_with_lead => {
-                    crashes_with_lead = note.crashes;
-                }
-                _ => return Ok((locks, stored)),
-            }
-            locks.release().await;
-            sleep(RECORD_LEAD).await;
-        }
+    /// Takes the locks of the job and of the run, or fails with [`LockError::Done`].
+    pub(super) async fn take_locks(&self, due: SystemTime) -> Result<[LockGuard; 2], LockError> {
+        self.add_run_lock(self.request_for_job().wait_forever().await?, due).await
     }
 
-    async fn take_locks(&self, due: SystemTime) -> Result<Locks, LockError> {
-        let job = self.request_for_job().wait_forever().await?;
+    async fn add_run_lock(
+        &self,
+        job_lock: LockGuard,
+        due: SystemTime,
+    ) -> Result<[LockGuard; 2], LockError> {
         // This request has to wait too: the two locks of a dead holder may expire at different times.
-        match job.run(self.request_for(due).wait_forever().into_future()).await? {
-            Ok(run) => Ok(Locks { job, run }),
+        match job_lock.run(self.request_for(due).wait_forever().into_future()).await? {
+            Ok(run_lock) => Ok([job_lock, run_lock]),
             // Awaited, because the instances behind this one are waiting, and this is how most attempts end.
             Err(done) if done.is_done() => {
-                let _ = job.release().await;
+                let _ = job_lock.release().await;
                 Err(done)
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Notes that the run has begun, runs the work under both locks, and releases them.
-    pub(super) async fn run<E: Display>(
-        &self,
-        (due, next): (SystemTime, Option<SystemTime>),
-        (locks, stored): (Locks, StoredNote),
-        work: &mut impl AsyncFnMut(Run) -> Result<(), E>,
-    ) -> Result<Outcome, End> {
-        let Locks { job, run } = &locks;
-        let counted = job.run(self.count_try(stored, due, next));
-        let note = match unless_stopping(&self.locks, counted).await? {
-            Ok(Ok(note)) => note,
-            Ok(Err(failure)) => {
-                locks.release().await;
-                return Ok(Outcome::Refused(failure));
+    /// Completes when the note shows that the run has begun. The attempt beside this reports the errors of the store.
+    pub(super) async fn await_beginning(&self, due: SystemTime) {
+        for earlier in 0.. {
+            sleep(PEEKS.delay(earlier)).await;
+            match Note::read(&self.locks, &self.key).await {
+                Ok(Some(note)) if note.is_of(due) => return,
+                Err(error) if error.is_refused() => std::future::pending().await,
+                _ => {}
             }
-            Err(lost) => return Ok(Outcome::Unavailable(lost)),
-        };
-        let mut has_succeeded = false;
-        let body = async {
-            catch_failure(async { work(Run { due, lease: job.lease() }).await }).await?;
-            // In the poll in which the work has ended, so that neither a loss nor a drop can come between the two.
-            run.mark_done();
-            has_succeeded = true;
-            Ok(())
-        };
-        let ended = job.run(run.run(body)).await.and_then(|under_run_lock| under_run_lock);
-        let outcome = match ended {
-            Ok(Err(failure)) => Outcome::Failed(failure),
-            Err(lost) if !has_succeeded => match lost {
-                LockError::Lost { cause: LossCause::MaxHold, .. } => Outcome::Failed(lost.into()),
-                _ => Outcome::Interrupted(lost),
-            },
-            _ => return Ok(Outcome::Succeeded { loss: self.finish(locks, note).await }),
-        };
-        // This try has not crashed. But if the store no longer keeps the lock, the note belongs to the next holder.
-        let is_kept = matches!(
-            outcome,
-            Outcome::Failed(_)
-                | Outcome::Interrupted(LockError::Lost { cause: LossCause::ShutDown, .. })
-        );
-        if let Some(note) = note.filter(|_| is_kept)
-            && let Err(error) = note.write(&self.locks, &self.key, self.once).await
+        }
+    }
+
+    /// Applies the rules under the locks, and notes that the try begins.
+    pub(super) async fn begin(
+        &self,
+        [mut job_lock, mut run_lock]: [LockGuard; 2],
+        Attempt { policy, run, next }: Attempt,
+        now: SystemTime,
+    ) -> Result<Try<'_>, Ending> {
+        let read = job_lock.run(self.persist(|| Note::read(&self.locks, &self.key))).await?;
+        let stored = self.unless_refused(read)?.flatten();
+        // The grant of the run's lock has shown that there is no record.
+        match decide(policy, run, stored, false, now) {
+            Verdict::Begin => {}
+            // Only a grant shows that the store accepts writes again, so the wait counts from here. The job's lock is
+            // kept, or a later run could overtake this one. Taking the other lock again reads the record.
+            Verdict::BeginAfterWait => {
+                job_lock.restart_max_hold(RECORD_WAIT);
+                let _ = run_lock.release().await;
+                sleep(RECORD_WAIT).await;
+                [job_lock, run_lock] = self.add_run_lock(job_lock, run.due).await?;
+            }
+            verdict => {
+                // No work has run, so a loss does not matter.
+                let _ = (run_lock.release().await, job_lock.release().await);
+                return Err(if let Verdict::Refuse(failure) = verdict {
+                    Ending::Refused(failure)
+                } else {
+                    Ending::FoundDone
+                });
+            }
+        }
+        if let Some(Note { outcome: Outcome::Unknown, crashes, .. }) =
+            stored.filter(|note| note.is_of(run.due))
         {
-            tracing::warn!(key = %self.key.logged(), %error, "the failed try of the run will count as a crash");
-        }
-        locks.release().await;
-        Ok(outcome)
-    }
-
-    /// Records a success, notes that nothing is owed before the next time, and releases the locks. Returns the error of
-    /// a lock that was lost.
-    async fn finish(&self, locks: Locks, note: Option<Note>) -> Option<LockError> {
-        let Locks { job, run } = locks;
-        let recorded = run.release().await;
-        // Until the record is written, the try has to count as a crash, so that a repetition gives the record its lead.
-        if let Some(note) = note.filter(|_| recorded.is_ok() && !job.is_lost()) {
-            // A time that has passed during the run is skipped, and is not owed.
-            let next = note.next.filter(|next| *next > wall::now());
-            let note = Note { next, owed: next, ..note };
-            if let Err(error) = note.write(&self.locks, &self.key, self.once).await {
-                tracing::warn!(key = %self.key.logged(), %error, "the job cannot note its success, and may seem overdue");
-            }
-        }
-        [recorded, job.release().await].into_iter().filter_map(Result::err).find(LockError::is_lost)
-    }
-
-    /// Notes in the store that a try begins. Returns the note that takes the try back, or `None` if it is not noted.
-    async fn count_try(
-        &self,
-        stored: StoredNote,
-        due: SystemTime,
-        next: Option<SystemTime>,
-    ) -> Result<Option<Note>, Failure> {
-        let stored = match stored {
-            Ok(stored) => stored,
-            Err(error) => return Ok(self.do_without_note(&error)),
-        };
-        let (crashes, next) = match stored {
-            // A run that is made up by hand knows no next time, and must not erase the one that is stored.
-            Some(note) if note.is_of(due) => (note.crashes, next.or(note.next)),
-            // An old run is made up, and the note has to stay with the current one. A note of a time that has not come
-            // is from a wrong clock, and would stand in the way of all runs until then.
-            Some(note) if due < note.due && note.due <= wall::now() => return Ok(None),
-            _ => (0, next),
-        };
-        if crashes >= MAX_CRASHES {
-            return Err(Failure::GivenUp);
-        }
-        if crashes > 0 {
-            let (key, due) = (self.key.logged(), unix_seconds(due));
+            let (key, due) = (self.key.logged(), unix_seconds(run.due));
             tracing::warn!(%key, due, crashes, "repeating a run whose instance has crashed or lost its lock");
         }
-        let owed = stored.and_then(|note| note.owed).map_or(due, |owed| owed.min(due));
-        let counted = Note { due, next, owed: Some(owed), crashes: crashes + 1 };
-        match self.persist(|| counted.write(&self.locks, &self.key, self.once)).await {
-            Ok(()) => Ok(Some(Note { crashes, ..counted })),
-            Err(error) => Ok(self.do_without_note(&error)),
+        let mut note = OpenNote {
+            job: self,
+            job_lock: Arc::new(job_lock),
+            begun: None,
+            outcome: Outcome::Stopped,
+        };
+        // When an old run is made up by hand, the note has to stay with the current one.
+        if !stored.is_some_and(|note| note.is_after(run.due, now)) {
+            let begun = *note.begun.insert(Note::begin(stored, run.due, next));
+            let write = self.persist(|| begun.write(&self.locks, &self.key, self.once));
+            if self.unless_refused(note.job_lock.run(write).await?)?.is_none() {
+                note.begun = None;
+            }
         }
+        Ok(Try { run_lock, note })
     }
 
-    /// Logs that the run goes ahead without a note: that is better than no run. A missing permission is logged once.
-    fn do_without_note(&self, error: &StoreError) -> Option<Note> {
-        if !error.is_refused() || !self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                key = %self.key.logged(), %error,
-                "the job cannot note that a run has begun, so a run that is interrupted may not be repeated"
-            );
+    /// Returns `None` if the store refuses the note, and logs that once. The user may lack the permission for values,
+    /// and a run without a note is better than no run. Any other error is an outage.
+    fn unless_refused<T>(&self, reply: Result<T, StoreError>) -> Result<Option<T>, LockError> {
+        match reply {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if error.is_refused() => {
+                if !self.has_warned.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(
+                        key = %self.key.logged(), %error,
+                        "the job cannot note that a run has begun, so a run that is interrupted may not be repeated"
+                    );
+                }
+                Ok(None)
+            }
+            Err(error) => Err(self.locks.unavailable(Some(self.key.clone()), Step::Record, error)),
         }
-        None
     }
 
     /// Repeats a request through a short outage, for as long as a request for a lock would be.
@@ -248,17 +195,93 @@ impl Job {
 
     fn request_for_job(&self) -> LockRequest {
         let template = self.template.unwrap_or("<job>");
-        self.limited(self.locks.lock(&self.key).ttl(self.ttl).template(template)).fenced()
+        self.limited(self.locks.lock(&self.key).ttl(self.ttl).template(template)).fenced().quiet()
     }
 
     fn request_for(&self, due: SystemTime) -> LockRequest {
-        self.locks.lock(self.key_of(due)).ttl(self.ttl).once(self.once).template("<job>:<due>")
+        let request = self.locks.lock(self.key_of(due)).ttl(self.ttl).once(self.once);
+        request.template("<job>:<due>").quiet()
     }
 
     fn limited(&self, request: LockRequest) -> LockRequest {
         match self.max_hold {
             Some(limit) => request.max_hold(limit),
             None => request,
+        }
+    }
+}
+
+impl Try<'_> {
+    /// Runs the work under both locks, stores its outcome, and releases the locks.
+    pub(super) async fn run<E: Display>(
+        self,
+        due: SystemTime,
+        work: &mut impl AsyncFnMut(Run) -> Result<(), E>,
+    ) -> Ending {
+        let Self { run_lock, mut note } = self;
+        let job_lock = Arc::clone(&note.job_lock);
+        job_lock.restart_max_hold(Duration::ZERO);
+        let mut result = None;
+        let body = async {
+            let work = async { work(Run { due, lease: job_lock.lease() }).await };
+            // In the poll in which the work has ended, so that neither a loss nor a drop can come between the two.
+            if result.insert(catch_failure(&note.job.locks, work).await).is_ok() {
+                run_lock.mark_done();
+            }
+        };
+        let held = job_lock.run(run_lock.run(body)).await.and_then(|under_run_lock| under_run_lock);
+        let ending;
+        (note.outcome, ending) = match (result, held) {
+            (Some(Err(failure)), _) => (Outcome::Failed, Ending::Failed(failure)),
+            (None, Err(lost @ LockError::Lost { cause: LossCause::MaxHold, .. })) => {
+                (Outcome::Failed, Ending::Failed(lost.into()))
+            }
+            (None, Err(lost @ LockError::Lost { cause: LossCause::ShutDown, .. })) => {
+                (Outcome::Stopped, Ending::Interrupted(lost))
+            }
+            (None, Err(lost)) => (Outcome::Unknown, Ending::Interrupted(lost)),
+            _ => (Outcome::Succeeded, Ending::Succeeded { loss: None }),
+        };
+        // This writes the record of a success. A release that the store has not confirmed goes on in the background.
+        let mut loss = run_lock.release().await.err().filter(LockError::is_lost);
+        note.close().await;
+        if let Some(job_lock) = Arc::into_inner(job_lock) {
+            loss = loss.or(job_lock.release().await.err().filter(LockError::is_lost));
+        }
+        if let Ending::Succeeded { .. } = ending { Ending::Succeeded { loss } } else { ending }
+    }
+}
+
+impl OpenNote<'_> {
+    async fn close(mut self) {
+        if let Some(write) = self.write_outcome() {
+            write.await;
+        }
+        self.begun = None;
+    }
+
+    fn write_outcome(&self) -> Option<impl Future<Output = ()> + use<>> {
+        let Job { locks, key, once, .. } = self.job;
+        let write = self.begun?.end(self.outcome)?.write(locks, key, *once);
+        let job_lock = Arc::clone(&self.job_lock);
+        Some(async move {
+            // If the store no longer keeps the lock, the note belongs to the next holder.
+            if job_lock.is_kept_by_store()
+                && let Err(error) = write.await
+            {
+                tracing::warn!(key = %job_lock.key().logged(), %error, "the job cannot note how a try has ended");
+            }
+        })
+    }
+}
+
+impl Drop for OpenNote<'_> {
+    fn drop(&mut self) {
+        // A forked child has a copy of the job, but neither its lock nor the watchdog's thread.
+        if !self.job.locks.is_inherited()
+            && let Some(write) = self.write_outcome()
+        {
+            self.job.locks.watchdog().spawn(Box::pin(write));
         }
     }
 }

@@ -1,19 +1,19 @@
-//! [`Note`]: which run of a job has begun last. It is how an instance that starts learns of a run that was interrupted.
+//! [`Note`]: which run of a job has begun last, and how its last try has ended.
 //!
 //! The note is the value of a record under the key `<job>#begun`, as JSON with times in nanoseconds since 1970:
 //!
 //! ```text
-//! {"due":1900000020000000000,"next":1900000080000000000,"owed":1900000020000000000,"crashes":1}
+//! {"due":1900000020000000000,"next":1900000080000000000,"owed":1900000020000000000,"crashes":0,"outcome":"failed"}
 //! ```
 //!
-//! Only the holder of the job's lock writes it. No exclusion depends on it: whether a run is still to do is decided by
-//! its record, under its locks. So a job works without a note, as beside processes of 0.1.2, which write none.
+//! Only the holder of the job's lock writes it. No exclusion depends on it, and each success also has its record. So a
+//! job works without a note, as beside processes of 0.1.2, which write none. Those of 0.1.3 know all fields but `outcome`.
 
 use std::str;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::times::unix_seconds;
-use crate::clock::wall;
+use crate::clock::wall::{self, MAX_STEP};
 use crate::key::Key;
 use crate::lease::spec::MAX_ONCE;
 use crate::manager::LockManager;
@@ -28,12 +28,53 @@ pub(super) struct Note {
     /// The first scheduled time since the last success, which may be still to come. Without it, each restart would make
     /// a job that keeps failing look punctual.
     pub(super) owed: Option<SystemTime>,
-    /// How many tries of the run have not reported an outcome, including one that is going on. A process cannot note
-    /// its own crash, so it counts its try before the work, and takes that back after a failure.
+    /// How many tries of the run have neither failed nor been stopped. A process cannot note its own crash, so it counts
+    /// its try before the work. A success stays counted, which makes 0.1.3 wait for its record if that is late.
     pub(super) crashes: u32,
+    pub(super) outcome: Outcome,
+}
+
+/// How the last try of a run has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Succeeded,
+    /// The work has returned an error, has panicked, or has reached `max_hold`.
+    Failed,
+    /// The program has shut down, or has dropped the job.
+    Stopped,
+    /// The try is still going on, or its process has crashed or lost a lock.
+    Unknown,
 }
 
 impl Note {
+    /// Returns the note of a try that begins, to replace the `stored` one.
+    pub(super) fn begin(stored: Option<Self>, due: SystemTime, next: Option<SystemTime>) -> Self {
+        let last_try = stored.filter(|note| note.is_of(due));
+        Self {
+            due,
+            // A run that is made up by hand knows no next time, and must not erase the one that is stored.
+            next: next.or(last_try.and_then(|note| note.next)),
+            owed: Some(stored.and_then(|note| note.owed).map_or(due, |owed| owed.min(due))),
+            crashes: last_try.map_or(0, |note| note.crashes).saturating_add(1),
+            outcome: Outcome::Unknown,
+        }
+    }
+
+    /// Adds the outcome to a note from [`begin`](Self::begin). Returns `None` if there is nothing to add.
+    pub(super) fn end(self, outcome: Outcome) -> Option<Self> {
+        match outcome {
+            Outcome::Succeeded => {
+                // A time that has passed during the run is skipped, and is not owed.
+                let next = self.next.filter(|next| *next > wall::now());
+                Some(Self { next, owed: next, outcome, ..self })
+            }
+            Outcome::Failed | Outcome::Stopped => {
+                Some(Self { crashes: self.crashes - 1, outcome, ..self })
+            }
+            Outcome::Unknown => None,
+        }
+    }
+
     /// Reads the note of a job. Returns `None` as well for a value that is not a note, which the next run replaces.
     pub(super) async fn read(locks: &LockManager, job: &Key) -> Result<Option<Self>, StoreError> {
         let record = Record::read(locks.store(), &key_of(locks, job), true).await?;
@@ -41,18 +82,19 @@ impl Note {
     }
 
     /// Writes the note. It is kept for `keep` beyond the next time, or that of a weekly job would expire between runs.
-    pub(super) async fn write(
+    pub(super) fn write(
         self,
         locks: &LockManager,
         job: &Key,
         keep: Duration,
-    ) -> Result<(), StoreError> {
+    ) -> impl Future<Output = Result<(), StoreError>> + use<> {
         let until_next = self.next.and_then(|next| next.duration_since(wall::now()).ok());
         // In whole hours, because etcd needs a lease for each length.
         let hours = until_next.unwrap_or_default().as_secs().div_ceil(3_600);
         let keep = keep.saturating_add(Duration::from_secs(hours * 3_600)).min(MAX_ONCE);
         let (key, value) = (key_of(locks, job), RecordValue::from(self.json().into_bytes()));
-        repeat_once(|| locks.store().set_record_with_value(&key, keep, &value)).await
+        let locks = locks.clone();
+        async move { repeat_once(|| locks.store().set_record_with_value(&key, keep, &value)).await }
     }
 
     /// Whether the note is about the run at `due`. A run is a whole second: the times of `at` may differ between the
@@ -61,13 +103,27 @@ impl Note {
         unix_seconds(self.due) == unix_seconds(due)
     }
 
+    /// Whether the note is about a later run than that at `due`. A note of a time that is still far off is from a wrong
+    /// clock. It does not count, or it would stand in the way of all runs until then.
+    pub(super) fn is_after(self, due: SystemTime, now: SystemTime) -> bool {
+        unix_seconds(due) < unix_seconds(self.due) && self.due <= now + MAX_STEP
+    }
+
     fn json(self) -> String {
         let nanos =
             |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let [next, owed] = [self.next, self.owed]
             .map(|time| time.map_or("null".to_owned(), |time| nanos(time).to_string()));
         let (due, crashes) = (nanos(self.due), self.crashes);
-        format!(r#"{{"due":{due},"next":{next},"owed":{owed},"crashes":{crashes}}}"#)
+        let outcome = match self.outcome {
+            Outcome::Succeeded => "succeeded",
+            Outcome::Failed => "failed",
+            Outcome::Stopped => "stopped",
+            Outcome::Unknown => "unknown",
+        };
+        format!(
+            r#"{{"due":{due},"next":{next},"owed":{owed},"crashes":{crashes},"outcome":"{outcome}"}}"#
+        )
     }
 
     /// Ignores further fields, which a later version may add. The default build has no parser of JSON.
@@ -75,12 +131,18 @@ impl Note {
         let json = str::from_utf8(json).ok()?;
         let field = |name| json.split_once(&format!("\"{name}\":"))?.1.split([',', '}']).next();
         let time = |name| UNIX_EPOCH.checked_add(Duration::from_nanos(field(name)?.parse().ok()?));
-        Some(Self {
-            due: time("due")?,
-            next: time("next"),
-            owed: time("owed"),
-            crashes: field("crashes")?.parse().ok()?,
-        })
+        let (due, owed, crashes) = (time("due")?, time("owed"), field("crashes")?.parse().ok()?);
+        let outcome = match field("outcome").map(|name| name.trim_matches('"')) {
+            Some("succeeded") => Outcome::Succeeded,
+            Some("failed") => Outcome::Failed,
+            Some("stopped") => Outcome::Stopped,
+            // In a note of 0.1.3, only a success moves `owed` beyond the run.
+            None if owed.is_none_or(|owed| owed > due) => Outcome::Succeeded,
+            // That version notes a failure and a stop alike. The upgrade itself stops runs, which have to be repeated.
+            None if crashes == 0 => Outcome::Stopped,
+            _ => Outcome::Unknown,
+        };
+        Some(Self { due, next: time("next"), owed, crashes, outcome })
     }
 }
 
@@ -96,17 +158,37 @@ mod tests {
     #[test]
     fn keeps_its_stored_form() {
         let due = UNIX_EPOCH + Duration::new(1_900_000_020, 5);
-        for (next, json) in [
-            (None, r#"{"due":1900000020000000005,"next":null,"owed":null,"crashes":2}"#),
+        for (next, outcome, json) in [
+            (
+                None,
+                Outcome::Succeeded,
+                r#"{"due":1900000020000000005,"next":null,"owed":null,"crashes":2,"outcome":"succeeded"}"#,
+            ),
             (
                 Some(due),
-                r#"{"due":1900000020000000005,"next":1900000020000000005,"owed":1900000020000000005,"crashes":2}"#,
+                Outcome::Failed,
+                r#"{"due":1900000020000000005,"next":1900000020000000005,"owed":1900000020000000005,"crashes":2,"outcome":"failed"}"#,
             ),
         ] {
-            let note = Note { due, next, owed: next, crashes: 2 };
+            let note = Note { due, next, owed: next, crashes: 2, outcome };
             assert_eq!(note.json(), json);
             assert_eq!(Note::parse(json.as_bytes()), Some(note));
             assert_eq!(Note::parse(json.replace('}', r#","more":1}"#).as_bytes()), Some(note));
+        }
+    }
+
+    #[test]
+    fn reads_the_outcomes_of_all_versions() {
+        for (fields, outcome) in [
+            (r#""owed":9,"crashes":2"#, Outcome::Succeeded),
+            (r#""owed":null,"crashes":0"#, Outcome::Succeeded),
+            (r#""owed":5,"crashes":0"#, Outcome::Stopped),
+            (r#""owed":1,"crashes":1"#, Outcome::Unknown),
+            (r#""owed":5,"crashes":1,"outcome":"stopped""#, Outcome::Stopped),
+            (r#""owed":9,"crashes":0,"outcome":"of a later version""#, Outcome::Unknown),
+        ] {
+            let json = format!(r#"{{"due":5,"next":9,{fields}}}"#);
+            assert_eq!(Note::parse(json.as_bytes()).unwrap().outcome, outcome, "{json}");
         }
     }
 

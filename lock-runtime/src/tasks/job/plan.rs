@@ -1,39 +1,35 @@
 //! [`Plan`]: what a job does next on this instance. It reads no clock and does no I/O.
 //!
-//! > A run that has begun, and has not succeeded, is repeated until the next run is due. An instance whose work has
-//! > failed leaves it to the others. A run that was interrupted, for whatever reason, is anyone's.
-//!
 //! Only the latest scheduled time matters. When it comes, the instance queues for its run. In every other case, such as
-//! after a start, an outage or a lost lock, the instance *looks* at the store, and decides by what it finds:
-//!
-//! | the store has | so |
-//! | --- | --- |
-//! | the record of the run | the run is done |
-//! | a [`Note`] that the run has begun | the instance queues for it, and repeats it if its holder does not succeed |
-//! | neither | the run is missed, unless `catch_up` covers it. Another instance may be late, so this one looks again. |
+//! after a start, an outage or a lost lock, the instance *looks* at the store, and queues if [the rules](decide) would
+//! let it begin the run. If they would not, it looks again later, because another instance may still begin that run.
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::time::{Duration, SystemTime};
 
-use super::note::Note;
+use super::note::{Note, Outcome};
+use super::rules::{Candidate, Policy, Verdict, decide};
 use super::times::unix_seconds;
 use crate::backoff::Backoff;
+use crate::error::LockError;
+use crate::tasks::Failure;
 
 /// The delays between the looks at a run that this instance does not queue for. They grow, so that a job does not keep
 /// an idle store awake.
 const LOOKS: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_secs(3_600));
 
-/// How long an instance waits before it repeats a run that may have succeeded during an outage. The instance that did
-/// the run retries its record each second, and has to come first.
-pub(super) const RECORD_LEAD: Duration = Duration::from_secs(3);
-
 #[derive(Debug)]
 pub(super) struct Plan {
-    catch_up: Duration,
-    /// How long after its time a run may begin.
-    max_delay: Duration,
+    policy: Policy,
     /// The latest scheduled time that has come.
-    current: Option<Current>,
+    current: Option<Candidate>,
+    /// Whether the current time counts as missed if it has no run.
+    needs_report: bool,
+    /// Those of the current time and the attempt's that have been reported.
+    reported: BTreeSet<SystemTime>,
+    /// The last run that is known to have begun, here or elsewhere.
+    begun: Option<SystemTime>,
     upcoming: Option<SystemTime>,
     state: State,
     /// Whether no scheduled time has come since the start. The note may then know a time that the schedule lacks.
@@ -46,38 +42,18 @@ pub(super) struct Plan {
     owed: Option<SystemTime>,
 }
 
+/// A run for which the instance queues, and the scheduled time after it.
 #[derive(Debug, Clone, Copy)]
-struct Current {
-    due: SystemTime,
-    /// Whether the time is from the schedule of this instance. One from a note may belong to an earlier schedule.
-    is_own: bool,
-    /// Whether the instance has to report the time if it has no run.
-    needs_report: bool,
-    progress: Progress,
-}
-
-/// What the instance knows of a run that has not succeeded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    Unknown,
-    /// It has begun, here or elsewhere.
-    Begun,
-    /// The instance now looks only to learn of another's success.
-    FailedHere,
-}
-
-impl Current {
-    fn new(due: SystemTime, is_own: bool, needs_report: bool) -> Self {
-        Self { due, is_own, needs_report, progress: Progress::Unknown }
-    }
+pub(super) struct Attempt {
+    pub(super) policy: Policy,
+    pub(super) run: Candidate,
+    pub(super) next: Option<SystemTime>,
 }
 
 /// What is to be done about the current time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    Queue {
-        after: Duration,
-    },
+    Queue,
     /// Look at the store, which has shown nothing to do this many times.
     Look {
         earlier: u32,
@@ -88,12 +64,9 @@ enum State {
 }
 
 /// What the job does next. A scheduled time that comes during the delay `after` cancels the step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
-    Attempt {
-        due: SystemTime,
-        after: Duration,
-    },
+    Attempt(Attempt),
     Look {
         after: Duration,
     },
@@ -104,16 +77,25 @@ pub(super) enum Step {
 }
 
 /// How an attempt has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// The work has succeeded, here or elsewhere.
-    Done,
-    /// Another try on this instance would end in the same way.
-    Failed,
-    /// A lock was lost during the work.
-    Interrupted,
-    /// The locks could not be had.
-    NotBegun,
+    /// The work has succeeded. A `loss` of a lock, found afterwards, means that another run may have overlapped it.
+    Succeeded { loss: Option<LockError> },
+    /// An earlier try has succeeded.
+    FoundDone,
+    /// The work has returned an error, has panicked, or has reached `max_hold`.
+    Failed(Failure),
+    /// A lock was lost, or a shutdown has stopped the work.
+    Interrupted(LockError),
+    /// The rules do not let the run begin.
+    Refused(Failure),
+    /// The locks or the note could not be had.
+    Unavailable(LockError),
+}
+
+impl From<LockError> for Ending {
+    fn from(error: LockError) -> Self {
+        if error.is_done() { Self::FoundDone } else { Self::Unavailable(error) }
+    }
 }
 
 impl Plan {
@@ -124,16 +106,16 @@ impl Plan {
         latest: Option<SystemTime>,
         upcoming: Option<SystemTime>,
     ) -> Self {
-        // A time before the start is not this instance's to report, unless making it up is all that it was asked to do.
-        let needs_report = upcoming.is_none() && !catch_up.is_zero();
-        let current = latest.map(|due| Current::new(due, true, needs_report));
-        let state = State::Look { earlier: 0 };
+        let is_by_hand = upcoming.is_none() && !catch_up.is_zero();
         Self {
-            catch_up,
-            max_delay,
-            current,
+            policy: Policy { catch_up, max_delay, is_by_hand },
+            current: latest.map(Candidate::new),
+            // A time before the start is not this instance's to report, unless making it up is all that it has to do.
+            needs_report: is_by_hand,
+            reported: BTreeSet::new(),
+            begun: None,
             upcoming,
-            state,
+            state: State::Look { earlier: 0 },
             is_new: true,
             has_looked: false,
             attempt: None,
@@ -144,7 +126,10 @@ impl Plan {
     pub(super) fn step(&self, outage_delay: Duration) -> Step {
         let is_last = self.upcoming.is_none();
         match (self.state, self.current) {
-            (State::Queue { after }, Some(Current { due, .. })) => Step::Attempt { due, after },
+            (State::Queue, Some(run)) => {
+                let run = Candidate { is_queued: true, ..run };
+                Step::Attempt(Attempt { policy: self.policy, run, next: self.upcoming })
+            }
             (_, None) | (State::Settled | State::Look { earlier: 1.. }, _) if is_last => Step::End,
             (State::Look { earlier: 0 }, _) => Step::Look { after: Duration::ZERO },
             (State::Look { earlier }, _) => Step::Look { after: LOOKS.delay(earlier - 1) },
@@ -163,16 +148,14 @@ impl Plan {
         // The run that this instance is queued for is not missed: it still gets its turn.
         let is_queued = self.attempt.is_some_and(|(attempt, _)| Some(attempt) == self.due());
         let superseded = self.take_report().filter(|_| !is_queued);
-        self.current = Some(Current::new(due, true, true));
-        self.state = if is_busy {
-            State::Look { earlier: 0 }
-        } else {
-            State::Queue { after: Duration::ZERO }
-        };
+        self.current = Some(Candidate { was_up: true, ..Candidate::new(due) });
+        self.needs_report = true;
+        self.state = if is_busy { State::Look { earlier: 0 } } else { State::Queue };
         (self.upcoming, self.is_new) = (upcoming, false);
         self.owed.get_or_insert(due);
         // Reported now, because a run that hangs would put it off for ever.
-        superseded.or_else(|| (is_busy && self.catch_up.is_zero()).then(|| self.take_report())?)
+        superseded
+            .or_else(|| (is_busy && self.policy.catch_up.is_zero()).then(|| self.take_report())?)
     }
 
     /// Records that the clock has returned from a jump ahead, and that the times from `upcoming` on will come again.
@@ -187,27 +170,36 @@ impl Plan {
         self.owed.get_or_insert(due);
     }
 
+    /// Records that a run has begun, here or elsewhere.
+    pub(super) fn see_beginning(&mut self, due: SystemTime) {
+        self.begun = Some(due);
+    }
+
     /// Records how the attempt has ended. Returns a time that is now missed.
-    pub(super) fn end_attempt(&mut self, ending: Ending) -> Option<SystemTime> {
+    pub(super) fn end_attempt(&mut self, ending: &Ending) -> Option<SystemTime> {
         let (due, _) = self.attempt.take()?;
-        if ending == Ending::Done {
-            self.owed = None;
-        }
+        let state = match ending {
+            Ending::Succeeded { .. } | Ending::FoundDone => State::Settled,
+            // The instance now looks only to learn of another's success.
+            Ending::Failed(_) | Ending::Refused(_) => State::Look { earlier: 1 },
+            Ending::Interrupted(_) | Ending::Unavailable(_) => State::Outage,
+        };
+        self.owed = self.owed.filter(|_| state != State::Settled);
+        let is_open = matches!(ending, Ending::Unavailable(_));
         let Some(current) = self.current.as_mut().filter(|current| current.due == due) else {
-            return (ending == Ending::NotBegun).then_some(due);
+            return is_open.then_some(due);
         };
-        current.needs_report &= ending == Ending::NotBegun;
-        current.progress = match ending {
-            Ending::Failed => Progress::FailedHere,
-            Ending::Interrupted => Progress::Begun,
-            Ending::Done | Ending::NotBegun => current.progress,
-        };
-        self.state = match ending {
-            Ending::Done => State::Settled,
-            Ending::Failed => State::Look { earlier: 1 },
-            Ending::Interrupted | Ending::NotBegun => State::Outage,
-        };
+        current.has_failed_here = matches!(state, State::Look { .. });
+        self.needs_report &= is_open;
+        self.state = state;
         None
+    }
+
+    /// Records that the job is stopped. Returns the times that it was still waiting to run, unless they have begun.
+    pub(super) fn stop(&mut self) -> BTreeSet<SystemTime> {
+        let waiting =
+            [self.attempt.map(|(due, _)| due), self.take_report().filter(|_| self.is_informed())];
+        waiting.into_iter().flatten().filter(|due| Some(*due) != self.begun).collect()
     }
 
     /// Takes in the note of a look, and returns the time whose record the look has to read.
@@ -228,7 +220,8 @@ impl Plan {
             let is_news =
                 |due: &SystemTime| Some(unix_seconds(*due)) > self.due().map(unix_seconds);
             if let Some(due) = latest.filter(has_passed).filter(is_news) {
-                self.current = Some(Current::new(due, false, false));
+                self.current = Some(Candidate { is_own: false, ..Candidate::new(due) });
+                self.needs_report = false;
             }
         }
         // A time after the latest of our own schedule belongs to an earlier schedule, and is no longer owed.
@@ -238,66 +231,48 @@ impl Plan {
         if self.owed.is_none() {
             self.owed = note.owed.filter(has_passed).filter(is_ours);
             // No run has begun at the current time. All instances may have been down, so none may have reported it.
-            if let Some(current) =
-                self.current.as_mut().filter(|it| note.due < it.due && !note.is_of(it.due))
-            {
-                current.needs_report |= self.owed.is_some();
-            }
+            let is_later = self.due().map(unix_seconds) > Some(unix_seconds(note.due));
+            self.needs_report |= is_later && self.owed.is_some();
         }
         self.due()
     }
 
-    /// Records what a look has found. Returns a time that is now missed.
+    /// Records what a look has found, and returns the verdict on the current run, if there is one.
     pub(super) fn end_look(
         &mut self,
         note: Option<Note>,
-        is_done: bool,
+        has_record: bool,
         now: SystemTime,
-    ) -> Option<SystemTime> {
+    ) -> Option<Verdict> {
         let was_outage = self.state == State::Outage;
         let earlier = if let State::Look { earlier } = self.state { earlier } else { 0 };
         self.state = State::Look { earlier: earlier.saturating_add(1) };
         self.has_looked = true;
-        let is_too_late = self.is_too_late(self.due()?, now);
-        let current = self.current.as_mut()?;
-        let Current { due, is_own, progress, .. } = *current;
-        let has_begun = note.is_some_and(|note| note.is_of(due));
-        let may_catch_up = is_own && late(due, now) <= self.catch_up;
-        if is_done {
-            current.needs_report = false;
-            (self.state, self.owed) = (State::Settled, None);
-        } else if is_too_late {
-            self.state = State::Settled;
-            return self.take_report();
-        } else if progress != Progress::FailedHere && (has_begun || may_catch_up) {
-            if has_begun {
-                current.progress = Progress::Begun;
+        let run = self.current.as_mut()?;
+        let outcome = note.filter(|note| note.is_of(run.due)).map(|note| note.outcome);
+        run.was_up |= outcome != Some(Outcome::Failed);
+        run.has_seen_outage = was_outage;
+        self.begun = outcome.map(|_| run.due);
+        let verdict = decide(self.policy, *run, note, has_record, now);
+        match verdict {
+            Verdict::Done => {
+                (self.state, self.owed, self.needs_report) = (State::Settled, None, false);
             }
-            // A run with a note gets its lead when the locks are granted. Without one, the outage may hide a success too.
-            let after = if was_outage && !has_begun { RECORD_LEAD } else { Duration::ZERO };
-            self.state = State::Queue { after };
-        } else {
-            return self.take_report();
+            Verdict::Begin | Verdict::BeginAfterWait => self.state = State::Queue,
+            Verdict::Refuse(Failure::TooLate) => self.state = State::Settled,
+            Verdict::Refuse(_) => {}
         }
-        None
+        Some(verdict)
     }
 
     /// Records that the store could not be used. Returns a time that is now missed.
     pub(super) fn note_outage(&mut self, now: SystemTime) -> Option<SystemTime> {
-        let is_over = self.current.is_some_and(|Current { due, progress, .. }| {
-            // A program may await the end of its times, so the last one does not sit out an outage without a reason.
-            let is_given_up = self.upcoming.is_none()
-                && progress != Progress::Begun
-                && late(due, now) > self.catch_up;
-            is_given_up || self.is_too_late(due, now)
-        });
+        // A program may await the end of its times, so the last one does not sit out an outage without a reason.
+        let is_patient = self.upcoming.is_some() || self.begun == self.due();
+        let limit = if is_patient { self.policy.max_delay } else { self.policy.catch_up };
+        let is_over = self.current.is_some_and(|run| run.delay(now) > limit);
         self.state = if is_over { State::Settled } else { State::Outage };
         is_over.then(|| self.take_report())?
-    }
-
-    /// Whether so much time has passed that a missing record no longer proves that the run is still to do.
-    pub(super) fn is_too_late(&self, due: SystemTime, now: SystemTime) -> bool {
-        late(due, now) > self.max_delay
     }
 
     pub(super) fn is_in_outage(&self) -> bool {
@@ -306,10 +281,6 @@ impl Plan {
 
     pub(super) fn due(&self) -> Option<SystemTime> {
         self.current.map(|current| current.due)
-    }
-
-    pub(super) fn upcoming(&self) -> Option<SystemTime> {
-        self.upcoming
     }
 
     /// Whether [`overdue_at`](Self::overdue_at) is known. A process that has just started would show its next time, and
@@ -321,7 +292,7 @@ impl Plan {
     /// Returns from when on the job is overdue, unless a run succeeds. That is the first time since the last success.
     /// While that run is under way, it is the time after it, so that a long run raises no alert.
     pub(super) fn overdue_at(&self) -> Option<SystemTime> {
-        let is_queuing = matches!(self.state, State::Queue { .. });
+        let is_queuing = self.state == State::Queue;
         let under_way =
             self.attempt.or(self.due().filter(|_| is_queuing).map(|due| (due, self.upcoming)));
         match (self.owed, under_way) {
@@ -330,13 +301,15 @@ impl Plan {
         }
     }
 
-    /// Returns the current time if it has yet to be reported.
-    fn take_report(&mut self) -> Option<SystemTime> {
-        let current = self.current.as_mut()?;
-        mem::take(&mut current.needs_report).then_some(current.due)
+    /// Returns the current time if it has yet to be counted as missed.
+    pub(super) fn take_report(&mut self) -> Option<SystemTime> {
+        self.due().filter(|_| mem::take(&mut self.needs_report))
     }
-}
 
-fn late(due: SystemTime, now: SystemTime) -> Duration {
-    now.duration_since(due).unwrap_or_default()
+    /// Records that a run is reported, and returns whether that is its first report.
+    pub(super) fn note_report(&mut self, due: SystemTime) -> bool {
+        let kept = [Some(due), self.due(), self.attempt.map(|(due, _)| due)];
+        self.reported.retain(|time| kept.contains(&Some(*time)));
+        self.reported.insert(due)
+    }
 }

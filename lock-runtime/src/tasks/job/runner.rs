@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use tokio::time::timeout;
 
-use super::attempt::Outcome;
+use super::attempt::Try;
 use super::note::Note;
-use super::plan::{Ending, Plan, Step};
+use super::plan::{Attempt, Ending, Plan, Step};
+use super::rules::Verdict;
 use super::times::{Times, unix_seconds};
 use super::{Job, Run};
 use crate::clock::wall::{self, MAX_STEP, WallClock};
@@ -21,7 +23,7 @@ use crate::meter::{JobMeter, RunOutcome};
 use crate::sync::lock;
 use crate::tasks::{BACKOFF, End, Failure, end_at_mistake, panic_message, unless_stopping};
 
-pub(super) struct Runner<'a, I> {
+pub(super) struct Runner<'a, I: Iterator<Item = SystemTime>> {
     job: &'a Job,
     clock: WallClock,
     times: Times<I>,
@@ -43,13 +45,13 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         loop {
             runner.export();
             match runner.plan.step(BACKOFF.jittered(0)) {
-                Step::Attempt { due, after } if runner.pause(after).await? => {
-                    runner.attempt(due, &mut work).await?;
+                Step::Attempt(attempt) if runner.pause(Duration::ZERO).await? => {
+                    runner.attempt(attempt, &mut work).await?;
                 }
                 Step::Look { after } if runner.pause(after).await? => {
                     unless_stopping(&job.locks, runner.look()).await?;
                 }
-                Step::Attempt { .. } | Step::Look { .. } => {}
+                Step::Attempt(_) | Step::Look { .. } => {}
                 Step::Sleep => unless_stopping(&job.locks, runner.await_next_time()).await?,
                 Step::End => {
                     runner.resume_panic();
@@ -107,60 +109,78 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
     /// Queues for a run, and does it unless it is done by then.
     async fn attempt<E: Display>(
         &mut self,
-        due: SystemTime,
+        attempt: Attempt,
         work: &mut impl AsyncFnMut(Run) -> Result<(), E>,
     ) -> Result<(), End> {
-        let job = self.job;
-        let next = self.plan.upcoming();
+        let (locks, due) = (&self.job.locks, attempt.run.due);
         self.plan.begin_attempt(due);
-        let outcome = match unless_stopping(&job.locks, self.meanwhile(job.acquire(due))).await? {
-            Ok((locks, note)) => {
-                // The wait may have been long, or the machine may have been suspended.
-                let now = unless_stopping(&job.locks, self.clock.now()).await?;
-                if self.plan.is_too_late(due, now) {
-                    locks.release().await;
-                    Outcome::Refused(Failure::TooLate)
-                } else {
-                    self.meanwhile(job.run((due, next), (locks, note), work)).await?
-                }
+        let ending = match unless_stopping(locks, self.queue(attempt)).await? {
+            Ok(begun) => {
+                self.plan.see_beginning(due);
+                self.meanwhile(begun.run(due, work)).await
             }
-            Err(LockError::Done { .. }) => Outcome::FoundDone,
-            Err(error) => Outcome::Unavailable(end_at_mistake(error)?),
+            Err(Ending::Unavailable(error)) => Ending::Unavailable(end_at_mistake(error)?),
+            Err(ending) => ending,
         };
-        let ending = self.conclude(due, outcome);
         // Work that blocks its thread has kept `meanwhile` from seeing the times that have passed.
-        let followed = unless_stopping(&job.locks, self.follow_clock()).await;
-        let missed = self.plan.end_attempt(ending);
+        let followed = unless_stopping(locks, self.follow_clock()).await;
+        let missed = self.plan.end_attempt(&ending);
+        self.conclude(due, ending);
         self.report_missed(missed);
         self.export();
         followed.map(drop)
     }
 
-    /// Counts and reports the outcome of an attempt.
-    fn conclude(&self, due: SystemTime, outcome: Outcome) -> Ending {
-        let (ending, counted, failure) = match outcome {
-            Outcome::Succeeded { loss } => {
-                (Ending::Done, Some(RunOutcome::Succeeded), loss.map(Failure::Lock))
+    /// Waits until the work of a run may begin.
+    async fn queue(&mut self, attempt: Attempt) -> Result<Try<'a>, Ending> {
+        let (job, due) = (self.job, attempt.run.due);
+        let mut granted = pin!(job.take_locks(due));
+        let locks = tokio::select! {
+            biased;
+            locks = self.meanwhile(&mut granted) => locks,
+            // A standby has to learn this now: in an outage or at a shutdown, it can no longer ask.
+            () = job.await_beginning(due) => {
+                self.plan.see_beginning(due);
+                self.meanwhile(granted).await
             }
-            Outcome::FoundDone => (Ending::Done, None, None),
-            Outcome::Failed(failure) => (Ending::Failed, Some(RunOutcome::Failed), Some(failure)),
-            Outcome::Interrupted(lost) => {
-                (Ending::Interrupted, Some(RunOutcome::Interrupted), Some(lost.into()))
+        }?;
+        // The wait may have been long, or the machine may have been suspended.
+        let now = self.clock.now().await;
+        self.meanwhile(job.begin(locks, attempt, now)).await
+    }
+
+    /// Counts and reports how an attempt has ended.
+    fn conclude(&mut self, due: SystemTime, ending: Ending) {
+        match ending {
+            Ending::Succeeded { loss } => {
+                let (key, template) = (self.job.key.logged(), self.job.template.unwrap_or("<job>"));
+                tracing::info!(%key, template, due = unix_seconds(due), "the run has succeeded");
+                self.meter.count(RunOutcome::Succeeded);
+                self.export_success(due);
+                if let Some(lost) = loss {
+                    self.report(due, &lost.into());
+                }
             }
-            Outcome::Refused(failure) => (Ending::Failed, Some(RunOutcome::Missed), Some(failure)),
+            Ending::FoundDone => self.export_success(due),
+            Ending::Failed(failure) => {
+                self.meter.count(RunOutcome::Failed);
+                self.report(due, &failure);
+            }
+            Ending::Interrupted(lost) => {
+                self.meter.count(RunOutcome::Interrupted);
+                self.report_once(due, &lost.into());
+            }
+            Ending::Refused(Failure::GivenUp) => {
+                self.meter.count(RunOutcome::Missed);
+                self.report(due, &Failure::GivenUp);
+            }
+            Ending::Refused(failure) => {
+                self.meter.count(RunOutcome::Missed);
+                self.report_once(due, &failure);
+            }
             // Not counted yet, because the run may still happen.
-            Outcome::Unavailable(error) => (Ending::NotBegun, None, Some(error.into())),
-        };
-        if let Some(outcome) = counted {
-            self.meter.count(outcome);
+            Ending::Unavailable(error) => self.report_once(due, &error.into()),
         }
-        if ending == Ending::Done {
-            self.export_success(due);
-        }
-        if let Some(failure) = failure {
-            self.report(due, &failure);
-        }
-        ending
     }
 
     /// Reads what the store has about the current run.
@@ -185,14 +205,17 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
                 return Err(locks.unavailable(Some(key.clone()), error::Step::Record, error));
             }
         };
-        let mut is_done = false;
-        if let Some(due) = self.plan.see_note(note, now)
-            && locks.record(self.job.key_of(due)).await?.is_some()
-        {
-            is_done = true;
-            self.export_success(due);
+        let due = self.plan.see_note(note, now);
+        let has_record = match due {
+            Some(due) => locks.record(self.job.key_of(due)).await?.is_some(),
+            None => false,
+        };
+        match self.plan.end_look(note, has_record, now).zip(due) {
+            Some((Verdict::Done, due)) => self.export_success(due),
+            Some((Verdict::Refuse(_), _)) => return Ok(self.plan.take_report()),
+            _ => {}
         }
-        Ok(self.plan.end_look(note, is_done, now))
+        Ok(None)
     }
 
     /// Awaits a step of an attempt, and reports the times that pass meanwhile.
@@ -257,18 +280,35 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         }
     }
 
-    fn report_missed(&self, due: Option<SystemTime>) {
+    fn report_missed(&mut self, due: Option<SystemTime>) {
         if let Some(due) = due {
             self.meter.count(RunOutcome::Missed);
-            self.report(due, &Failure::Missed);
+            self.report_once(due, &Failure::Missed);
         }
     }
 
+    /// Reports a run unless it has been reported. An outage would otherwise raise an alarm at each retry.
+    fn report_once(&mut self, due: SystemTime, error: &Failure) {
+        if self.plan.note_report(due) {
+            self.report(due, error);
+        }
+    }
+
+    /// Reports a run in any case, so that an earlier outage does not hide how the work has ended.
     fn report(&self, due: SystemTime, error: &Failure) {
         let (key, template) = (self.job.key.logged(), self.job.template.unwrap_or("<job>"));
         tracing::warn!(%key, template, due = unix_seconds(due), %error, "the job has failed on this instance");
         if catch_unwind(AssertUnwindSafe(|| (self.job.on_failure)(due, error))).is_err() {
             tracing::error!(%key, template, "the job's `on_failure` has panicked");
+        }
+    }
+}
+
+/// Reports a run that the instance still waits for, whether a shutdown has ended the job or the program has dropped it.
+impl<I: Iterator<Item = SystemTime>> Drop for Runner<'_, I> {
+    fn drop(&mut self) {
+        for due in self.plan.stop() {
+            self.report_missed(Some(due));
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Jobs on a paused clock, with a wall clock that the test sets.
 
+mod reports;
+mod rules;
+
 use std::cell::Cell;
 use std::future::pending;
 use std::rc::Rc;
@@ -97,6 +100,25 @@ impl Service {
             sleep(SECOND * seconds).await;
             Ok::<_, String>(())
         }))
+    }
+
+    /// Spawns a job for every minute, whose runs fail after two seconds.
+    fn start_failing(&self, job: Job) -> Handle {
+        let service = self.clone();
+        spawn(job.every(MINUTE, async move |run| {
+            service.begin(&run);
+            sleep(SECOND * 2).await;
+            Err("no database")
+        }))
+    }
+
+    /// Ends a job without an outcome or a report, like a crash whose locks have just expired.
+    async fn crash(&self, job: &Handle) {
+        let reports = self.failures.lock().unwrap().len();
+        self.store.take_away("sync");
+        sleep(SECOND / 100).await;
+        job.abort();
+        self.failures.lock().unwrap().truncate(reports);
     }
 
     fn runs(&self) -> Vec<(u64, u64)> {
@@ -202,7 +224,7 @@ async fn begins_no_run_once_a_shutdown_has_begun() {
 
         job.await.unwrap().unwrap();
         assert_eq!(service.runs(), []);
-        service.assert_failures(&[]);
+        service.assert_failures(&[(60, "skipped")]);
     }
 }
 
@@ -286,15 +308,17 @@ async fn repeats_a_run_on_an_instance_that_starts_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn gives_up_a_run_after_crashes_but_not_after_shutdowns() {
-    for (is_crash, tries) in [(true, 5), (false, 8)] {
+async fn gives_up_a_run_after_crashes_but_not_after_stops() {
+    for (end, tries) in [("crash", 5), ("shutdown", 8), ("drop", 8)] {
         let service = Service::at(59);
         for _ in 0..8 {
             let locks = service.store.manager();
             let job = service.start(service.job_of(&locks), 50);
             sleep(SECOND * 4).await;
-            if is_crash {
-                job.abort();
+            match end {
+                "crash" if locks.stats().held > 0 => service.crash(&job).await,
+                "drop" => job.abort(),
+                _ => {}
             }
             locks.shutdown_within(SECOND).await;
         }
@@ -354,7 +378,7 @@ async fn lets_a_late_record_come_after_the_grant() {
     sleep_until(61).await;
     service.start(service.job(), 1);
     sleep_until(70).await;
-    first.abort();
+    service.crash(&first).await;
     sleep_until(72).await;
     service.store.manager().store().set_record(&"sync:1800000060".into(), MINUTE).await.unwrap();
     sleep_until(110).await;
@@ -366,7 +390,7 @@ async fn gives_a_repetition_its_whole_max_hold() {
     let service = Service::at(50);
     let first = service.start(service.job(), 50);
     sleep_until(65).await;
-    first.abort();
+    service.crash(&first).await;
     service.start(service.job().max_hold(SECOND * 2), 1);
     sleep_until(75).await;
     service.store.assert_done("sync:1800000060");
@@ -386,7 +410,7 @@ async fn takes_times_within_one_second_for_one_run() {
     };
     let first = start(100, service.job());
     sleep_until(70).await;
-    first.abort();
+    service.crash(&first).await;
     start(700, service.job());
     sleep_until(80).await;
     assert_eq!(service.runs(), [(60, 60), (60, 73)]);
@@ -427,7 +451,7 @@ async fn repeats_a_run_after_a_failed_try_by_hand() {
     sleep_until(65).await;
     first.abort();
     service.job().catch_up(MINUTE).at([time(60)], async |_| Err("no database")).await.unwrap();
-    service.start_at(service.job(), 120, 1);
+    service.start_at(service.job().catch_up(MINUTE), 120, 1);
     sleep_until(100).await;
     service.store.assert_done("sync:1800000060");
 }
@@ -438,7 +462,7 @@ async fn returns_from_its_last_time_in_an_outage() {
     service.store.disconnect();
     let job = service.job().at([time(60)], async |_| Err("it ran"));
     timeout(MINUTE, job).await.unwrap().unwrap();
-    service.assert_failures(&[(60, "disconnected"), (60, "skipped")]);
+    service.assert_failures(&[(60, "disconnected")]);
 }
 
 #[tokio::test(start_paused = true)]

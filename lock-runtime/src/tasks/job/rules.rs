@@ -1,0 +1,107 @@
+//! [`decide`]: whether an instance may begin a run. It is the table in `docs/reference/jobs.md`, row by row.
+//!
+//! The verdict that counts is the one under the job's lock. An instance that is not queued asks the same function
+//! whether it is worth queuing.
+
+use std::time::{Duration, SystemTime};
+
+use super::note::{Note, Outcome};
+use crate::tasks::Failure;
+
+/// After how many tries without an outcome a run is given up. A run that kills its process would otherwise take down
+/// one instance after another, and each again after its restart.
+const MAX_CRASHES: u32 = 5;
+
+/// The options of an instance that the rules depend on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Policy {
+    pub(super) catch_up: Duration,
+    /// For how long after its time a missing record proves that a run has not succeeded.
+    pub(super) max_delay: Duration,
+    /// Whether all times had passed at the start, which is how a program makes up for one run.
+    pub(super) is_by_hand: bool,
+}
+
+/// A run, and what this instance has had to do with it.
+#[derive(Debug, Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(super) struct Candidate {
+    pub(super) due: SystemTime,
+    /// Whether the time is from the schedule of this instance. One from a note may belong to an earlier schedule.
+    pub(super) is_own: bool,
+    /// Whether the instance has queued at the time of the run, or after a verdict that allowed it. It keeps that right
+    /// however long the queue takes.
+    pub(super) is_queued: bool,
+    /// Whether the instance has seen the run at a time when it had not failed. Unlike a comparison of timestamps, this
+    /// does not depend on the clocks of two machines.
+    pub(super) was_up: bool,
+    pub(super) has_failed_here: bool,
+    pub(super) has_seen_outage: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Verdict {
+    Done,
+    Begin,
+    /// A try may have succeeded during an outage, and its record may still be on its way.
+    BeginAfterWait,
+    Refuse(Failure),
+}
+
+pub(super) fn decide(
+    policy: Policy,
+    run: Candidate,
+    note: Option<Note>,
+    has_record: bool,
+    now: SystemTime,
+) -> Verdict {
+    let delay = run.delay(now);
+    let may_catch_up = delay <= policy.catch_up;
+    let is_overtaken = note.is_some_and(|note| note.is_after(run.due, now));
+    let last_try = note.filter(|note| note.is_of(run.due));
+    let crashes = last_try.map_or(0, |note| note.crashes);
+    let may_begin = match last_try.map(|note| note.outcome) {
+        // The run has succeeded.
+        _ if has_record => return Verdict::Done,
+        Some(Outcome::Succeeded) => return Verdict::Done,
+        // It is older than a run that has begun.
+        _ if is_overtaken && !policy.is_by_hand => false,
+        // It may have succeeded so long ago that its record has expired.
+        _ if delay > policy.max_delay => return Verdict::Refuse(Failure::TooLate),
+        // It has failed in its work.
+        _ if run.has_failed_here => false,
+        Some(Outcome::Failed) => run.is_queued || run.was_up || may_catch_up,
+        // It was stopped. This and the next row end when the next run is due: the plan then asks about that one.
+        Some(Outcome::Stopped) => true,
+        // It has no outcome. Only the grant of the lock shows that the last try is no longer going on.
+        Some(Outcome::Unknown) if run.is_queued && crashes >= MAX_CRASHES => {
+            return Verdict::Refuse(Failure::GivenUp);
+        }
+        Some(Outcome::Unknown) => return Verdict::BeginAfterWait,
+        // It has not begun.
+        None => run.is_queued || (run.is_own && may_catch_up),
+    };
+    match (may_begin, run.has_seen_outage) {
+        (false, _) => Verdict::Refuse(Failure::Missed),
+        (true, false) => Verdict::Begin,
+        // The outage may hide the success of an instance that writes no note.
+        (true, true) => Verdict::BeginAfterWait,
+    }
+}
+
+impl Candidate {
+    pub(super) fn new(due: SystemTime) -> Self {
+        Self {
+            due,
+            is_own: true,
+            is_queued: false,
+            was_up: false,
+            has_failed_here: false,
+            has_seen_outage: false,
+        }
+    }
+
+    pub(super) fn delay(self, now: SystemTime) -> Duration {
+        now.duration_since(self.due).unwrap_or_default()
+    }
+}

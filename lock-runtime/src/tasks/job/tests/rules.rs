@@ -1,0 +1,98 @@
+//! Which instance may begin a run, in the order of the table.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn keeps_a_success_whose_record_has_expired() {
+    let service = Service::at(50);
+    service.start(service.job().once(SECOND * 10), 1);
+    sleep_until(80).await;
+    service.store.assert_not_done("sync:1800000060");
+    service.start(service.job().catch_up(MINUTE), 1);
+    service.start_at(service.job(), 120, 1);
+    sleep_until(110).await;
+    assert_eq!(service.runs(), [(60, 60)]);
+    service.assert_failures(&[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn begins_no_run_after_a_later_one() {
+    let service = Service::at(50);
+    let other = service.store.manager().lock("sync").await.unwrap();
+    service.start(service.job(), 1);
+    sleep_until(125).await;
+    // As if the holder had begun the next run.
+    let later = note::Note::begin(None, time(120), None).end(note::Outcome::Succeeded).unwrap();
+    later.write(&service.store.manager(), &"sync".into(), MINUTE).await.unwrap();
+    other.release().await.unwrap();
+    sleep_until(170).await;
+    assert_eq!(service.runs(), []);
+    service.assert_failures(&[(120, "skipped"), (60, "skipped")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaves_a_failed_run_to_the_instances_that_were_up() {
+    let service = Service::at(50);
+    service.start_failing(service.job());
+    sleep_until(61).await;
+    service.start_failing(service.job());
+    sleep_until(80).await;
+    service.start(service.job(), 1);
+    service.start_at(service.job(), 120, 1);
+    service.start(service.job().catch_up(SECOND * 10), 1);
+    sleep_until(110).await;
+    assert_eq!(service.runs(), [(60, 60), (60, 62)]);
+
+    service.start(service.job().catch_up(MINUTE), 1);
+    sleep_until(115).await;
+    assert_eq!(service.runs(), [(60, 60), (60, 62), (60, 110)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeats_the_run_of_a_dropped_job_at_once() {
+    let service = Service::at(50);
+    let first = service.start(service.job(), 50);
+    sleep_until(61).await;
+    service.start(service.job(), 1);
+    sleep_until(70).await;
+    first.abort();
+    sleep_until(80).await;
+    assert_eq!(service.runs(), [(60, 60), (60, 70)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn keeps_its_position_while_it_waits_for_a_record() {
+    let service = Service::at(50);
+    let first = service.start(service.job(), 500);
+    sleep_until(61).await;
+    service.start(service.job(), 1);
+    sleep_until(125).await;
+    service.start(service.job().catch_up(MINUTE), 1);
+    sleep_until(130).await;
+    service.crash(&first).await;
+    sleep_until(150).await;
+    assert_eq!(service.runs(), [(60, 60), (60, 133), (120, 134)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stands_by_for_its_last_time_through_an_outage() {
+    let service = Service::at(50);
+    let instances = [(); 2].map(|()| {
+        let service = service.clone();
+        spawn(service.job().ttl(MINUTE * 2).at([time(60)], async move |run| {
+            service.begin(&run);
+            sleep(SECOND * 30).await;
+            Err("no database")
+        }))
+    });
+    sleep_until(61).await;
+    service.store.disconnect();
+    sleep_until(80).await;
+    service.store.reconnect();
+    for instance in instances {
+        instance.await.unwrap().unwrap();
+    }
+    assert_eq!(service.runs(), [(60, 60), (60, 93)]);
+    // The report of the outage does not hide that of the work.
+    service.assert_failures(&[(60, "disconnected"), (60, "no database"), (60, "no database")]);
+}
