@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Negative controls: a suite that cannot fail proves nothing. Each patch in `tests/broken` breaks one
-# promise of the lock and names the tests that have to fail: `torture`, or a part of their names. Arguments
-# select patches by name.
+# promise of the lock and names the tests that have to fail: `torture`, `simulation`, or a part of their names.
+# Arguments select patches by name.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -31,6 +31,9 @@ for patch in tests/broken/*.patch; do
     tests=$(sed -n '1s/seen by: //p' "$patch")
     if [ "$tests" = torture ]; then
         see=(torture)
+    elif [ "$tests" = simulation ]; then
+        # More seeds than the quick suite has, because any change of the runtime gives each seed another history.
+        see=(env SEEDS=0..200 bash tests/run.sh --test simulation keeps_the_promises_of_a_job)
     else
         see=(bash tests/run.sh --test integration "$tests")
     fi

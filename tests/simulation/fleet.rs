@@ -12,7 +12,7 @@ use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::history::{Entry, Event};
+use crate::history::{Entry, Event, JOB};
 use crate::service;
 use crate::story::{Fault, Id, MINUTE, Options, Settings, Step, Story};
 
@@ -87,6 +87,12 @@ async fn play(story: &Story) -> Vec<Entry> {
             Step::Crash(id) => {
                 world.cut_off(id);
                 processes.remove(&id).unwrap().0.abort();
+            }
+            Step::Evict => {
+                let operator = world.store.manager();
+                for (key, _) in operator.records(&format!("{JOB}:")).await.unwrap() {
+                    operator.forget(key).await.unwrap();
+                }
             }
             Step::Break(target, fault) => world.state().faults.push((target, fault)),
             Step::Mend(target, fault) => {

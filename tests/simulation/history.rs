@@ -30,8 +30,8 @@ pub(crate) enum Event {
     Reported(u64, String),
     /// The future of the job or the leader has ended, although its instance is up.
     LoopEnded(&'static str, String),
-    /// The store has written the record of this key.
-    Recorded(String),
+    /// The store has written the record of this key, and keeps it for this time.
+    Recorded(String, Duration),
     /// All instances have shut down, and this key is still taken.
     LeftLocked(String),
 }
@@ -68,7 +68,7 @@ impl Event {
             Self::Began(body) | Self::Ended(body, _) => body.keys.contains(&key),
             Self::NotServed(other, _) => *other == key,
             Self::Reported(..) => key == JOB,
-            Self::Recorded(record) => record.starts_with(key),
+            Self::Recorded(record, _) => record.starts_with(key),
         }
     }
 }

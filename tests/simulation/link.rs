@@ -170,7 +170,7 @@ impl Store for Link {
 
     fn set_record<'a>(&'a self, key: &'a Key, keep: Duration) -> Reply<'a, ()> {
         self.send(Access::Write, async move {
-            self.0.log(Event::Recorded(key.to_string()));
+            self.0.log(Event::Recorded(key.to_string(), keep));
             self.store().set_record(key, keep).await
         })
     }

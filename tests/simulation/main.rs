@@ -23,14 +23,16 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::history::Event;
-use crate::story::{Kind, Story};
+use crate::story::{DAY, Kind, Story};
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// The single seeds are those that reach rare paths: a start while the store is read-only, and a standby in an outage.
 #[test]
 fn keeps_the_promises_over_hours() {
-    check(Kind::Hours, &seeds_or((0..12).chain([14, 29, 51, 55])));
+    check(Kind::Hours, &seeds_or(0..12));
+}
+
+#[test]
+fn keeps_the_promises_of_a_job() {
+    check(Kind::Job, &seeds_or(0..40));
 }
 
 #[test]
@@ -40,11 +42,11 @@ fn keeps_the_promises_in_rushes() {
 
 #[test]
 fn repeats_a_seed_exactly() {
-    for kind in [Kind::Hours, Kind::Rush] {
+    for kind in [Kind::Hours, Kind::Job, Kind::Rush] {
         let run = |seed| fleet::run(&Story::draw(kind, seed));
-        let first = run(1);
+        let first = run(5);
         assert!(first.len() > 100, "{kind:?}");
-        assert!(first == run(1), "{kind:?}");
+        assert!(first == run(5), "{kind:?}");
     }
 }
 
@@ -52,6 +54,12 @@ fn repeats_a_seed_exactly() {
 #[ignore = "nightly: thousands of seeds"]
 fn nightly_keeps_the_promises_for_a_year() {
     check(Kind::Hours, &seeds_or(new_seeds(Kind::Hours, DAY * 366)));
+}
+
+#[test]
+#[ignore = "nightly: thousands of seeds"]
+fn nightly_keeps_the_promises_of_a_job_for_months() {
+    check(Kind::Job, &seeds_or(new_seeds(Kind::Job, DAY * 90)));
 }
 
 #[test]

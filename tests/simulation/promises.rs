@@ -1,6 +1,8 @@
 //! Checks the promises of the documentation on a history. It knows the story, and nothing of the runtime.
 //!
-//! Each exception below is one that the reference admits.
+//! Each exception below is one that the reference admits. The promises that only a job makes are in [`job`].
+
+mod job;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -8,15 +10,10 @@ use std::time::Duration;
 
 use crate::fleet::START;
 use crate::history::{Body, COUPON, Entry, Event, JOB, LEADER, Outcome};
-use crate::story::{
-    Fault, GLITCH, Id, Kind, Load, MAX_SKEW, Options, PAUSE, SECOND, Settings, Step, Story,
-};
+use crate::story::{Fault, Id, Kind, Load, MINUTE, Options, PAUSE, SECOND, Settings, Step, Story};
 
-/// How long a run may wait for its repetition: the ttl of a dead holder, that of a waiter that was handed the lock just
-/// as it was cut off, and some seconds for noticing.
-const TAKE_OVER: Duration = Duration::from_secs(30 + 30 + 15);
-/// After how many tries without an outcome a run is given up.
-const MAX_CRASHES: usize = 5;
+/// For how long a job waits for a late record. An instance that reaches the store writes its record within that time.
+const RECORD_WAIT: Duration = Duration::from_secs(3);
 
 /// The first place at which a history breaks a promise.
 pub(crate) struct Breach {
@@ -36,6 +33,10 @@ pub(crate) fn check(story: &Story, history: &[Entry]) -> Vec<Breach> {
         ("no two bodies overlap", facts.check_exclusion()),
         ("work that is done does not run again", facts.check_once()),
         ("a run that has begun is repeated", facts.check_repetition()),
+        ("a run is made up within `catch_up`", facts.check_catch_up()),
+        ("runs begin in order", facts.check_order()),
+        ("a run has no more tries than the rules allow", facts.check_tries()),
+        ("an instance reports a run once", facts.check_reports()),
         ("each time has a run or a report", facts.check_silence()),
         ("no run begins early", facts.check_punctuality()),
         ("jobs and leaders go on", facts.check_loops()),
@@ -55,6 +56,7 @@ struct Facts<'a> {
     history: &'a [Entry],
     /// The instances, by their ids. An instance is up until its shutdown begins.
     instances: Vec<(Options, Range<Duration>)>,
+    crashed: BTreeSet<Id>,
     faults: Vec<(Option<Id>, Fault, Range<Duration>)>,
     /// The tries of each run of the job, by its Unix time.
     runs: BTreeMap<u64, Vec<Try>>,
@@ -78,11 +80,16 @@ impl<'a> Facts<'a> {
     fn gather(story: &'a Story, history: &'a [Entry]) -> Self {
         let end = story.settings.kind.length();
         let (mut instances, mut faults) = (Vec::new(), Vec::new());
+        let mut crashed = BTreeSet::new();
         let mut runs = BTreeMap::<_, Vec<Try>>::new();
         for &Entry { at, instance, ref event } in history {
             match *event {
                 Event::Step(Step::Start(_, options)) => instances.push((options, at..end)),
-                Event::Step(Step::Stop(id) | Step::Crash(id)) => instances[id].1.end = at,
+                Event::Step(Step::Stop(id)) => instances[id].1.end = at,
+                Event::Step(Step::Crash(id)) => {
+                    instances[id].1.end = at;
+                    crashed.insert(id);
+                }
                 Event::Step(Step::Break(target, fault)) => faults.push((target, fault, at..end)),
                 Event::Step(Step::Mend(target, fault)) => {
                     let is_open =
@@ -100,7 +107,7 @@ impl<'a> Facts<'a> {
                 _ => {}
             }
         }
-        Self { settings: story.settings, story, history, instances, faults, runs }
+        Self { settings: story.settings, story, history, instances, crashed, faults, runs }
     }
 
     /// Whether an instance is up, and has no fault, for all of this time.
@@ -112,11 +119,35 @@ impl<'a> Facts<'a> {
         up.start <= time.start && time.end <= up.end && !self.faults.iter().any(is_hit)
     }
 
+    /// Returns the faults between an instance and the store during this time.
+    fn store_faults(
+        &self,
+        id: Id,
+        time: Range<Duration>,
+    ) -> impl Iterator<Item = &(Option<Id>, Fault, Range<Duration>)> {
+        self.faults.iter().filter(move |(target, fault, during)| {
+            !matches!(fault, Fault::Clock { .. })
+                && target.is_none_or(|target| target == id)
+                && overlap(during, &time)
+        })
+    }
+
+    /// Whether a crash or a fault of the store hits an instance during this time.
+    fn is_cut_off(&self, id: Id, time: Range<Duration>) -> bool {
+        self.crashed.contains(&id) && time.contains(&self.instances[id].1.end)
+            || self.store_faults(id, time).next().is_some()
+    }
+
+    /// Whether the requests that an instance makes at this moment reach the store.
+    fn can_write(&self, id: Id, at: Duration) -> bool {
+        !self.is_cut_off(id, at.saturating_sub(SECOND)..at + SECOND / 10)
+    }
+
     /// Whether the clock of this instance, or of any, is wrong for more than a glitch during this time.
     fn has_wrong_clock(&self, id: Option<Id>, time: &Range<Duration>) -> bool {
         self.faults.iter().any(|(target, fault, during)| {
-            // A job believes a jump, and also the jump back, only after ten seconds.
-            let during = during.start..during.end + SECOND * 11;
+            // A job believes a jump, and also the jump back, only after ten to twenty seconds.
+            let during = during.start..during.end + SECOND * 21;
             let is_wrong = matches!(fault, Fault::Clock { is_glitch: false, .. });
             is_wrong && (id.is_none() || id == *target) && overlap(&during, time)
         })
@@ -163,22 +194,29 @@ impl<'a> Facts<'a> {
         Ok(())
     }
 
-    /// Work runs again only if its instance could not write the record.
+    /// Work runs again only if the store cannot know of its success.
     fn check_once(&self) -> Checked {
-        let (mut recorded, mut succeeded) = (BTreeSet::new(), BTreeMap::new());
-        for Entry { at, instance, event } in self.history {
+        let (mut recorded_until, mut succeeded) = (BTreeMap::new(), BTreeMap::new());
+        for &Entry { at, instance, ref event } in self.history {
             match event {
-                Event::Recorded(key) => drop(recorded.insert(key)),
-                Event::Ended(body @ Body { once: Some(_), .. }, Outcome::Succeeded) => {
-                    succeeded.insert(body.record(), (instance.unwrap(), *at));
+                Event::Recorded(key, keep) => drop(recorded_until.insert(key, at + *keep)),
+                Event::Step(Step::Evict) => {
+                    for until in recorded_until.values_mut() {
+                        *until = at;
+                    }
                 }
-                Event::Began(body @ Body { once: Some(_), .. }) => {
-                    let could_record =
-                        |(id, done): &(Id, Duration)| self.is_healthy(*id, &(*done..*at));
-                    if body.record().is_some_and(|key| recorded.contains(&key))
-                        || succeeded.get(&body.record()).is_some_and(could_record)
-                    {
-                        return Err((body.keys[0], *at, format!("{body:?} runs again")));
+                Event::Ended(body @ Body { once: Some(_), .. }, Outcome::Succeeded) => {
+                    succeeded.insert(body.record(), (instance.unwrap(), at));
+                }
+                Event::Began(body @ Body { once: Some(due), .. }) => {
+                    let Some(&(id, done)) = succeeded.get(&body.record()) else { continue };
+                    let has_note = body.keys == [JOB] && self.has_note(*due, at);
+                    let is_excused = match recorded_until.get(&body.record().unwrap()) {
+                        Some(until) => *until <= at && !(has_note && self.can_write(id, done)),
+                        None => self.may_lack_record(id, done..at, has_note),
+                    };
+                    if !is_excused {
+                        return Err((body.keys[0], at, format!("{body:?} runs again")));
                     }
                 }
                 _ => {}
@@ -187,93 +225,24 @@ impl<'a> Facts<'a> {
         Ok(())
     }
 
-    /// A run without a success is not left alone for [`TAKE_OVER`], while an instance could repeat it.
-    fn check_repetition(&self) -> Checked {
-        for (&due, tries) in &self.runs {
-            let next = (time_of(due) + self.settings.period).min(self.settings.kind.length());
-            let stopped = tries.iter().filter(|it| it.outcome == Outcome::Stopped).count();
-            // Without the permission for values, an instance cannot learn that a run has begun. With a wrong clock, the
-            // instances disagree about which run is the current one, and a run may even begin before its time.
-            if self.has_succeeded(due)
-                || stopped >= MAX_CRASHES
-                || !self.settings.may_use_values
-                || self.has_wrong_clock(None, &(time_of(due).saturating_sub(MAX_SKEW)..next))
-                || tries[0].time.start + MAX_SKEW < time_of(due)
-            {
-                continue;
-            }
-            // Work that reaches `max_hold` has failed too.
-            let has_failed = |id: Id| {
-                let limit = self.instances[id].0.max_hold.unwrap_or(Duration::MAX);
-                let was_too_long =
-                    |it: &Try| it.time.end.saturating_sub(it.time.start) + SECOND * 15 >= limit;
-                tries.iter().any(|it| {
-                    it.instance == id && (it.outcome == Outcome::Failed || was_too_long(it))
-                })
-            };
-            let idle = tries[tries.len() - 1].time.end..next.saturating_sub(MAX_SKEW);
-            // Each step of the story may set the take-over back, so only the time between two steps counts.
-            let steps = self.story.steps.iter().map(|(at, _)| *at).filter(|at| idle.contains(at));
-            let edges: Vec<_> = [idle.start].into_iter().chain(steps).chain([idle.end]).collect();
-            for edges in edges.windows(2).filter(|edges| edges[0] + TAKE_OVER < edges[1]) {
-                let time = edges[0] + SECOND..edges[0] + TAKE_OVER;
-                let is_busy = self.runs.values().flatten().any(|it| overlap(&it.time, &time));
-                let could_run = |id: &Id| self.is_healthy(*id, &time) && !has_failed(*id);
-                if let Some(id) = (0..self.instances.len()).find(could_run).filter(|_| !is_busy) {
-                    return Err((JOB, time.end, format!("#{id} does not repeat the run of {due}")));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn check_silence(&self) -> Checked {
-        let reported = self.history.iter().filter_map(|entry| match entry.event {
-            Event::Reported(due, _) => Some(due),
-            _ => None,
-        });
-        let known: BTreeSet<_> = reported.chain(self.runs.keys().copied()).collect();
-        for due in self.times(Duration::ZERO..self.settings.kind.length()) {
-            // An instance may try to make the run up until the next one is due, and report it only then.
-            let time = time_of(due).saturating_sub(MAX_SKEW)
-                ..time_of(due) + self.settings.period + SECOND * 15;
-            let is_witness = |(id, (_, up)): &(Id, &(Options, Range<Duration>))| {
-                // An instance that stops while it is queued behind another's run does not report its own. That excuses
-                // only this time: if the instance lives for another period, the next time has to be known.
-                let period = self.settings.period;
-                let is_in_the_way = |it: &Try| {
-                    it.instance != *id && it.time.start < time.end && up.end <= it.time.end
-                };
-                let owes_no_later_report =
-                    known.contains(&(due + period.as_secs())) || up.end < time.end + period;
-                let may_be_queued =
-                    owes_no_later_report && self.runs.values().flatten().any(is_in_the_way);
-                up.start < time.start
-                    && time.end < up.end
-                    && !may_be_queued
-                    && !self.has_wrong_clock(Some(*id), &time)
-            };
-            if !known.contains(&due)
-                && let Some((id, _)) = self.instances.iter().enumerate().find(is_witness)
-            {
-                return Err((JOB, time.end, format!("#{id} lets {due} pass in silence")));
-            }
-        }
-        Ok(())
-    }
-
-    /// A clock that is ahead for a [`GLITCH`] begins no run. Its record would make all instances skip that time.
-    fn check_punctuality(&self) -> Checked {
-        for (&due, tries) in &self.runs {
-            let Try { instance, time, .. } = &tries[0];
-            let before = Duration::ZERO..time.start;
-            if time.start + MAX_SKEW < time_of(due)
-                && !self.has_wrong_clock(Some(*instance), &before)
-            {
-                return Err((JOB, time.start, format!("{due} runs after a jump of {GLITCH:?}")));
-            }
-        }
-        Ok(())
+    /// Whether an instance whose work has succeeded at the start of this time may still owe the record at its end.
+    fn may_lack_record(&self, id: Id, time: Range<Duration>, is_awaited: bool) -> bool {
+        // The retries end with the process, or after ten minutes.
+        let last_retry =
+            time.end.min(self.instances[id].1.end).min(time.start + MINUTE * 10).max(time.start);
+        let is_excuse = |(target, fault, during): &(Option<Id>, Fault, Range<Duration>)| {
+            // After an outage for all instances, the wait for a late record begins only when the store is back.
+            let stops_all =
+                target.is_none() && matches!(fault, Fault::Down | Fault::Silent | Fault::ReadOnly);
+            !(is_awaited
+                && stops_all
+                && last_retry == time.end
+                && during.start + SECOND * 10 < time.end)
+        };
+        let last_retries = last_retry.saturating_sub(RECORD_WAIT)..last_retry;
+        !self.can_write(id, time.start)
+            && (last_retry < time.start + SECOND
+                || self.store_faults(id, last_retries).any(is_excuse))
     }
 
     fn check_loops(&self) -> Checked {
@@ -305,12 +274,15 @@ impl<'a> Facts<'a> {
                 _ => {}
             }
         }
-        if leaders != 1 {
-            return Err((LEADER, calm.end, "no instance leads throughout".into()));
-        }
         let is_lost = |due: &u64| !self.has_succeeded(*due);
         if let Some(due) = self.times(calm.start..calm.end.saturating_sub(period)).find(is_lost) {
             return Err((JOB, time_of(due) + period, format!("the run of {due} does not succeed")));
+        }
+        if kind == Kind::Job {
+            return Ok(());
+        }
+        if leaders != 1 {
+            return Err((LEADER, calm.end, "no instance leads throughout".into()));
         }
         let healthy = || (0..self.instances.len()).filter(|id| self.is_healthy(*id, &calm));
         // Instances with a longer `wait` can lengthen the queue until this one always gives up its position.

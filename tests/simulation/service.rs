@@ -15,19 +15,32 @@ use tokio::time::{sleep, timeout};
 use crate::fleet::{INSTANCE, Instance};
 use crate::history::{Body, COUPON, Event, JOB, LEADER, Outcome};
 use crate::link::Link;
-use crate::story::{Kind, Load, MINUTE, MS, Options, PAUSE, SECOND, between, one_of};
+use crate::story::{
+    Exit, Kind, Load, MINUTE, MS, Options, PAUSE, SECOND, Settings, between, one_of,
+};
 
 /// Runs until `terminated`, and then shuts down. All tasks end with this future, as they do with a process.
 pub(crate) async fn main(instance: Instance, terminated: oneshot::Receiver<()>) {
     let locks = LockManager::builder().store(Link(instance.clone()));
     let service = Service { instance: instance.clone(), locks: locks.clone() };
     let mut tasks = JoinSet::new();
-    tasks
+    let job = tasks
         .spawn(service.clone().watch(JOB, INSTANCE.scope(instance.clone(), service.clone().job())));
-    tasks.spawn(service.clone().watch(LEADER, service.clone().lead()));
-    tasks.spawn(service.serve());
+    if instance.world.settings.kind != Kind::Job {
+        tasks.spawn(service.clone().watch(LEADER, service.clone().lead()));
+        tasks.spawn(service.serve());
+    }
     let _ = terminated.await;
-    locks.shutdown_within(SECOND * 9).await;
+    match instance.options.exit {
+        Exit::ShutdownWithin(limit) => locks.shutdown_within(limit).await,
+        #[expect(deprecated, reason = "programs still call it")]
+        Exit::DeprecatedShutdown => locks.shutdown().await,
+        Exit::DropJob(delay) => {
+            job.abort();
+            sleep(delay).await;
+            locks.shutdown_within(SECOND * 9).await;
+        }
+    }
     instance.world.cut_off(instance.id);
 }
 
@@ -55,23 +68,28 @@ impl Service {
     }
 
     async fn job(self) -> Result<(), LockError> {
-        let Options { ttl, catch_up, max_hold, uses_at, .. } = self.instance.options;
-        let period = self.instance.world.settings.period;
+        let Options { ttl, once, catch_up, max_hold, uses_at, .. } = self.instance.options;
+        let Settings { period, fails_one_in, .. } = self.instance.world.settings;
         let service = self.clone();
-        let mut job =
-            self.locks.job(JOB).ttl(ttl).catch_up(catch_up).on_failure(move |due, why| {
+        let mut job = self.locks.job(JOB).ttl(ttl).once(once).catch_up(catch_up).on_failure(
+            move |due, why| {
+                // The simulation drops the job of a process that crashes, but a real one runs no destructors.
+                if service.instance.is_gone() {
+                    return;
+                }
                 service.instance.log(Event::Reported(unix_seconds(due), why.to_string()));
                 if service.misbehaves(50) {
                     panic_quietly();
                 }
-            });
+            },
+        );
         if let Some(limit) = max_hold {
             job = job.max_hold(limit);
         }
         let passed = unix_seconds(self.instance.wall_clock() - catch_up) / period.as_secs();
         let work = async move |run: Run| {
             let body = Body { keys: &[JOB], permits: 1, once: Some(unix_seconds(run.due())) };
-            self.work(body, period / 2, period * 3 / 2, 12).await
+            self.work(body, period / 2, period * 3 / 2, [12, fails_one_in]).await
         };
         if !uses_at {
             return job.every(period, work).await;
@@ -122,7 +140,7 @@ impl Service {
     async fn call(self) {
         let (request, body) = self.draw_request();
         let (usual, slow, one_in) = match self.instance.world.settings.kind {
-            Kind::Hours => (SECOND * 5, MINUTE, 30),
+            Kind::Hours | Kind::Job => (SECOND * 5, MINUTE, 30),
             Kind::Rush => (MS * 10, SECOND * 3, 1_500),
         };
         let call = async {
@@ -131,7 +149,7 @@ impl Service {
                 LockError::Done { .. } => "done",
                 _ => "failed",
             })?;
-            let outcome = guard.run(self.work(body, usual, slow, one_in)).await;
+            let outcome = guard.run(self.work(body, usual, slow, [one_in; 2])).await;
             if matches!(outcome, Ok(Ok(()))) && body.once.is_some() {
                 guard.mark_done();
             }
@@ -176,17 +194,17 @@ impl Service {
         (request.ttl(options.ttl).wait(options.wait), body)
     }
 
-    /// Works for up to `usual`. Once in `one_in` times each, it fails, and it is `slow` or hangs until the quiet time.
+    /// Works for up to `usual`. Now and then, it fails, and it is `slow` or hangs until the quiet time.
     async fn work(
         &self,
         body: Body,
         usual: Duration,
         slow: Duration,
-        one_in: u32,
+        [slow_one_in, fails_one_in]: [u32; 2],
     ) -> Result<(), WorkError> {
         let world = &self.instance.world;
         let mut running = Running::begin(self, body);
-        let time = if !self.misbehaves(one_in) {
+        let time = if !self.misbehaves(slow_one_in) {
             world.draw(|rng| between(rng, MS..usual))
         } else if self.misbehaves(10) {
             world.settings.kind.quiet().saturating_sub(world.now())
@@ -194,7 +212,7 @@ impl Service {
             world.draw(|rng| between(rng, usual..slow))
         };
         sleep(time).await;
-        if self.misbehaves(one_in) {
+        if self.misbehaves(fails_one_in) {
             return running.fail();
         }
         running.outcome = Outcome::Succeeded;

@@ -11,6 +11,7 @@ use fastrand::Rng;
 pub(crate) const MS: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The most by which the clock of an instance is wrong, unless it has jumped.
 pub(crate) const MAX_SKEW: Duration = Duration::from_secs(2);
 /// For how long a clock is wrong in a glitch. Other jumps last minutes.
@@ -18,11 +19,13 @@ pub(crate) const GLITCH: Duration = Duration::from_secs(2);
 /// How long a caller pauses after a failure. Otherwise, calls that fail at once would stop the paused clock.
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
-/// The two scales of time. A rush of hours would take too long to compute.
+/// The scales of time. A rush of hours would take too long to compute.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Kind {
     /// A job, a leader, and a call of any kind now and then.
     Hours,
+    /// A job alone, with so much trouble that one run often meets several kinds of it.
+    Job,
     /// Hundreds of calls a second for one key.
     Rush,
 }
@@ -31,6 +34,7 @@ impl Kind {
     pub(crate) fn length(self) -> Duration {
         match self {
             Self::Hours => MINUTE * 120,
+            Self::Job => MINUTE * 41,
             Self::Rush => SECOND * 30,
         }
     }
@@ -39,6 +43,7 @@ impl Kind {
     pub(crate) fn quiet(self) -> Duration {
         match self {
             Self::Hours => MINUTE * 80,
+            Self::Job => MINUTE * 24,
             Self::Rush => SECOND * 18,
         }
     }
@@ -47,6 +52,7 @@ impl Kind {
     pub(crate) fn recovered(self) -> Duration {
         match self {
             Self::Hours => MINUTE * 98,
+            Self::Job => MINUTE * 35,
             Self::Rush => SECOND * 26,
         }
     }
@@ -65,6 +71,8 @@ pub(crate) struct Settings {
     pub(crate) kind: Kind,
     /// The period of the job.
     pub(crate) period: Duration,
+    /// The job's work fails once in this many tries.
+    pub(crate) fails_one_in: u32,
     /// The longest time that a request or a reply is on its way.
     pub(crate) latency: Duration,
     /// Whether the store's user has the permission for the values of records.
@@ -77,12 +85,23 @@ pub(crate) type Id = usize;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Step {
     Start(Id, Options),
-    /// SIGTERM: the instance shuts down, and its process exits.
+    /// SIGTERM: the instance takes its [`Exit`], and its process ends.
     Stop(Id),
     Crash(Id),
     /// A fault begins for one instance, or for all.
     Break(Option<Id>, Fault),
     Mend(Option<Id>, Fault),
+    /// The store loses the records of the job's runs, as a Redis that is short of memory does.
+    Evict,
+}
+
+/// How a program stops its job.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Exit {
+    ShutdownWithin(Duration),
+    DeprecatedShutdown,
+    /// It drops the job's future, as `abort`, `select!` and `timeout` do, and shuts down after this time.
+    DropJob(Duration),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -108,10 +127,12 @@ pub(crate) enum Fault {
 pub(crate) struct Options {
     pub(crate) skew_millis: i64,
     pub(crate) ttl: Duration,
+    pub(crate) once: Duration,
     pub(crate) catch_up: Duration,
     pub(crate) max_hold: Option<Duration>,
     /// Whether the job uses `at` with the times from its start on, and not `every`.
     pub(crate) uses_at: bool,
+    pub(crate) exit: Exit,
     pub(crate) is_hot: bool,
     pub(crate) wait: Duration,
     pub(crate) load: Load,
@@ -137,15 +158,19 @@ pub(crate) fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 impl Story {
     pub(crate) fn draw(kind: Kind, seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
+        let periods: &[_] =
+            if kind == Kind::Job { &[5, 20, 60, 300, 300] } else { &[60, 300, 600] };
         let settings = Settings {
             kind,
-            period: MINUTE * one_of(&mut rng, &[1, 5, 10]),
+            period: SECOND * one_of(&mut rng, periods),
+            fails_one_in: one_of(&mut rng, &[2, 12, 12]),
             latency: MS * one_of(&mut rng, &[0, 1, 3]),
             may_use_values: rng.u8(..10) > 0,
         };
         let mut author = Author { rng, settings, steps: Vec::new(), up: Vec::new(), started: 0 };
         let (instances, pause) = match kind {
             Kind::Hours => (1..5, MINUTE * 8),
+            Kind::Job => (1..4, MINUTE * 2),
             Kind::Rush => (3..6, SECOND * 8),
         };
         for _ in 0..author.rng.usize(instances) {
@@ -178,7 +203,8 @@ impl Author {
     /// Adds one deployment, crash or fault, and returns when the next may begin. A fault lasts into the next trouble.
     fn add_trouble(&mut self, mut at: Duration, pause: Duration) -> Duration {
         let victim = one_of(&mut self.rng, &self.up);
-        match self.rng.u8(..12) {
+        let choices = if self.settings.kind == Kind::Job { 17 } else { 12 };
+        match self.rng.u8(..choices) {
             // A rolling deployment.
             0 | 1 => {
                 for old in self.up.clone() {
@@ -201,6 +227,31 @@ impl Author {
                 let length =
                     if is_glitch { GLITCH } else { between(&mut self.rng, pause / 8..pause) };
                 self.add_fault(at, length, Some(victim), Fault::Clock { ahead, is_glitch });
+            }
+            12 => self.steps.push((at, Step::Evict)),
+            // All instances restart again and again, more often than a run may crash.
+            13 => {
+                let (end, uptime): (fn(Id) -> Step, _) = if self.rng.bool() {
+                    (Step::Crash, SECOND * 35)
+                } else {
+                    (Step::Stop, SECOND * 12)
+                };
+                for _ in 0..7 {
+                    at += uptime;
+                    for old in self.up.clone() {
+                        self.end(at, old, end);
+                        self.start(at);
+                    }
+                }
+            }
+            // An outage begins during a run and outlasts its locks, so that a repetition races with a late record.
+            14.. => {
+                let period = self.settings.period;
+                at = Duration::from_secs((at.as_secs() + 1).next_multiple_of(period.as_secs()))
+                    + period / 10;
+                let fault = one_of(&mut self.rng, &[Fault::Down, Fault::Silent, Fault::ReadOnly]);
+                let length = between(&mut self.rng, SECOND * 30..SECOND * 45);
+                self.add_fault(at, length, None, fault);
             }
             _ => {
                 let faults =
@@ -225,12 +276,23 @@ impl Author {
         let skew = i64::try_from(MAX_SKEW.as_millis()).unwrap();
         let rush =
             [Load::Callers(4), Load::Callers(8), Load::Arrivals(MS * 40), Load::Arrivals(MS * 15)];
+        // Half of `once` has to cover the differences between the clocks.
+        let once = one_of(rng, &[DAY * 2, DAY * 2, (period / 3).max(SECOND * 20)]);
+        let exits = [
+            Exit::ShutdownWithin(SECOND * 9),
+            Exit::ShutdownWithin(SECOND),
+            Exit::DeprecatedShutdown,
+            Exit::DropJob(Duration::ZERO),
+            Exit::DropJob(SECOND),
+        ];
         let options = Options {
             skew_millis: rng.i64(-skew..=skew),
             ttl: SECOND * if kind == Kind::Rush { 3 } else { one_of(rng, &[15, 30, 30]) },
-            catch_up: one_of(rng, &[Duration::ZERO, Duration::ZERO, period / 2]),
+            once,
+            catch_up: (period / 2 * one_of(rng, &[0, 0, 0, 1, 4])).min(once / 2),
             max_hold: rng.bool().then_some(period),
             uses_at: rng.bool(),
+            exit: one_of(rng, &exits),
             is_hot: rng.u8(..6) > 0,
             wait: MS * one_of(rng, &[500, 1_000, 2_000]),
             load: if kind == Kind::Rush { one_of(rng, &rush) } else { Load::Arrivals(MINUTE) },
