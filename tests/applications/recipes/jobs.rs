@@ -28,7 +28,10 @@ fn start_jobs(locks: &LockManager, shop: &Shop) -> anyhow::Result<()> {
     let nights = "0 0 3 * * *".parse::<Schedule>()?.upcoming_owned(Utc);
     let job = locks.job("report").max_hold(HOUR);
     let state = shop.clone();
-    tokio::spawn(job.at(nights, async move |run| state.send_report(run.due()).await));
+    tokio::spawn(job.at(nights, async move |run| {
+        state.send_report(run.due()).await?;
+        anyhow::Ok(()) // A plain `Ok(())` would not say into which error type `?` converts.
+    }));
     Ok(())
 }
 

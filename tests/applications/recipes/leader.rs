@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use lock_runtime::LockManager;
 use lock_runtime::tasks::Term;
 use lock_runtime::testing::TestStore;
+use lock_runtime::{LockManager, redis_lock};
 use tokio::time::{sleep, timeout};
 
 fn start_leader(locks: &LockManager, outbox: Outbox) {
@@ -71,4 +71,57 @@ async fn finishes_the_batch_at_a_shutdown() {
 
     assert_eq!(outbox.batches(), 1);
     store.assert_free("leader");
+}
+
+#[redis_lock(key = "token:<id>", ttl = "30s", wait = "10s", max_hold = "1m", on_loss = "finish")]
+async fn refresh(accounts: Accounts, id: u64) -> anyhow::Result<()> {
+    let token = accounts.exchange_token(id).await?; // the old token is now void
+    accounts.save_token(id, token).await
+}
+
+async fn refresh_step(accounts: &Accounts, id: u64) -> anyhow::Result<()> {
+    // `scope` passes the manager on to the new task.
+    let task = tokio::spawn(LockManager::current()?.scope(refresh(accounts.clone(), id)));
+    timeout(Duration::from_secs(5), task).await?? // ends the wait, but not the task
+}
+
+/// The provider voids a token at once, and takes six seconds to send the new one.
+#[derive(Clone, Default)]
+struct Accounts {
+    valid: Arc<AtomicU32>,
+    saved: Arc<AtomicU32>,
+}
+
+impl Accounts {
+    async fn exchange_token(&self, _id: u64) -> anyhow::Result<u32> {
+        let old = self.valid.fetch_add(1, Ordering::Relaxed);
+        anyhow::ensure!(old == self.saved.load(Ordering::Relaxed), "invalid_grant");
+        sleep(Duration::from_secs(6)).await;
+        Ok(old + 1)
+    }
+
+    async fn save_token(&self, _id: u64, token: u32) -> anyhow::Result<()> {
+        sleep(Duration::from_millis(10)).await;
+        self.saved.store(token, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn saves_the_token_after_a_timeout_and_after_a_loss() {
+    for lost in [&[][..], &["leader", "token:7"]] {
+        let (store, accounts) = (TestStore::new(), Accounts::default());
+        let (locks, state) = (store.manager(), accounts.clone());
+        tokio::spawn(
+            locks.scope(locks.lead("leader", async move |_| refresh_step(&state, 7).await)),
+        );
+        sleep(Duration::from_secs(1)).await;
+        for key in lost {
+            store.take_away(*key);
+        }
+
+        locks.shutdown_within(Duration::from_secs(9)).await;
+
+        assert_eq!(accounts.saved.load(Ordering::Relaxed), 1, "{lost:?}");
+    }
 }
