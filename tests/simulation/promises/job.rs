@@ -35,6 +35,7 @@ impl Facts<'_> {
                         || start + SECOND < last.time.end
                             && self.is_healthy(id, &(start..start + SECOND));
                     (was_up || !self.has_failed(last))
+                        && !self.may_overlook(id, due, so_far)
                         && !so_far.iter().any(|it| it.instance == id && self.has_failed(it))
                 };
                 let until = tries.get(count).map_or(next, |it| it.time.start.min(next));
@@ -44,6 +45,17 @@ impl Facts<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether another instance has made up for the run after this one had found nothing to do for a while. It then looks
+    /// at the store ever more rarely.
+    fn may_overlook(&self, id: Id, due: u64, tries: &[Try]) -> bool {
+        let after_failures = tries.windows(2).filter(|pair| self.has_failed(&pair[0]));
+        let pauses = after_failures.map(|pair| (pair[0].time.end, &pair[1]));
+        pauses.chain([(time_of(due), &tries[0])]).any(|(since, it)| {
+            it.instance != id
+                && since.max(self.instances[id].1.start) + REACTION / 2 < it.time.start
+        })
     }
 
     /// A run that has not begun is not left alone while the `catch_up` of an instance covers it.
