@@ -312,6 +312,15 @@ mod tests {
         assert_eq!(idle("postgres://db?keepalives_idle=7"), Duration::from_secs(7));
     }
 
+    #[cfg(feature = "postgres-tls")]
+    #[test]
+    fn refuses_a_damaged_authority_only_if_tls_is_required() {
+        let mut options = Options::new(Duration::from_secs(1));
+        options.certificates.roots = Some(b"-----BEGIN CERTIFICATE-----\nMAEA\n".to_vec());
+        Connector::new("postgres://db", &options).unwrap();
+        Connector::new("postgres://db?sslmode=require", &options).unwrap_err();
+    }
+
     #[test]
     fn splits_a_url_with_several_hosts() {
         let hosts = open("postgres://app:s3%FF@a:1,[::1]:2/shop").unwrap().settings.last().hosts;

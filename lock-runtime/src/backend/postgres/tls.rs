@@ -151,7 +151,10 @@ fn roots(
         Roots::new(certificates, url.ssl_mode == SslMode::VerifyFull)
     };
     let roots = if let Some(pem) = &given.roots_pem() {
-        pem.certificates()?; // unlike a file, this text never changes
+        // Unlike a file, this text never changes, so a URL that requires TLS could never work.
+        if url.ssl_mode >= SslMode::Require {
+            pem.certificates()?;
+        }
         vec![private(pem)]
     } else if url.options.get("sslrootcert") == Some("system") {
         vec![system.get()]

@@ -107,8 +107,12 @@ fn repair(content: &[u8]) -> String {
     let text: String = ascii.copied().map(char::from).collect();
     let is_one_line = !text.trim().contains(['\n', '\r']);
     let text = text.replace(r"\n", "\n").replace(r"\r", "\n").replace(['\\', '"', '\''], "");
+    // Next to a section that is not indented, an indented one is an example or was disabled, and must not be trusted.
+    let keeps_indents =
+        text.contains("\n-----END") && text.lines().any(|line| line.starts_with("-----BEGIN"));
     let mut lines = Vec::new();
-    for line in text.split(['\n', '\r']).map(str::trim) {
+    for line in text.split(['\n', '\r']).map(if keeps_indents { str::trim_end } else { str::trim })
+    {
         // A certificate that was commented out, as by `# -----BEGIN`, must not become trusted again.
         if !line.starts_with(DASHES) && (!is_one_line || line.starts_with('#')) {
             lines.push(line.to_owned());
@@ -151,6 +155,7 @@ mod tests {
             (format!("# Főtanúsítvány\n------------\n{ONE}\n# {ONE}"), 1),
             (format!("{ONE}\n# {ONE}").replace('\n', r"\n"), 1),
             (format!("{ONE}\n; {}", ONE.replace('\n', "\n; ")), 1),
+            (format!("{ONE}\n  {}", ONE.replace('\n', "\n  ")), 1),
         ] {
             let pem = Pem::new("it", bundle.as_bytes());
             assert_eq!(pem.check_syntax(), Ok(()), "{bundle}");
