@@ -193,8 +193,12 @@ impl Facts<'_> {
         let (Options { catch_up, once, .. }, up) = &self.instances[this.instance];
         let time = time_of(due) + MAX_SKEW;
         let is_newcomer = up.start > time + *catch_up;
+        // Work that fails during a shutdown counts as stopped.
         let failed_before_start = |it: &Try| {
-            self.has_failed(it) && self.has_outcome(it) && it.time.end + SECOND < up.start
+            self.has_failed(it)
+                && !self.is_stopped_by_program(it)
+                && self.has_outcome(it)
+                && it.time.end + SECOND < up.start
         };
         let has_crashed = |it: &&Try| {
             it.outcome == Outcome::Stopped

@@ -52,7 +52,7 @@ impl GrantedLease {
         let Self { key, template, waited, .. } = self;
         let held = self.held_for();
         self.report(|| {
-self.is_failing.store(false, Ordering::Relaxed);
+            self.is_failing.store(false, Ordering::Relaxed);
             self.meter.renewed(*template, Some(margin));
             // A healthy renewal has about a third of the ttl left. This one was close to a loss, so the operator should
             // know.

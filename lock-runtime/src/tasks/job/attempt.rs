@@ -20,6 +20,7 @@ use crate::backoff::Backoff;
 use crate::clock;
 use crate::error::{LockError, LossCause, Step};
 use crate::guard::LockGuard;
+use crate::manager::LockManager;
 use crate::request::LockRequest;
 use crate::store::StoreError;
 use crate::store::patience::Patience;
@@ -109,7 +110,8 @@ impl Job {
         Attempt { policy, run, next }: Attempt,
         now: SystemTime,
     ) -> Result<Try<'_>, Ending> {
-        let read = job_lock.run(self.persist(|| Note::read(&self.locks, &self.key))).await?;
+        let read =
+            job_lock.run(persist(&self.locks, || Note::read(&self.locks, &self.key))).await?;
         let stored = self.unless_refused(read)?.flatten();
         // The grant of the run's lock has shown that there is no record.
         match decide(policy, run, stored, false, now) {
@@ -147,7 +149,7 @@ impl Job {
         // When an old run is made up by hand, the note has to stay with the current one.
         if !stored.is_some_and(|note| note.is_after(run.due, now)) {
             let begun = *note.begun.insert(Note::begin(stored, run.due, next));
-            let write = self.persist(|| begun.write(&self.locks, &self.key, self.once));
+            let write = persist(&self.locks, || begun.write(&self.locks, &self.key, self.once));
             if self.unless_refused(note.job_lock.run(write).await?)?.is_none() {
                 note.begun = None;
             }
@@ -170,21 +172,6 @@ impl Job {
                 Ok(None)
             }
             Err(error) => Err(self.locks.unavailable(Some(self.key.clone()), Step::Record, error)),
-        }
-    }
-
-    /// Repeats a request through a short outage, for as long as a request for a lock would be.
-    async fn persist<T, F>(&self, request: impl Fn() -> F) -> Result<T, StoreError>
-    where
-        F: Future<Output = Result<T, StoreError>>,
-    {
-        let max_outage = self.locks.timeout() * MAX_OUTAGE;
-        let until = clock::now() + max_outage;
-        loop {
-            match Patience::new(Some(until), max_outage).scope(request()).await {
-                Err(error) if !error.is_refused() && clock::now() < until => retry::delay().await,
-                result => return result,
-            }
         }
     }
 
@@ -232,6 +219,11 @@ impl Try<'_> {
         let held = job_lock.run(run_lock.run(body)).await.and_then(|under_run_lock| under_run_lock);
         let ending;
         (note.outcome, ending) = match (result, held) {
+            // Work may end early with an error when it sees the shutdown, and the tasks that it has spawned get no more
+            // locks. As a failure, that run would be lost in a deployment that replaces all instances.
+            (Some(Err(failure)), _) if note.job.locks.activity().check_serving().is_err() => {
+                (Outcome::Stopped, Ending::Failed(failure))
+            }
             (Some(Err(failure)), _) => (Outcome::Failed, Ending::Failed(failure)),
             (None, Err(lost @ LockError::Lost { cause: LossCause::MaxHold, .. })) => {
                 (Outcome::Failed, Ending::Failed(lost.into()))
@@ -262,13 +254,19 @@ impl OpenNote<'_> {
 
     fn write_outcome(&self) -> Option<impl Future<Output = ()> + use<>> {
         let Job { locks, key, once, .. } = self.job;
-        let write = self.begun?.end(self.outcome)?.write(locks, key, *once);
+        let note = self.begun?.end(self.outcome)?;
+        let (locks, key, once) = (locks.clone(), key.clone(), *once);
         let job_lock = Arc::clone(&self.job_lock);
         Some(async move {
             // If the store no longer keeps the lock, the note belongs to the next holder.
-            if job_lock.is_kept_by_store()
-                && let Err(error) = write.await
-            {
+            let write = || async {
+                if job_lock.is_kept_by_store() {
+                    note.write(&locks, &key, once).await
+                } else {
+                    Ok(())
+                }
+            };
+            if let Err(error) = persist(&locks, write).await {
                 tracing::warn!(key = %job_lock.key().logged(), %error, "the job cannot note how a try has ended");
             }
         })
@@ -282,6 +280,21 @@ impl Drop for OpenNote<'_> {
             && let Some(write) = self.write_outcome()
         {
             self.job.locks.watchdog().spawn(Box::pin(write));
+        }
+    }
+}
+
+/// Repeats a request through a short outage, for as long as a request for a lock would be.
+async fn persist<T, F>(locks: &LockManager, request: impl Fn() -> F) -> Result<T, StoreError>
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    let max_outage = locks.timeout() * MAX_OUTAGE;
+    let until = clock::now() + max_outage;
+    loop {
+        match Patience::new(Some(until), max_outage).scope(request()).await {
+            Err(error) if !error.is_refused() && clock::now() < until => retry::delay().await,
+            result => return result,
         }
     }
 }

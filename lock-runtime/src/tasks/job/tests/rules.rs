@@ -96,3 +96,30 @@ async fn stands_by_for_its_last_time_through_an_outage() {
     // The report of the outage does not hide that of the work.
     service.assert_failures(&[(60, "disconnected"), (60, "no database"), (60, "no database")]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn repeats_a_run_that_has_failed_during_a_shutdown() {
+    let service = Service::at(50);
+    let locks = service.store.manager();
+    service.start_failing(service.job_of(&locks));
+    sleep_until(61).await;
+    locks.shutdown_within(SECOND * 20).await;
+    sleep_until(70).await;
+    service.start(service.job(), 1);
+    sleep_until(80).await;
+    assert_eq!(service.runs(), [(60, 60), (60, 70)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn notes_a_failure_through_a_short_outage() {
+    let service = Service::at(50);
+    service.start_failing(service.job());
+    sleep_until(61).await;
+    service.store.disconnect();
+    sleep_until(63).await;
+    service.store.reconnect();
+    sleep_until(70).await;
+    service.start(service.job(), 1);
+    sleep_until(110).await;
+    assert_eq!(service.runs(), [(60, 60)]);
+}
