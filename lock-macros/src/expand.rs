@@ -181,8 +181,8 @@ fn done(lock: &Lock, func: &Func) -> Option<TokenStream> {
 // field by field. The parameter is then dropped with the body, before the release, and no
 // assignment to one of its fields is reported as never read.
 //
-// A mention counts as a use, and `order.amount` looks as if it named a parameter `amount`. So
-// immutable plain data, which needs no mention, gets none, and the compiler can report it as unused.
+// A mention counts as a use, so `order.amount` in the body would hide the warning for an unused
+// parameter `amount`. Immutable plain data needs no mention, so it gets none and keeps that warning.
 //
 // The mentions are in reverse order, to keep the order of drops: a function drops its last
 // parameter first, and an async block drops its captures in the order of their first mention.

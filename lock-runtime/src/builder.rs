@@ -466,7 +466,7 @@ impl Builder {
 
 /// Tries the store for `limit`, or somewhat longer if its replies show that it is only slow.
 async fn verify(store: &dyn Store, limit: Duration) -> Result<(), StoreError> {
-    // The limit counts from here for all requests, or each try could wait for all of it again.
+    // All requests share one deadline. Otherwise each try could wait for the whole limit again.
     let deadline = patience::note_failure(now()) + limit;
     while let Err(error) = store.verify().await {
         // A silent server may be a database that is waking up, so only a timeout is worth another try. It needs no

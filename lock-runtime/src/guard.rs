@@ -119,15 +119,15 @@ impl LockGuard {
         self.leases().for_each(|lease| lease.begin(max_hold));
     }
 
-    /// Lets the `max_hold` of a single key count anew, from `delay` after now.
+    /// Restarts `max_hold`, so that it counts from now plus `delay`. Only for a guard with a single key.
     pub(crate) fn restart_max_hold(&self, delay: Duration) {
         let max_hold = self.lease.terms.max_hold.map(|limit| limit + delay);
         self.lease.limit_hold(Terms { max_hold, ..self.lease.terms });
         self.manager.watchdog().reschedule(&self.lease);
     }
 
-    /// Whether a single key still excludes other clients. It does for a while after `max_hold` or a shutdown has stopped
-    /// its holder.
+    /// Whether the lock of this single-key guard still excludes other clients. It does for a while after `max_hold` or
+    /// a shutdown has stopped its holder.
     pub(crate) fn is_kept_by_store(&self) -> bool {
         matches!(self.lease.loss(), None | Some(LossCause::MaxHold | LossCause::ShutDown))
             && !self.lease.is_overdue()

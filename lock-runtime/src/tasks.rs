@@ -91,8 +91,8 @@ pub enum Failure {
     /// The run was not begun, because more than half of the job's [`once`](Job::once) has passed since its time.
     #[error("the run is too late: it may have been done, and its record may have expired")]
     TooLate,
-    /// This instance has skipped the time: the previous run was still going on, a later one has begun, or the store or
-    /// the process was away.
+    /// This instance has skipped the time: the previous run was still going on, a later one has begun, the store or the
+    /// process was down, or the job was stopped before the run began.
     #[error(
         "the run was skipped: an earlier one was still going on, or the store or the process was away"
     )]

@@ -113,7 +113,7 @@ impl Store {
     }
 
     /// Adds the name of the file to an error about its content. The library has only seen the content, and only the
-    /// text of its error says which one it means.
+    /// text of its error shows which file is meant.
     #[cfg(feature = "tls")]
     pub(crate) fn name_file(&self, error: anyhow::Error) -> anyhow::Error {
         let files = [

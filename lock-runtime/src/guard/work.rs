@@ -24,7 +24,7 @@ use crate::lease::spec::OnLoss;
 use crate::lease::watchdog::Watchdog;
 use crate::store::BoxFuture;
 
-/// Wakes the task of the work when that has to stop; `None` until the work has been polled once.
+/// Wakes the work's task when the work has to stop; `None` until the work has been polled once.
 pub(crate) type StopSignal = Option<BoxFuture<'static, LossCause>>;
 
 /// Polls the work, and keeps its output. As a trait object, it lets all locked functions share the code that calls it.

@@ -34,7 +34,7 @@ pub(crate) struct Patience {
 
 /// A server whose reply times are measured.
 pub(crate) trait SlowServer: Send + Sync {
-    /// Returns how much of a caller's wait its recent delays explain.
+    /// Returns how much longer a caller should wait for this server, given its recent delays.
     fn allowance(&self) -> Duration;
 }
 

@@ -232,8 +232,8 @@ impl Job {
     /// Calls `report` with the scheduled time when a run fails on this instance, cannot begin, or is skipped. A warning
     /// is logged in any case. `report` must not block.
     ///
-    /// A run is reported once, however long an outage lasts. A second report follows only if the work then ends here
-    /// with a failure, or the run is given up.
+    /// A run is reported once, however long an outage lasts. A second report follows only if the work then fails on
+    /// this instance, if it succeeds but a lock turns out to be lost, or if the run is given up.
     ///
     /// ```
     /// # use std::time::{Duration, SystemTime};

@@ -257,7 +257,7 @@ async fn stand_for_election<E: Display>(
         let request = locks.lock(key).ttl(ttl).template(template).fenced().wait_forever().quiet();
         let error = match unless_stopping(locks, request).await? {
             Ok(guard) => {
-                // The end of each term is news, unlike each retry in an outage.
+                // Reset, so that a failed term always gets its warning. Only the retries in an outage are throttled.
                 warnings = Throttle::default();
                 let term = Term { lease: guard.lease(), locks: locks.clone() };
                 let logged = LoggedTerm::begin(key, template);

@@ -226,7 +226,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Only the report with which a run ends for an instance may follow an earlier one.
+    /// An instance reports a run a second time only to say how the run has ended there.
     pub(super) fn check_reports(&self) -> Checked {
         let mut has_ended = BTreeMap::new();
         for Entry { at, instance, event } in self.history {

@@ -174,8 +174,8 @@ impl Batcher {
             let allowance = self.latency.allowance();
             // The interval decides for how long the server counts the waiter as alive, and keeps a hand-over for it.
             *interval += allowance;
-            // A statement with a grant sends its polls back, which would now cost seconds. So a poll goes straight into
-            // the statement for repeated requests.
+            // If a statement grants a lock, its polls have to be sent again, which costs seconds on a slow server. So a
+            // poll goes straight into the statement for repeated requests.
             rules.is_repeated |= *is_poll && !allowance.is_zero();
         }
         (call, rules)

@@ -9,7 +9,7 @@ pub(super) struct Found {
     /// How many sets of CAs contain at least one certificate.
     pub(super) authorities: usize,
     pub(super) has_identity: bool,
-    /// What is wrong with the application's own CAs, in case they do not vouch for the server. `None` without any.
+    /// The explanation to report if the application's own CAs do not vouch for the server; `None` if it has no CAs.
     pub(super) why_untrusted: Option<String>,
 }
 

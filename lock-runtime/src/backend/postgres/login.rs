@@ -83,7 +83,7 @@ pub(super) fn explain(
     }
 }
 
-/// Returns the words that follow "the password".
+/// Describes the source of the password, as the words that follow "the password" in an error.
 fn describe(source: &PasswordSource, login: &Config) -> String {
     match source {
         PasswordSource::File(Some(path)) => format!("in {}", path.display()),

@@ -39,7 +39,8 @@ pub(super) struct Url {
 pub(super) enum PasswordSource {
     Url,
     Variable,
-    /// The password file, with its path if it exists. Any other value of `passfile` may be a misplaced password.
+    /// The password file, with its path if it exists. A `passfile` that names no file is never shown, because it may be
+    /// a misplaced password.
     File(Option<PathBuf>),
     Credentials,
 }
@@ -86,7 +87,7 @@ impl Url {
         if contains_password(&name) || common.get_user().is_some_and(contains_password) {
             return Err("the host, user or database contains `password=`".to_owned());
         }
-        // A host whose `@` was percent-encoded has the login in its name. Only the path of a socket may contain one.
+        // A host whose `@` was percent-encoded has the login in its name. Only the path of a socket may contain an `@`.
         let has_login = |host: &Host| host.name.contains('@') && !host.name.starts_with('/');
         if hosts.iter().any(has_login) || database.contains("://") && database.contains('@') {
             return Err("the host or the database contains a login".to_owned());

@@ -57,8 +57,8 @@ struct SlowPeriod {
     /// The longest recent delay; zero once replies are in time again.
     peak: Duration,
     peak_at: Instant,
-    /// The longest delay since the peak, which takes its place. If the latest delay did, one reply that is only a little
-    /// late would lower the limit below the usual delay.
+    /// The longest delay since the peak, which becomes the next peak. If the latest delay were used instead, one
+    /// slightly late reply would lower the limit below the usual delay.
     next_peak: Duration,
     last_late_reply: Instant,
     /// When the first quick reply of this period arrived.

@@ -92,7 +92,7 @@ impl GrantedLease {
         });
     }
 
-    /// Logs that a body was stopped which had gone on after its loss. The loss is not counted again.
+    /// Logs the stop of a body that had kept running after losing its lock. The loss is not counted again.
     pub(crate) fn report_stop_after_loss(&self, cause: LossCause) {
         let Self { key, template, .. } = self;
         self.report(|| {

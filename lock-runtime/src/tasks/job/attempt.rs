@@ -31,7 +31,7 @@ use crate::tasks::{End, catch_failure, end_at_mistake, unless_stopping};
 /// the run retries its record each second, and has to come first.
 const RECORD_WAIT: Duration = Duration::from_secs(3);
 
-/// The delays after which a queued instance reads the note, until that shows its run.
+/// The backoff with which a queued instance polls the note, until the note shows that its run has begun.
 const PEEKS: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(10));
 
 /// A try that may begin its work.
@@ -91,7 +91,8 @@ impl Job {
         }
     }
 
-    /// Completes when the note shows that the run has begun. The attempt beside this reports the errors of the store.
+    /// Completes when the note shows that the run has begun. Errors of the store are ignored, because the concurrent
+    /// request for the locks reports them.
     pub(super) async fn await_beginning(&self, due: SystemTime) {
         for earlier in 0.. {
             sleep(PEEKS.delay(earlier)).await;
@@ -117,7 +118,8 @@ impl Job {
         match decide(policy, run, stored, false, now) {
             Verdict::Begin => {}
             // Only a grant shows that the store accepts writes again, so the wait counts from here. The job's lock is
-            // kept, or a later run could overtake this one. Taking the other lock again reads the record.
+            // kept, or a later run could overtake this one. The run's lock is released and taken again, which checks
+            // for the record.
             Verdict::BeginAfterWait => {
                 job_lock.restart_max_hold(RECORD_WAIT);
                 let _ = run_lock.release().await;
@@ -146,7 +148,7 @@ impl Job {
             begun: None,
             outcome: Outcome::Stopped,
         };
-        // When an old run is made up by hand, the note has to stay with the current one.
+        // When an old run is made up by hand, the note must keep describing the newer run.
         if !stored.is_some_and(|note| note.is_after(run.due, now)) {
             let begun = *note.begun.insert(Note::begin(stored, run.due, next));
             let write = persist(&self.locks, || begun.write(&self.locks, &self.key, self.once));
@@ -211,7 +213,7 @@ impl Try<'_> {
         let mut result = None;
         let body = async {
             let work = async { work(Run { due, lease: job_lock.lease() }).await };
-            // In the poll in which the work has ended, so that neither a loss nor a drop can come between the two.
+            // Marked in the same poll in which the work ends, so that no loss or drop can leave a success unmarked.
             if result.insert(catch_failure(&note.job.locks, work).await).is_ok() {
                 run_lock.mark_done();
             }

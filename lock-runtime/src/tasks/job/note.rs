@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Only the holder of the job's lock writes it. No exclusion depends on it, and each success also has its record. So a
-//! job works without a note, as beside processes of 0.1.2, which write none. Those of 0.1.3 know all fields but `outcome`.
+//! job works without a note, as beside processes of 0.1.2, which write none. Processes of 0.1.3 know all fields but
+//! `outcome`.
 
 use std::str;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -47,7 +48,7 @@ pub(super) enum Outcome {
 }
 
 impl Note {
-    /// Returns the note of a try that begins, to replace the `stored` one.
+    /// Returns the note for a new try, which replaces the `stored` one.
     pub(super) fn begin(stored: Option<Self>, due: SystemTime, next: Option<SystemTime>) -> Self {
         let last_try = stored.filter(|note| note.is_of(due));
         Self {

@@ -26,7 +26,7 @@ pub(super) struct Plan {
     current: Option<Candidate>,
     /// Whether the current time counts as missed if it has no run.
     needs_report: bool,
-    /// Those of the current time and the attempt's that have been reported.
+    /// The times that have been reported. Only the current time and that of the attempt need to be kept.
     reported: BTreeSet<SystemTime>,
     /// The last run that is known to have begun, here or elsewhere.
     begun: Option<SystemTime>,

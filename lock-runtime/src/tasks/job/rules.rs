@@ -18,11 +18,11 @@ pub(super) struct Policy {
     pub(super) catch_up: Duration,
     /// For how long after its time a missing record proves that a run has not succeeded.
     pub(super) max_delay: Duration,
-    /// Whether all times had passed at the start, which is how a program makes up for one run.
+    /// Whether `catch_up` is set and all times had passed at the start, which is how a program makes up for one run.
     pub(super) is_by_hand: bool,
 }
 
-/// A run, and what this instance has had to do with it.
+/// A run, and this instance's history with it.
 #[derive(Debug, Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Candidate {
@@ -32,8 +32,8 @@ pub(super) struct Candidate {
     /// Whether the instance has queued at the time of the run, or after a verdict that allowed it. It keeps that right
     /// however long the queue takes.
     pub(super) is_queued: bool,
-    /// Whether the instance has seen the run at a time when it had not failed. Unlike a comparison of timestamps, this
-    /// does not depend on the clocks of two machines.
+    /// Whether the instance saw the run fall due, or read the store while the note showed no failure of that run.
+    /// Unlike a comparison of timestamps, this does not depend on the clocks of two machines.
     pub(super) was_up: bool,
     pub(super) has_failed_here: bool,
     pub(super) has_seen_outage: bool,
@@ -71,7 +71,8 @@ pub(super) fn decide(
         // It has failed in its work.
         _ if run.has_failed_here => false,
         Some(Outcome::Failed) => run.is_queued || run.was_up || may_catch_up,
-        // It was stopped. This and the next row end when the next run is due: the plan then asks about that one.
+        // It was stopped. This arm and the next apply only until the next run is due, because the plan then moves on to
+        // that run.
         Some(Outcome::Stopped) => true,
         // It has no outcome. Only the grant of the lock shows that the last try is no longer going on.
         Some(Outcome::Unknown) if run.is_queued && crashes >= MAX_CRASHES => {

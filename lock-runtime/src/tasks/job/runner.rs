@@ -138,7 +138,8 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         let locks = tokio::select! {
             biased;
             locks = self.meanwhile(&mut granted) => locks,
-            // A standby has to learn this now: in an outage or at a shutdown, it can no longer ask.
+            // A queued instance has to learn now that the run has begun: in an outage or at a shutdown, it can no
+            // longer read the note.
             () = job.await_beginning(due) => {
                 self.plan.see_beginning(due);
                 self.meanwhile(granted).await
@@ -294,7 +295,7 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         }
     }
 
-    /// Reports a run in any case, so that an earlier outage does not hide how the work has ended.
+    /// Reports a run even if it was reported before, so that an earlier outage does not hide how the work has ended.
     fn report(&self, due: SystemTime, error: &Failure) {
         let (key, template) = (self.job.key.logged(), self.job.template.unwrap_or("<job>"));
         tracing::warn!(%key, template, due = unix_seconds(due), %error, "the job has failed on this instance");

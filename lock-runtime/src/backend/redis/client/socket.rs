@@ -57,8 +57,8 @@ impl Route<'_> {
             let name = &rustls::pki_types::ServerName::try_from(host.clone())?;
             let secure = |to| async move {
                 match tls.connect(name.clone(), self.connect(to).await?).await {
-                    // The crate may know further authorities, from its feature `tls-rustls-webpki-roots`. As an error,
-                    // this would be hidden by another address that fails later, or is silent.
+                    // The crate may know further authorities, from its feature `tls-rustls-webpki-roots`. This is not
+                    // returned as an error, because another address that fails later, or stays silent, would hide it.
                     Err(error) if super::tls::has_unknown_issuer(&error) => Ok(None),
                     stream => stream.map(|stream| Some(Box::new(stream))),
                 }
