@@ -165,3 +165,28 @@ async fn takes_each_statement_of_a_batch_as_a_sign_of_life() {
     join_all(requests.map(|request| take_turn(request.wait(PATIENCE)))).await;
     assert!(!events.has("k1", "abandoned") && !events.has("k2", "abandoned"));
 }
+
+/// The reply that ends the allowance still names the longer interval. Without notifications, a waiter that kept to it
+/// would leave a free lock unused for seconds.
+#[tokio::test]
+async fn polls_as_usual_when_the_server_is_quick_again() {
+    let server = Postgres::start().await;
+    let (proxy, near) = (Proxy::start(server.addr()), connect(server.url()).await);
+    let url = format!("postgres://postgres@{}/postgres", proxy.addr());
+    let (slow, owner) = (LockManager::connect(url).await.unwrap(), client(&server.url()).await);
+    let _held = near.lock("queue").ttl(LONG_TTL).await.unwrap();
+    proxy.to_client(Mode::Delay(ms(2_500)));
+    let _waiter = tokio::spawn(slow.lock("queue").wait_forever().into_future());
+    let extended = "SELECT count(*) FROM lock_runtime.waiter WHERE poll_ms = 5000";
+    wait_until("the interval is extended", async || count(&owner, extended).await == 1).await;
+
+    proxy.to_client(Mode::Pass);
+
+    // Each of these polls keeps the waiter alive for 15 seconds.
+    let overdue = format!("{extended} AND alive_until < now() + interval '10.3 s'");
+    wait_until("the interval is the usual one", async || {
+        assert_eq!(count(&owner, &overdue).await, 0);
+        count(&owner, extended).await == 0
+    })
+    .await;
+}

@@ -51,6 +51,7 @@ pub(super) async fn take(
         let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
         let key = claim.key.clone();
         let inbox = listener.channel();
+        let earlier_allowance = pool.latency().allowance();
         let is_poll = claim.has_waited();
         let acquire =
             Acquire { key, token, ttl, is_fenced, checks_record, limit, interval, is_poll, inbox };
@@ -91,7 +92,8 @@ pub(super) async fn take(
         }
         let mut queued = read_queued(&reply)?;
         // The batcher has added the allowance to the interval, but the waiter still polls as often as usual.
-        let allowance = pool.latency().allowance();
+        // This very reply may have ended the allowance, so the earlier value counts too.
+        let allowance = pool.latency().allowance().max(earlier_allowance);
         queued.poll_in = queued.poll_in.saturating_sub(allowance).max(waiter.poll_interval());
         // Without notifications, the waiter polls early. The server is not told so, because it takes a waiter for dead
         // after three of its intervals. With 100 ms, a delay of a fifth of a second would cost the waiter its position.
