@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Negative controls: a suite that cannot fail proves nothing. Each patch in `tests/broken` breaks one
-# promise of the lock and names the tests that have to fail: `torture`, `simulation`, or a part of their names.
+# promise of the lock and names the tests that have to fail: `torture`, `simulation`, or parts of their names.
 # Arguments select patches by name.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -35,7 +35,8 @@ for patch in tests/broken/*.patch; do
         # More seeds than the quick suite has, because any change of the runtime gives each seed another history.
         see=(env SEEDS=0..200 bash tests/run.sh --test simulation keeps_the_promises_of_a_job)
     else
-        see=(bash tests/run.sh --test integration "$tests")
+        read -ra names <<<"$tests"
+        see=(bash tests/run.sh --test integration "${names[@]}")
     fi
     log=$name.log
     if "${see[@]}" >"$log" 2>&1; then

@@ -1,8 +1,7 @@
 //! Each row of `docs/maintainers/failure-modes.md` has a test, so that the page cannot keep a promise
 //! that nothing checks.
 //!
-//! The last section of the page links each row to its tests. A test whose name begins with the
-//! number of a row (`f01_…`, `f19_f21_…`) has to be linked there.
+//! The last section of the page links each row to its tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -33,20 +32,6 @@ fn links_only_tests_that_exist() {
     let missing: Vec<_> =
         linked.filter(|test| !functions.contains(test)).map(|test| test.link()).collect();
     assert_eq!(missing, [""; 0], "correct these links in docs/maintainers/failure-modes.md");
-}
-
-#[test]
-fn links_each_numbered_test_to_its_row() {
-    let page = Page::read();
-    let mut missing = Vec::new();
-    for function in functions() {
-        for id in ids(&function.name) {
-            if !page.tests.get(&id).is_some_and(|tests| tests.contains(&function)) {
-                missing.push(format!("F{id:02}: {}", function.link()));
-            }
-        }
-    }
-    assert_eq!(missing, [""; 0], "add these links to docs/maintainers/failure-modes.md");
 }
 
 /// The tables of the page, by the number of the failure.
@@ -136,14 +121,4 @@ fn function(line: &str) -> Option<&str> {
     let line = line.strip_prefix("pub ").unwrap_or(line);
     let rest = line.strip_prefix("async ").unwrap_or(line).strip_prefix("fn ")?;
     rest.split_once('(').map(|(name, _)| name)
-}
-
-/// Returns the numbers of failures at the beginning of a name.
-fn ids(name: &str) -> impl Iterator<Item = u8> {
-    let is_id = |word: &&str| {
-        let digits = word.strip_prefix('f');
-        digits.is_some_and(|digits| digits.len() >= 2 && digits.bytes().all(|b| b.is_ascii_digit()))
-    };
-    let ids = name.split('_').take_while(is_id);
-    ids.filter_map(|id| id.strip_prefix('f')?.parse().ok())
 }

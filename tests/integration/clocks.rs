@@ -33,7 +33,7 @@ fn assert_growing(fences: &[Fence]) {
 }
 
 #[tokio::test]
-async fn f24_loses_a_lease_early_when_the_clock_jumps_ahead() {
+async fn loses_a_lease_early_when_the_clock_jumps_ahead() {
     let (clock, server) = start().await;
     loses_a_lease_early(&clock, &server.url()).await;
 }
@@ -55,7 +55,7 @@ async fn loses_a_lease_early(clock: &Clock, url: &str) {
 }
 
 #[tokio::test]
-async fn f25_keeps_a_lock_when_the_clock_goes_back() {
+async fn keeps_a_lock_when_the_clock_goes_back() {
     let (clock, server) = start().await;
     let locks = connect(server.url()).await;
     let (mut redis, log) = (server.connection().await, server.log());
@@ -76,7 +76,7 @@ async fn f25_keeps_a_lock_when_the_clock_goes_back() {
 
 /// Nothing releases the lock, so an operator has to: `DEL` is enough.
 #[tokio::test]
-async fn f25_keeps_a_killed_holders_lock_when_the_clock_goes_back() {
+async fn keeps_a_killed_holders_lock_when_the_clock_goes_back() {
     let (clock, server) = start().await;
     let locks = LockManager::connect(server.url()).await.unwrap();
     let mut redis = server.connection().await;
@@ -108,7 +108,7 @@ async fn wait_for_jump(redis: &mut MultiplexedConnection, ahead: i64) {
 
 /// The counter survives all jumps and new connections, whose first number depends on the clock.
 #[tokio::test]
-async fn f24_f25_grows_fences_over_all_clock_jumps() {
+async fn grows_fences_over_all_clock_jumps() {
     let (clock, server) = start().await;
     let locks = connect(server.url()).await;
     let mut redis = server.connection().await;
@@ -153,7 +153,7 @@ async fn keeps_the_queue_when_the_clock_goes_back() {
 
 /// The lock cannot be exclusive all the time, but all waits end, and no fence is given twice.
 #[tokio::test]
-async fn f24_f25_serves_all_waiters_while_the_clock_jumps() {
+async fn serves_all_waiters_while_the_clock_jumps() {
     const TURNS: usize = 40;
     let (clock, server) = start().await;
     let locks = connect(server.url()).await;
@@ -193,7 +193,7 @@ async fn f24_f25_serves_all_waiters_while_the_clock_jumps() {
 }
 
 #[tokio::test]
-async fn f23_keeps_the_lock_when_the_clients_clock_jumps() {
+async fn keeps_the_lock_when_the_clients_clock_jumps() {
     let clock = Clock::new();
     let server = Server::start().await;
     let log = server.log();

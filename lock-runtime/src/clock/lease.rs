@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn f22_lease_ends_during_a_suspension() {
+    fn lease_ends_during_a_suspension() {
         let begun = Moment::now(Clock::Machine);
         let sent = begun.convert(begun.timer + SECOND);
         assert_eq!(sent, begun.lease + SECOND);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn f22_grant_does_not_outlive_a_suspension() {
+    fn grant_does_not_outlive_a_suspension() {
         let begun = Moment { lease: Instant::now(), timer: Instant::now() };
         // The machine was suspended for an hour while the request was in flight.
         let sent = begun.convert(begun.timer);

@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn f103_renewals_of_equal_leases_are_spread() {
+    fn renewals_of_equal_leases_are_spread() {
         let ticks = (1..200u64).map(|seed| {
             let now = Instant::now();
             LeaseState::granted(terms(MS * 30_000), now, now, seed << 32).next_tick().unwrap()

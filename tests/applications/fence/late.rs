@@ -28,7 +28,7 @@ async fn write_late(redis: &str) {
 }
 
 #[tokio::test]
-async fn f19_f21_rejects_a_write_after_the_lease() {
+async fn rejects_a_write_after_the_lease() {
     if let Ok(redis) = env::var("TEST_REDIS") {
         return write_late(&redis).await;
     }

@@ -33,7 +33,7 @@ async fn fail_over(sentinels: &Sentinels) {
 /// The holder notices with its next renewal, although all replicas have acknowledged the lock;
 /// until then, fences order the two holders.
 #[tokio::test]
-async fn f81_loses_a_lease_early_when_the_next_clock_is_ahead() {
+async fn loses_a_lease_early_when_the_next_clock_is_ahead() {
     let (sentinels, _clocks) = start(120).await;
     let locks = patient().replicas(2).connect(sentinels.url()).await.unwrap();
     let other = LockManager::connect(sentinels.url()).await.unwrap();
@@ -50,7 +50,7 @@ async fn f81_loses_a_lease_early_when_the_next_clock_is_ahead() {
 }
 
 #[tokio::test]
-async fn f81_keeps_a_lock_when_the_next_masters_clock_is_behind() {
+async fn keeps_a_lock_when_the_next_masters_clock_is_behind() {
     let (sentinels, _clocks) = start(-50).await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let released = locks.lock("released").fenced().renew(false).await.unwrap();
@@ -71,7 +71,7 @@ async fn f81_keeps_a_lock_when_the_next_masters_clock_is_behind() {
 
 /// The clock is behind by nearly the minute that each failover adds to the fences.
 #[tokio::test]
-async fn f81_grows_fences_when_the_clock_of_the_next_master_is_behind() {
+async fn grows_fences_when_the_clock_of_the_next_master_is_behind() {
     let (sentinels, _clocks) = start(-55).await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let fence = draw_fence(locks.lock("k")).await;

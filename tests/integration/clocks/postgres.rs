@@ -7,14 +7,14 @@ use crate::patience::{connect, draw_fence};
 use crate::support::{RENEWED_TTL, ms};
 
 #[tokio::test]
-async fn f24_loses_a_lease_early_when_the_clock_of_the_database_jumps_ahead() {
+async fn loses_a_lease_early_when_the_clock_of_the_database_jumps_ahead() {
     let clock = Clock::new();
     let server = Postgres::start_with_clock(&clock).await;
     loses_a_lease_early(&clock, &server.url()).await;
 }
 
 #[tokio::test]
-async fn f25_keeps_a_lock_when_the_clock_of_the_database_goes_back() {
+async fn keeps_a_lock_when_the_clock_of_the_database_goes_back() {
     let clock = Clock::new();
     let server = Postgres::start_with_clock(&clock).await;
     let locks = connect(server.url()).await;

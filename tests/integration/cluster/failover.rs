@@ -12,7 +12,7 @@ use crate::support::{
 };
 
 #[tokio::test]
-async fn f82_follows_the_replica_of_a_killed_master() {
+async fn follows_the_replica_of_a_killed_master() {
     let (cluster, locks, owner) = setup().await;
     let fence = draw_fence(locks.lock("k")).await;
     cluster.nodes()[owner].kill();
@@ -26,7 +26,7 @@ async fn f82_follows_the_replica_of_a_killed_master() {
 
 /// Until then, another client could take the lock if the replica lacked it.
 #[tokio::test]
-async fn f82_renews_at_once_on_the_replica_of_a_killed_master() {
+async fn renews_at_once_on_the_replica_of_a_killed_master() {
     let (cluster, locks, owner) = setup().await;
     let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     let mut master = cluster.nodes()[owner].connection().await;
@@ -44,7 +44,7 @@ async fn f82_renews_at_once_on_the_replica_of_a_killed_master() {
 
 /// Another master is down, and no replica can take over for either.
 #[tokio::test]
-async fn f37_reports_a_loss_at_once_while_part_of_a_cluster_is_down() {
+async fn reports_a_loss_at_once_while_part_of_a_cluster_is_down() {
     let settings = |server: ServerBuilder| server.config("cluster-require-full-coverage no");
     let mut cluster = Cluster::start_with(settings).await;
     let locks = LockManager::connect(cluster.url()).await.unwrap();
@@ -70,7 +70,7 @@ async fn lists_locks_after_a_failover() {
 
 /// The failover keeps all connections, and the lock is renewed at once all the same.
 #[tokio::test]
-async fn f79_keeps_a_lock_over_a_planned_failover() {
+async fn keeps_a_lock_over_a_planned_failover() {
     let (cluster, locks, owner) = setup().await;
     let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
@@ -87,7 +87,7 @@ async fn f79_keeps_a_lock_over_a_planned_failover() {
 
 /// The next master has lost the counter; its greater epoch makes up for that.
 #[tokio::test]
-async fn f82_grows_fences_when_the_next_master_lost_some() {
+async fn grows_fences_when_the_next_master_lost_some() {
     let (cluster, locks, owner) = setup().await;
     let mut fence = draw_fence(locks.lock("k")).await;
     let keys: Vec<String> = cluster.query(owner, "KEYS lock-runtime:fence:*").await;
@@ -109,7 +109,7 @@ async fn f82_grows_fences_when_the_next_master_lost_some() {
 /// A node becomes the master a second time. The client still has its old connection, but the node
 /// lacks the grants of the master in between.
 #[tokio::test]
-async fn f82_grows_fences_over_an_old_connection_to_a_master() {
+async fn grows_fences_over_an_old_connection_to_a_master() {
     let cluster = Cluster::start_with(|server| server.config("cluster-node-timeout 60000")).await;
     let locks = LockManager::connect(cluster.url()).await.unwrap();
     let others = LockManager::connect(cluster.url()).await.unwrap();

@@ -14,7 +14,7 @@ use crate::patience::{assert_fails, draw_fence, take_turn, wait_until};
 use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, next_renewal, pttl};
 
 #[tokio::test]
-async fn f83_follows_a_slot_to_another_node() {
+async fn follows_a_slot_to_another_node() {
     let (cluster, locks, from) = setup().await;
     let to = (from + 1) % 3;
     let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
@@ -37,7 +37,7 @@ async fn f83_follows_a_slot_to_another_node() {
 
 /// The first lock is taken on the other node, the second one moves there while it is held.
 #[tokio::test]
-async fn f83_releases_locks_while_a_slot_moves() {
+async fn releases_locks_while_a_slot_moves() {
     let (cluster, locks, from) = setup().await;
     let to = (from + 1) % 3;
     let second = locks.lock("{k}2").await.unwrap();
@@ -72,7 +72,7 @@ async fn records_work_while_a_slot_moves() {
 
 /// Scripts are refused while their keys are spread over two nodes.
 #[tokio::test]
-async fn f83_retries_requests_while_a_slot_moves() {
+async fn retries_requests_while_a_slot_moves() {
     let (cluster, locks, from) = setup().await;
     let to = (from + 1) % 3;
     take_turn(locks.lock("k").fenced()).await; // creates the counter
@@ -93,7 +93,7 @@ async fn f83_retries_requests_while_a_slot_moves() {
 
 /// Fences grow wherever the slot is.
 #[tokio::test]
-async fn f83_grants_one_holder_at_a_time_while_a_slot_moves() {
+async fn grants_one_holder_at_a_time_while_a_slot_moves() {
     const HOLDERS: usize = 8;
     let (cluster, locks, _) = setup().await;
     let (is_over, last, turns) = (AtomicBool::new(false), Mutex::new(None), AtomicUsize::new(0));
@@ -132,7 +132,7 @@ async fn f83_grants_one_holder_at_a_time_while_a_slot_moves() {
 
 /// The slot comes from a node with a greater epoch, whose counter has lost some increments.
 #[tokio::test]
-async fn f83_grows_fences_when_a_slot_moves_to_an_older_epoch() {
+async fn grows_fences_when_a_slot_moves_to_an_older_epoch() {
     let (cluster, locks, _) = setup().await;
     // The nodes by epoch, each with a key of its slots.
     let mut nodes = BTreeMap::new();
@@ -161,7 +161,7 @@ async fn f83_grows_fences_when_a_slot_moves_to_an_older_epoch() {
 }
 
 #[tokio::test]
-async fn f83_reports_a_slot_without_a_node_at_start() {
+async fn reports_a_slot_without_a_node_at_start() {
     let cluster = Cluster::start().await;
     for node in 0..6 {
         cluster.run(node, "CLUSTER DELSLOTS 7").await;

@@ -13,7 +13,7 @@ const TTL: Duration = ms(8_000);
 /// The replica has not received the lock that the old master grants, and is promoted before it
 /// expires.
 #[tokio::test]
-async fn f82_orders_holders_on_both_sides_of_a_cut_by_fence() {
+async fn orders_holders_on_both_sides_of_a_cut_by_fence() {
     let network = Network::start().await;
     let settings = |server: ServerBuilder| server.config("cluster-node-timeout 2000");
     let cluster = Cluster::start_in(&network, settings).await;
@@ -60,7 +60,7 @@ async fn f82_orders_holders_on_both_sides_of_a_cut_by_fence() {
 /// The old master renews the lease while it is alone, but the replica does not acknowledge that.
 /// The next master has no replica to acknowledge anything.
 #[tokio::test]
-async fn f82_grants_one_holder_over_a_cut_with_replicas() {
+async fn grants_one_holder_over_a_cut_with_replicas() {
     let network = Network::start().await;
     let cluster = Cluster::start_in(&network, |server| server).await;
     let owner = cluster.owner("k").await;

@@ -75,14 +75,14 @@ async fn sends_nothing_more(url: String, node: &Node, relay: &Relay) {
 }
 
 #[tokio::test]
-async fn f06_leaves_no_key_in_one_redis() {
+async fn leaves_no_key_in_one_redis() {
     let network = Network::start().await;
     let server = Server::builder().node(&network.node().await).start().await;
     leaves_no_key(server.url(), &[server]).await;
 }
 
 #[tokio::test]
-async fn f06_leaves_no_key_in_redlock() {
+async fn leaves_no_key_in_redlock() {
     let network = Network::start().await;
     let node = network.node().await;
     let servers = join_all((0..3).map(|_| Server::builder().durable().node(&node).start())).await;
@@ -90,7 +90,7 @@ async fn f06_leaves_no_key_in_redlock() {
 }
 
 #[tokio::test]
-async fn f06_leaves_no_key_with_sentinel() {
+async fn leaves_no_key_with_sentinel() {
     let network = Network::start().await;
     let node = network.node().await;
     // On one node, the sentinels still reach the master, and begin no failover.
@@ -103,7 +103,7 @@ async fn f06_leaves_no_key_with_sentinel() {
 }
 
 #[tokio::test]
-async fn f06_leaves_no_key_in_a_cluster() {
+async fn leaves_no_key_in_a_cluster() {
     let network = Network::start().await;
     let node = network.node().await;
     let cluster =
@@ -113,7 +113,7 @@ async fn f06_leaves_no_key_in_a_cluster() {
 }
 
 #[tokio::test]
-async fn f06_sends_nothing_more_to_postgres() {
+async fn sends_nothing_more_to_postgres() {
     let (network, server) = (Network::start().await, Postgres::start().await);
     let node = network.node().await;
     let relay = Relay::start(&node, server.addr()).await;
@@ -122,7 +122,7 @@ async fn f06_sends_nothing_more_to_postgres() {
 }
 
 #[tokio::test]
-async fn f06_sends_nothing_more_to_etcd() {
+async fn sends_nothing_more_to_etcd() {
     let (network, etcd) = (Network::start().await, Etcd::start_alone(&[]).await);
     let node = network.node().await;
     let relay = Relay::start(&node, etcd.addr(0)).await;
@@ -130,7 +130,7 @@ async fn f06_sends_nothing_more_to_etcd() {
 }
 
 #[tokio::test]
-async fn f06_sends_nothing_more_to_zookeeper() {
+async fn sends_nothing_more_to_zookeeper() {
     let (network, zookeeper) = (Network::start().await, ZooKeeper::start(1).await);
     let node = network.node().await;
     let relay = Relay::start(&node, zookeeper.addr(0)).await;

@@ -28,7 +28,7 @@ async fn start(network: &Network) -> (Node, Vec<Server>, String) {
 }
 
 #[tokio::test]
-async fn f89_stops_a_holder_without_majority_before_the_next_grant() {
+async fn stops_a_holder_without_majority_before_the_next_grant() {
     let network = Network::start().await;
     let (site, servers, url) = start(&network).await;
     let inside = connect(&site, LockManager::builder(), url.clone()).await;
@@ -55,7 +55,7 @@ async fn f89_stops_a_holder_without_majority_before_the_next_grant() {
 }
 
 #[tokio::test]
-async fn f88_stays_fast_with_a_cut_off_server() {
+async fn stays_fast_with_a_cut_off_server() {
     let network = Network::start().await;
     let (_, servers, url) = start(&network).await;
     assert_stays_fast(&url, || servers[4].node().cut()).await;
@@ -64,7 +64,7 @@ async fn f88_stays_fast_with_a_cut_off_server() {
 }
 
 #[tokio::test]
-async fn f89_keeps_a_lease_for_half_its_ttl_without_majority() {
+async fn keeps_a_lease_for_half_its_ttl_without_majority() {
     const TTL: Duration = ms(12_000);
     let network = Network::start().await;
     let (_, servers, url) = start(&network).await;

@@ -40,7 +40,7 @@ async fn acquire_during_cut(node: &Node, url: String) -> (LockManager, LockGuard
 /// The replicas have not received the lock, which the old master grants and renews while it is cut
 /// off.
 #[tokio::test]
-async fn f79_orders_holders_on_both_sides_of_a_cut_by_fence() {
+async fn orders_holders_on_both_sides_of_a_cut_by_fence() {
     let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
@@ -75,7 +75,7 @@ async fn f79_orders_holders_on_both_sides_of_a_cut_by_fence() {
 /// The old master renews the lease, but no replica acknowledges that. An acquire that requires all
 /// replicas has to wait until the old master has become one of them.
 #[tokio::test]
-async fn f79_grants_one_holder_over_a_cut_with_replicas() {
+async fn grants_one_holder_over_a_cut_with_replicas() {
     let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
@@ -110,7 +110,7 @@ async fn f79_grants_one_holder_over_a_cut_with_replicas() {
 
 /// Without its replicas, the old master accepts no writes, so the older holder stops.
 #[tokio::test]
-async fn f44_f79_renews_nothing_on_a_master_that_requires_replicas() {
+async fn renews_nothing_on_a_master_that_requires_replicas() {
     let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     for server in sentinels.servers() {
@@ -163,12 +163,12 @@ async fn assert_follows(cut: impl Fn(&Node)) {
 }
 
 #[tokio::test]
-async fn f80_keeps_a_lease_when_its_master_is_cut_off() {
+async fn keeps_a_lease_when_its_master_is_cut_off() {
     assert_follows(Node::cut).await;
 }
 
 /// The holder still reaches the old master, which would go on to renew leases and to grant locks.
 #[tokio::test]
-async fn f79_f80_leaves_a_master_cut_off_from_the_other_servers() {
+async fn leaves_a_master_cut_off_from_the_other_servers() {
     assert_follows(Node::cut_from_nodes).await;
 }

@@ -30,7 +30,7 @@ async fn assert_few_rounds(group: &mut Group, log: &CommandLog, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn f87_elects_one_of_many_contenders_within_ten_rounds() {
+async fn elects_one_of_many_contenders_within_ten_rounds() {
     contend(1, 5).await;
 }
 

@@ -92,14 +92,14 @@ async fn replaces_killed_connections_without_an_error() {
 }
 
 #[tokio::test]
-async fn f88_stays_fast_with_a_silent_server() {
+async fn stays_fast_with_a_silent_server() {
     let group = Group::start(5).await;
     let url = redlock_url(group.proxies.iter().map(Proxy::addr));
     assert_stays_fast(&url, || group.proxies[2].both_ways(Mode::Lose)).await;
 }
 
 #[tokio::test]
-async fn f89_ends_a_lease_without_majority_at_its_deadline() {
+async fn ends_a_lease_without_majority_at_its_deadline() {
     let group = Group::start(5).await;
     let locks = group.connect().await;
     let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();

@@ -9,7 +9,7 @@ use crate::patience::{assert_fails, connect, outlast_ttl, take_turn, wait_until}
 use crate::support::{Group, LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 #[tokio::test]
-async fn f85_grants_no_lease_from_a_server_that_lost_its_data() {
+async fn grants_no_lease_from_a_server_that_lost_its_data() {
     let mut group = Group::start_with((0..5).map(|_| Server::builder())).await;
     let reached = |nodes: [usize; 3], proxies: &[Proxy]| {
         let proxies: Vec<_> = proxies.iter().map(Proxy::addr).collect();
@@ -45,7 +45,7 @@ async fn f85_grants_no_lease_from_a_server_that_lost_its_data() {
 }
 
 #[tokio::test]
-async fn f85_counts_the_vote_of_a_restarted_persistent_server() {
+async fn counts_the_vote_of_a_restarted_persistent_server() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
     let guard = locks.lock("f85").ttl(RENEWED_TTL).await.unwrap();
@@ -60,7 +60,7 @@ async fn f85_counts_the_vote_of_a_restarted_persistent_server() {
 
 /// Its earlier votes were not persisted.
 #[tokio::test]
-async fn f85_ignores_the_vote_of_a_server_that_persists_since_its_restart() {
+async fn ignores_the_vote_of_a_server_that_persists_since_its_restart() {
     let mut group = Group::start_with((0..3).map(|_| Server::builder())).await;
     let locks = connect(group.url()).await;
     let guard = locks.lock("f85").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
@@ -78,7 +78,7 @@ async fn f85_ignores_the_vote_of_a_server_that_persists_since_its_restart() {
 
 /// The new server is older than the ttl and persistent, but has never had the locks.
 #[tokio::test]
-async fn f85_ignores_the_vote_of_a_new_server_behind_a_name() {
+async fn ignores_the_vote_of_a_new_server_behind_a_name() {
     let mut group = Group::start(4).await;
     wait_until("the new server is older than any pause", async || {
         let info: String = redis::cmd("INFO").query_async(&mut group.redis[3]).await.unwrap();
@@ -101,7 +101,7 @@ async fn f85_ignores_the_vote_of_a_new_server_behind_a_name() {
 }
 
 #[tokio::test]
-async fn f85_reports_when_votes_of_new_servers_count() {
+async fn reports_when_votes_of_new_servers_count() {
     let group = Group::start_with((0..3).map(|_| Server::builder())).await;
     let locks = connect(group.url()).await;
     let error = locks.lock("k").ttl(ms(68_000)).await.unwrap_err();
@@ -110,7 +110,7 @@ async fn f85_reports_when_votes_of_new_servers_count() {
 }
 
 #[tokio::test]
-async fn f86_reports_two_names_of_one_server() {
+async fn reports_two_names_of_one_server() {
     let group = Group::start(2).await;
     let [one, other] = [&group.servers[0], &group.servers[1]].map(Server::addr);
     let error =
@@ -120,7 +120,7 @@ async fn f86_reports_two_names_of_one_server() {
 }
 
 #[tokio::test]
-async fn f86_gives_no_second_vote_to_a_server_behind_two_names() {
+async fn gives_no_second_vote_to_a_server_behind_two_names() {
     let group = Group::start(2).await;
     group.proxies[0].refuse();
     let [one, other] = [&group.servers[0], &group.servers[1]].map(Server::addr);

@@ -9,7 +9,7 @@ use crate::patience::{outlast_ttl, warmed};
 use crate::support::{Group, PATIENCE, RENEWED_TTL};
 
 #[tokio::test]
-async fn f89_loses_a_lease_that_a_majority_has_lost() {
+async fn loses_a_lease_that_a_majority_has_lost() {
     let mut group = Group::start(5).await;
     let locks = group.connect().await;
     let guard = locks.lock("f89").ttl(RENEWED_TTL).await.unwrap();
@@ -22,7 +22,7 @@ async fn f89_loses_a_lease_that_a_majority_has_lost() {
 }
 
 #[tokio::test]
-async fn f89_keeps_a_lease_that_a_majority_has() {
+async fn keeps_a_lease_that_a_majority_has() {
     let mut group = Group::start(5).await;
     let locks = group.connect().await;
     let guard = locks.lock("f89").ttl(RENEWED_TTL).await.unwrap();

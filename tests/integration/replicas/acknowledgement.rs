@@ -51,7 +51,7 @@ async fn start_distant(delay: Duration) -> (Server, Proxy, Server) {
 }
 
 #[tokio::test]
-async fn f75_waits_on_the_connection_of_each_grant_and_renewal() {
+async fn waits_on_the_connection_of_each_grant_and_renewal() {
     let (master, replicas, locks) = setup(patient()).await;
     let log = master.log();
     let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
@@ -83,7 +83,7 @@ async fn grants_a_lock_while_the_first_request_is_not_polled() {
 }
 
 #[tokio::test]
-async fn f75_shares_one_wait_among_grants() {
+async fn shares_one_wait_among_grants() {
     const TASKS: usize = 64;
     let (master, distant, _replica) = start_distant(ms(20)).await;
     let locks = patient().replicas(1).connect(master.url()).await.unwrap();
@@ -143,7 +143,7 @@ async fn nightly_keeps_a_thousand_leases_with_a_distant_replica() {
 }
 
 #[tokio::test]
-async fn f75_sends_no_wait_with_polls() {
+async fn sends_no_wait_with_polls() {
     let (master, _replicas, locks) = setup(patient()).await;
     let mut redis = master.connection().await;
     let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
@@ -158,7 +158,7 @@ async fn f75_sends_no_wait_with_polls() {
 
 /// The master has granted the lock, which must not stay there.
 #[tokio::test]
-async fn f75_f76_releases_a_grant_without_acknowledgement() {
+async fn releases_a_grant_without_acknowledgement() {
     let (master, replicas, locks) = setup(unhurried()).await;
     replicas[0].pause();
     let began = Instant::now();
@@ -172,7 +172,7 @@ async fn f75_f76_releases_a_grant_without_acknowledgement() {
 }
 
 #[tokio::test]
-async fn f79_keeps_the_deadline_without_acknowledgement() {
+async fn keeps_the_deadline_without_acknowledgement() {
     let (master, replicas, locks) = setup(LockManager::builder()).await;
     let guard = locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     let log = master.log();
@@ -183,7 +183,7 @@ async fn f79_keeps_the_deadline_without_acknowledgement() {
 }
 
 #[tokio::test]
-async fn f79_loses_a_deleted_lock_at_once_without_replicas() {
+async fn loses_a_deleted_lock_at_once_without_replicas() {
     let (master, replicas, locks) = setup(LockManager::builder()).await;
     let guard = locks.lock("k").ttl(ms(6_000)).await.unwrap();
     replicas[0].pause();
@@ -194,7 +194,7 @@ async fn f79_loses_a_deleted_lock_at_once_without_replicas() {
 
 /// With all replicas required, it does not matter which one is promoted.
 #[tokio::test]
-async fn f74_rejects_one_acknowledgement_of_two() {
+async fn rejects_one_acknowledgement_of_two() {
     let (master, replicas) = start(2).await;
     let two = unhurried().replicas(2).connect(master.url()).await.unwrap();
     let one = LockManager::builder().replicas(1).connect(master.url()).await.unwrap();
@@ -206,7 +206,7 @@ async fn f74_rejects_one_acknowledgement_of_two() {
 
 /// The previous holder writes the hand-over, on another connection.
 #[tokio::test]
-async fn f78_requires_acknowledgement_of_a_hand_over() {
+async fn requires_acknowledgement_of_a_hand_over() {
     let (master, replicas, locks) = setup(unhurried()).await;
     let guard = locks.lock("k").wait(PATIENCE).await.unwrap();
     let waiter = tokio::spawn(locks.lock("k").wait(ms(3_000)).into_future());
@@ -219,7 +219,7 @@ async fn f78_requires_acknowledgement_of_a_hand_over() {
 
 /// The old master is healthy and accepts writes for seconds; only writes on the replicas count.
 #[tokio::test]
-async fn f79_grants_one_holder_over_a_planned_failover() {
+async fn grants_one_holder_over_a_planned_failover() {
     let sentinels = Sentinels::start("orders").await;
     let connect =
         async || LockManager::builder().replicas(2).connect(sentinels.url()).await.unwrap();
@@ -233,7 +233,7 @@ async fn f79_grants_one_holder_over_a_planned_failover() {
 }
 
 #[tokio::test]
-async fn f77_reports_missing_replicas_at_start() {
+async fn reports_missing_replicas_at_start() {
     let (master, _replicas) = start(1).await;
     assert_fails(
         unhurried().replicas(2).connect(master.url()).await,
@@ -255,7 +255,7 @@ async fn f77_reports_missing_replicas_at_start() {
 }
 
 #[tokio::test]
-async fn f75_grants_no_lock_without_permission_for_wait() {
+async fn grants_no_lock_without_permission_for_wait() {
     let (master, _replicas) = start(1).await;
     let mut redis = master.connection().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
@@ -270,7 +270,7 @@ async fn f75_grants_no_lock_without_permission_for_wait() {
 }
 
 #[tokio::test]
-async fn f45_reports_a_replica_at_start() {
+async fn reports_a_replica_at_start() {
     let (master, replicas) = start(2).await;
     assert_fails(LockManager::connect(replicas[0].url()).await, "this server is a replica");
     let all = [&master, &replicas[0], &replicas[1]].map(Server::addr);

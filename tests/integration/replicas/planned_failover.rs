@@ -113,11 +113,11 @@ async fn fail_over_while_some_stay(way: Way) {
 }
 
 #[tokio::test]
-async fn f79_grants_one_holder_after_failover_to_a_replica() {
+async fn grants_one_holder_after_failover_to_a_replica() {
     fail_over_while_some_stay(Way::Failover).await;
 }
 
 #[tokio::test]
-async fn f79_grants_one_holder_after_replicaof_by_hand() {
+async fn grants_one_holder_after_replicaof_by_hand() {
     fail_over_while_some_stay(Way::ReplicaOf).await;
 }

@@ -17,7 +17,7 @@ use crate::support::{
 };
 
 #[tokio::test]
-async fn f80_follows_the_successor_of_a_killed_master() {
+async fn follows_the_successor_of_a_killed_master() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let fence = draw_fence(locks.lock("k")).await;
@@ -32,7 +32,7 @@ async fn f80_follows_the_successor_of_a_killed_master() {
 
 /// After a planned failover, the old master accepts writes for seconds.
 #[tokio::test]
-async fn f79_leaves_a_replaced_master_at_once() {
+async fn leaves_a_replaced_master_at_once() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
@@ -47,7 +47,7 @@ async fn f79_leaves_a_replaced_master_at_once() {
 }
 
 #[tokio::test]
-async fn f80_keeps_the_places_of_waiters_over_a_failover() {
+async fn keeps_the_places_of_waiters_over_a_failover() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let guard = locks.lock("k").fenced().await.unwrap();
@@ -87,7 +87,7 @@ async fn waiting_entries(redis: &mut MultiplexedConnection) -> HashMap<String, S
 
 /// A master whose data and clock are behind still gives greater numbers.
 #[tokio::test]
-async fn f73_grows_fences_when_the_next_master_lost_some() {
+async fn grows_fences_when_the_next_master_lost_some() {
     let sentinels = Sentinels::start("orders").await;
     let locks = LockManager::connect(sentinels.url()).await.unwrap();
     let master = sentinels.master().await;

@@ -48,7 +48,7 @@ impl Setup {
 }
 
 #[tokio::test]
-async fn f88_ends_a_split_vote_without_the_silent_server() {
+async fn ends_a_split_vote_without_the_silent_server() {
     let setup = Setup::start().await;
     let call =
         async || assert!(setup.locks.lock("split").ttl(LONG_TTL).await.unwrap_err().is_busy());

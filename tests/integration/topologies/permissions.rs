@@ -57,7 +57,7 @@ async fn rotate_password(builder: &Builder, url: &str, servers: &[Server], locks
 }
 
 #[tokio::test]
-async fn f51_works_with_minimal_permissions_on_one_server() {
+async fn works_with_minimal_permissions_on_one_server() {
     let servers = [Server::start().await];
     add_user(&servers, &[&plain_permissions()]).await;
     let (builder, url) = (patient(), servers[0].url());
@@ -67,7 +67,7 @@ async fn f51_works_with_minimal_permissions_on_one_server() {
 }
 
 #[tokio::test]
-async fn f51_works_with_minimal_permissions_and_sentinels() {
+async fn works_with_minimal_permissions_and_sentinels() {
     let sentinels = Sentinels::start("orders").await;
     let (servers, builder) = (sentinels.servers(), patient().replicas(2));
     add_user(servers, &[&plain_permissions(), &permissions("with `Builder::replicas`:")]).await;
@@ -86,7 +86,7 @@ async fn f51_works_with_minimal_permissions_and_sentinels() {
 }
 
 #[tokio::test]
-async fn f51_works_with_minimal_permissions_in_a_cluster() {
+async fn works_with_minimal_permissions_in_a_cluster() {
     let cluster = Cluster::start().await;
     add_user(cluster.nodes(), &[&plain_permissions(), &permissions("in a cluster:")]).await;
     let (builder, url) = (patient(), cluster.url());
@@ -104,7 +104,7 @@ async fn f51_works_with_minimal_permissions_in_a_cluster() {
 }
 
 #[tokio::test]
-async fn f51_works_with_minimal_permissions_and_redlock() {
+async fn works_with_minimal_permissions_and_redlock() {
     let mut servers = Vec::new();
     for _ in 0..3 {
         servers.push(Server::builder().durable().start().await);

@@ -120,7 +120,7 @@ async fn falls_back_on_the_authorities_of_the_redis_crate() {
 }
 
 #[tokio::test]
-async fn f55_rejects_a_certificate_of_an_unknown_authority() {
+async fn rejects_a_certificate_of_an_unknown_authority() {
     let certificates = Certificates::generate();
     let server = secure(&certificates).await;
     let error = LockManager::connect(at_localhost(&server)).await.unwrap_err();
@@ -131,7 +131,7 @@ async fn f55_rejects_a_certificate_of_an_unknown_authority() {
 }
 
 #[tokio::test]
-async fn f55_rejects_an_expired_certificate() {
+async fn rejects_an_expired_certificate() {
     let certificates = Certificates::generate();
     certificates.expire();
     let server = secure(&certificates).await;
@@ -142,7 +142,7 @@ async fn f55_rejects_an_expired_certificate() {
 }
 
 #[tokio::test]
-async fn f55_rejects_a_certificate_for_another_name() {
+async fn rejects_a_certificate_for_another_name() {
     let certificates = Certificates::generate();
     let server = secure(&certificates).await;
     let url = at_localhost(&server).replace("localhost", "[::ffff:127.0.0.1]");
@@ -153,7 +153,7 @@ async fn f55_rejects_a_certificate_for_another_name() {
 }
 
 #[tokio::test]
-async fn f55_reports_plain_and_tls_servers_mixed_up() {
+async fn reports_plain_and_tls_servers_mixed_up() {
     let certificates = Certificates::generate();
     let secure = secure(&certificates).await;
     let plain = Server::builder().password("sw0rdf1sh").start().await;
@@ -215,7 +215,7 @@ async fn skips_verification_for_an_insecure_url() {
 }
 
 #[tokio::test]
-async fn f55_reconnects_to_a_restarted_tls_server() {
+async fn reconnects_to_a_restarted_tls_server() {
     let certificates = Certificates::generate();
     let mut server = secure(&certificates).await;
     let builder = patient().root_certificates(certificates.root());
@@ -229,7 +229,7 @@ async fn f55_reconnects_to_a_restarted_tls_server() {
 
 /// A new certificate applies to new connections; open ones continue.
 #[tokio::test]
-async fn f55_accepts_a_changed_certificate() {
+async fn accepts_a_changed_certificate() {
     let certificates = Certificates::generate();
     let server = Server::builder().tls(&certificates).start().await;
     let locks = with_certificates(&certificates).connect(server.url()).await.unwrap();
@@ -249,7 +249,7 @@ async fn f55_accepts_a_changed_certificate() {
 }
 
 #[tokio::test]
-async fn f55_sends_a_client_certificate() {
+async fn sends_a_client_certificate() {
     let certificates = Certificates::generate();
     let server = Server::builder().tls(&certificates).start().await;
     let without = patient().root_certificates(certificates.root());

@@ -54,7 +54,7 @@ fn renew(worker: &Worker, now: Instant) -> usize {
 }
 
 #[test]
-fn f103_leases_taken_together_are_renewed_apart() {
+fn leases_taken_together_are_renewed_apart() {
     const COUNT: usize = 1_000;
     let (watchdog, leases, start) = watched(COUNT, MS * 30_000);
     let (mut all, mut busiest) = (0, 0);
@@ -105,7 +105,7 @@ fn keeps_its_plan_when_a_lease_ends_early() {
 }
 
 #[test]
-fn f29_long_pause_causes_one_renewal_per_lease() {
+fn long_pause_causes_one_renewal_per_lease() {
     let (watchdog, _leases, start) = watched(100, MS * 90_000);
     let worker = &watchdog.0;
     let later = start + MS * 80_000; // long after the first renewals were due
@@ -116,7 +116,7 @@ fn f29_long_pause_causes_one_renewal_per_lease() {
 }
 
 #[test]
-fn f08_lease_without_replies_ends_at_its_deadline() {
+fn lease_without_replies_ends_at_its_deadline() {
     let (watchdog, leases, start) = watched(1, MS * 1_000);
     let (worker, lease) = (&watchdog.0, &leases[0]);
     let deadline = start + validity(MS * 1_000);

@@ -88,7 +88,7 @@ async fn restores_a_lost_expiry_with_the_next_renewal() {
 
 /// The reply arrives in time, but the client reads it after the lease has expired.
 #[tokio::test(flavor = "current_thread")]
-async fn f20_rejects_a_grant_older_than_its_lease() {
+async fn rejects_a_grant_older_than_its_lease() {
     let (server, proxy, locks, _) = setup_with_proxy(LONG).await;
     let log = server.log();
     proxy.to_client(Mode::Hold);

@@ -49,7 +49,7 @@ async fn by_part(locks: &LockManager, part: &str, runs: &Cell<u32>) -> Result<()
 }
 
 #[tokio::test]
-async fn f66_rejects_empty_and_huge_values() {
+async fn rejects_empty_and_huge_values() {
     let (server, locks, _) = setup().await;
     let (log, runs) = (server.log(), Cell::new(0));
     for part in ["", &"x".repeat(513), &"é".repeat(257), &"x".repeat(1 << 20)] {
@@ -79,7 +79,7 @@ async fn key_of(
 }
 
 #[tokio::test]
-async fn f63_maps_different_values_to_different_keys() {
+async fn maps_different_values_to_different_keys() {
     let (_server, locks, mut redis) = setup().await;
     let pairs = [
         ["1:2", "3"],
@@ -115,7 +115,7 @@ async fn rejects_empty_and_too_long_keys() {
 }
 
 #[tokio::test]
-async fn f60_reports_and_keeps_a_key_of_another_type() {
+async fn reports_and_keeps_a_key_of_another_type() {
     let (_server, locks, mut redis) = setup().await;
     let keys = [
         ("hash", "HSET hash f v"),
@@ -137,7 +137,7 @@ async fn f60_reports_and_keeps_a_key_of_another_type() {
 }
 
 #[tokio::test]
-async fn f61_reports_and_keeps_a_key_without_expiry() {
+async fn reports_and_keeps_a_key_without_expiry() {
     let (_server, locks, mut redis) = setup().await;
     redis.set("k", "some other tool").await.unwrap();
     for wait in [ms(0), ms(200)] {
@@ -168,7 +168,7 @@ async fn shortens_a_huge_or_binary_holder_in_the_error() {
 }
 
 #[tokio::test]
-async fn f32_rejects_durations_out_of_range() {
+async fn rejects_durations_out_of_range() {
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
     let (server, locks, _) = setup().await;
     let log = server.log();

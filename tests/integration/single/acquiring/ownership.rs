@@ -17,7 +17,7 @@ use crate::support::{
 };
 
 #[tokio::test]
-async fn f62_leaves_a_foreign_lock_alone_on_release() {
+async fn leaves_a_foreign_lock_alone_on_release() {
     let (server, a, mut redis) = setup().await;
     let b = LockManager::connect(server.url()).await.unwrap();
 
@@ -118,7 +118,7 @@ async fn draw_tokens(count: usize) {
 
 /// A generator copied by a fork would draw the same tokens twice.
 #[tokio::test]
-async fn f67_draws_different_tokens_in_each_process() {
+async fn draws_different_tokens_in_each_process() {
     const PROCESSES: usize = 20;
     const ROUNDS: usize = 10;
     let (server, _, _) = setup().await;

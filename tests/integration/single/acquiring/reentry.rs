@@ -34,7 +34,7 @@ async fn outer_patient(locks: &LockManager, id: u64) -> Result<u64, LockError> {
 }
 
 #[tokio::test]
-async fn f69_reports_reentry_at_once() {
+async fn reports_reentry_at_once() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     for nested in [
@@ -55,7 +55,7 @@ async fn f69_reports_reentry_at_once() {
 }
 
 #[tokio::test]
-async fn f69_allows_other_keys_and_other_tasks() {
+async fn allows_other_keys_and_other_tasks() {
     let (_server, locks, _) = setup().await;
     let guard = locks.lock("order:1").await.unwrap();
     let inside = async {
@@ -80,14 +80,14 @@ async fn slow(locks: &LockManager) -> Result<(), LockError> {
 }
 
 #[tokio::test]
-async fn f69_lets_sibling_calls_in_one_task_wait() {
+async fn lets_sibling_calls_in_one_task_wait() {
     let (_server, locks, _) = setup().await;
     let (a, b, c) = tokio::join!(slow(&locks), slow(&locks), slow(&locks));
     assert!(a.is_ok() && b.is_ok() && c.is_ok(), "{a:?} {b:?} {c:?}");
 }
 
 #[tokio::test]
-async fn f69_forgets_a_dropped_body() {
+async fn forgets_a_dropped_body() {
     let (_server, locks, _) = setup().await;
     let guard = locks.lock("order:1").await.unwrap();
     timeout(ms(20), guard.run(sleep(LONG))).await.unwrap_err();
@@ -154,7 +154,7 @@ async fn both(
 }
 
 #[tokio::test]
-async fn f70_ends_a_deadlock_with_the_wait() {
+async fn ends_a_deadlock_with_the_wait() {
     let (_server, locks, mut redis) = setup().await;
     let gate = Barrier::new(2);
     let calls = join_all([["a", "b"], ["b", "a"]].map(|keys| both(&locks, keys, &gate)));

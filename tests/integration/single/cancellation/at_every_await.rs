@@ -165,21 +165,21 @@ async fn sweep_all(how: End) {
 }
 
 #[tokio::test]
-async fn f01_f10_leaves_nothing_when_dropped_at_any_point() {
+async fn leaves_nothing_when_dropped_at_any_point() {
     sweep_all(End::Drop).await;
 }
 
 #[tokio::test]
-async fn f11_leaves_nothing_when_aborted_at_any_point() {
+async fn leaves_nothing_when_aborted_at_any_point() {
     sweep_all(End::Abort).await;
 }
 
 #[tokio::test]
-async fn f12_leaves_nothing_when_panicking_at_any_point() {
+async fn leaves_nothing_when_panicking_at_any_point() {
     sweep_all(End::Panic).await;
 }
 
 #[tokio::test]
-async fn f15_leaves_nothing_when_its_runtime_ends_at_any_point() {
+async fn leaves_nothing_when_its_runtime_ends_at_any_point() {
     sweep_all(End::Shutdown).await;
 }

@@ -79,7 +79,7 @@ async fn leaves_nothing_of_a_call_dropped_during_its_request() {
 
 /// The request reaches a busy server, and the caller is gone when its turn comes.
 #[tokio::test]
-async fn f01_leaves_nothing_of_a_call_dropped_before_its_turn() {
+async fn leaves_nothing_of_a_call_dropped_before_its_turn() {
     let (server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     harness::run(&mut redis, "CLIENT PAUSE 60000 WRITE").await;
@@ -93,7 +93,7 @@ async fn f01_leaves_nothing_of_a_call_dropped_before_its_turn() {
 
 /// The caller does not know whether the request was sent, so the clean-up follows anyway.
 #[tokio::test(flavor = "current_thread")]
-async fn f02_leaves_nothing_of_a_call_dropped_before_sending() {
+async fn leaves_nothing_of_a_call_dropped_before_sending() {
     let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     for id in 200..250 {
@@ -112,7 +112,7 @@ async fn f02_leaves_nothing_of_a_call_dropped_before_sending() {
 }
 
 #[tokio::test]
-async fn f03_releases_a_lock_granted_after_the_error() {
+async fn releases_a_lock_granted_after_the_error() {
     let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     harness::run(&mut redis, "CLIENT PAUSE 60000 WRITE").await;
@@ -130,7 +130,7 @@ async fn f03_releases_a_lock_granted_after_the_error() {
 
 /// A call that waits retries, and must not wait for its own lock.
 #[tokio::test]
-async fn f04_acquires_again_after_a_reply_was_cut_off() {
+async fn acquires_again_after_a_reply_was_cut_off() {
     #[redis_lock(key = "f04", ttl = "30s", wait = "20s", manager = manager)]
     async fn patient(manager: &LockManager) -> Result<(), LockError> {
         Ok(())
@@ -154,7 +154,7 @@ async fn f04_acquires_again_after_a_reply_was_cut_off() {
 
 /// A clean-up on another connection overtakes the attempt that is still in transit.
 #[tokio::test]
-async fn f06_cleans_up_after_a_late_attempt() {
+async fn cleans_up_after_a_late_attempt() {
     let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     bypass(&proxy, &server).await;
@@ -177,7 +177,7 @@ async fn f06_cleans_up_after_a_late_attempt() {
 /// The connection of the attempt ends with its runtime, so the release has to take another. A server that is behind
 /// finds both requests in its sockets, and may read the release first. Two proxies force that order here.
 #[tokio::test]
-async fn f06_cleans_up_after_an_attempt_on_a_closed_connection() {
+async fn cleans_up_after_an_attempt_on_a_closed_connection() {
     let server = Server::start().await;
     let (log, mut redis) = (server.log(), server.connection().await);
     let [for_release, for_attempt] = [(); 2].map(|()| Proxy::start(server.addr()));
@@ -216,7 +216,7 @@ async fn repeat(redis: &mut MultiplexedConnection, request: &Entry) {
 }
 
 #[tokio::test]
-async fn f07_expires_the_grant_of_a_repeated_request() {
+async fn expires_the_grant_of_a_repeated_request() {
     #[redis_lock(key = "f07", ttl = "2s", manager = manager)]
     async fn work(manager: &LockManager, runs: &AtomicU32) -> Result<(), LockError> {
         runs.fetch_add(1, Ordering::Relaxed);
@@ -243,7 +243,7 @@ async fn f07_expires_the_grant_of_a_repeated_request() {
 
 /// The lock is handed to a waiter that has already released it, and expires.
 #[tokio::test]
-async fn f07_expires_the_grant_of_a_repeated_poll() {
+async fn expires_the_grant_of_a_repeated_poll() {
     let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let log = server.log();
     let wait = || tokio::spawn(locks.lock("k").ttl(RENEWED_TTL).wait(SOON * 2).into_future());
@@ -284,7 +284,7 @@ async fn bypass(proxy: &Proxy, server: &Server) {
 }
 
 #[tokio::test]
-async fn f06_releases_all_late_grants() {
+async fn releases_all_late_grants() {
     let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
 
     proxy.to_server(Mode::Hold);

@@ -74,7 +74,7 @@ fn drops_a_call_after_its_runtime() {
 }
 
 #[tokio::test]
-async fn f13_frees_the_lock_of_a_killed_process_after_its_ttl() {
+async fn frees_the_lock_of_a_killed_process_after_its_ttl() {
     let (server, locks, _) = setup().await;
     let log = server.log();
     let options = ["ttl=4000".to_owned(), "hold=60000".to_owned()];
@@ -95,7 +95,7 @@ async fn f13_frees_the_lock_of_a_killed_process_after_its_ttl() {
 }
 
 #[tokio::test]
-async fn f12_frees_the_lock_on_a_panic_between_any_two_awaits() {
+async fn frees_the_lock_on_a_panic_between_any_two_awaits() {
     #[redis_lock(key = "f12", ttl = "30s", manager = manager)]
     async fn work(manager: LockManager, at: u32) -> Result<(), LockError> {
         for step in 0..4 {
@@ -117,7 +117,7 @@ async fn f12_frees_the_lock_on_a_panic_between_any_two_awaits() {
 }
 
 #[test]
-fn f15_releases_guards_that_end_with_their_runtime() {
+fn releases_guards_that_end_with_their_runtime() {
     let outside = Runtime::new().unwrap();
     let (_server, locks, mut redis) = outside.block_on(setup());
     let inside = Runtime::new().unwrap();

@@ -57,7 +57,7 @@ impl Store for Failing {
 
 /// A second panic during unwinding would abort the process.
 #[tokio::test]
-async fn f14_ignores_a_failed_release_during_unwinding() {
+async fn ignores_a_failed_release_during_unwinding() {
     if !harness::in_own_process().await {
         return;
     }
@@ -83,7 +83,7 @@ thread_local! {
 
 /// A panic would abort the process there, too, and most thread-local state is already destroyed.
 #[tokio::test]
-async fn f14_releases_a_guard_at_the_end_of_its_thread() {
+async fn releases_a_guard_at_the_end_of_its_thread() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, locks, mut redis) = setup().await;
     let lost = locks.lock("lost").ttl(EXPIRING_TTL).renew(false).await.unwrap();

@@ -6,7 +6,7 @@ use lock_runtime::LockManager;
 use crate::support::{Capture, SOON, is_refused, setup};
 
 #[tokio::test]
-async fn f41_warns_about_a_server_that_may_evict_locks() {
+async fn warns_about_a_server_that_may_evict_locks() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let (server, _, mut redis) = setup().await;
     let settings = [
@@ -27,7 +27,7 @@ async fn f41_warns_about_a_server_that_may_evict_locks() {
 }
 
 #[tokio::test]
-async fn f41_connects_without_permission_for_info() {
+async fn connects_without_permission_for_info() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru").await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -info").await;
@@ -35,7 +35,7 @@ async fn f41_connects_without_permission_for_info() {
 }
 
 #[tokio::test]
-async fn f56_reports_a_server_without_scripts_at_start() {
+async fn reports_a_server_without_scripts_at_start() {
     let server = Server::builder().config("rename-command EVAL \"\"").start().await;
     let error = LockManager::connect(server.url()).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");

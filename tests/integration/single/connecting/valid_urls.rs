@@ -21,7 +21,7 @@ async fn locks_in(locks: &LockManager, server: &Server, key: &str, db: u32) {
 }
 
 #[tokio::test]
-async fn f71_uses_the_database_in_the_path() {
+async fn uses_the_database_in_the_path() {
     let server = Server::start().await;
     let log = server.log();
     let locks = LockManager::connect(format!("{}/3", server.url())).await.unwrap();
@@ -61,7 +61,7 @@ async fn rejects_a_user_without_the_password() {
 }
 
 #[tokio::test]
-async fn f72_reconnects_to_the_same_database() {
+async fn reconnects_to_the_same_database() {
     let mut server = Server::start().await;
     let locks = LockManager::connect(format!("{}/3", server.url())).await.unwrap();
     for key in ["first", "second"] {

@@ -19,7 +19,7 @@ async fn assert_loss_is_reported(guard: &LockGuard) {
 }
 
 #[tokio::test]
-async fn f37_loses_locks_that_were_not_persisted_in_a_crash() {
+async fn loses_locks_that_were_not_persisted_in_a_crash() {
     let settings = [
         ("appendonly no", "appendfsync no", false),
         ("appendonly yes", "appendfsync everysec", true),
@@ -63,7 +63,7 @@ async fn f37_loses_locks_that_were_not_persisted_in_a_crash() {
 }
 
 #[tokio::test]
-async fn f37_reports_a_loss_at_once_when_the_server_is_back() {
+async fn reports_a_loss_at_once_when_the_server_is_back() {
     let (mut server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").ttl(LONG).await.unwrap();
     let both = "the connection for renewals is there, too";
@@ -74,7 +74,7 @@ async fn f37_reports_a_loss_at_once_when_the_server_is_back() {
 
 /// The replica's data does not help, because it copies its empty master.
 #[tokio::test]
-async fn f39_loses_locks_on_a_replica_of_an_empty_master() {
+async fn loses_locks_on_a_replica_of_an_empty_master() {
     let mut master = Server::start().await;
     let follow = format!("replicaof 127.0.0.1 {}", master.port());
     let replica = Server::builder().config(&follow).start().await;
@@ -104,7 +104,7 @@ async fn used_memory(redis: &mut MultiplexedConnection) -> u64 {
 
 /// The reason to use `noeviction`: locks are evicted early, because they expire soon.
 #[tokio::test]
-async fn f41_reports_an_evicted_lock_as_lost() {
+async fn reports_an_evicted_lock_as_lost() {
     let policies = ["allkeys-lru", "volatile-lru", "volatile-ttl"];
     join_all(policies.map(async |policy| {
         let server = Server::builder().config(&format!("maxmemory-policy {policy}")).start().await;

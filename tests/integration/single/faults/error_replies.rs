@@ -66,14 +66,14 @@ fn has_code(error: &LockError, code: &str) -> bool {
 }
 
 #[tokio::test]
-async fn f42_keeps_held_locks_on_a_full_server() {
+async fn keeps_held_locks_on_a_full_server() {
     let (server, locks, mut redis) = setup().await;
     let change = ["CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0"];
     refuses_for_a_while(&server, &locks, &mut redis, change, "OOM", false).await;
 }
 
 #[tokio::test]
-async fn f43_keeps_held_locks_while_a_server_cannot_save() {
+async fn keeps_held_locks_while_a_server_cannot_save() {
     let (server, locks, mut redis) = setup().await;
     std::fs::create_dir(server.dir().join("dump.rdb")).unwrap();
     run(&mut redis, "CONFIG SET stop-writes-on-bgsave-error no").await;
@@ -91,14 +91,14 @@ async fn f43_keeps_held_locks_while_a_server_cannot_save() {
 }
 
 #[tokio::test]
-async fn f44_keeps_held_locks_while_replicas_are_missing() {
+async fn keeps_held_locks_while_replicas_are_missing() {
     let (server, locks, mut redis) = setup().await;
     let change = ["CONFIG SET min-replicas-to-write 1", "CONFIG SET min-replicas-to-write 0"];
     refuses_for_a_while(&server, &locks, &mut redis, change, "NOREPLICAS", true).await;
 }
 
 #[tokio::test]
-async fn f45_keeps_held_locks_while_a_server_is_read_only() {
+async fn keeps_held_locks_while_a_server_is_read_only() {
     let (server, locks, mut redis) = setup().await;
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let follow = format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port());
@@ -107,7 +107,7 @@ async fn f45_keeps_held_locks_while_a_server_is_read_only() {
 }
 
 #[tokio::test]
-async fn f45_follows_a_name_to_another_server() {
+async fn follows_a_name_to_another_server() {
     let (server, other) = (Server::start().await, Server::start().await);
     let name = Proxy::start(server.addr());
     let locks = LockManager::connect(name.url()).await.unwrap();
@@ -150,7 +150,7 @@ async fn finds_another_server_at_the_same_address() {
 }
 
 #[tokio::test]
-async fn f46_waits_for_a_server_that_loads_its_data() {
+async fn waits_for_a_server_that_loads_its_data() {
     let builder = Server::builder().config("loading-process-events-interval-bytes 1024");
     let mut server = builder.config("key-load-delay 7000").start().await;
     let locks = connect_with_timeout(&server.url(), SOON).await;
@@ -179,7 +179,7 @@ async fn f46_waits_for_a_server_that_loads_its_data() {
 }
 
 #[tokio::test]
-async fn f47_keeps_held_locks_while_a_script_hangs() {
+async fn keeps_held_locks_while_a_script_hangs() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let server = Server::builder().config("busy-reply-threshold 100").start().await;
     let locks = LockManager::connect(server.url()).await.unwrap();
@@ -208,7 +208,7 @@ async fn f47_keeps_held_locks_while_a_script_hangs() {
 const CREATE_USER: &str = "ACL SETUSER app on >pass ~* +@all";
 
 #[tokio::test]
-async fn f51_keeps_open_connections_of_a_disabled_user() {
+async fn keeps_open_connections_of_a_disabled_user() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, CREATE_USER).await;
     let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
@@ -224,7 +224,7 @@ async fn f51_keeps_open_connections_of_a_disabled_user() {
 }
 
 #[tokio::test]
-async fn f51_reports_a_deleted_user_at_once() {
+async fn reports_a_deleted_user_at_once() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, CREATE_USER).await;
     let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
@@ -244,7 +244,7 @@ async fn f51_reports_a_deleted_user_at_once() {
 }
 
 #[tokio::test]
-async fn f51_reconnects_with_new_credentials() {
+async fn reconnects_with_new_credentials() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >token1 ~* &* +@all").await;
     let number = Arc::new(AtomicU32::new(1));
@@ -281,7 +281,7 @@ async fn reports_missing_credentials_in_time() {
 }
 
 #[tokio::test]
-async fn f52_reports_a_server_without_free_connections() {
+async fn reports_a_server_without_free_connections() {
     let server = Server::builder().config("maxclients 3").start().await;
     let mut connections = Vec::new();
     while connections.len() < 3 {
@@ -311,7 +311,7 @@ async fn connect_and_forbid(server: &Server, command: &str) -> LockManager {
 }
 
 #[tokio::test]
-async fn f50_names_a_missing_permission_of_a_script_at_once() {
+async fn names_a_missing_permission_of_a_script_at_once() {
     let (server, _, mut redis) = setup().await;
     let locks = connect_and_forbid(&server, "set").await;
     let error = fails_at_once(locks.lock("k")).await;
@@ -321,7 +321,7 @@ async fn f50_names_a_missing_permission_of_a_script_at_once() {
 
 /// A failed script is not rolled back, so the lock is set after everything that may fail.
 #[tokio::test]
-async fn f58_leaves_no_lock_when_a_script_fails_midway() {
+async fn leaves_no_lock_when_a_script_fails_midway() {
     const COMMANDS: [&str; 9] =
         ["set", "get", "time", "exists", "pttl", "zrange", "zadd", "zrank", "hset"];
     let (server, holder, mut redis) = setup().await;
@@ -349,7 +349,7 @@ async fn f58_leaves_no_lock_when_a_script_fails_midway() {
 }
 
 #[tokio::test]
-async fn f50_names_a_missing_permission_to_read_the_lock() {
+async fn names_a_missing_permission_to_read_the_lock() {
     let server = Server::start().await;
     let locks = connect_and_forbid(&server, "get").await;
     let error = locks.lock("k").fenced().await.unwrap_err();
@@ -374,7 +374,7 @@ async fn releases_by_a_script_without_the_native_command() {
 
 /// Without the permission, the holder cannot know whether it still owns the lease.
 #[tokio::test]
-async fn f50_holds_until_the_deadline_without_read_permission() {
+async fn holds_until_the_deadline_without_read_permission() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
     let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();

@@ -112,7 +112,7 @@ async fn stops_a_body_at_its_deadline() {
 /// The lock has expired when the server continues, and queued renewals do not restore it. The
 /// holder has stopped at its own deadline.
 #[tokio::test]
-async fn f26_reports_a_stall_longer_than_the_ttl_as_a_loss() {
+async fn reports_a_stall_longer_than_the_ttl_as_a_loss() {
     let server = Server::start().await;
     let locks = connect_with_timeout(&server.url(), LONG).await;
     let other = connect_with_timeout(&server.url(), LONG).await;
@@ -164,7 +164,7 @@ async fn renews_the_holder_while_a_call_waits() {
 }
 
 #[tokio::test]
-async fn f53_replaces_killed_connections_without_an_error() {
+async fn replaces_killed_connections_without_an_error() {
     join_all(["", "?protocol=resp2"].map(async |query| {
         let server = Server::start().await;
         let url = format!("{}/{query}", server.url());
@@ -186,7 +186,7 @@ async fn f53_replaces_killed_connections_without_an_error() {
 }
 
 #[tokio::test]
-async fn f53_replaces_closed_idle_connections_without_an_error() {
+async fn replaces_closed_idle_connections_without_an_error() {
     let server = Server::builder().config("timeout 1").start().await;
     join_all(["", "?protocol=resp2"].map(async |query| {
         let locks = LockManager::connect(format!("{}/{query}", server.url())).await.unwrap();
@@ -201,7 +201,7 @@ async fn f53_replaces_closed_idle_connections_without_an_error() {
 }
 
 #[tokio::test]
-async fn f53_releases_after_its_connection_was_killed() {
+async fn releases_after_its_connection_was_killed() {
     for query in ["", "?protocol=resp2"] {
         let server = Server::start().await;
         let locks = LockManager::connect(format!("{}/{query}", server.url())).await.unwrap();
@@ -214,7 +214,7 @@ async fn f53_releases_after_its_connection_was_killed() {
 }
 
 #[tokio::test]
-async fn f54_leaves_a_connection_that_loses_all_packets() {
+async fn leaves_a_connection_that_loses_all_packets() {
     let (_server, proxy, locks, _) = setup_with_proxy(TIMEOUT).await;
     let guard = locks.lock("held").fenced().ttl(RENEWED_TTL).await.unwrap();
     let before = proxy.connections();

@@ -14,7 +14,7 @@ use crate::support::{
 
 /// The next renewal is scheduled from the instant before the last one was sent, not from its reply.
 #[tokio::test]
-async fn f30_meets_deadlines_when_replies_take_a_fifth_of_the_ttl() {
+async fn meets_deadlines_when_replies_take_a_fifth_of_the_ttl() {
     let (server, proxy, locks, _) = setup_with_proxy(LONG).await;
     let log = server.log();
     proxy.both_ways(Mode::Delay(ms(800)));
@@ -41,7 +41,7 @@ async fn f30_meets_deadlines_when_replies_take_a_fifth_of_the_ttl() {
 
 /// Another connection would be just as slow, and three round trips late.
 #[tokio::test]
-async fn f30_keeps_a_slow_connection() {
+async fn keeps_a_slow_connection() {
     let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
     proxy.both_ways(Mode::Delay(ms(400)));
     let requests = (0..4).map(|n| locks.lock(format!("f30:{n}")).ttl(RENEWED_TTL).into_future());
@@ -57,7 +57,7 @@ async fn f30_keeps_a_slow_connection() {
 
 /// Each round trip takes two fifths of the validity of the lease.
 #[tokio::test]
-async fn f30_renews_early_when_replies_take_long() {
+async fn renews_early_when_replies_take_long() {
     let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
     let warm = locks.lock("warm").ttl(RENEWED_TTL).await.unwrap();
     next_renewal(&warm.lease()).await; // the connection for renewals is open
@@ -73,7 +73,7 @@ async fn f30_renews_early_when_replies_take_long() {
 
 /// The reply to the only renewal is late, but the server counts from the request.
 #[tokio::test]
-async fn f30_counts_a_renewed_lease_from_the_request() {
+async fn counts_a_renewed_lease_from_the_request() {
     const TTL: Duration = ms(6_000);
     const DELAY: Duration = ms(1_000);
     let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
@@ -88,7 +88,7 @@ async fn f30_counts_a_renewed_lease_from_the_request() {
 }
 
 #[tokio::test]
-async fn f31_reports_replies_slower_than_the_ttl() {
+async fn reports_replies_slower_than_the_ttl() {
     let (server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
     let log = server.log();
     proxy.to_client(Mode::Delay(ms(400)));
@@ -107,7 +107,7 @@ async fn f31_reports_replies_slower_than_the_ttl() {
 }
 
 #[tokio::test]
-async fn f31_ends_an_endless_wait_when_replies_exceed_the_ttl() {
+async fn ends_an_endless_wait_when_replies_exceed_the_ttl() {
     let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
     proxy.to_client(Mode::Delay(ms(400)));
     let request = || locks.lock("k").ttl(ms(400)).wait_forever();

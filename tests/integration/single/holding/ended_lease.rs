@@ -7,7 +7,7 @@ use tokio::time::advance;
 use crate::support::ms;
 
 #[tokio::test(start_paused = true)]
-async fn f35_reports_the_end_of_the_hold_to_a_view() {
+async fn reports_the_end_of_the_hold_to_a_view() {
     let locks = LockManager::in_memory();
     let guard = locks.lock("k").await.unwrap();
     let lease = guard.lease();

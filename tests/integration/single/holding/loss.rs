@@ -95,7 +95,7 @@ async fn keeps_the_deadline_when_renewals_fail() {
 
 /// The server has renewed the lease, but the client does not know it.
 #[tokio::test]
-async fn f08_keeps_the_deadline_without_a_reply_to_a_renewal() {
+async fn keeps_the_deadline_without_a_reply_to_a_renewal() {
     let (server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, guard) = (server.log(), locks.lock("k").ttl(RENEWED_TTL).await.unwrap());
     next_renewal(&guard.lease()).await;
@@ -112,7 +112,7 @@ async fn f08_keeps_the_deadline_without_a_reply_to_a_renewal() {
 /// The silent connection is replaced after a timeout or after two late renewals, whichever comes first. The latter take
 /// more than half of the time that the lease has left, so the ttl is longer than usual.
 #[tokio::test]
-async fn f08_f54_repeats_a_renewal_without_a_reply() {
+async fn repeats_a_renewal_without_a_reply() {
     join_all([TIMEOUT, LONG].map(async |timeout| {
         let (server, proxy, locks, _) = setup_with_proxy(timeout).await;
         let (log, guard) = (server.log(), locks.lock("silent").ttl(ms(10_000)).await.unwrap());
@@ -128,7 +128,7 @@ async fn f08_f54_repeats_a_renewal_without_a_reply() {
 
 /// The body has returned in time, whatever happens to the release.
 #[tokio::test]
-async fn f34_keeps_the_result_when_the_release_or_its_reply_is_late() {
+async fn keeps_the_result_when_the_release_or_its_reply_is_late() {
     #[redis_lock(key = "f34", ttl = EXPIRING_TTL, renew = false, manager = manager)]
     async fn work(manager: &LockManager, slow_down: impl FnOnce()) -> Result<u64, LockError> {
         slow_down();
@@ -146,7 +146,7 @@ async fn f34_keeps_the_result_when_the_release_or_its_reply_is_late() {
 
 /// The work cannot be stopped, but it can check the lease.
 #[tokio::test]
-async fn f36_lets_work_on_another_thread_see_the_loss() {
+async fn lets_work_on_another_thread_see_the_loss() {
     #[redis_lock(key = "f36", ttl = RENEWED_TTL, lease = lease, manager = manager)]
     async fn work(manager: &LockManager, seen: Sender<LossCause>) -> Result<(), LockError> {
         let blocking = tokio::task::spawn_blocking(move || {

@@ -33,7 +33,7 @@ async fn follow(manager: LockManager, id: u64, blocking: &AtomicBool) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn f27_keeps_the_lock_while_the_body_blocks_its_thread() {
+async fn keeps_the_lock_while_the_body_blocks_its_thread() {
     let (server, locks, _) = setup().await;
     let log = server.log();
     let call = tokio::spawn(block(locks.clone(), 71, &BLOCKING));
@@ -49,7 +49,7 @@ async fn f27_keeps_the_lock_while_the_body_blocks_its_thread() {
 
 /// Renewals run on their own thread, so even the only thread of a runtime may be blocked.
 #[tokio::test(flavor = "current_thread")]
-async fn f27_keeps_the_lock_while_the_body_blocks_the_only_thread() {
+async fn keeps_the_lock_while_the_body_blocks_the_only_thread() {
     let (server, locks, _) = setup().await;
     let log = server.log();
     block(locks, 72, &AtomicBool::new(false)).await.unwrap();
@@ -59,7 +59,7 @@ async fn f27_keeps_the_lock_while_the_body_blocks_the_only_thread() {
 }
 
 #[tokio::test]
-async fn f28_stops_a_stuck_body_at_max_hold() {
+async fn stops_a_stuck_body_at_max_hold() {
     #[redis_lock(key = "stuck-body", ttl = RENEWED_TTL, max_hold = "4500ms", manager = manager)]
     async fn stuck(manager: &LockManager) -> Result<(), LockError> {
         pending().await
@@ -100,7 +100,7 @@ async fn never_exceeds_the_ttl() {
 
 /// Nothing can release it, so only `max_hold` ends the hold while the process lives.
 #[tokio::test]
-async fn f16_ends_a_leaked_guard_at_max_hold() {
+async fn ends_a_leaked_guard_at_max_hold() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     let bounded = locks.lock("bounded").ttl(RENEWED_TTL).max_hold(ms(4_500)).await.unwrap();

@@ -19,7 +19,7 @@ async fn walk(locks: &LockManager) -> Result<(), LockError> {
 
 /// When the process continues, everything is late: the body's own timer, the deadline, the renewal.
 #[tokio::test]
-async fn f19_stops_a_body_paused_beyond_its_lease() {
+async fn stops_a_body_paused_beyond_its_lease() {
     if let Ok(url) = env::var("TEST_REDIS") {
         let end = walk(&LockManager::connect(url).await.unwrap()).await;
         println!("the end: {}", end.unwrap_err());
@@ -51,7 +51,7 @@ fn steps(child: &Child) -> usize {
 /// Renewals that were due meanwhile are not all made up for, and expired leases are not renewed at
 /// all.
 #[tokio::test]
-async fn f29_sends_few_renewals_after_a_pause() {
+async fn sends_few_renewals_after_a_pause() {
     const TASKS: usize = 4;
     let (server, _, _) = setup().await;
     let log = server.log();

@@ -39,7 +39,7 @@ async fn keeps_the_error_of_the_body_when_the_server_is_gone() {
 }
 
 #[tokio::test]
-async fn f104_reports_a_loss_when_the_body_outlives_its_lease() {
+async fn reports_a_loss_when_the_body_outlives_its_lease() {
     #[redis_lock(key = "awaiting-body", ttl = EXPIRING_TTL, renew = false, manager = manager)]
     async fn awaits(manager: &LockManager) -> Result<(), LockError> {
         sleep(LONG).await;
@@ -113,7 +113,7 @@ async fn keeps_the_result_when_the_release_is_refused() {
 
 /// The server has released the lock, and replies "not yours" to the repeated release.
 #[tokio::test]
-async fn f09_reports_no_loss_without_a_reply_to_the_release() {
+async fn reports_no_loss_without_a_reply_to_the_release() {
     #[redis_lock(key = "f09", ttl = "30s", manager = manager)]
     async fn work(manager: &LockManager, proxy: &Proxy) -> Result<u64, LockError> {
         proxy.lose_reply_to("f09"); // of the release

@@ -21,7 +21,7 @@ use crate::support::{
 };
 
 #[tokio::test]
-async fn f104_retries_a_failed_renewal() {
+async fn retries_a_failed_renewal() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let (_server, proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let guard = locks.lock("k").ttl(ms(6_000)).await.unwrap();
@@ -146,7 +146,7 @@ async fn sends_no_first_renewal_after_the_release() {
 
 /// The bodies return while a renewal is in transit, for as long as the proxy holds it.
 #[tokio::test]
-async fn f33_reports_no_loss_with_a_renewal_in_flight() {
+async fn reports_no_loss_with_a_renewal_in_flight() {
     #[redis_lock(key = "f33:<id>", ttl = RENEWED_TTL, manager = manager, lease = lease)]
     async fn work(
         manager: &LockManager,
@@ -187,7 +187,7 @@ async fn f33_reports_no_loss_with_a_renewal_in_flight() {
 
 /// Only `ttl` and `min_hold` could send a ttl below 1 ms, because there is no manual renewal.
 #[tokio::test]
-async fn f32_sends_no_ttl_below_a_millisecond() {
+async fn sends_no_ttl_below_a_millisecond() {
     let (server, locks, _) = setup().await;
     let log = server.log();
     for short in [Duration::ZERO, Duration::from_nanos(1), Duration::from_micros(999)] {

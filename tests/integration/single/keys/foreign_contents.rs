@@ -30,7 +30,7 @@ fn explains(error: &LockError, server: &Server, key: &str) -> bool {
 }
 
 #[tokio::test]
-async fn f59_reports_and_keeps_a_foreign_counter() {
+async fn reports_and_keeps_a_foreign_counter() {
     let (server, locks, mut redis) = setup().await;
     let foreign = [
         format!("RPUSH {FENCE_KEY} mine"),

@@ -49,7 +49,7 @@ async fn exercise(server: &Server, locks: &LockManager) {
 }
 
 #[tokio::test]
-async fn f60_works_beside_foreign_helper_keys() {
+async fn works_beside_foreign_helper_keys() {
     let (server, locks, mut redis) = setup().await;
     for (key, commands) in NEIGHBOURS {
         let before = fill(&mut redis, key, commands).await;
@@ -60,7 +60,7 @@ async fn f60_works_beside_foreign_helper_keys() {
 }
 
 #[tokio::test]
-async fn f60_frees_the_lock_when_its_queue_is_overwritten() {
+async fn frees_the_lock_when_its_queue_is_overwritten() {
     let (_server, locks, mut redis) = setup().await;
     for (key, commands) in NEIGHBOURS {
         let guard = locks.lock("k").await.unwrap();

@@ -28,7 +28,7 @@ async fn of_text(
 /// Different texts are different keys, even if they mean the same; a type with one notation per
 /// value makes them equal.
 #[tokio::test]
-async fn f64_writes_values_as_their_types_do() {
+async fn writes_values_as_their_types_do() {
     let (_server, locks, mut redis) = setup().await;
     for id in ["1", "01", "+1"] {
         let keys = of_number(&locks, id.parse().unwrap(), &mut redis).await.unwrap();
@@ -42,7 +42,7 @@ async fn f64_writes_values_as_their_types_do() {
 
 /// A script may use keys of one slot only.
 #[tokio::test]
-async fn f65_keeps_all_keys_of_a_lock_in_one_slot() {
+async fn keeps_all_keys_of_a_lock_in_one_slot() {
     let (server, locks, mut redis) = setup().await;
     let cluster = Server::builder().config("cluster-enabled yes").start().await;
     let mut cluster = cluster.connection().await;

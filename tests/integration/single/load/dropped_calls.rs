@@ -17,7 +17,7 @@ const BUSY: u64 = 8;
 
 /// Each reply reaches its own request, however many earlier calls were dropped.
 #[tokio::test]
-async fn f17_matches_each_reply_to_its_request() {
+async fn matches_each_reply_to_its_request() {
     const TASKS: u64 = 16;
     const CALLS: u64 = 100;
     let (_server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 const TTL: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn f103_renews_a_thousand_leases_without_a_task_each() {
+async fn renews_a_thousand_leases_without_a_task_each() {
     let server = Server::start().await;
     let locks = LockManager::connect(server.url()).await.unwrap();
     locks.lock("first").ttl(TTL).await.unwrap().release().await.unwrap();

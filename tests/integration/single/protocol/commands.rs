@@ -25,7 +25,7 @@ async fn round(locks: &LockManager, key: &str, log: &CommandLog) {
 }
 
 #[tokio::test]
-async fn f48_resends_scripts_that_the_server_has_lost() {
+async fn resends_scripts_that_the_server_has_lost() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
@@ -45,7 +45,7 @@ async fn f48_resends_scripts_that_the_server_has_lost() {
 }
 
 #[tokio::test]
-async fn f48_works_when_scripts_are_flushed_all_the_time() {
+async fn works_when_scripts_are_flushed_all_the_time() {
     let (server, locks, mut redis) = setup().await;
     redis.set_options("held", "x", redis::SetOptions::default()).await.unwrap();
     let log = server.log();
@@ -62,7 +62,7 @@ async fn f48_works_when_scripts_are_flushed_all_the_time() {
 
 /// The user has the permissions of the guide.
 #[tokio::test]
-async fn f49_needs_no_permission_to_load_scripts() {
+async fn needs_no_permission_to_load_scripts() {
     let permissions = plain_permissions();
     let (server, _, mut redis) = setup().await;
     run(&mut redis, &format!("ACL SETUSER app on >pass -@all {permissions}")).await;

@@ -168,7 +168,7 @@ async fn ignores_an_old_push_message_after_a_pause() {
 }
 
 #[tokio::test]
-async fn f100_keeps_the_places_of_reconnecting_waiters() {
+async fn keeps_the_places_of_reconnecting_waiters() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     let managers = [
@@ -211,7 +211,7 @@ async fn f100_keeps_the_places_of_reconnecting_waiters() {
 }
 
 #[tokio::test]
-async fn f100_polls_after_a_push_message_was_lost() {
+async fn polls_after_a_push_message_was_lost() {
     let (server, locks, mut redis) = setup().await;
     let proxy = Proxy::start(server.addr());
     let far = LockManager::connect(proxy.url()).await.unwrap();
@@ -254,7 +254,7 @@ async fn skips_an_unreachable_waiter_until_it_returns() {
 }
 
 #[tokio::test]
-async fn f40_serves_all_waiters_after_a_flush() {
+async fn serves_all_waiters_after_a_flush() {
     let (_server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
     let fences = Mutex::new(vec![guard.fence().unwrap()]);
@@ -281,7 +281,7 @@ async fn f40_serves_all_waiters_after_a_flush() {
 }
 
 #[tokio::test]
-async fn f48_survives_a_script_flush_at_each_step_of_a_wait() {
+async fn survives_a_script_flush_at_each_step_of_a_wait() {
     let (_server, locks, mut redis) = setup().await;
     for _ in 0..10 {
         let guard = locks.lock("k").fenced().ttl(RENEWED_TTL).await.unwrap();
@@ -305,7 +305,7 @@ async fn f48_survives_a_script_flush_at_each_step_of_a_wait() {
 
 /// Also when the next turn belongs to foreign clients.
 #[tokio::test]
-async fn f42_hands_over_the_lock_of_a_full_server() {
+async fn hands_over_the_lock_of_a_full_server() {
     let (_server, locks, mut redis) = setup().await;
     for command in ["PING now", "HSET {k}:waiting since 1"] {
         let guard = locks.lock("k").fenced().await.unwrap();

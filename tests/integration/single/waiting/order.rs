@@ -50,7 +50,7 @@ async fn serves_waiters_of_one_process_in_order() {
 }
 
 #[tokio::test]
-async fn f102_serves_waiters_of_several_processes_in_order() {
+async fn serves_waiters_of_several_processes_in_order() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     let guard = locks.lock("k").await.unwrap();
@@ -73,7 +73,7 @@ async fn f102_serves_waiters_of_several_processes_in_order() {
 
 /// From the 67th on, waiters poll at the longest interval. That has to be true for more than half of them.
 #[tokio::test]
-async fn f101_wakes_many_waiters_one_by_one() {
+async fn wakes_many_waiters_one_by_one() {
     wake_one_by_one(150).await;
 }
 
