@@ -1,4 +1,4 @@
-//! What it costs that `replay` checks its result, in CPU time. `docs/reference/replay.md` has the figures.
+//! What it costs that `replay` checks its result, in CPU time. `benches/README.md` has the figures.
 //!
 //! ```text
 //! cargo run --release --manifest-path benches/Cargo.toml --example replay_check

@@ -104,7 +104,7 @@ impl Bench {
         for contender in self.chosen(Contender::OF_REDIS) {
             let is_variant = match contender {
                 Contender::RawNodelay | Contender::RawNative => true,
-                Contender::This => self.options.contender.is_empty(),
+                Contender::Guard => self.options.contender.is_empty(),
                 _ => false,
             };
             if is_variant {

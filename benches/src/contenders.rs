@@ -5,6 +5,7 @@ mod attribute;
 mod distkit;
 mod distributed_lock_redis;
 mod etcd;
+mod guard;
 mod lock;
 mod postgres;
 mod raw;
@@ -13,7 +14,6 @@ mod raw_redlock;
 mod redis_lock;
 mod rlock;
 mod rslock;
-mod this;
 mod zookeeper;
 
 use std::sync::Arc;
@@ -46,7 +46,8 @@ pub(crate) enum Contender {
     /// The same, released by a command instead of a script
     RawNative,
     /// The guard API of this project
-    This,
+    #[value(alias = "this")]
+    Guard,
     /// The attribute of this project
     Attribute,
     /// The same with `hot`
@@ -65,7 +66,7 @@ pub(crate) enum Contender {
 impl Contender {
     pub(crate) const OF_REDIS: &[Self] = &[
         Self::Attribute,
-        Self::This,
+        Self::Guard,
         Self::Raw,
         Self::RawNodelay,
         Self::RawNative,
@@ -83,7 +84,7 @@ impl Contender {
             Self::Raw => BY_HAND,
             Self::RawNodelay => "by hand, TCP_NODELAY",
             Self::RawNative => "by hand, without a script",
-            Self::This => "redis_lock, guard API",
+            Self::Guard => "redis_lock, guard API",
             Self::Attribute => OURS,
             Self::Hot => "redis_lock with hot",
             Self::RedisLock => "unrelated crate redis-lock",
@@ -112,7 +113,7 @@ impl Contender {
     pub(crate) fn package(self) -> &'static str {
         match self {
             Self::Raw | Self::RawNodelay | Self::RawNative => "redis",
-            Self::This | Self::Attribute | Self::Hot => "lock-runtime",
+            Self::Guard | Self::Attribute | Self::Hot => "lock-runtime",
             Self::Rslock => "rslock",
             Self::AsyncRedisLock => "async-redis-lock",
             Self::Rlock => "rlock",
@@ -166,7 +167,7 @@ impl Contender {
             },
             Self::RawNodelay => Arc::new(raw::Raw::connect_nodelay(url, settings).await?),
             Self::RawNative => Arc::new(raw::Raw::connect_native(url, settings).await?),
-            Self::This => Arc::new(this::This::connect(url, settings).await?),
+            Self::Guard => Arc::new(guard::Guard::connect(url, settings).await?),
             Self::Attribute => Arc::new(attribute::Attribute::connect(url, settings).await?),
             Self::Hot => {
                 Arc::new(attribute::Hot(attribute::Attribute::connect(url, settings).await?))

@@ -10,7 +10,7 @@ pub(crate) struct Options {
     /// Whether no `--scenario` was given.
     #[arg(skip)]
     pub(crate) has_all_scenarios: bool,
-    /// Contenders to measure beside `raw`, the lock by hand; all by default
+    /// Contenders to measure in addition to `raw`, the lock by hand; all by default
     #[arg(long, value_delimiter = ',')]
     pub(crate) contender: Vec<Contender>,
     /// Runtimes and cores; each scenario has its defaults

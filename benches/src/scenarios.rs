@@ -110,7 +110,7 @@ pub(crate) enum Scenario {
     Carts,
     /// Round trips of `once` and `replay` on each store, alone and with 1,000 waiters
     Replay,
-    /// 8 permits for 64 tasks over the link, beside npm's `redis-semaphore`
+    /// 8 permits for 64 tasks over the link, compared with npm's `redis-semaphore`
     Permits,
     /// 1,000 and 10,000 shared holds of one key, over the link
     Readers,

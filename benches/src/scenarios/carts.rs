@@ -108,7 +108,7 @@ async fn overlapping(bench: &Bench) -> Result<Section> {
 
 async fn measure(bench: &Bench, url: &str, workload: Workload) -> Result<Vec<f64>> {
     let workloads = vec![NamedWorkload::new(NAME, workload)];
-    let workers = bench.start_workers_at(url, Contender::This, Settings::default(), workloads);
+    let workers = bench.start_workers_at(url, Contender::Guard, Settings::default(), workloads);
     let [values] = workers.await?.run().await?;
     Ok(values)
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::link;
 use crate::bench::{Bench, Workers};
-use crate::contenders::{Contender, Settings};
+use crate::contenders::{Contender, Settings, is_ours};
 use crate::machine::AtomicDuration;
 use crate::rounds::{Metric, Section, Statistic};
 use crate::stats::{float, quantile, random_up_to, smallest_share};
@@ -70,7 +70,11 @@ pub(super) async fn run(bench: &Bench, variant: Variant) -> Result<Section> {
         ),
     };
     let url = if variant.has_link { link::start(bench)? } else { bench.url() };
-    let (subjects, excluded) = bench.waiters();
+    let (mut subjects, excluded) = bench.waiters();
+    for hot in bench.chosen(&[Contender::Hot]) {
+        let after_ours = subjects.partition_point(|(name, _)| is_ours(name));
+        subjects.insert(after_ours, (hot.name().to_owned(), (hot, Settings::default())));
+    }
     let mut section = Section::new(variant.title, description, METRICS, &[]);
     section.excluded = excluded;
     // Counts hardly vary, so one pass serves all rounds of a subject.

@@ -103,7 +103,7 @@ impl Workload {
     async fn measure(self, bench: &Bench, url: &str, master: &Server) -> Result<Sample> {
         let workloads = vec![NamedWorkload::new(NAME, self)];
         let workers =
-            bench.start_workers_at(url, Contender::This, Settings::default(), workloads).await?;
+            bench.start_workers_at(url, Contender::Guard, Settings::default(), workloads).await?;
         workers.start()?;
         sleep(MIN_OUTAGE).await;
         master.kill();

@@ -40,7 +40,7 @@ async fn measure_store(bench: &Bench, store: Store) -> Result<Vec<Section>> {
     let (url, _servers) = store.start(bench).await?;
     // The locks by hand cannot wait, and the plain call waits in the same way as the attribute.
     let subjects: Vec<_> = (bench.chosen(store.contenders()).into_iter())
-        .filter(|contender| !matches!(contender, Contender::Raw | Contender::This))
+        .filter(|contender| !matches!(contender, Contender::Raw | Contender::Guard))
         .map(|contender| (contender.name(), contender))
         .collect();
     let (metrics, process_counts) = match store {

@@ -44,7 +44,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
     );
     let title = format!("{PERMITS} permits for {TASKS} tasks");
     let mut section = Section::new(title, description, METRICS, &[]);
-    let mut subjects = vec![(Contender::This.name(), false)];
+    let mut subjects = vec![(Contender::Guard.name(), false)];
     match Command::new("npm").arg("--version").output() {
         Ok(_) => subjects.push(("redis-semaphore 5.8.0, default retry 10 ms", true)),
         Err(_) => section.excluded.push((RIVAL.to_owned(), "npm is not installed".to_owned())),

@@ -45,7 +45,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
             let start = async |workloads: &[Workload]| {
                 let named = workloads.iter().map(|workload| NamedWorkload::new(NAME, workload));
                 bench
-                    .start_workers_at(&url, Contender::This, Settings::default(), named.collect())
+                    .start_workers_at(&url, Contender::Guard, Settings::default(), named.collect())
                     .await
             };
             let [mut seconds]: [Vec<f64>; 1] =

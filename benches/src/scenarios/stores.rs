@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use harness::{Etcd, Postgres, Proxy, Server, ZooKeeper};
 
 use crate::bench::Bench;
-use crate::contenders::Contender::{self, Attribute, Raw, Sqlx, This, ZookeeperClient};
+use crate::contenders::Contender::{self, Attribute, Guard, Raw, Sqlx, ZookeeperClient};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Store {
@@ -31,9 +31,9 @@ impl Store {
     pub(super) fn contenders(self) -> &'static [Contender] {
         match self {
             Self::Redis => Contender::OF_REDIS,
-            Self::Postgres | Self::SlowPostgres => &[Attribute, This, Raw, Sqlx],
-            Self::Etcd => &[Attribute, This, Raw],
-            Self::ZooKeeper => &[Attribute, This, Raw, ZookeeperClient],
+            Self::Postgres | Self::SlowPostgres => &[Attribute, Guard, Raw, Sqlx],
+            Self::Etcd => &[Attribute, Guard, Raw],
+            Self::ZooKeeper => &[Attribute, Guard, Raw, ZookeeperClient],
         }
     }
 

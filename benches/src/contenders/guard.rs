@@ -1,23 +1,23 @@
-//! This project, without the attribute.
+//! This project's guard API, `locks.lock(…)`.
 
 use anyhow::Result;
 use lock_runtime::LockManager;
 
 use super::lock::{Body, Call, Lock, Settings};
 
-pub(super) struct This {
+pub(super) struct Guard {
     locks: LockManager,
     settings: Settings,
 }
 
-impl This {
+impl Guard {
     pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
         let locks = LockManager::builder().replicas(settings.replicas).connect(url).await?;
         Ok(Self { locks, settings })
     }
 }
 
-impl Lock for This {
+impl Lock for Guard {
     fn run<'a>(&'a self, key: &'a str, body: Body) -> Call<'a> {
         Box::pin(async move {
             let guard =
