@@ -14,9 +14,9 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncTypedCommands as _, Script};
 use tokio::time::{sleep, timeout};
 
-use crate::patience::{connect, draw_fence, wait_until};
 use crate::support::{
-    PATIENCE, RENEWED_TTL, count_keys, ms, pttl, spawn_holder, wait_for_waiters, wait_until_absent,
+    PATIENCE, RENEWED_TTL, connect, count_keys, draw_fence, ms, pttl, spawn_holder,
+    wait_for_waiters, wait_until, wait_until_absent,
 };
 
 const HOUR: i64 = 3_600;

@@ -15,10 +15,10 @@ use harness::{Certificates, Child, Etcd, Mode, Proxy, Signal};
 use lock_runtime::{LockError, LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 
-use crate::patience::{
-    assert_fails, connect, outlast_ttl, patient, succeed_holder, take_turn, wait_until,
+use crate::support::{
+    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, outlast_ttl, patient,
+    succeed_holder, take_turn, wait_until,
 };
-use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms};
 
 async fn setup() -> (Etcd, LockManager, LockManager) {
     let etcd = Etcd::start_alone(&[]).await;

@@ -8,8 +8,7 @@ mod topologies;
 use lock_runtime::{LockGuard, LockManager, LockRequest};
 use tokio::task::JoinHandle;
 
-use crate::patience::wait_until;
-use crate::support::{LONG_TTL, PATIENCE};
+use crate::support::{LONG_TTL, PATIENCE, wait_until};
 
 /// The members of the lock `k`.
 const MEMBERS: &str = "lock-runtime:members:{25578}:k";

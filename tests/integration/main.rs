@@ -9,7 +9,6 @@ mod connecting;
 mod etcd;
 mod groups;
 mod network;
-mod patience;
 mod postgres;
 mod records;
 mod redlock;

@@ -23,8 +23,7 @@ use harness::{Postgres, Proxy};
 use lock_runtime::{Key, LockError, LockGuard, LockManager, LockRequest};
 use tokio_postgres::{Client, NoTls};
 
-use crate::patience::{connect, take_turn, wait_until};
-use crate::support::LONG_TTL;
+use crate::support::{LONG_TTL, connect, take_turn, wait_until};
 
 /// `postgres::SCHEMA` of the release with version 3.
 const VERSION_3: &str = include_str!("postgres/version_3.sql");

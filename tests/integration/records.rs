@@ -6,10 +6,9 @@ use harness::{Server, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::patience::{assert_fails, wait_until};
 use crate::support::{
-    PATIENCE, SOON, connect_restricted, permissions, pttl, requests, setup, wait_for_waiters,
-    wait_until_absent,
+    PATIENCE, SHORTLY, assert_fails, connect_restricted, permissions, pttl, requests, setup,
+    wait_for_waiters, wait_until, wait_until_absent,
 };
 
 /// The record of the lock `k`.
@@ -43,7 +42,7 @@ async fn first_call_takes_four_requests_and_a_duplicate_one() {
     assert!(locks.lock("k").once(KEEP).replay().await.unwrap_err().is_done());
     assert_eq!(requests(&log, "k").await, 4 + 2);
     let left = Duration::from_millis(pttl(&mut redis, RECORD).await.unsigned_abs());
-    assert!(left.abs_diff(KEEP) < SOON * 12, "{left:?}");
+    assert!(left.abs_diff(KEEP) < SHORTLY * 12, "{left:?}");
 }
 
 #[tokio::test]

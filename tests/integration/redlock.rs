@@ -20,8 +20,7 @@ use harness::{Proxy, redlock_url};
 use lock_runtime::LockManager;
 use tokio::time::sleep;
 
-use crate::patience::{take_turn, warmed};
-use crate::support::{Group, PATIENCE, RENEWED_TTL, ms, warm_up};
+use crate::support::{Group, PATIENCE, RENEWED_TTL, ms, take_turn, warm_up, warmed};
 
 /// Returns a manager that uses the proxies, and waits for what they hold back.
 async fn through_proxies(group: &Group) -> LockManager {

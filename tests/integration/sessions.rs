@@ -16,7 +16,7 @@ use lock_runtime::LockManager;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::support::{SOON, ms};
+use crate::support::{SHORTLY, ms};
 
 const WAITERS: usize = 1_000;
 const LEASES: usize = 10_000;
@@ -47,12 +47,12 @@ async fn check(url: &str, load: impl AsyncFn() -> (u64, u64)) {
     let holder = LockManager::connect(url).await.unwrap();
     let guard = holder.lock("k").await.unwrap();
     let alone = load().await.1;
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     let mut waiters = JoinSet::new();
     for _ in 0..WAITERS {
         let locks = locks.clone();
         waiters.spawn(async move {
-            let guard = locks.lock("k").wait(SOON * 60).await.unwrap();
+            let guard = locks.lock("k").wait(SHORTLY * 60).await.unwrap();
             guard.release().await.unwrap();
         });
     }

@@ -11,8 +11,7 @@ use harness::{Disk, Etcd, Mode, Postgres, Proxy, ZooKeeper};
 use lock_runtime::LockManager;
 use tokio::time::{sleep, timeout};
 
-use crate::patience::{connect, take_turn, wait_until};
-use crate::support::{LONG_TTL, PATIENCE, ms};
+use crate::support::{LONG_TTL, PATIENCE, connect, ms, take_turn, wait_until};
 
 /// On a slow disk, a handshake is quick and only writes are late, so a new connection seems better than the open one.
 async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk) {

@@ -9,6 +9,7 @@ mod keys;
 mod process;
 mod rewriting;
 mod setup;
+mod steps;
 mod time;
 
 pub(crate) use calls::{assert_stopped_at_deadline, drop_at, fails_at_once, locked};
@@ -18,6 +19,7 @@ pub(crate) use commands::{
     is_script, requests, words,
 };
 pub(crate) use group::Group;
+pub(crate) use harness::PATIENCE;
 pub(crate) use hot_key::assert_polling_waiter_is_served;
 pub(crate) use keys::{
     FENCE_KEY, FENCES, count_keys, last_poll_interval, occupy, pttl, queued_words, shorten,
@@ -26,10 +28,14 @@ pub(crate) use keys::{
 pub(crate) use process::spawn_holder;
 pub(crate) use rewriting::{rewriting, rewriting_both};
 pub(crate) use setup::{
-    acquire_after_failover, clients, connect_restricted, connect_with_timeout, is_refused,
-    permissions, plain_permissions, setup, setup_with_proxy, warm_up,
+    acquire_after_failover, clients, connect, connect_restricted, connect_with_timeout, is_refused,
+    patient, permissions, plain_permissions, setup, setup_with_proxy, warm_up, warmed,
+};
+pub(crate) use steps::{
+    assert_expires, assert_fails, draw_fence, outlast_ttl, succeed_holder, take_turn, wait_until,
+    wait_until_watched,
 };
 pub(crate) use time::{
-    AT_ONCE, EXPIRING_TTL, LONG, LONG_TTL, PATIENCE, RENEWED_TTL, SOON, TIMEOUT, millis, ms,
-    next_renewal, poll_once, woken_within,
+    AT_ONCE, EXPIRING_TTL, LONG, LONG_TTL, RENEWED_TTL, SHORTLY, TIMEOUT, millis, ms, next_renewal,
+    poll_once, woken_within,
 };

@@ -14,8 +14,10 @@ use lock_runtime::{LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acls, Client, CreateMode, LockPrefix};
 
-use crate::patience::{assert_fails, connect, succeed_holder, take_turn, wait_until};
-use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms};
+use crate::support::{
+    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, succeed_holder, take_turn,
+    wait_until,
+};
 
 const DIRECTORY: &str = "/lock-runtime/k";
 

@@ -63,7 +63,7 @@ pub use command_log::CommandLog;
 pub use disk::Disk;
 pub use entry::Entry;
 pub use etcd::Etcd;
-pub use eventually::eventually;
+pub use eventually::{PATIENCE, eventually};
 pub use install::{npm, pip};
 pub use locking::{holding, locking, tick};
 pub use network::{Network, Node, Relay};

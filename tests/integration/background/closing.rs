@@ -9,13 +9,13 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::postgres::client;
-use crate::support::{SOON, clients, ms};
+use crate::support::{SHORTLY, clients, ms};
 
 /// Returns a manager that has opened each kind of connection: for calls, for waiters and for its own thread.
 async fn used(url: &str) -> LockManager {
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
-    let guard = locks.lock("k").ttl(SOON).wait(SOON).await.unwrap();
-    assert!(locks.lock("k").ttl(SOON).wait(ms(300)).await.unwrap_err().is_busy());
+    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORTLY).wait(SHORTLY).await.unwrap();
+    assert!(locks.lock("k").ttl(SHORTLY).wait(ms(300)).await.unwrap_err().is_busy());
     guard.release().await.unwrap();
     locks
 }
@@ -35,8 +35,8 @@ async fn connections(servers: &[Server]) -> usize {
 async fn assert_closes(url: &str, open: impl AsyncFn() -> usize) {
     let locks = used(url).await;
     assert!(open().await > 0);
-    locks.shutdown_within(SOON).await;
-    eventually("the connections are closed", SOON, async || open().await == 0).await;
+    locks.shutdown_within(SHORTLY).await;
+    eventually("the connections are closed", SHORTLY, async || open().await == 0).await;
 }
 
 /// Starts a relay to a server. Returns its address, and a function that counts its open connections.
@@ -103,7 +103,7 @@ async fn lets_a_test_drop_its_database_after_a_shutdown() {
     owner.batch_execute("CREATE DATABASE shop").await.unwrap();
     let locks = used(&format!("postgres://postgres@{}/shop", server.addr())).await;
 
-    locks.shutdown_within(SOON).await;
+    locks.shutdown_within(SHORTLY).await;
 
     owner.batch_execute("DROP DATABASE shop").await.unwrap();
 }
@@ -117,8 +117,9 @@ async fn closes_only_after_the_last_holder_has_released() {
 
     drop(guard);
 
-    eventually("the connections are closed", SOON, async || connections(&servers).await == 0).await;
+    eventually("the connections are closed", SHORTLY, async || connections(&servers).await == 0)
+        .await;
     let others = LockManager::connect(servers[0].url()).await.unwrap();
     assert_eq!(others.holder("k").await.unwrap(), None);
-    locks.shutdown_within(SOON).await; // has nothing left to wait for
+    locks.shutdown_within(SHORTLY).await; // has nothing left to wait for
 }

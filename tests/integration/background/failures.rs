@@ -5,18 +5,18 @@ use lock_runtime::LockManager;
 use tracing::Level;
 
 use crate::postgres::{client, count};
-use crate::support::{Capture, Event, SOON, ms};
+use crate::support::{Capture, Event, SHORTLY, ms};
 
 /// Long enough that no renewal is due during a test.
 const TTL: std::time::Duration = ms(600_000);
 
 async fn connect(url: &str) -> LockManager {
-    LockManager::builder().timeout(SOON).connect(url).await.unwrap()
+    LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap()
 }
 
 /// Waits for a warning, and checks that it is the only one of its kind.
 async fn warning(capture: &Capture, message: &str) -> Event {
-    eventually(message, SOON * 4, async || !capture.containing(message).is_empty()).await;
+    eventually(message, SHORTLY * 4, async || !capture.containing(message).is_empty()).await;
     let mut events = capture.containing(message);
     assert_eq!((events.len(), events[0].level), (1, Level::WARN), "{events:?}");
     events.remove(0)
@@ -56,7 +56,7 @@ async fn warns_once_of_a_redlock_server_that_fails_later() {
     let locks = connect(&redlock_url(servers.iter().map(Server::addr))).await;
     servers[2].kill();
     for _ in 0..20 {
-        locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+        locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
     }
     let event = warning(&capture, "one of the redlock servers cannot be used").await;
     assert!(event.fields["server"].contains(&servers[2].addr().to_string()), "{event:?}");
@@ -72,7 +72,8 @@ async fn warns_of_each_task_that_cannot_reach_postgres() {
     let locks = connect(&format!("postgres://postgres@{}/postgres", proxy.addr())).await;
     let _held = locks.lock("k").ttl(TTL).await.unwrap();
     tokio::spawn(locks.lock("k").wait_forever().into_future());
-    eventually("the manager listens", SOON, async || count(&observer, LISTENERS).await == 1).await;
+    eventually("the manager listens", SHORTLY, async || count(&observer, LISTENERS).await == 1)
+        .await;
 
     // The outcome of this acquire stays unknown, so its release is repeated in the background.
     proxy.to_client(harness::Mode::Hold);
@@ -103,7 +104,7 @@ async fn assert_warns_of_a_session(scheme: &str, proxy: &Proxy) {
     let capture = Capture::install();
     let locks = LockManager::builder().timeout(ms(2_000));
     let locks = locks.connect(format!("{scheme}://{}", proxy.addr())).await.unwrap();
-    let guard = locks.lock("k").ttl(ms(10_000)).min_hold(ms(3_000)).wait(SOON).await.unwrap();
+    let guard = locks.lock("k").ttl(ms(10_000)).min_hold(ms(3_000)).wait(SHORTLY).await.unwrap();
     guard.release().await.unwrap();
     proxy.refuse();
     proxy.cut();

@@ -16,7 +16,7 @@ use tracing::{Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
 use crate::postgres::{client, count};
-use crate::support::{Capture, SOON, ms, warm_up};
+use crate::support::{Capture, SHORTLY, ms, warm_up};
 
 /// Panics without a backtrace, which takes long.
 fn panic_quietly() -> ! {
@@ -92,10 +92,10 @@ async fn logs_and_repeats_each_task_of_a_store_that_panics() {
     for (task, calls) in
         [("start", store.starts), ("probe", store.probes), ("renew", store.renewals)]
     {
-        eventually(task, SOON * 2, async || calls.is_repeated()).await;
+        eventually(task, SHORTLY * 2, async || calls.is_repeated()).await;
     }
     drop((guard, locks.lock("other").await.unwrap()));
-    eventually("release", SOON, async || store.releases.is_repeated()).await;
+    eventually("release", SHORTLY, async || store.releases.is_repeated()).await;
 
     let events = capture.containing("a background task has panicked");
     let mut tasks: Vec<_> = events.iter().map(|event| &*event.fields["task"]).collect();
@@ -125,16 +125,16 @@ async fn listens_to_postgres_although_a_callback_has_panicked() {
         }
         ready(Ok::<_, io::Error>(("postgres".to_owned(), String::new())))
     };
-    let builder = LockManager::builder().timeout(SOON).credentials(credentials);
+    let builder = LockManager::builder().timeout(SHORTLY).credentials(credentials);
     let locks = builder.connect(server.url()).await.unwrap();
     let _held = locks.lock("k").await.unwrap();
-    eventually("the thread has connected", SOON, async || count(&observer, WATCHDOG).await == 1)
+    eventually("the thread has connected", SHORTLY, async || count(&observer, WATCHDOG).await == 1)
         .await;
 
     is_armed.store(true, Ordering::SeqCst);
     tokio::spawn(locks.lock("k").wait_forever().into_future());
 
-    eventually("the manager listens", SOON * 2, async || count(&observer, LISTENERS).await == 1)
+    eventually("the manager listens", SHORTLY * 2, async || count(&observer, LISTENERS).await == 1)
         .await;
     assert!(!is_armed.load(Ordering::SeqCst));
 }
@@ -168,15 +168,16 @@ async fn follows_sentinels_although_a_subscriber_has_panicked() {
     run(&mut sentinel.connection().await, create).await;
     let login = "sentinel_username=app&sentinel_password=secret";
     let url = format!("redis-sentinel://{}/orders?{login}", sentinel.addr());
-    let running = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let running = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     warm_up(&running).await;
-    eventually("the subscriber panics", SOON, async || has_panicked.load(Ordering::SeqCst)).await;
+    eventually("the subscriber panics", SHORTLY, async || has_panicked.load(Ordering::SeqCst))
+        .await;
 
     sentinels.fail_over().await;
 
-    let new = LockManager::builder().timeout(SOON).connect(sentinels.url()).await.unwrap();
+    let new = LockManager::builder().timeout(SHORTLY).connect(sentinels.url()).await.unwrap();
     let _held = new.lock("k").await.unwrap();
     // Sooner than the old master becomes a replica, and gets the lock that way.
     let has_followed = async || running.holder("k").await.is_ok_and(|holder| holder.is_some());
-    eventually("the manager uses the new master", SOON, has_followed).await;
+    eventually("the manager uses the new master", SHORTLY, has_followed).await;
 }

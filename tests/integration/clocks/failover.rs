@@ -7,8 +7,7 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::patience::{draw_fence, patient, wait_until};
-use crate::support::{FENCE_KEY, LONG_TTL, PATIENCE, ms, pttl};
+use crate::support::{FENCE_KEY, LONG_TTL, PATIENCE, draw_fence, ms, patient, pttl, wait_until};
 
 /// Starts a master with the right time, and two replicas whose clocks are this many seconds ahead.
 async fn start(ahead: i64) -> (Sentinels, [Clock; 2]) {

@@ -3,8 +3,7 @@
 use harness::{Clock, Postgres};
 
 use super::{HOUR, loses_a_lease_early};
-use crate::patience::{connect, draw_fence};
-use crate::support::{RENEWED_TTL, ms};
+use crate::support::{RENEWED_TTL, connect, draw_fence, ms};
 
 #[tokio::test]
 async fn loses_a_lease_early_when_the_clock_of_the_database_jumps_ahead() {

@@ -6,9 +6,9 @@ use lock_runtime::{LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 
 use super::setup;
-use crate::patience::{draw_fence, take_turn, wait_until, wait_until_watched};
 use crate::support::{
-    LONG_TTL, PATIENCE, acquire_after_failover, ms, shorten, wait_until_renewed_early,
+    LONG_TTL, PATIENCE, acquire_after_failover, draw_fence, ms, shorten, take_turn, wait_until,
+    wait_until_renewed_early, wait_until_watched,
 };
 
 #[tokio::test]

@@ -7,8 +7,7 @@ use harness::Cluster;
 use lock_runtime::{LockGuard, LockManager};
 use tokio::time::sleep;
 
-use crate::patience::connect;
-use crate::support::{PATIENCE, RENEWED_TTL, ms};
+use crate::support::{PATIENCE, RENEWED_TTL, connect, ms};
 
 #[tokio::test]
 async fn locks_and_hands_over_keys_of_all_slots() {

@@ -3,7 +3,7 @@
 use harness::{Server, eventually, run};
 use lock_runtime::LockManager;
 
-use crate::support::{Capture, SOON, rewriting_both};
+use crate::support::{Capture, SHORTLY, rewriting_both};
 
 #[tokio::test]
 async fn names_cluster_info_if_scripts_may_not_run_it() {
@@ -16,13 +16,13 @@ async fn names_cluster_info_if_scripts_may_not_run_it() {
     let mut redis = node.connection().await;
     run(&mut redis, &format!("CONFIG SET cluster-announce-port {}", relay.port())).await;
     run(&mut redis, "CLUSTER ADDSLOTSRANGE 0 16383").await;
-    eventually("the cluster is up", SOON * 2, async || {
+    eventually("the cluster is up", SHORTLY * 2, async || {
         let info = redis::cmd("CLUSTER").arg("INFO").query_async::<String>(&mut redis).await;
         info.unwrap().contains("cluster_state:ok")
     })
     .await;
 
-    let builder = LockManager::builder().timeout(SOON);
+    let builder = LockManager::builder().timeout(SHORTLY);
     let locks = builder.connect(format!("redis-cluster://{relay}")).await.unwrap();
 
     let warnings = capture.containing("scripts may not run");

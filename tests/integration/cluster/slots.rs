@@ -10,8 +10,10 @@ use lock_runtime::{LockError, LockManager};
 use tokio::sync::Mutex;
 
 use super::setup;
-use crate::patience::{assert_fails, draw_fence, take_turn, wait_until};
-use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, next_renewal, pttl};
+use crate::support::{
+    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, draw_fence, next_renewal, pttl, take_turn,
+    wait_until,
+};
 
 #[tokio::test]
 async fn follows_a_slot_to_another_node() {

@@ -4,8 +4,7 @@ use harness::Cluster;
 use lock_runtime::LockManager;
 
 use super::setup;
-use crate::patience::{connect, take_turn, wait_until};
-use crate::support::{LONG_TTL, ms};
+use crate::support::{LONG_TTL, connect, ms, take_turn, wait_until};
 
 async fn listed(locks: &LockManager) -> Vec<String> {
     locks.list("").await.unwrap().iter().map(|(key, _)| key.to_string()).collect()

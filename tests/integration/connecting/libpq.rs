@@ -11,8 +11,9 @@ use harness::{Certificates, Child, Postgres, Proxy, program};
 use lock_runtime::LockManager;
 use tokio_postgres::{Client, NoTls};
 
-use crate::patience::{assert_fails, connect, patient, take_turn, wait_until};
-use crate::support::{Capture, PATIENCE, SOON};
+use crate::support::{
+    Capture, PATIENCE, SHORTLY, assert_fails, connect, patient, take_turn, wait_until,
+};
 
 /// Server, database, user, encryption and client certificate of connections.
 const CONNECTIONS: &str = "SELECT DISTINCT concat_ws(' ', current_setting('port'), datname, usename, \
@@ -349,7 +350,7 @@ async fn keeps_certificates_whose_files_have_vanished() {
     write(&server.dir().join("data/server.key"), stranger.1);
     server.shut_down().await;
     server.restart().await;
-    assert_fails(locks.lock("k").wait(SOON).await, "invalid peer certificate");
+    assert_fails(locks.lock("k").wait(SHORTLY).await, "invalid peer certificate");
 }
 
 #[tokio::test]

@@ -10,8 +10,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::patience::{assert_fails, connect, wait_until};
-use crate::support::{PATIENCE, ms};
+use crate::support::{PATIENCE, assert_fails, connect, ms, wait_until};
 
 /// A limit that a test does not outlast.
 const LONG: Duration = ms(600_000);

@@ -11,10 +11,9 @@ use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use crate::cluster::start_with_tls;
-use crate::patience::{assert_fails, connect, patient};
 use crate::support::{
-    Capture, LONG_TTL, PATIENCE, SOON, ms, occupy, queued_words, rewriting_both, setup,
-    wait_for_waiters, wait_until_absent, warm_up,
+    Capture, LONG_TTL, PATIENCE, SHORTLY, assert_fails, connect, ms, occupy, patient, queued_words,
+    rewriting_both, setup, wait_for_waiters, wait_until_absent, warm_up,
 };
 
 /// Checks that servers that are announced by address are accepted with a certificate for `localhost`, but only if the
@@ -114,7 +113,7 @@ async fn assert_waits_for_credentials(url: String, user: &'static str, password:
         sleep(ms(1_500)).await;
         Ok::<_, Infallible>((user.to_owned(), password.to_owned()))
     };
-    let builder = LockManager::builder().connect_timeout(SOON * 12).credentials(fetch);
+    let builder = LockManager::builder().connect_timeout(SHORTLY * 12).credentials(fetch);
     let locks = builder.connect(&url).await.expect(&url);
     let guard = locks.lock("k").wait(PATIENCE).await.expect(&url);
     guard.release().await.expect(&url);

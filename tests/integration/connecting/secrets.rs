@@ -7,8 +7,7 @@ use harness::{Certificates, Etcd, Sentinels, Server, ZooKeeper};
 use lock_runtime::Builder;
 
 use super::libpq::{Setup, write};
-use crate::patience::patient;
-use crate::support::Capture;
+use crate::support::{Capture, patient};
 
 const PASSWORD: &str = "zqxjkvwpygfbmhdu";
 

@@ -5,8 +5,7 @@ use std::{env, fs};
 
 use harness::{Child, Etcd, Postgres, Server};
 
-use crate::patience::{connect, take_turn};
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, connect, take_turn};
 
 const URLS: &str = "SOCKET_OPTIONS_TEST_URLS";
 

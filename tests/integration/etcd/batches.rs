@@ -5,8 +5,7 @@ use harness::{Etcd, Proxy};
 use lock_runtime::{LockError, LockGuard, LockManager};
 
 use super::compact;
-use crate::patience::{connect, wait_until};
-use crate::support::ms;
+use crate::support::{connect, ms, wait_until};
 
 /// Requests `count` locks at once.
 async fn take(locks: &LockManager, key: &str, count: usize) -> Vec<Result<LockGuard, LockError>> {

@@ -6,7 +6,7 @@ use futures_util::stream::{self, StreamExt as _};
 use harness::Etcd;
 
 use super::batches::leases;
-use crate::patience::{connect, take_turn, wait_until};
+use crate::support::{connect, take_turn, wait_until};
 
 #[tokio::test]
 async fn locks_while_logins_are_turned_on_and_off() {

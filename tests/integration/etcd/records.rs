@@ -7,8 +7,7 @@ use harness::Etcd;
 use lock_runtime::LockManager;
 
 use super::{revoke_lease_of, setup};
-use crate::patience::connect;
-use crate::support::LONG_TTL;
+use crate::support::{LONG_TTL, connect};
 
 async fn succeed(locks: &LockManager, key: String) {
     let guard = locks.lock(key).once(Duration::from_secs(86_400)).await.unwrap();

@@ -6,8 +6,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{keys, setup};
-use crate::patience::{connect, take_turn, wait_until};
-use crate::support::{LONG_TTL, ms};
+use crate::support::{LONG_TTL, connect, ms, take_turn, wait_until};
 
 #[tokio::test]
 async fn logs_in_again_when_the_login_has_expired() {

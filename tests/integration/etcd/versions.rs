@@ -3,8 +3,7 @@
 use harness::{Etcd, program};
 use tracing::Level;
 
-use crate::patience::{patient, take_turn};
-use crate::support::Capture;
+use crate::support::{Capture, patient, take_turn};
 
 #[tokio::test]
 async fn warns_about_or_refuses_an_old_version() {

@@ -5,10 +5,9 @@ use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
 use super::{MEMBERS, enqueue, members, reader};
-use crate::patience::{assert_fails, wait_until_watched};
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, connect_restricted, count_keys, ms, next_renewal, permissions,
-    pttl, setup,
+    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect_restricted, count_keys, ms,
+    next_renewal, permissions, pttl, setup, wait_until_watched,
 };
 
 #[tokio::test]

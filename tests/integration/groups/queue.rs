@@ -6,9 +6,9 @@ use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
 use super::{MEMBERS, enqueue, members, reader};
-use crate::patience::{connect, take_turn};
 use crate::support::{
-    LONG_TTL, PATIENCE, count_keys, last_poll_interval, ms, occupy, setup, wait_for_waiters,
+    LONG_TTL, PATIENCE, connect, count_keys, last_poll_interval, ms, occupy, setup, take_turn,
+    wait_for_waiters,
 };
 
 #[tokio::test]

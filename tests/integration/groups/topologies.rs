@@ -4,8 +4,7 @@ use harness::{Cluster, Sentinels};
 use lock_runtime::{LockError, LockManager};
 
 use super::{enqueue, members, reader};
-use crate::patience::{take_turn, wait_until};
-use crate::support::{Group, LONG_TTL, RENEWED_TTL, next_renewal};
+use crate::support::{Group, LONG_TTL, RENEWED_TTL, next_renewal, take_turn, wait_until};
 
 async fn record(locks: &LockManager, key: &str) {
     let guard = locks.lock(key).once(LONG_TTL).await.unwrap();

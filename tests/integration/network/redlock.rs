@@ -7,11 +7,11 @@ use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use super::{acquire_on, connect, wait_until_due, wait_until_empty};
-use crate::patience::{
-    assert_expires, assert_fails, succeed_holder, take_turn, wait_until, warmed,
-};
 use crate::redlock::assert_stays_fast;
-use crate::support::{PATIENCE, RENEWED_TTL, ms, next_renewal};
+use crate::support::{
+    PATIENCE, RENEWED_TTL, assert_expires, assert_fails, ms, next_renewal, succeed_holder,
+    take_turn, wait_until, warmed,
+};
 
 /// Starts five servers: two on one node, and three on nodes of their own.
 async fn start(network: &Network) -> (Node, Vec<Server>, String) {

@@ -9,10 +9,9 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{Data, LIMIT, acquire_on, connect, wait_until_due, wait_until_empty};
-use crate::patience::{assert_fails, draw_fence, wait_until};
 use crate::support::{
-    LONG_TTL, PATIENCE, acquire_after_failover, ms, shorten, wait_until_absent,
-    wait_until_renewed_early, warm_up,
+    LONG_TTL, PATIENCE, acquire_after_failover, assert_fails, draw_fence, ms, shorten, wait_until,
+    wait_until_absent, wait_until_renewed_early, warm_up,
 };
 
 const TTL: Duration = ms(5_000);

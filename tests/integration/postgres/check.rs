@@ -3,7 +3,7 @@
 use lock_runtime::LockManager;
 
 use super::{LEASES, client, count, setup};
-use crate::patience::wait_until;
+use crate::support::wait_until;
 
 #[tokio::test]
 async fn leaves_no_row_and_fails_while_the_database_is_read_only() {

@@ -5,8 +5,7 @@ use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, postgres};
 
 use super::{APP, VERSION_3, client, count, prepare, setup, until, url_as};
-use crate::patience::{connect, wait_until};
-use crate::support::{PATIENCE, ms};
+use crate::support::{PATIENCE, connect, ms, wait_until};
 
 #[tokio::test]
 async fn leases_outlive_a_crash_with_asynchronous_commits() {

@@ -7,8 +7,7 @@ use lock_runtime::{LockManager, LossCause};
 use tokio::time::{sleep, timeout};
 
 use super::{client, until};
-use crate::patience::{draw_fence, take_turn};
-use crate::support::{LONG_TTL, PATIENCE, SOON, ms};
+use crate::support::{LONG_TTL, PATIENCE, SHORTLY, draw_fence, ms, take_turn};
 
 /// Starts a server with a standby, and returns the URL of both.
 async fn start(is_synchronous: bool) -> (Postgres, Postgres, String) {
@@ -47,7 +46,7 @@ async fn keep_over_promotion(stop: fn(&Postgres)) {
     let fence = guard.fence().unwrap();
     stop(&server);
     standby.promote().await;
-    let error = others.lock("k").wait(SOON).await.unwrap_err();
+    let error = others.lock("k").wait(SHORTLY).await.unwrap_err();
     assert!(error.is_busy(), "{error}");
     guard.run(sleep(ms(9_000))).await.unwrap(); // renewed by the new server
     drop(guard);

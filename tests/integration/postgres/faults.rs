@@ -10,8 +10,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{WAITERS, client, count, setup, until, url_through};
-use crate::patience::{connect, outlast_ttl, succeed_holder, take_turn};
-use crate::support::{AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, ms};
+use crate::support::{
+    AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, connect, ms, outlast_ttl, succeed_holder, take_turn,
+};
 
 /// With the isolation level `serializable`, statements fail that are in each other's way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

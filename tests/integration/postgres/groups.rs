@@ -12,8 +12,7 @@ use super::{
     LEASES, MEMBERS, WAITERS, client, count, end_backends, prepare, release_all, setup, take_all,
     until,
 };
-use crate::patience::{connect, take_turn, wait_until};
-use crate::support::{LONG_TTL, PATIENCE, ms};
+use crate::support::{LONG_TTL, PATIENCE, connect, ms, take_turn, wait_until};
 
 /// A request of a reader that waits for `k`, and polls only when the test does.
 const READER: &str = "SELECT count(*) FROM lock_runtime.acquire_members(\

@@ -7,8 +7,7 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::Client;
 
 use super::{LEASES, WAITERS, client, count, prepare, until, url_as, url_through};
-use crate::patience::patient;
-use crate::support::{LONG_TTL, PATIENCE, ms};
+use crate::support::{LONG_TTL, PATIENCE, ms, patient};
 
 /// Counts the requests that join a queue or poll in it.
 const COUNT_REQUESTS: &str = "

@@ -5,8 +5,7 @@ use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
 use super::{LEASES, WAITERS, client, count, prepare, release_all, take_all, until, url_through};
-use crate::patience::{connect, take_turn};
-use crate::support::{PATIENCE, ms};
+use crate::support::{PATIENCE, connect, ms, take_turn};
 
 /// Returns a manager whose connections through a proxy are both open.
 async fn behind_proxy() -> (Postgres, Proxy, LockManager) {

@@ -8,8 +8,9 @@ use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, postgres};
 
 use super::{APP, LEASES, WAITERS, client, count, end_backends, prepare, until, url_as};
-use crate::patience::{connect, patient, take_turn, wait_until};
-use crate::support::{Capture, LONG_TTL, PATIENCE, SOON, ms};
+use crate::support::{
+    Capture, LONG_TTL, PATIENCE, SHORTLY, connect, ms, patient, take_turn, wait_until,
+};
 
 /// Returns a description of the error unless it is a refusal with this advice, and without a password.
 fn complaint(case: &str, error: Option<LockError>, advice: &str) -> Option<String> {
@@ -27,8 +28,8 @@ async fn try_each_request(url: &str, advice: &str) -> Vec<String> {
     let errors = tokio::join!(
         async { patient().connect(url).await.err() },
         async { lazy().lock("k").await.err() },
-        async { lazy().lock("k").wait(SOON).await.err() },
-        async { lazy().lock("k").permits(2).wait(SOON).await.err() },
+        async { lazy().lock("k").wait(SHORTLY).await.err() },
+        async { lazy().lock("k").permits(2).wait(SHORTLY).await.err() },
         async { lazy().record("k").await.err() },
         async { lazy().list("").await.err() },
     );
@@ -83,7 +84,7 @@ async fn assert_refuses_wrong_logins(server: &Postgres) {
         for address in [server.addr(), pooler.addr()] {
             let url = format!("postgres://{login}@{address}/{path}");
             let locks = patient().connect_lazy(&*url).unwrap();
-            complaints.extend(complaint(&url, locks.lock("k").wait(SOON).await.err(), advice));
+            complaints.extend(complaint(&url, locks.lock("k").wait(SHORTLY).await.err(), advice));
         }
     }
     let url = format!("postgres://app:wrong-s3cret@{}/postgres", pooler.addr());

@@ -9,8 +9,7 @@ use tokio::time::sleep;
 use tokio_postgres::Client;
 
 use super::{WAITERS, count, prepare, setup, until};
-use crate::patience::{connect, wait_until};
-use crate::support::{assert_polling_waiter_is_served, ms};
+use crate::support::{assert_polling_waiter_is_served, connect, ms, wait_until};
 
 /// The limits of requests, as SQL.
 const PLAIN: &str = "1";

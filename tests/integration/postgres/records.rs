@@ -4,8 +4,7 @@ use harness::Postgres;
 use lock_runtime::{LockManager, LockRequest, postgres};
 
 use super::{APP, RECORDS, VERSION_5, client, count, prepare, run_once, until, url_as};
-use crate::patience::{assert_fails, connect};
-use crate::support::LONG_TTL;
+use crate::support::{LONG_TTL, assert_fails, connect};
 
 const VALUES: &str = "SELECT count(*) FROM lock_runtime.done_value";
 

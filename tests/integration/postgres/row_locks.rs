@@ -6,8 +6,7 @@ use lock_runtime::LossCause;
 use tokio::time::sleep;
 
 use super::{WAITERS, client, count, end_backends, release_all, setup, take_all, until};
-use crate::patience::{patient, take_turn};
-use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms};
+use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms, patient, take_turn};
 
 #[tokio::test]
 async fn uncommitted_release_affects_only_its_key() {

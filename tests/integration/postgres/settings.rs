@@ -6,8 +6,7 @@ use lock_runtime::{LockError, LockManager, postgres};
 use tokio_postgres::error::SqlState;
 
 use super::{client, count, prepare, release_all, run_once, setup, take_all, url_as};
-use crate::patience::{connect, take_turn};
-use crate::support::{PATIENCE, ms};
+use crate::support::{PATIENCE, connect, ms, take_turn};
 
 #[tokio::test]
 async fn read_only_role_sees_locks_and_changes_none() {

@@ -9,8 +9,9 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::sleep;
 
 use super::{WAITERS, client, count, prepare, setup, until, url_as};
-use crate::patience::{assert_fails, connect, patient, take_turn, wait_until};
-use crate::support::{LONG_TTL, PATIENCE, ms};
+use crate::support::{
+    LONG_TTL, PATIENCE, assert_fails, connect, ms, patient, take_turn, wait_until,
+};
 
 /// Takes a lock, and hands it over. Returns how long the hand-over took.
 async fn exercise(locks: &LockManager) -> Duration {

@@ -7,8 +7,9 @@ use lock_runtime::{LockError, postgres};
 use tokio::time::sleep;
 
 use super::{client, count, setup};
-use crate::patience::{assert_fails, connect, outlast_ttl, take_turn};
-use crate::support::{AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, ms};
+use crate::support::{
+    AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, outlast_ttl, take_turn,
+};
 
 /// A holder that stands still keeps the next one out for as long as its transaction is open.
 #[tokio::test]

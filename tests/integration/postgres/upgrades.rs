@@ -10,8 +10,10 @@ use super::{
     APP, VERSION_3, VERSION_5, VERSION_6, WAITERS, client, count, prepare, release_all, run_once,
     take_all, until, url_as, version_4,
 };
-use crate::patience::{assert_fails, connect, outlast_ttl, patient, take_turn, wait_until};
-use crate::support::{Capture, PATIENCE, RENEWED_TTL, SOON};
+use crate::support::{
+    Capture, PATIENCE, RENEWED_TTL, SHORTLY, assert_fails, connect, outlast_ttl, patient,
+    take_turn, wait_until,
+};
 
 const VERSION: &str = "SELECT lock_runtime.version()::bigint";
 const CURRENT: i64 = 7;
@@ -338,9 +340,9 @@ async fn refuses_groups_and_records_until_the_owner_upgrades() {
         let locks = connect(url_as(&server, "app")).await;
         let plain = locks.lock("plain").await.unwrap();
         for request in
-            [locks.lock("a").shared(), locks.lock("b").permits(2), locks.lock("c").once(SOON)]
+            [locks.lock("a").shared(), locks.lock("b").permits(2), locks.lock("c").once(SHORTLY)]
         {
-            assert_fails(request.wait(SOON).await, "need version 5 of the schema");
+            assert_fails(request.wait(SHORTLY).await, "need version 5 of the schema");
         }
         assert_eq!(locks.inspect("plain").await.unwrap().unwrap().members.unwrap(), []);
 

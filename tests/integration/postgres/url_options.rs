@@ -7,7 +7,7 @@ use harness::{Certificates, Child, Postgres};
 use lock_runtime::LockManager;
 
 use super::{client, end_backends};
-use crate::support::{Capture, SOON};
+use crate::support::{Capture, SHORTLY};
 
 #[tokio::test]
 async fn warns_that_a_schema_does_not_separate_locks() {
@@ -25,7 +25,7 @@ async fn warns_that_a_schema_does_not_separate_locks() {
     ] {
         let warnings = || capture.containing("does not separate locks");
         let before = warnings().len();
-        let builder = LockManager::builder().timeout(SOON).key_prefix(prefix);
+        let builder = LockManager::builder().timeout(SHORTLY).key_prefix(prefix);
         builder.connect(format!("{}?{query}", server.url())).await.unwrap();
         let events = warnings().split_off(before);
         let options: Vec<_> = events.iter().map(|event| &*event.fields["option"]).collect();
@@ -37,7 +37,7 @@ async fn warns_that_a_schema_does_not_separate_locks() {
 async fn knows_the_options_of_libpq_18() {
     let server = Postgres::start().await;
     let connect = async |query: &str| {
-        LockManager::builder().timeout(SOON).connect(format!("{}?{query}", server.url())).await
+        LockManager::builder().timeout(SHORTLY).connect(format!("{}?{query}", server.url())).await
     };
     let ignored = "min_protocol_version=3.0&sslkeylogfile=keys.log&oauth_client_id=a&oauth_issuer=b&\
                    oauth_client_secret=c&oauth_scope=d";
@@ -51,11 +51,11 @@ async fn reconnects_without_reading_the_system_roots_again() {
     const URL: &str = "ROOTS_TEST_URL";
     if let Ok(url) = env::var(URL) {
         // In the process whose system trusts the authority of the test.
-        let builder = LockManager::builder().timeout(SOON);
+        let builder = LockManager::builder().timeout(SHORTLY);
         let locks = builder.connect(format!("{url}?sslrootcert=system")).await.unwrap();
         fs::write(env::var("SSL_CERT_FILE").unwrap(), Certificates::generate().root()).unwrap();
         end_backends(&client(&url).await).await;
-        return locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+        return locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
     }
     let (mut server, certificates) = (Postgres::start().await, Certificates::generate());
     let data = server.dir().join("data");
@@ -70,5 +70,5 @@ async fn reconnects_without_reading_the_system_roots_again() {
     let roots = certificates.authority().display().to_string();
     let child =
         Child::this_test(&[(URL, &server.url()), ("SSL_CERT_FILE", &roots), ("SSL_CERT_DIR", "")]);
-    child.line_matching("test result: ok. 1 passed", SOON * 4).await;
+    child.line_matching("test result: ok. 1 passed", SHORTLY * 4).await;
 }

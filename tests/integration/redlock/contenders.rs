@@ -10,8 +10,9 @@ use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
 use super::through_proxies;
-use crate::patience::{connect, wait_until, warmed};
-use crate::support::{AT_ONCE, Group, LONG_TTL, PATIENCE, is_script, ms, occupy};
+use crate::support::{
+    AT_ONCE, Group, LONG_TTL, PATIENCE, connect, is_script, ms, occupy, wait_until, warmed,
+};
 
 const CONTENDERS: usize = 20;
 

@@ -4,8 +4,7 @@ use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::patience::{connect, draw_fence};
-use crate::support::{FENCE_KEY, Group, PATIENCE, ms};
+use crate::support::{FENCE_KEY, Group, PATIENCE, connect, draw_fence, ms};
 
 async fn fence(locks: &LockManager) -> u64 {
     draw_fence(locks.lock("k").wait(PATIENCE)).await.get()

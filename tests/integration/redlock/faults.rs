@@ -6,8 +6,10 @@ use harness::{Mode, Proxy, redlock_url, run};
 use lock_runtime::LockManager;
 
 use super::assert_stays_fast;
-use crate::patience::{assert_expires, assert_fails, take_turn, wait_until, warmed};
-use crate::support::{AT_ONCE, Group, PATIENCE, RENEWED_TTL, ms, next_renewal};
+use crate::support::{
+    AT_ONCE, Group, PATIENCE, RENEWED_TTL, assert_expires, assert_fails, ms, next_renewal,
+    take_turn, wait_until, warmed,
+};
 
 #[tokio::test]
 async fn works_without_two_of_five_servers() {

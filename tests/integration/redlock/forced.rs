@@ -4,7 +4,7 @@ use harness::{Server, eventually, redlock_url, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{SOON, ms};
+use crate::support::{SHORTLY, ms};
 
 async fn start() -> (Vec<Server>, String) {
     let mut servers = Vec::new();
@@ -20,12 +20,13 @@ async fn force_after(
     command: &str,
 ) -> (Vec<Server>, String, Result<bool, lock_runtime::LockError>) {
     let (servers, url) = start().await;
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     let _held = locks.lock("k").ttl(ms(60_000)).await.unwrap();
     let token = locks.holder("k").await.unwrap().unwrap().token.to_string();
     for server in &servers {
         let mut redis = server.connection().await;
-        eventually("the server has voted", SOON, async || redis.exists("k").await.unwrap()).await;
+        eventually("the server has voted", SHORTLY, async || redis.exists("k").await.unwrap())
+            .await;
         run(&mut redis, command).await;
     }
     let released = locks.force_release("k", &token).await;

@@ -5,8 +5,10 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::patience::{assert_fails, connect, outlast_ttl, take_turn, wait_until};
-use crate::support::{Group, LONG_TTL, PATIENCE, RENEWED_TTL, ms};
+use crate::support::{
+    Group, LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, outlast_ttl, take_turn,
+    wait_until,
+};
 
 #[tokio::test]
 async fn grants_no_lease_from_a_server_that_lost_its_data() {

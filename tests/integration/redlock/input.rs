@@ -6,8 +6,7 @@ use harness::Server;
 use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 
-use crate::patience::connect;
-use crate::support::{Group, PATIENCE, RENEWED_TTL, SOON};
+use crate::support::{Group, PATIENCE, RENEWED_TTL, SHORTLY, connect};
 
 #[tokio::test]
 async fn rejects_lists_without_a_clear_majority() {
@@ -24,7 +23,7 @@ async fn rejects_lists_without_a_clear_majority() {
     ] {
         let began = Instant::now();
         let error = LockManager::connect(url).await.unwrap_err();
-        assert!(began.elapsed() < SOON, "{url}");
+        assert!(began.elapsed() < SHORTLY, "{url}");
         assert!(matches!(error, LockError::NotConfigured { .. }), "{url}: {error}");
         let shown = format!("{error} {error:?}");
         assert!(shown.contains(text) && !shown.contains("sesame"), "{url}: {error}");

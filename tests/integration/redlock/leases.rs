@@ -5,8 +5,7 @@ use lock_runtime::LossCause;
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::patience::{outlast_ttl, warmed};
-use crate::support::{Group, PATIENCE, RENEWED_TTL};
+use crate::support::{Group, PATIENCE, RENEWED_TTL, outlast_ttl, warmed};
 
 #[tokio::test]
 async fn loses_a_lease_that_a_majority_has_lost() {

@@ -3,8 +3,7 @@
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::patience::wait_until;
-use crate::support::{Group, is_script, ms};
+use crate::support::{Group, is_script, ms, wait_until};
 
 async fn wait_for_redlock(count: usize) {
     let group = Group::start(3).await;

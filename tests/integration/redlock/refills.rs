@@ -9,9 +9,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::through_proxies;
-use crate::patience::{connect, wait_until};
 use crate::support::{
-    Group, LONG_TTL, PATIENCE, RENEWED_TTL, ms, next_renewal, occupy, woken_within,
+    Group, LONG_TTL, PATIENCE, RENEWED_TTL, connect, ms, next_renewal, occupy, wait_until,
+    woken_within,
 };
 
 /// Takes `k` while the last server has another client's vote, which is then given back. The proxy still holds the

@@ -2,7 +2,7 @@
 
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{FENCE_KEY, Group, SOON};
+use crate::support::{FENCE_KEY, Group, SHORTLY};
 
 #[tokio::test]
 async fn takes_one_request_and_no_counter() {
@@ -12,7 +12,7 @@ async fn takes_one_request_and_no_counter() {
     group.servers[2].kill();
     let log = group.servers[0].log();
 
-    let guard = locks.lock("k").ttl(SOON * 6).await.unwrap();
+    let guard = locks.lock("k").ttl(SHORTLY * 6).await.unwrap();
 
     log.settle().await;
     assert_eq!(log.count(|entry| entry.is("GET") && entry.has("k")), 1, "{:?}", log.entries());

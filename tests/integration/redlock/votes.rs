@@ -10,9 +10,9 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::through_proxies;
-use crate::patience::{assert_fails, take_turn};
 use crate::support::{
-    AT_ONCE, FENCE_KEY, Group, LONG_TTL, PATIENCE, RENEWED_TTL, ms, occupy, pttl, wait_until_absent,
+    AT_ONCE, FENCE_KEY, Group, LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, ms, occupy, pttl,
+    take_turn, wait_until_absent,
 };
 
 #[tokio::test]

@@ -9,10 +9,9 @@ use lock_runtime::{Builder, LockError, LockManager, LossCause};
 use redis::AsyncTypedCommands as _;
 use tokio::time::{sleep, timeout};
 
-use crate::patience::{assert_fails, patient, take_turn, wait_until};
 use crate::support::{
-    AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, is_acquire, is_renewal, ms, poll_once,
-    wait_for_waiters, wait_until_absent, warm_up,
+    AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, is_acquire, is_renewal, ms, patient,
+    poll_once, take_turn, wait_for_waiters, wait_until, wait_until_absent, warm_up,
 };
 
 /// Returns a builder for a test that reads the server's count of acknowledgements. The server waits half a timeout for

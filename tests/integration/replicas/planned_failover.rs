@@ -11,8 +11,7 @@ use lock_runtime::{LockManager, LockRequest};
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
-use crate::patience::{connect, wait_until};
-use crate::support::{PATIENCE, ms, wait_for_waiters};
+use crate::support::{PATIENCE, connect, ms, wait_for_waiters, wait_until};
 
 /// Waiters whose connections stay, and those that reconnect to the new master.
 const STAY: usize = 6;

@@ -3,8 +3,7 @@
 use harness::{Sentinels, run};
 use lock_runtime::LockManager;
 
-use crate::patience::{assert_fails, connect, take_turn};
-use crate::support::ms;
+use crate::support::{assert_fails, connect, ms, take_turn};
 
 /// The other two sentinels do not monitor the service.
 #[tokio::test]

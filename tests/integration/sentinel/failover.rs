@@ -10,10 +10,10 @@ use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
-use crate::patience::{draw_fence, outlast_ttl, take_turn, wait_until};
 use crate::support::{
-    FENCE_KEY, LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, clients, ms, shorten,
-    wait_for_waiters, wait_until_renewed, wait_until_renewed_early,
+    FENCE_KEY, LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, clients, draw_fence, ms,
+    outlast_ttl, shorten, take_turn, wait_for_waiters, wait_until, wait_until_renewed,
+    wait_until_renewed_early,
 };
 
 #[tokio::test]

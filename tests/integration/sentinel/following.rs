@@ -7,7 +7,7 @@ use harness::{Certificates, Sentinels, Server, eventually, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{Capture, SOON, ms, warm_up};
+use crate::support::{Capture, SHORTLY, ms, warm_up};
 
 /// Starts sentinels that begin no failover of their own when the machine is busy, and abort none.
 async fn start() -> Sentinels {
@@ -24,7 +24,7 @@ async fn run_on_sentinels(sentinels: &Sentinels, command: &str) {
 }
 
 async fn connect(url: &str) -> LockManager {
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     warm_up(&locks).await;
     locks
 }
@@ -54,7 +54,7 @@ async fn assert_excludes_a_new_process(sentinels: &Sentinels, running: &LockMana
     let _held = new.lock("k").await.unwrap();
     running.lock("k").await.expect_err("two processes hold the lock");
     let has_followed = async || running.lock("k").await.unwrap_err().is_busy();
-    eventually("the running process uses the new master", SOON * 6, has_followed).await;
+    eventually("the running process uses the new master", SHORTLY * 6, has_followed).await;
 }
 
 /// The manager knows `epoch` when `count` sentinels are set up anew. Their first failover has the epoch 1.
@@ -94,7 +94,7 @@ async fn follows_another_master_under_the_same_epoch() {
     run(&mut new, "REPLICAOF NO ONE").await;
     recreate(&mut sentinels, 3, 1, 0).await;
 
-    eventually("the new master grants locks", SOON * 2, async || {
+    eventually("the new master grants locks", SHORTLY * 2, async || {
         let guard = running.lock("k").await;
         guard.is_ok() && new.exists("k").await.unwrap()
     })
@@ -145,11 +145,11 @@ async fn warns_of_each_sentinel_that_it_cannot_follow() {
     run(&mut redis, "CLIENT KILL USER app").await;
 
     let warnings = || capture.containing("a sentinel cannot be followed");
-    eventually("three warnings are logged", SOON * 2, async || warnings().len() >= 3).await;
+    eventually("three warnings are logged", SHORTLY * 2, async || warnings().len() >= 3).await;
     // The second refused login from now shows that the manager has tried again since its warning.
     let mut redis = locked.connection().await;
     run(&mut redis, "ACL LOG RESET").await;
-    eventually("the manager tries again", SOON * 2, async || {
+    eventually("the manager tries again", SHORTLY * 2, async || {
         let log = redis::cmd("ACL").arg("LOG").query_async(&mut redis).await.unwrap();
         let log: Vec<std::collections::BTreeMap<String, redis::Value>> = log;
         log.iter().any(|entry| matches!(entry["count"], redis::Value::Int(2..)))
@@ -177,7 +177,7 @@ async fn warns_once_of_sentinels_that_the_url_does_not_name() {
     let _partial = connect(&url_without_the_leader(&sentinels)).await;
 
     let warnings = || capture.containing("name all sentinels in the URL");
-    eventually("the warning is logged", SOON, async || !warnings().is_empty()).await;
+    eventually("the warning is logged", SHORTLY, async || !warnings().is_empty()).await;
     let counts: Vec<_> = warnings()
         .iter()
         .map(|it| [&it.fields["named"], &it.fields["known"]].map(String::clone))
@@ -200,12 +200,12 @@ async fn loses_no_write_while_the_master_pauses_its_clients() {
     let writes = async {
         // For a second after the promotion, the sentinels still name the old master.
         let mut operator = old.connection().await;
-        eventually("a replica has left the old master", SOON * 6, async || {
+        eventually("a replica has left the old master", SHORTLY * 6, async || {
             let info = redis::cmd("INFO").arg("replication").query_async(&mut operator).await;
             info.is_ok_and(|info: String| !info.contains("connected_slaves:2"))
         })
         .await;
-        let taken = locks.lock("taken").ttl(ms(60_000)).wait(SOON * 4).into_future();
+        let taken = locks.lock("taken").ttl(ms(60_000)).wait(SHORTLY * 4).into_future();
         tokio::join!(taken, paid.release()).0
     };
     let (taken, ()) = tokio::join!(writes, sentinels.fail_over());
@@ -213,7 +213,7 @@ async fn loses_no_write_while_the_master_pauses_its_clients() {
     let _taken = taken.unwrap();
     let new = connect(&sentinels.url()).await;
     assert!(new.lock("taken").await.unwrap_err().is_busy());
-    assert!(new.lock("paid").once(SOON).wait(SOON * 4).await.unwrap_err().is_done());
+    assert!(new.lock("paid").once(SHORTLY).wait(SHORTLY * 4).await.unwrap_err().is_done());
 }
 
 /// The servers are announced by their IP address, and each has a certificate for the name of its machine only.
@@ -235,7 +235,8 @@ async fn follows_with_a_certificate_for_each_machine() {
     }
     let connect = async |url: String| {
         let (certificate, key) = certificates.client();
-        let builder = LockManager::builder().timeout(SOON).root_certificates(certificates.root());
+        let builder =
+            LockManager::builder().timeout(SHORTLY).root_certificates(certificates.root());
         builder.client_certificate(certificate, key).connect(url).await
     };
     let one_name = sentinels.url().replacen("127.0.0.1", first, 1);
@@ -244,7 +245,7 @@ async fn follows_with_a_certificate_for_each_machine() {
 
     sentinels.fail_over().await;
 
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
     let error = connect(one_name).await.expect_err("the URL lacks the name of the new master");
     assert!(error.to_string().contains("not valid for name"), "{error}");
 }

@@ -9,9 +9,9 @@ use lock_runtime::{LockGuard, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::patience::{connect, patient, wait_until, warmed};
 use crate::support::{
-    LONG_TTL, PATIENCE, ms, permissions, pttl, wait_for_waiters, wait_until_absent, warm_up,
+    LONG_TTL, PATIENCE, connect, ms, patient, permissions, pttl, wait_for_waiters, wait_until,
+    wait_until_absent, warm_up, warmed,
 };
 
 const KEEP: Duration = ms(600_000);

@@ -5,8 +5,7 @@ use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::server::{Server, on_both};
-use crate::patience::wait_until;
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, wait_until};
 
 on_both!(gives_a_foreign_entry_the_limit_one, hands_over_one_of_many_permits);
 

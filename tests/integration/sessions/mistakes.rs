@@ -9,8 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::patience::{connect, patient, take_turn, wait_until};
-use crate::support::{LONG_TTL, is_refused};
+use crate::support::{LONG_TTL, connect, is_refused, patient, take_turn, wait_until};
 
 fn assert_refusal(error: &LockError, cause: &str) {
     let text = error.to_string();

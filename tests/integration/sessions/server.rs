@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use harness::{Etcd, Proxy, ZooKeeper};
 use lock_runtime::LockManager;
 
-use crate::patience::connect;
-use crate::support::ms;
+use crate::support::{connect, ms};
 
 pub(super) enum Server {
     Etcd(Etcd),

@@ -6,8 +6,7 @@ use harness::{Mode, eventually};
 use tokio::time::sleep;
 
 use super::server::{Server, on_both};
-use crate::patience::take_turn;
-use crate::support::{PATIENCE, RENEWED_TTL, ms};
+use crate::support::{PATIENCE, RENEWED_TTL, ms, take_turn};
 
 on_both!(
     accepts_slow_replies_within_the_timeout,

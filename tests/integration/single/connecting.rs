@@ -17,7 +17,7 @@ use std::fmt::Write as _;
 use lock_runtime::{LockError, LockManager};
 use tokio::time::timeout;
 
-use crate::support::{SOON, TIMEOUT};
+use crate::support::{SHORTLY, TIMEOUT};
 
 /// Returns all texts of an error in one string.
 fn all_texts(error: &LockError) -> String {
@@ -33,7 +33,7 @@ fn all_texts(error: &LockError) -> String {
 /// Returns the error of connecting, which comes before the default limit of ten seconds and contains no `secrets`.
 async fn refused(url: &str, secrets: &[&str]) -> LockError {
     let connecting = LockManager::builder().connect_timeout(TIMEOUT).connect(url);
-    let error = timeout(SOON, connecting).await.expect("connecting ends").expect_err(url);
+    let error = timeout(SHORTLY, connecting).await.expect("connecting ends").expect_err(url);
 
     let texts = all_texts(&error);
     for secret in secrets {

@@ -3,8 +3,7 @@
 use futures_util::FutureExt as _;
 use harness::{Etcd, Proxy};
 
-use crate::patience::{connect, take_turn};
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, connect, take_turn};
 
 #[tokio::test]
 async fn reconnects_without_another_login() {

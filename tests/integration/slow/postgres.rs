@@ -8,9 +8,8 @@ use lock_runtime::LockManager;
 use tokio::time::sleep;
 use tokio_postgres::Client;
 
-use crate::patience::{connect, take_turn, wait_until};
 use crate::postgres::{client, count};
-use crate::support::{Capture, LONG_TTL, PATIENCE, TIMEOUT, ms};
+use crate::support::{Capture, LONG_TTL, PATIENCE, TIMEOUT, connect, ms, take_turn, wait_until};
 
 /// Makes each commit that takes the lock `slow` last for this time. Like a flush, it cannot be cancelled.
 async fn delay_commits(server: &Postgres, delay: Duration) -> Client {

@@ -9,8 +9,7 @@ use lock_runtime::LockManager;
 use tokio::time::sleep;
 use tracing::Level;
 
-use crate::patience::{connect, take_turn, wait_until};
-use crate::support::{Capture, LONG_TTL, PATIENCE, TIMEOUT, ms};
+use crate::support::{Capture, LONG_TTL, PATIENCE, TIMEOUT, connect, ms, take_turn, wait_until};
 
 #[tokio::test]
 async fn logs_a_slow_server_and_its_recovery_once() {

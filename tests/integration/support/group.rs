@@ -8,7 +8,7 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 
-use super::{SOON, count_keys, warm_up};
+use super::{SHORTLY, count_keys, warm_up};
 
 /// Independent servers, each with a proxy and a connection to inspect it.
 pub(crate) struct Group {
@@ -58,7 +58,9 @@ impl Group {
     /// Waits until exactly this many servers have `key`.
     pub(crate) async fn wait_until_held_on(&mut self, key: &str, count: usize) {
         let what = format!("{count} servers have {key}");
-        eventually(&what, SOON, async || self.values(key).await.iter().flatten().count() == count)
-            .await;
+        eventually(&what, SHORTLY, async || {
+            self.values(key).await.iter().flatten().count() == count
+        })
+        .await;
     }
 }

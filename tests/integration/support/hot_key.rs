@@ -5,7 +5,7 @@ use lock_runtime::LockManager;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{EXPIRING_TTL, LONG, SOON, ms};
+use super::{EXPIRING_TTL, LONG, SHORTLY, ms};
 
 /// With this many waiters ahead, the store asks for a poll every 2.5 seconds.
 const RIVALS: usize = 40;
@@ -26,13 +26,13 @@ pub(crate) async fn assert_polling_waiter_is_served(notified: &LockManager, poll
             }
         });
     }
-    eventually("the rivals wait", SOON, async || queued().await == RIVALS).await;
+    eventually("the rivals wait", SHORTLY, async || queued().await == RIVALS).await;
     let waiter = tokio::spawn(polling.lock("k").ttl(EXPIRING_TTL).wait(LONG).into_future());
-    eventually("the waiter is last", SOON, async || queued().await == RIVALS + 1).await;
+    eventually("the waiter is last", SHORTLY, async || queued().await == RIVALS + 1).await;
     sleep(ms(500)).await; // lets its manager find out that no notifications arrive, which causes a poll
 
     guard.release().await.unwrap();
-    let turn = timeout(SOON * 4, waiter).await.expect("the waiter starves").unwrap().unwrap();
+    let turn = timeout(SHORTLY * 4, waiter).await.expect("the waiter starves").unwrap().unwrap();
     turn.release().await.unwrap();
     assert!(rivals.try_join_next().is_none(), "a rival has failed");
 }

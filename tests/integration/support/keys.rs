@@ -7,7 +7,7 @@ use harness::{eventually, run};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncTypedCommands as _, Script};
 
-use super::{LONG, SOON, millis};
+use super::{LONG, SHORTLY, millis};
 
 /// The beginning of the names of the fence counters, which stay; there is at most one for each slot.
 pub(crate) const FENCES: &str = "lock-runtime:fence:";
@@ -31,7 +31,7 @@ pub(crate) async fn pttl(redis: &mut MultiplexedConnection, key: &str) -> i64 {
 /// The key's remaining life grows only when the lock is renewed.
 pub(crate) async fn wait_until_renewed(redis: &mut MultiplexedConnection, key: &str, least: i64) {
     let mut before = pttl(redis, key).await;
-    eventually("the lock is renewed", SOON * 2, async || {
+    eventually("the lock is renewed", SHORTLY * 2, async || {
         let left = pttl(redis, key).await;
         left > mem::replace(&mut before, left) && left > least
     })
@@ -50,7 +50,7 @@ pub(crate) async fn shorten(redis: &mut MultiplexedConnection, key: &str) {
 /// Waits until a lock with a shortened key is renewed, long before that is due.
 pub(crate) async fn wait_until_renewed_early(redis: &mut MultiplexedConnection, key: &str) {
     let is_renewed = async || pttl(redis, key).await > SHORTENED;
-    eventually("the lock is renewed early", SOON, is_renewed).await;
+    eventually("the lock is renewed early", SHORTLY, is_renewed).await;
 }
 
 /// Waits until `key` does not exist.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use harness::{Proxy, Server, run};
 use lock_runtime::store::StoreError;
-use lock_runtime::{LockError, LockGuard, LockManager};
+use lock_runtime::{Builder, LockError, LockGuard, LockManager};
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
@@ -94,4 +94,21 @@ pub(crate) async fn connect_restricted(server: &Server, further: &str) -> LockMa
     let user = format!("ACL SETUSER app reset on >secret resetchannels {plain} {further}");
     run(&mut server.connection().await, user.trim_end()).await;
     LockManager::connect(server.url_as("app", "secret")).await.unwrap()
+}
+
+/// Returns a builder whose timeout a busy server keeps.
+pub(crate) fn patient() -> Builder {
+    LockManager::builder().timeout(Duration::from_secs(5))
+}
+
+/// Connects a [`patient`] manager.
+pub(crate) async fn connect(url: impl AsRef<str>) -> LockManager {
+    patient().connect(url.as_ref()).await.unwrap()
+}
+
+/// Connects a [`patient`] manager, and lets the server learn its scripts.
+pub(crate) async fn warmed(url: impl AsRef<str>) -> LockManager {
+    let locks = connect(url).await;
+    warm_up(&locks).await;
+    locks
 }

@@ -8,15 +8,11 @@ use std::time::Duration;
 use lock_runtime::Lease;
 use tokio::time::sleep;
 
-/// The limit for what should happen soon, on a busy machine.
-pub(crate) const SOON: Duration = Duration::from_secs(5);
+/// The limit for what should happen within a few requests, on a busy machine.
+pub(crate) const SHORTLY: Duration = Duration::from_secs(5);
 
 /// The limit for what should happen at once, on a busy machine. It shows nothing about a lease that is shorter.
 pub(crate) const AT_ONCE: Duration = Duration::from_secs(3);
-
-/// A limit that only guards against a hang. It is shorter than the default ttl, so that the expiry of a lock does not
-/// pass for its release.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A ttl that is not renewed during a test.
 pub(crate) const LONG_TTL: Duration = Duration::from_secs(100);

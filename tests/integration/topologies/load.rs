@@ -6,9 +6,9 @@ use lock_runtime::{LockError, LockGuard, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
-use crate::patience::wait_until;
 use crate::support::{
     Group, LONG_TTL, PATIENCE, RENEWED_TTL, count_keys, is_script, setup, wait_for_waiters,
+    wait_until,
 };
 
 /// Takes and releases free locks without a wait, beside a lease that has to last.

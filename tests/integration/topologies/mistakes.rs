@@ -6,8 +6,7 @@ use lock_runtime::LockManager;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::patience::assert_fails;
-use crate::support::{SOON, is_refused, ms};
+use crate::support::{SHORTLY, assert_fails, is_refused, ms};
 
 /// Checks each URL at `connect`, and after `connect_lazy` with each kind of request.
 async fn assert_refused(mistakes: &[(String, &str)]) {
@@ -17,7 +16,7 @@ async fn assert_refused(mistakes: &[(String, &str)]) {
         let errors = [
             ("connect", builder.connect(url).await.err()),
             ("acquire", lazy.lock("k").await.err()),
-            ("wait", lazy.lock("k").fenced().wait(SOON).await.err()),
+            ("wait", lazy.lock("k").fenced().wait(SHORTLY).await.err()),
             ("look-up", lazy.holder("k").await.err()),
         ];
         let wrong = errors.into_iter().filter(|(_, error)| {

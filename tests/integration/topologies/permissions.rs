@@ -3,9 +3,9 @@
 use harness::{Cluster, Sentinels, Server, redlock_url, run};
 use lock_runtime::{Builder, LockManager};
 
-use crate::patience::{assert_expires, patient, take_turn};
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, next_renewal, permissions, plain_permissions,
+    LONG_TTL, PATIENCE, RENEWED_TTL, assert_expires, next_renewal, patient, permissions,
+    plain_permissions, take_turn,
 };
 
 /// Runs a command on each of the servers.

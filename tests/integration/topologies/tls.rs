@@ -10,10 +10,9 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::cluster::start_with_tls;
-use crate::patience::{assert_fails, connect, outlast_ttl, patient, take_turn, wait_until};
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, ms, shorten, wait_for_waiters, wait_until_renewed,
-    wait_until_renewed_early,
+    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, outlast_ttl, patient, shorten,
+    take_turn, wait_for_waiters, wait_until, wait_until_renewed, wait_until_renewed_early,
 };
 
 /// Starts a server that requires a password of its clients, but no certificate.

@@ -11,8 +11,7 @@ use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::relay::Relay;
 use super::{client, setup_with_relay};
-use crate::patience::connect;
-use crate::support::{PATIENCE, ms};
+use crate::support::{PATIENCE, connect, ms};
 
 /// Shows a manager locks that are never free, but whose holders have all changed by the time that a list arrives.
 struct BusyLocks {

@@ -5,8 +5,7 @@ use std::time::Instant;
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{DIRECTORY, nodes, setup};
-use crate::patience::{connect, take_turn, wait_until};
-use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, ms};
+use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, connect, ms, take_turn, wait_until};
 
 /// Returns the names below the root, without those of sessions.
 async fn directories(client: &Client) -> Vec<String> {

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, Permission};
 
 use super::{DIRECTORY, client};
-use crate::patience::{patient, take_turn};
+use crate::support::{patient, take_turn};
 
 #[tokio::test]
 async fn shares_locks_among_the_logins_of_the_root() {

@@ -5,8 +5,7 @@ use tokio::time::timeout;
 
 use super::relay::Reply;
 use super::{client, setup_with_relay};
-use crate::patience::{take_turn, wait_until};
-use crate::support::{PATIENCE, ms};
+use crate::support::{PATIENCE, ms, take_turn, wait_until};
 
 type Forgery = fn(&mut [u8]);
 

@@ -7,8 +7,7 @@ use tokio::time::sleep;
 
 use super::relay::Relay;
 use super::setup_with_relay;
-use crate::patience::{connect, take_turn, wait_until};
-use crate::support::{PATIENCE, ms};
+use crate::support::{PATIENCE, connect, ms, take_turn, wait_until};
 
 /// The requests of a claim whose manager has not used the key before.
 const JOIN: [&str; 3] = ["createContainer", "create2", "getChildren"];

@@ -8,8 +8,9 @@ use lock_runtime::LockManager;
 use tokio::time::{sleep, timeout};
 
 use super::{client, setup};
-use crate::patience::{assert_fails, connect, patient, take_turn, wait_until};
-use crate::support::{LONG_TTL, PATIENCE, ms};
+use crate::support::{
+    LONG_TTL, PATIENCE, assert_fails, connect, ms, patient, take_turn, wait_until,
+};
 
 #[tokio::test]
 async fn accepts_no_session_that_is_shorter_than_the_ttl() {

@@ -5,12 +5,11 @@ use harness::{PgBouncer, Postgres};
 use lock_runtime::{LockManager, postgres};
 use tokio::time::sleep;
 
-use crate::patience::{connect, patient};
 use crate::postgres::{
     LEASES, MEMBERS, RECORDS, client, count, end_backends, prepare, release_all, run_once, setup,
     take_all, until,
 };
-use crate::support::{LONG_TTL, RENEWED_TTL, ms};
+use crate::support::{LONG_TTL, RENEWED_TTL, connect, ms, patient};
 
 const SLOW_COMMITS: &[&str] = &["fsync=on", "commit_delay=5000", "commit_siblings=0"];
 

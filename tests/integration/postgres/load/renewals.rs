@@ -5,9 +5,8 @@ use std::time::Duration;
 use harness::Postgres;
 use tokio::time::sleep;
 
-use crate::patience::connect;
 use crate::postgres::{LEASES, client, count, until};
-use crate::support::ms;
+use crate::support::{connect, ms};
 
 /// Each statement that writes costs a flush of the disk.
 async fn renew_together(leases: usize) {

@@ -10,7 +10,7 @@ use lock_runtime::LockError;
 use tokio::time::sleep;
 
 use crate::support::{
-    LONG, RENEWED_TTL, SOON, is_grant, is_native_release, is_release, is_script, locked, ms,
+    LONG, RENEWED_TTL, SHORTLY, is_grant, is_native_release, is_release, is_script, locked, ms,
     next_renewal, pttl, setup, setup_with_proxy, spawn_holder, words,
 };
 
@@ -94,7 +94,7 @@ async fn rejects_a_grant_older_than_its_lease() {
     proxy.to_client(Mode::Hold);
     let call = locked(&locks, "f20", ms(300), async { panic!("the body runs") });
     let stall = async {
-        log.wait_for(|entry| is_grant(entry, "f20"), SOON).await;
+        log.wait_for(|entry| is_grant(entry, "f20"), SHORTLY).await;
         proxy.to_client(Mode::Pass);
         std::thread::sleep(ms(400)); // blocks the whole runtime
     };
@@ -103,5 +103,5 @@ async fn rejects_a_grant_older_than_its_lease() {
     assert!(matches!(end, Err(LockError::Unavailable { .. })), "{end:?}");
 
     let token = &words(&log, "f20")[0];
-    log.wait_for(|entry| is_release(entry, "f20") && entry.has(token), SOON).await;
+    log.wait_for(|entry| is_release(entry, "f20") && entry.has(token), SHORTLY).await;
 }

@@ -10,7 +10,7 @@ use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
-use crate::support::{RENEWED_TTL, SOON, fails_at_once, is_script, ms, pttl, setup};
+use crate::support::{RENEWED_TTL, SHORTLY, fails_at_once, is_script, ms, pttl, setup};
 
 #[redis_lock(key = "order:<id>", ttl = "5s")]
 async fn pay(id: u32, runs: &Cell<u32>) -> Result<(), LockError> {
@@ -143,7 +143,7 @@ async fn reports_and_keeps_a_key_without_expiry() {
     for wait in [ms(0), ms(200)] {
         let began = Instant::now();
         let error =
-            timeout(SOON, locks.lock("k").wait(wait)).await.expect("the wait ends").unwrap_err();
+            timeout(SHORTLY, locks.lock("k").wait(wait)).await.expect("the wait ends").unwrap_err();
         assert!(began.elapsed() >= wait);
         let LockError::Busy { holder, retry_after, .. } = &error else { panic!("{error}") };
         assert_eq!(holder.as_deref(), Some("some other tool"));
@@ -202,7 +202,7 @@ async fn rejects_durations_out_of_range() {
         request().ttl(ms(1_000)).min_hold(ms(1)).max_hold(ms(1_000)),
     ];
     for request in good {
-        match request.wait(SOON).await {
+        match request.wait(SHORTLY).await {
             Ok(guard) => drop(guard.release().await),
             // The reply may come too late for a short lease.
             Err(error) => assert!(error.is_unavailable(), "{error}"),
@@ -214,9 +214,9 @@ async fn rejects_durations_out_of_range() {
 async fn rejects_acquires_after_shutdown() {
     let (_server, locks, mut redis) = setup().await;
     let clone = locks.clone();
-    locks.shutdown_within(SOON * 4).await;
-    locks.shutdown_within(SOON * 4).await;
-    let error = clone.lock("k").wait(SOON).await.unwrap_err();
+    locks.shutdown_within(SHORTLY * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
+    let error = clone.lock("k").wait(SHORTLY).await.unwrap_err();
     assert!(matches!(error, LockError::NotConfigured { .. }), "{error}");
     assert!(error.to_string().contains("shut down"), "{error}");
     assert!(!redis.exists("k").await.unwrap());
@@ -234,7 +234,7 @@ fn returns_a_typed_error_without_a_runtime() {
     let error = without_runtime(locks.lock("order:1").into_future()).unwrap_err();
     assert!(error.to_string().contains("Tokio runtime"), "{error}");
     assert!(error.to_string().contains("order:1"), "{error}");
-    let error = without_runtime(locks.lock("order:1").wait(SOON).into_future()).unwrap_err();
+    let error = without_runtime(locks.lock("order:1").wait(SHORTLY).into_future()).unwrap_err();
     assert!(error.to_string().contains("Tokio runtime"), "{error}");
 
     runtime.block_on(async { locks.lock("order:1").await.unwrap().release().await.unwrap() });
@@ -248,7 +248,7 @@ fn releases_or_expires_a_held_lock_without_a_runtime() {
     let guard = runtime.block_on(locks.lock("k").ttl(RENEWED_TTL).into_future()).unwrap();
     let error = without_runtime(guard.release()).unwrap_err();
     assert!(error.is_unavailable(), "{error}");
-    let guard = runtime.block_on(locks.lock("k").wait(SOON * 2).into_future()).unwrap();
+    let guard = runtime.block_on(locks.lock("k").wait(SHORTLY * 2).into_future()).unwrap();
     runtime.block_on(guard.release()).unwrap();
 }
 

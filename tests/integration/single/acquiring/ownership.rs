@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::support::{
-    EXPIRING_TTL, FENCES, LONG, RENEWED_TTL, SOON, is_grant, is_renewal, is_script, locked, ms,
+    EXPIRING_TTL, FENCES, LONG, RENEWED_TTL, SHORTLY, is_grant, is_renewal, is_script, locked, ms,
     pttl, setup, spawn_holder, wait_until_absent,
 };
 
@@ -22,13 +22,13 @@ async fn leaves_a_foreign_lock_alone_on_release() {
     let b = LockManager::connect(server.url()).await.unwrap();
 
     let stale = a.lock("stale-key").ttl(EXPIRING_TTL).renew(false).await.unwrap();
-    wait_until_absent(&mut redis, "stale-key", SOON).await;
+    wait_until_absent(&mut redis, "stale-key", SHORTLY).await;
     let began = Instant::now();
     let guard = b.lock("stale-key").ttl(LONG).renew(false).await.unwrap();
     let token = redis.get("stale-key").await.unwrap();
     sleep(ms(150)).await;
     let released = stale.release().await;
-    a.shutdown_within(SOON * 4).await; // releases in the background are done, too
+    a.shutdown_within(SHORTLY * 4).await; // releases in the background are done, too
 
     assert!(matches!(released, Err(LockError::Lost { .. })), "{released:?}");
     assert_eq!(redis.get("stale-key").await.unwrap(), token);
@@ -54,12 +54,12 @@ async fn leaves_a_foreign_lock_alone_at_the_end_of_a_call() {
     let (runtime, call) =
         (Builder::new_current_thread().enable_all().build(), block(a.clone(), until));
     let call = spawn_blocking(|| runtime.unwrap().block_on(call));
-    log.wait_for(|entry| is_grant(entry, "blocked-key"), SOON).await;
+    log.wait_for(|entry| is_grant(entry, "blocked-key"), SHORTLY).await;
     let guard = b.lock("blocked-key").wait(LONG).await.unwrap();
     let token = redis.get("blocked-key").await.unwrap();
     unblock.send(()).unwrap();
     let end = call.await.unwrap();
-    a.shutdown_within(SOON * 4).await;
+    a.shutdown_within(SHORTLY * 4).await;
 
     assert!(matches!(end, Err(LockError::Lost { .. })), "{end:?}");
     assert_eq!(redis.get("blocked-key").await.unwrap(), token);

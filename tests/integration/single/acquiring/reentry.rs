@@ -10,7 +10,7 @@ use redis::aio::MultiplexedConnection;
 use tokio::sync::Barrier;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{LONG, SOON, is_grant, ms, setup, wait_until_absent};
+use crate::support::{LONG, SHORTLY, is_grant, ms, setup, wait_until_absent};
 
 #[redis_lock(key = "order:<id>", ttl = "30s", wait = "500ms", manager = locks)]
 async fn inner(locks: &LockManager, id: u64) -> Result<u64, LockError> {
@@ -42,7 +42,7 @@ async fn reports_reentry_at_once() {
         Box::pin(outer_patient(&locks, 1)),
     ] {
         let error =
-            timeout(SOON, nested).await.expect("the call waits for its own lock").unwrap_err();
+            timeout(SHORTLY, nested).await.expect("the call waits for its own lock").unwrap_err();
         assert!(matches!(error, LockError::AlreadyHeld { .. }), "{error}");
         assert!(error.to_string().contains(r#""order:1""#), "{error}");
 
@@ -92,7 +92,7 @@ async fn forgets_a_dropped_body() {
     let guard = locks.lock("order:1").await.unwrap();
     timeout(ms(20), guard.run(sleep(LONG))).await.unwrap_err();
     drop(guard);
-    assert_eq!(timeout(SOON, patient_inner(&locks, 1)).await.unwrap().unwrap(), 1);
+    assert_eq!(timeout(SHORTLY, patient_inner(&locks, 1)).await.unwrap().unwrap(), 1);
 }
 
 struct Shop {
@@ -158,10 +158,10 @@ async fn ends_a_deadlock_with_the_wait() {
     let (_server, locks, mut redis) = setup().await;
     let gate = Barrier::new(2);
     let calls = join_all([["a", "b"], ["b", "a"]].map(|keys| both(&locks, keys, &gate)));
-    let ends = timeout(SOON, calls).await.expect("the deadlock ends");
+    let ends = timeout(SHORTLY, calls).await.expect("the deadlock ends");
     let failures = ends.into_iter().filter_map(Result::err).collect::<Vec<_>>();
     assert!(!failures.is_empty() && failures.iter().all(LockError::is_busy), "{failures:?}");
     for key in ["a", "b"] {
-        wait_until_absent(&mut redis, key, SOON).await;
+        wait_until_absent(&mut redis, key, SHORTLY).await;
     }
 }

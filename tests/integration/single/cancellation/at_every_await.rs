@@ -12,7 +12,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use crate::support::{SOON, count_keys, ms, setup, wait_for_waiters, wait_until_absent};
+use crate::support::{SHORTLY, count_keys, ms, setup, wait_for_waiters, wait_until_absent};
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -118,7 +118,7 @@ async fn begin(kind: Kind, locks: &LockManager, key: &str) -> (Work, Option<Work
         }
         Kind::Wait => {
             let guard = request.await.unwrap();
-            let waiting = locks.lock(key).wait(SOON).into_future();
+            let waiting = locks.lock(key).wait(SHORTLY).into_future();
             let release = async { guard.release().await.unwrap() };
             (Box::pin(async { drop(waiting.await.unwrap()) }), Some(Box::pin(release)))
         }
@@ -127,7 +127,7 @@ async fn begin(kind: Kind, locks: &LockManager, key: &str) -> (Work, Option<Work
 
 async fn sweep(kind: Kind, how: End) {
     let (_server, locks, mut redis) = setup().await;
-    drop(locks.lock("warm").wait(SOON).await.unwrap()); // opens connections and starts threads
+    drop(locks.lock("warm").wait(SHORTLY).await.unwrap()); // opens connections and starts threads
     let tasks = Handle::current().metrics().num_alive_tasks();
     let mut polls = 0;
     loop {
@@ -138,7 +138,7 @@ async fn sweep(kind: Kind, how: End) {
             None => ended.await,
             Some(release) => tokio::join!(ended, when_queued(&mut redis, &key, release)).0,
         };
-        wait_until_absent(&mut redis, &key, SOON).await;
+        wait_until_absent(&mut redis, &key, SHORTLY).await;
         if done {
             break;
         }
@@ -147,7 +147,7 @@ async fn sweep(kind: Kind, how: End) {
     }
     println!("{kind:?}, {how:?}: {polls} polls");
     assert!(polls > 0, "nothing was ended");
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     assert_eq!(count_keys(&mut redis).await, 0);
     assert!(Handle::current().metrics().num_alive_tasks() <= tasks + 1, "tasks are leaked");
 }

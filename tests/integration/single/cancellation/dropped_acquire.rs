@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    LONG, RENEWED_TTL, SOON, TIMEOUT, count_keys, drop_at, is_acquire, is_grant, is_release,
+    LONG, RENEWED_TTL, SHORTLY, TIMEOUT, count_keys, drop_at, is_acquire, is_grant, is_release,
     is_renewal, ms, setup_with_proxy, wait_for_waiters, wait_until_absent, warm_up, words,
 };
 
@@ -34,7 +34,7 @@ async fn releases_a_lock_whose_reply_was_lost() {
     let (log, runs) = (server.log(), AtomicU32::new(0));
     proxy.to_client(Mode::Lose);
     let cut_off = async {
-        log.wait_for(|entry| is_grant(entry, "orphan:64"), SOON).await;
+        log.wait_for(|entry| is_grant(entry, "orphan:64"), SHORTLY).await;
         proxy.to_server(Mode::Lose);
     };
 
@@ -45,7 +45,7 @@ async fn releases_a_lock_whose_reply_was_lost() {
     assert_eq!(runs.load(Ordering::Relaxed), 0);
     assert!(redis.exists("orphan:64").await.unwrap(), "it cannot be released yet");
     proxy.both_ways(Mode::Pass);
-    wait_until_absent(&mut redis, "orphan:64", SOON).await;
+    wait_until_absent(&mut redis, "orphan:64", SHORTLY).await;
     run(&locks, 64, &runs).await.unwrap();
 }
 
@@ -69,7 +69,7 @@ async fn leaves_nothing_of_a_call_dropped_during_its_request() {
     }
 
     for round in 0..100 {
-        wait_until_absent(&mut redis, &format!("dropped-call:{round}"), SOON).await;
+        wait_until_absent(&mut redis, &format!("dropped-call:{round}"), SHORTLY).await;
     }
     log.settle().await;
     let locked = |entry: &Entry| entry.is("SET") && entry.args[1].starts_with("dropped-call:");
@@ -86,8 +86,8 @@ async fn leaves_nothing_of_a_call_dropped_before_its_turn() {
     drop_at(run(&locks, 1, &runs), proxy.until_sent("orphan:1")).await;
     harness::run(&mut redis, "CLIENT UNPAUSE").await;
 
-    log.wait_for(|entry| is_grant(entry, "orphan:1"), SOON).await;
-    wait_until_absent(&mut redis, "orphan:1", SOON).await;
+    log.wait_for(|entry| is_grant(entry, "orphan:1"), SHORTLY).await;
+    wait_until_absent(&mut redis, "orphan:1", SHORTLY).await;
     assert_eq!(runs.load(Ordering::Relaxed), 0);
 }
 
@@ -101,9 +101,9 @@ async fn leaves_nothing_of_a_call_dropped_before_sending() {
         assert!(end.is_none(), "{end:?}");
     }
     // The first request found the connection idle, and went out at once.
-    log.wait_for(|entry| is_release(entry, "orphan:200"), SOON).await;
-    wait_until_absent(&mut redis, "orphan:200", SOON).await;
-    locks.shutdown_within(SOON * 4).await;
+    log.wait_for(|entry| is_release(entry, "orphan:200"), SHORTLY).await;
+    wait_until_absent(&mut redis, "orphan:200", SHORTLY).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     log.settle().await;
     for id in 201..250 {
         assert!(log.commands_on(&format!("orphan:{id}")).is_empty(), "a request was sent");
@@ -123,8 +123,8 @@ async fn releases_a_lock_granted_after_the_error() {
 
     assert!(words(&log, "orphan:3").is_empty(), "the server has not run it yet");
     harness::run(&mut redis, "CLIENT UNPAUSE").await;
-    log.wait_for(|entry| is_grant(entry, "orphan:3"), SOON).await;
-    wait_until_absent(&mut redis, "orphan:3", SOON).await;
+    log.wait_for(|entry| is_grant(entry, "orphan:3"), SHORTLY).await;
+    wait_until_absent(&mut redis, "orphan:3", SHORTLY).await;
     assert_eq!(runs.load(Ordering::Relaxed), 0);
 }
 
@@ -140,13 +140,13 @@ async fn acquires_again_after_a_reply_was_cut_off() {
     let log = server.log();
     proxy.lose_reply_to("f04");
     let cut = async {
-        log.wait_for(|entry| is_grant(entry, "f04"), SOON).await;
+        log.wait_for(|entry| is_grant(entry, "f04"), SHORTLY).await;
         proxy.cut();
     };
     let (end, ()) = tokio::join!(patient(&locks), cut);
 
     end.unwrap();
-    wait_until_absent(&mut redis, "f04", SOON).await;
+    wait_until_absent(&mut redis, "f04", SHORTLY).await;
     log.settle().await;
     let tokens = words(&log, "f04");
     assert!(tokens.len() > 1 && tokens[0] != tokens[1], "{tokens:?}");
@@ -161,12 +161,12 @@ async fn cleans_up_after_a_late_attempt() {
     proxy.to_server(Mode::Hold);
     let end = run(&locks, 6, &runs).await;
     assert!(matches!(end, Err(LockError::Unavailable { .. })), "{end:?}");
-    log.wait_for(|entry| is_release(entry, "orphan:6"), SOON * 3).await;
+    log.wait_for(|entry| is_release(entry, "orphan:6"), SHORTLY * 3).await;
     assert!(words(&log, "orphan:6").is_empty(), "the attempt has arrived");
     proxy.to_server(Mode::Pass);
 
-    log.wait_for(|entry| is_grant(entry, "orphan:6"), SOON).await;
-    wait_until_absent(&mut redis, "orphan:6", SOON).await;
+    log.wait_for(|entry| is_grant(entry, "orphan:6"), SHORTLY).await;
+    wait_until_absent(&mut redis, "orphan:6", SHORTLY).await;
     run(&locks, 6, &runs).await.unwrap();
     log.settle().await;
     let tokens = words(&log, "orphan:6");
@@ -182,7 +182,7 @@ async fn cleans_up_after_an_attempt_on_a_closed_connection() {
     let (log, mut redis) = (server.log(), server.connection().await);
     let [for_release, for_attempt] = [(); 2].map(|()| Proxy::start(server.addr()));
     let entrance = Proxy::start(for_release.addr());
-    let locks = LockManager::builder().timeout(SOON).connect(entrance.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(entrance.url()).await.unwrap();
 
     // A cancelled waiter makes the manager's thread connect, and load the script for releases.
     let held = locks.lock("warm").await.unwrap();
@@ -203,11 +203,11 @@ async fn cleans_up_after_an_attempt_on_a_closed_connection() {
     sent.await;
     runtime.shutdown_background();
 
-    log.wait_for(|entry| is_release(entry, "orphan"), SOON).await;
+    log.wait_for(|entry| is_release(entry, "orphan"), SHORTLY).await;
     for_attempt.to_server(Mode::Pass);
-    log.wait_for(|entry| is_grant(entry, "orphan"), SOON).await;
+    log.wait_for(|entry| is_grant(entry, "orphan"), SHORTLY).await;
     for_release.to_client(Mode::Pass);
-    wait_until_absent(&mut redis, "orphan", SOON).await;
+    wait_until_absent(&mut redis, "orphan", SHORTLY).await;
 }
 
 /// Repeats a client's request on the server, as a client library with retries would.
@@ -226,13 +226,13 @@ async fn expires_the_grant_of_a_repeated_request() {
     let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let (log, runs) = (server.log(), AtomicU32::new(0));
     work(&locks, &runs).await.unwrap();
-    let request = log.wait_for(|entry| is_grant(entry, "f07"), SOON).await;
+    let request = log.wait_for(|entry| is_grant(entry, "f07"), SHORTLY).await;
     let repeated = Instant::now();
     repeat(&mut redis, &request).await;
     let token = &words(&log, "f07")[0];
     assert_eq!(redis.get("f07").await.unwrap().as_ref(), Some(token));
 
-    let guard = locks.lock("f07").wait(SOON).await.unwrap();
+    let guard = locks.lock("f07").wait(SHORTLY).await.unwrap();
     let waited = repeated.elapsed();
     assert!(waited > ms(1_990), "{waited:?}");
     log.settle().await;
@@ -246,7 +246,7 @@ async fn expires_the_grant_of_a_repeated_request() {
 async fn expires_the_grant_of_a_repeated_poll() {
     let (server, _proxy, locks, mut redis) = setup_with_proxy(TIMEOUT).await;
     let log = server.log();
-    let wait = || tokio::spawn(locks.lock("k").ttl(RENEWED_TTL).wait(SOON * 2).into_future());
+    let wait = || tokio::spawn(locks.lock("k").ttl(RENEWED_TTL).wait(SHORTLY * 2).into_future());
     let guard = locks.lock("k").await.unwrap();
     let waiting = wait();
     wait_for_waiters(&mut redis, "k", 1).await;
@@ -254,7 +254,7 @@ async fn expires_the_grant_of_a_repeated_poll() {
     waiting.await.unwrap().unwrap().release().await.unwrap();
     log.settle().await;
     let token = words(&log, "k").pop().unwrap();
-    let poll = log.wait_for(|entry| is_acquire(entry, "k") && entry.has(&token), SOON).await;
+    let poll = log.wait_for(|entry| is_acquire(entry, "k") && entry.has(&token), SHORTLY).await;
 
     let guard = locks.lock("k").await.unwrap();
     repeat(&mut redis, &poll).await;
@@ -295,9 +295,9 @@ async fn releases_all_late_grants() {
     let log = server.log();
     proxy.to_server(Mode::Pass);
     for n in 0..5 {
-        log.wait_for(|entry| is_grant(entry, &format!("late:{n}")), SOON).await;
+        log.wait_for(|entry| is_grant(entry, &format!("late:{n}")), SHORTLY).await;
     }
 
-    eventually("all late locks are released", SOON, async || count_keys(&mut redis).await == 0)
+    eventually("all late locks are released", SHORTLY, async || count_keys(&mut redis).await == 0)
         .await;
 }

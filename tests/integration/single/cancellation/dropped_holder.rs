@@ -15,7 +15,7 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::support::{
-    AT_ONCE, LONG, RENEWED_TTL, SOON, count_keys, drop_at, is_renewal, locked, setup,
+    AT_ONCE, LONG, RENEWED_TTL, SHORTLY, count_keys, drop_at, is_renewal, locked, setup,
     setup_with_proxy, spawn_holder, wait_until_absent,
 };
 
@@ -36,7 +36,7 @@ async fn releases_after_its_caller_is_gone() {
         let release_is_sent = async { ended.await.unwrap().await };
         drop_at(locked(&locks, key, RENEWED_TTL, body), release_is_sent).await;
         direction(&proxy, Mode::Pass);
-        log.wait_for(|entry| entry.is_deletion() && entry.has(key), SOON).await;
+        log.wait_for(|entry| entry.is_deletion() && entry.has(key), SHORTLY).await;
     }
 
     assert_eq!(count_keys(&mut redis).await, 0);
@@ -69,7 +69,7 @@ fn drops_a_call_after_its_runtime() {
     assert!(outside.block_on(redis.exists("ended-runtime")).unwrap());
     thread::spawn(move || drop(call)).join().unwrap();
 
-    outside.block_on(wait_until_absent(&mut redis, "ended-runtime", SOON));
+    outside.block_on(wait_until_absent(&mut redis, "ended-runtime", SHORTLY));
     outside.block_on(async { locks.lock("ended-runtime").await.unwrap().release().await.unwrap() });
 }
 
@@ -79,7 +79,7 @@ async fn frees_the_lock_of_a_killed_process_after_its_ttl() {
     let log = server.log();
     let options = ["ttl=4000".to_owned(), "hold=60000".to_owned()];
     let a = spawn_holder(&server.url(), "killed-process", &options);
-    a.line_matching("held", SOON).await;
+    a.line_matching("held", SHORTLY).await;
     let waiting = locks.lock("killed-process").wait(LONG).into_future();
     let kill = async {
         log.wait_for(|entry| is_renewal(entry, "4000"), LONG).await;
@@ -111,7 +111,7 @@ async fn frees_the_lock_on_a_panic_between_any_two_awaits() {
     for at in 0..4 {
         let panic = tokio::spawn(work(locks.clone(), at)).await.unwrap_err().into_panic();
         assert_eq!(panic.downcast_ref::<u32>(), Some(&at));
-        wait_until_absent(&mut redis, "f12", SOON).await;
+        wait_until_absent(&mut redis, "f12", SHORTLY).await;
     }
     work(locks, 4).await.unwrap();
 }
@@ -129,8 +129,8 @@ fn releases_guards_that_end_with_their_runtime() {
         });
     }
     let all = async || count_keys(&mut redis).await == 100;
-    outside.block_on(eventually("all are held", SOON, all));
+    outside.block_on(eventually("all are held", SHORTLY, all));
     drop(inside);
-    outside.block_on(locks.shutdown_within(SOON * 4));
+    outside.block_on(locks.shutdown_within(SHORTLY * 4));
     assert_eq!(outside.block_on(count_keys(&mut redis)), 0);
 }

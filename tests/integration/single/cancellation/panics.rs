@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tracing::Subscriber;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
-use crate::support::{Capture, EXPIRING_TTL, SOON, ms, setup, wait_until_absent};
+use crate::support::{Capture, EXPIRING_TTL, SHORTLY, ms, setup, wait_until_absent};
 
 /// A store that fails on release.
 #[derive(Debug, Clone, Copy)]
@@ -73,7 +73,7 @@ async fn ignores_a_failed_release_during_unwinding() {
             let text = panic.downcast_ref::<String>();
             assert_eq!(text, Some(&format!("in the body {round}")), "{failing:?}");
         }
-        timeout(SOON * 2, locks.shutdown_within(SOON * 4)).await.expect("the shutdown ends");
+        timeout(SHORTLY * 2, locks.shutdown_within(SHORTLY * 4)).await.expect("the shutdown ends");
     }
 }
 
@@ -93,8 +93,8 @@ async fn releases_a_guard_at_the_end_of_its_thread() {
     sleep(EXPIRING_TTL).await;
     let ends = thread::spawn(|| KEPT.set(vec![lost, taken, held]));
     ends.join().unwrap();
-    wait_until_absent(&mut redis, "held", SOON).await;
-    locks.shutdown_within(SOON * 4).await;
+    wait_until_absent(&mut redis, "held", SHORTLY).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     assert!(capture.has("lost", "lost"));
 }
 
@@ -115,5 +115,5 @@ async fn leaves_no_lock_behind_when_a_subscriber_panics() {
     let (_server, locks, mut redis) = setup().await;
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(Fragile)).unwrap();
     assert!(tokio::spawn(locks.lock("k").into_future()).await.unwrap_err().is_panic());
-    wait_until_absent(&mut redis, "k", SOON).await;
+    wait_until_absent(&mut redis, "k", SHORTLY).await;
 }

@@ -12,7 +12,7 @@ use lock_runtime::{LockError, LockManager, LockRequest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::support::{LONG, RENEWED_TTL, SOON, ms, rewriting, warm_up};
+use crate::support::{LONG, RENEWED_TTL, SHORTLY, ms, rewriting, warm_up};
 
 /// Sends the messages of channels as arrays, as Kvrocks does with RESP3.
 fn messages_as_arrays(replies: &str) -> String {
@@ -21,11 +21,11 @@ fn messages_as_arrays(replies: &str) -> String {
 
 /// Hands a lock over a few times, while other calls on the same connection ask for free locks and for a held one.
 async fn assert_replies_fit(url: String) {
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     let (_held, is_over) = (locks.lock("held").await.unwrap(), AtomicBool::new(false));
     let take_turns = async |_| {
         for _ in 0..2 {
-            let guard = locks.lock("hot").wait(SOON * 6).await.unwrap();
+            let guard = locks.lock("hot").wait(SHORTLY * 6).await.unwrap();
             guard.run(tokio::time::sleep(ms(50))).await.unwrap();
             guard.release().await.unwrap();
         }
@@ -81,7 +81,7 @@ async fn believes_no_reply_after_one_that_does_not_fit() {
             if inserts { format!("{extra}{replies}") } else { replies.to_owned() }
         };
         let proxy = Proxy::start(rewriting(&server, insert).await);
-        let locks = LockManager::builder().timeout(SOON).connect(proxy.url()).await.unwrap();
+        let locks = LockManager::builder().timeout(SHORTLY).connect(proxy.url()).await.unwrap();
 
         // Both requests have to be in flight when the replies arrive.
         is_armed.store(true, Ordering::Relaxed);
@@ -141,7 +141,7 @@ async fn rejects_the_grant_of_another_request() {
     let server = Server::start().await;
     let (relay, tape) = replaying(&server).await;
     let proxy = Proxy::start(relay);
-    let locks = LockManager::builder().timeout(SOON).connect(proxy.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(proxy.url()).await.unwrap();
     warm_up(&locks).await;
     let kinds: [fn(LockRequest) -> LockRequest; 2] = [LockRequest::fenced, |it| it.permits(2)];
     let _held = locks.lock("held").await.unwrap();
@@ -173,11 +173,11 @@ async fn rejects_the_record_of_another_key() {
     let server = Server::start().await;
     let (relay, tape) = replaying(&server).await;
     let direct = LockManager::connect(server.url()).await.unwrap();
-    let paid = direct.lock("paid").once(SOON * 12).replay().await.unwrap();
+    let paid = direct.lock("paid").once(SHORTLY * 12).replay().await.unwrap();
     paid.mark_done_with("receipt");
     paid.release().await.unwrap();
     let locks = LockManager::connect(format!("redis://{relay}")).await.unwrap();
-    let call = |key| locks.lock(key).once(SOON * 12).replay().into_future();
+    let call = |key| locks.lock(key).once(SHORTLY * 12).replay().into_future();
 
     assert!(replay_reply_of(&tape, call("paid")).await.unwrap_err().is_done());
     let error = call("unpaid").await.unwrap_err();
@@ -192,7 +192,7 @@ async fn rejects_the_renewal_of_another_lease() {
     let locks = LockManager::connect(format!("redis://{relay}")).await.unwrap();
     let first = locks.lock("first").ttl(RENEWED_TTL).await.unwrap();
     let is_recorded = async || matches!(*tape.lock().unwrap(), Tape::Recorded(_));
-    replay_reply_of(&tape, eventually("the lease is renewed", SOON, is_recorded)).await;
+    replay_reply_of(&tape, eventually("the lease is renewed", SHORTLY, is_recorded)).await;
     first.release().await.unwrap();
 
     let second = locks.lock("second").ttl(RENEWED_TTL).await.unwrap();
@@ -217,7 +217,7 @@ async fn connects_although_the_trial_is_refused_for_lack_of_memory() {
     };
     let server = Server::start().await;
     let url = format!("redis://{}", rewriting(&server, refuse_subscribe).await);
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     locks.lock("k").await.unwrap().release().await.unwrap();
 }
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use self::stand_in::RoutingProxy;
 use crate::support::{
-    LONG, RENEWED_TTL, SOON, count_keys, fails_at_once, ms, next_renewal, queued_words,
+    LONG, RENEWED_TTL, SHORTLY, count_keys, fails_at_once, ms, next_renewal, queued_words,
 };
 
 /// The reply to `HELLO` of a server without shards.
@@ -60,7 +60,7 @@ async fn repeats_no_script_that_a_proxy_refuses() {
 async fn assert_keeps_leases(proxy: RoutingProxy) {
     let (one, other) = tokio::join!(Server::start(), Server::start());
     let locks = LockManager::builder()
-        .timeout(SOON)
+        .timeout(SHORTLY)
         .connect(Arc::new(proxy).start(&[&one, &other]).await)
         .await
         .unwrap();
@@ -95,18 +95,18 @@ async fn finds_records_behind_a_proxy_that_denies_its_shards() {
     let (one, other) = tokio::join!(Server::start(), Server::start());
     let proxy = RoutingProxy { imitates: Some(("HELLO", STANDALONE)), ..RoutingProxy::default() };
     let url = Arc::new(proxy).start(&[&one, &other]).await;
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     let mut shards = [one.connection().await, other.connection().await];
     for number in 0..12 {
         let key = format!("k{number}");
-        let first = locks.lock(&key).once(SOON * 100).await.unwrap();
+        let first = locks.lock(&key).once(SHORTLY * 100).await.unwrap();
         let duplicate =
-            tokio::spawn(locks.lock(&key).once(SOON * 100).wait_forever().into_future());
+            tokio::spawn(locks.lock(&key).once(SHORTLY * 100).wait_forever().into_future());
         let waits = async || {
             !queued_words(&mut shards[0], &key).await.is_empty()
                 || !queued_words(&mut shards[1], &key).await.is_empty()
         };
-        eventually("the duplicate waits", SOON, waits).await;
+        eventually("the duplicate waits", SHORTLY, waits).await;
         first.mark_done();
         first.release().await.unwrap();
         assert!(duplicate.await.unwrap().expect_err("the work runs twice").is_done());

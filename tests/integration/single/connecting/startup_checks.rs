@@ -3,7 +3,7 @@
 use harness::{Server, run};
 use lock_runtime::LockManager;
 
-use crate::support::{Capture, SOON, is_refused, setup};
+use crate::support::{Capture, SHORTLY, is_refused, setup};
 
 #[tokio::test]
 async fn warns_about_a_server_that_may_evict_locks() {
@@ -65,7 +65,7 @@ async fn names_a_command_that_scripts_may_not_run() {
 
         // Plain locks work, and a waiter needs the command.
         let _held = locks.lock(command).await.unwrap();
-        let error = locks.lock(command).wait(SOON).await.unwrap_err();
+        let error = locks.lock(command).wait(SHORTLY).await.unwrap_err();
         assert!(is_refused(&error), "{error:?}");
         assert!(error.to_string().contains(&format!("scripts may not run {command}")), "{error}");
     };

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::{all_texts, refused};
-use crate::support::{SOON, ms};
+use crate::support::{SHORTLY, ms};
 
 #[tokio::test]
 async fn hides_wrong_credentials_and_names_the_server() {
@@ -190,7 +190,7 @@ async fn times_out_after_a_second_by_default() {
     let began = Instant::now();
     let url = format!("redis://{}", silent.local_addr().unwrap());
     let locks = LockManager::builder().connect_lazy(url).unwrap();
-    let error = timeout(SOON, locks.lock("k")).await.expect("the call ends").unwrap_err();
+    let error = timeout(SHORTLY, locks.lock("k")).await.expect("the call ends").unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     assert!(began.elapsed() > ms(900), "{:?}", began.elapsed());
 }

@@ -5,7 +5,7 @@ use harness::{Entry, Server, eventually, run};
 use lock_runtime::{LockError, LockManager};
 use redis::{AsyncTypedCommands, Client};
 
-use crate::support::{LONG, RENEWED_TTL, SOON};
+use crate::support::{LONG, RENEWED_TTL, SHORTLY};
 
 /// Acquires a lock, finds it and its renewal in the database `db`, and releases it.
 async fn locks_in(locks: &LockManager, server: &Server, key: &str, db: u32) {
@@ -156,5 +156,5 @@ async fn connects_with_a_client_of_a_missing_server() {
     assert!(error.is_unavailable(), "{error}");
     server.restart().await;
     let connected = async || LockManager::connect(client.clone()).await.is_ok();
-    eventually("the server is reachable", SOON, connected).await;
+    eventually("the server is reachable", SHORTLY, connected).await;
 }

@@ -10,12 +10,12 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    LONG, RENEWED_TTL, SOON, clients, connect_with_timeout, ms, occupy, pttl, setup,
+    LONG, RENEWED_TTL, SHORTLY, clients, connect_with_timeout, ms, occupy, pttl, setup,
 };
 
 /// Checks that the reply to a renewal reports the loss, and not the deadline of the lease.
 async fn assert_loss_is_reported(guard: &LockGuard) {
-    assert_eq!(timeout(SOON * 2, guard.lost()).await, Ok(LossCause::Taken));
+    assert_eq!(timeout(SHORTLY * 2, guard.lost()).await, Ok(LossCause::Taken));
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn reports_a_loss_at_once_when_the_server_is_back() {
     let (mut server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").ttl(LONG).await.unwrap();
     let both = "the connection for renewals is there, too";
-    eventually(both, SOON, async || clients(&mut redis).await.len() == 2).await;
+    eventually(both, SHORTLY, async || clients(&mut redis).await.len() == 2).await;
     server.restart().await;
     assert_loss_is_reported(&guard).await;
 }

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, assert_stopped_at_deadline,
+    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_stopped_at_deadline,
     connect_with_timeout, count_keys, fails_at_once, ms, next_renewal, setup, wait_until_absent,
 };
 
@@ -51,12 +51,12 @@ async fn refuses_for_a_while(
     };
     held.run(log.wait_for(renewal_in_full, LONG)).await.unwrap();
     run(redis, end).await;
-    held.run(eventually("the lease is renewed", SOON, async || held.remaining() > ms(3_000)))
+    held.run(eventually("the lease is renewed", SHORTLY, async || held.remaining() > ms(3_000)))
         .await
         .unwrap();
     held.release().await.unwrap();
 
-    wait_until_absent(redis, "quick", SOON).await; // the refused release is repeated
+    wait_until_absent(redis, "quick", SHORTLY).await; // the refused release is repeated
     locks.lock("other").await.unwrap().release().await.unwrap();
 }
 
@@ -80,7 +80,7 @@ async fn keeps_held_locks_while_a_server_cannot_save() {
     let save = ["SET", "save", "3600 1"];
     redis::cmd("CONFIG").arg(&save).exec_async(&mut redis).await.unwrap();
     redis::cmd("BGSAVE").exec_async(&mut redis).await.unwrap();
-    eventually("the snapshot has failed", SOON, async || {
+    eventually("the snapshot has failed", SHORTLY, async || {
         let info: String = redis::cmd("INFO").query_async(&mut redis).await.unwrap();
         info.contains("rdb_last_bgsave_status:err")
     })
@@ -115,7 +115,7 @@ async fn follows_a_name_to_another_server() {
     name.redirect_to(other.addr()); // open connections stay
     let demote = format!("REPLICAOF 127.0.0.1 {}", other.port());
     run(&mut server.connection().await, &demote).await;
-    let guard = locks.lock("k").wait(SOON).await.unwrap();
+    let guard = locks.lock("k").wait(SHORTLY).await.unwrap();
     assert!(other.connection().await.exists("k").await.unwrap());
     guard.release().await.unwrap();
 }
@@ -153,7 +153,7 @@ async fn finds_another_server_at_the_same_address() {
 async fn waits_for_a_server_that_loads_its_data() {
     let builder = Server::builder().config("loading-process-events-interval-bytes 1024");
     let mut server = builder.config("key-load-delay 7000").start().await;
-    let locks = connect_with_timeout(&server.url(), SOON).await;
+    let locks = connect_with_timeout(&server.url(), SHORTLY).await;
     let mut redis = server.connection().await;
     for n in 0..300 {
         redis.set(format!("data{n}"), "x".repeat(1_000)).await.unwrap();
@@ -190,19 +190,19 @@ async fn keeps_held_locks_while_a_script_hangs() {
         let mut script = redis::cmd("EVAL");
         script.arg("while true do end").arg(0).query_async::<()>(&mut hanging).await
     });
-    eventually("the server is busy", SOON, async || redis.ping().await.is_err()).await;
+    eventually("the server is busy", SHORTLY, async || redis.ping().await.is_err()).await;
 
     let error = locks.lock("k").await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     let is_refused = async || capture.has("held", "renewal failed, will be retried");
-    eventually("a renewal is refused", SOON * 2, is_refused).await;
+    eventually("a renewal is refused", SHORTLY * 2, is_refused).await;
     assert!(!script.is_finished(), "the script was killed");
     run(&mut redis, "SCRIPT KILL").await;
     assert!(script.await.unwrap().is_err());
 
     next_renewal(&held.lease()).await;
     held.release().await.unwrap();
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
 }
 
 const CREATE_USER: &str = "ACL SETUSER app on >pass ~* +@all";
@@ -261,7 +261,7 @@ async fn reconnects_with_new_credentials() {
         let next = number.fetch_add(1, Ordering::Relaxed) + 1;
         run(&mut redis, &format!("ACL SETUSER app resetpass >token{next}")).await;
         run(&mut redis, "CLIENT KILL USER app").await;
-        locks.lock("other").wait(SOON).await.unwrap().release().await.unwrap();
+        locks.lock("other").wait(SHORTLY).await.unwrap().release().await.unwrap();
         next_renewal(&guard.lease()).await;
         guard.release().await.unwrap();
     }
@@ -273,7 +273,7 @@ async fn reports_missing_credentials_in_time() {
     let (server, _, _) = setup().await;
     let builder = LockManager::builder().connect_timeout(TIMEOUT);
     let silent = builder.clone().credentials(pending::<Login>).connect(server.url());
-    let error = timeout(SOON, silent).await.expect("connecting ends").unwrap_err().to_string();
+    let error = timeout(SHORTLY, silent).await.expect("connecting ends").unwrap_err().to_string();
     assert!(error.contains("the application did not provide credentials in time"), "{error}");
     let failing = || ready::<Login>(Err(io::Error::other("the vault is sealed")));
     let error = builder.credentials(failing).connect(server.url()).await.unwrap_err();
@@ -294,11 +294,11 @@ async fn reports_a_server_without_free_connections() {
         assert!(error.to_string().contains(&server.addr().to_string()), "{error}");
         assert!(error.to_string().contains("max number of clients reached"), "{error}");
     }
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    assert!(began.elapsed() < SHORTLY, "{:?}", began.elapsed());
 
     drop(connections);
     let connected = async || LockManager::connect(server.url()).await.is_ok();
-    eventually("a connection is free", SOON, connected).await;
+    eventually("a connection is free", SHORTLY, connected).await;
 }
 
 /// Returns a manager whose user has lost the permission for a command.
@@ -340,8 +340,8 @@ async fn leaves_no_lock_when_a_script_fails_midway() {
             }
         }
         held.release().await.unwrap();
-        locks.shutdown_within(SOON * 4).await;
-        eventually("nothing is left", SOON, async || count_keys(&mut redis).await == 0).await;
+        locks.shutdown_within(SHORTLY * 4).await;
+        eventually("nothing is left", SHORTLY, async || count_keys(&mut redis).await == 0).await;
     }
     for command in ["set", "get", "time", "exists"] {
         assert!(failed.contains(&(command, "free")), "{failed:?}");

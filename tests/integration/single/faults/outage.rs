@@ -9,8 +9,8 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, assert_stopped_at_deadline, clients,
-    connect_with_timeout, is_renewal, ms, next_renewal, pttl, setup, setup_with_proxy,
+    AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_stopped_at_deadline,
+    clients, connect_with_timeout, is_renewal, ms, next_renewal, pttl, setup, setup_with_proxy,
     wait_for_waiters,
 };
 
@@ -73,7 +73,7 @@ async fn reports_a_paused_server_within_three_timeouts() {
         refused(&locks).await;
     }
     server.resume();
-    let guard = locks.lock("order:42").fenced().wait(SOON).await.unwrap();
+    let guard = locks.lock("order:42").fenced().wait(SHORTLY).await.unwrap();
     guard.release().await.unwrap();
 }
 
@@ -106,7 +106,7 @@ async fn stops_a_body_at_its_deadline() {
 
     server.resume();
     drop(guard);
-    locks.lock("k").fenced().wait(SOON).await.unwrap().release().await.unwrap();
+    locks.lock("k").fenced().wait(SHORTLY).await.unwrap().release().await.unwrap();
 }
 
 /// The lock has expired when the server continues, and queued renewals do not restore it. The
@@ -129,7 +129,7 @@ async fn reports_a_stall_longer_than_the_ttl_as_a_loss() {
 
     let next = waiting.await.unwrap().unwrap();
     assert!(next.fence().unwrap() > guard.fence().unwrap());
-    log.wait_for(|entry| is_renewal(entry, "4000"), SOON).await; // it has queued up
+    log.wait_for(|entry| is_renewal(entry, "4000"), SHORTLY).await; // it has queued up
     next.run(sleep(ms(300))).await.unwrap();
     log.settle().await;
     let restored = |entry: &Entry| entry.is("PEXPIRE") && entry.args[2] == "4000";
@@ -168,7 +168,7 @@ async fn replaces_killed_connections_without_an_error() {
     join_all(["", "?protocol=resp2"].map(async |query| {
         let server = Server::start().await;
         let url = format!("{}/{query}", server.url());
-        let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+        let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
         let guard = locks.lock("long").fenced().ttl(ms(6_000)).await.unwrap();
         let lease = guard.lease();
         // The first renewal opens a connection, which is killed before the second one.

@@ -11,7 +11,7 @@ use redis::AsyncTypedCommands;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::support::{AT_ONCE, LONG, RENEWED_TTL, SOON, TIMEOUT, ms, pttl};
+use crate::support::{AT_ONCE, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, ms, pttl};
 
 /// How many bodies have begun.
 static RUNS: AtomicU32 = AtomicU32::new(0);
@@ -97,7 +97,7 @@ async fn reports_a_late_reply_before_the_body() {
     let error = pay(42).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     server.resume(); // and it grants the lock late
-    eventually("the lock is released", SOON, async || is_free(&server).await).await;
+    eventually("the lock is released", SHORTLY, async || is_free(&server).await).await;
     assert_eq!(runs(), 0);
     END.notify_one();
     pay(42).await.unwrap();
@@ -113,13 +113,13 @@ async fn keeps_the_lock_over_an_outage_during_the_body() {
     assert!(pay(42).await.unwrap_err().is_busy());
     END.notify_one();
     assert_eq!(paying.await.unwrap().unwrap(), "order 42 is paid");
-    eventually("the lock is released", SOON, async || is_free(&server).await).await;
+    eventually("the lock is released", SHORTLY, async || is_free(&server).await).await;
 
     let quickly = tokio::spawn(pay_quickly(42, RENEWED_TTL));
     BEGUN.notified().await;
     server.restart().await;
     assert_eq!(quickly.await.unwrap().unwrap(), "order 42 is paid");
-    eventually("the lock is released", SOON, async || is_free(&server).await).await;
+    eventually("the lock is released", SHORTLY, async || is_free(&server).await).await;
 }
 
 #[tokio::test]
@@ -133,7 +133,7 @@ async fn returns_the_result_when_redis_is_down_after_the_body() {
     sleep(ms(300)).await;
     server.restart().await;
     assert!(pttl(&mut server.connection().await, "order:42").await != -1);
-    eventually("the lock is released", SOON, async || is_free(&server).await).await;
+    eventually("the lock is released", SHORTLY, async || is_free(&server).await).await;
     END.notify_one();
     pay(42).await.unwrap();
 }
@@ -150,7 +150,7 @@ async fn stops_the_body_when_the_lease_is_lost() {
     assert!(began.elapsed() < RENEWED_TTL + AT_ONCE, "{:?}", began.elapsed());
     assert_eq!(runs(), 1, "the body was not stopped at its await");
     server.restart().await;
-    eventually("the lock is free", SOON, async || is_free(&server).await).await;
+    eventually("the lock is free", SHORTLY, async || is_free(&server).await).await;
     pay_quickly(42, ms(1)).await.unwrap();
 }
 
@@ -164,7 +164,7 @@ async fn releases_for_a_caller_gone_while_redis_is_down() {
     assert!(paying.await.unwrap_err().is_cancelled());
     sleep(ms(200)).await;
     server.restart().await;
-    eventually("the lock is released", SOON, async || is_free(&server).await).await;
+    eventually("the lock is released", SHORTLY, async || is_free(&server).await).await;
     END.notify_one();
     pay(42).await.unwrap();
 }

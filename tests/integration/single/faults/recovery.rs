@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    EXPIRING_TTL, LONG, SOON, TIMEOUT, assert_stopped_at_deadline, connect_with_timeout, ms,
+    EXPIRING_TTL, LONG, SHORTLY, TIMEOUT, assert_stopped_at_deadline, connect_with_timeout, ms,
     occupy, wait_for_waiters,
 };
 
@@ -67,7 +67,7 @@ impl Setup {
 
     /// Acquires and releases `key` with the same manager, without an error.
     async fn assert_works(&self, key: &str, way: Outage) {
-        let guard = self.locks.lock(key).wait(SOON).await;
+        let guard = self.locks.lock(key).wait(SHORTLY).await;
         let guard = guard.unwrap_or_else(|error| panic!("{way:?}: {error}"));
         assert!(!self.is_free(key).await);
         guard.release().await.unwrap();
@@ -82,7 +82,7 @@ impl Setup {
         assert!(outcome.as_ref().is_err_and(LockError::is_unavailable), "{way:?}: {outcome:?}");
         self.proxy.both_ways(Mode::Pass);
         self.end_outage(way).await;
-        eventually("an unknown outcome is cleaned up", SOON, async || self.is_free("k").await)
+        eventually("an unknown outcome is cleaned up", SHORTLY, async || self.is_free("k").await)
             .await;
         self.assert_works("k", way).await;
     }
@@ -120,7 +120,7 @@ async fn recovers_from_an_outage_during_the_reply_to_an_acquire() {
         let mut setup = Setup::new().await;
         setup.proxy.to_client(Mode::Hold);
         let acquire = tokio::spawn(setup.locks.lock("k").ttl(LONG).into_future());
-        eventually("the lock is taken", SOON, async || !setup.is_free("k").await).await;
+        eventually("the lock is taken", SHORTLY, async || !setup.is_free("k").await).await;
         setup.interrupt(acquire, way).await;
     }))
     .await;
@@ -139,7 +139,7 @@ async fn recovers_from_an_outage_during_a_wait() {
         assert!(!waiting.is_finished(), "{way:?}: it has given up too early");
         setup.end_outage(way).await;
         setup.server.connection().await.del("k").await.unwrap();
-        let guard = timeout(SOON, waiting).await.expect("the waiter goes on").unwrap().unwrap();
+        let guard = timeout(SHORTLY, waiting).await.expect("the waiter goes on").unwrap().unwrap();
         guard.release().await.unwrap();
     }))
     .await;
@@ -157,7 +157,7 @@ async fn keeps_a_lock_over_an_outage_shorter_than_its_lease() {
         sleep(guard.remaining().saturating_sub(ms(2_200))).await;
         setup.end_outage(way).await;
         let is_renewed = async || guard.remaining() > ms(4_000);
-        let held = guard.run(eventually("the lease is renewed", SOON, is_renewed)).await;
+        let held = guard.run(eventually("the lease is renewed", SHORTLY, is_renewed)).await;
         held.unwrap_or_else(|error| panic!("{way:?}: {error}"));
         assert_eq!(setup.server.connection().await.get("k").await.unwrap(), token);
         guard.release().await.unwrap();
@@ -195,7 +195,7 @@ async fn releases_after_an_outage_during_the_release() {
         assert!(outcome.as_ref().is_err_and(LockError::is_unavailable), "{way:?}: {outcome:?}");
         setup.proxy.to_server(Mode::Pass);
         setup.end_outage(way).await;
-        eventually("the lock is released in the background", SOON, async || {
+        eventually("the lock is released in the background", SHORTLY, async || {
             setup.is_free("k").await
         })
         .await;
@@ -213,7 +213,7 @@ async fn recovers_from_many_outages_under_load() {
             tokio::spawn(async move {
                 let mut done = 0;
                 while done < 20 {
-                    match locks.lock(format!("k{}", n % 4)).ttl(ms(2_000)).wait(SOON).await {
+                    match locks.lock(format!("k{}", n % 4)).ttl(ms(2_000)).wait(SHORTLY).await {
                         Ok(guard) => {
                             let _ = guard.run(sleep(ms(10))).await;
                             let _ = guard.release().await;
@@ -236,6 +236,6 @@ async fn recovers_from_many_outages_under_load() {
     }
     for n in 0..4 {
         let key = format!("k{n}");
-        eventually("the lock is free", SOON, async || setup.is_free(&key).await).await;
+        eventually("the lock is free", SHORTLY, async || setup.is_free(&key).await).await;
     }
 }

@@ -8,7 +8,7 @@ use lock_runtime::{LockError, LockGuard};
 use tokio::time::timeout;
 
 use crate::support::{
-    LONG, RENEWED_TTL, SOON, assert_stopped_at_deadline, ms, next_renewal, setup_with_proxy,
+    LONG, RENEWED_TTL, SHORTLY, assert_stopped_at_deadline, ms, next_renewal, setup_with_proxy,
     wait_until_absent, words,
 };
 
@@ -94,16 +94,16 @@ async fn reports_replies_slower_than_the_ttl() {
     proxy.to_client(Mode::Delay(ms(400)));
     let request = || locks.lock("f31").ttl(ms(400));
     for request in [request(), request().wait(LONG), request().wait_forever()] {
-        let error = timeout(SOON * 2, request).await.expect("the call ends").unwrap_err();
+        let error = timeout(SHORTLY * 2, request).await.expect("the call ends").unwrap_err();
 
         assert!(matches!(error, LockError::Unavailable { .. }), "{error}");
         assert!(error.to_string().contains("the lease of 400ms had run out"), "{error}");
-        wait_until_absent(&mut redis, "f31", SOON).await;
+        wait_until_absent(&mut redis, "f31", SHORTLY).await;
     }
     assert!(words(&log, "f31").len() >= 3, "each attempt has a token of its own");
 
     proxy.to_client(Mode::Pass);
-    locks.lock("f31").wait(SOON).await.unwrap().release().await.unwrap();
+    locks.lock("f31").wait(SHORTLY).await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test]
@@ -111,7 +111,7 @@ async fn ends_an_endless_wait_when_replies_exceed_the_ttl() {
     let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
     proxy.to_client(Mode::Delay(ms(400)));
     let request = || locks.lock("k").ttl(ms(400)).wait_forever();
-    for end in join_all((0..4).map(|_| timeout(SOON * 6, request()))).await {
+    for end in join_all((0..4).map(|_| timeout(SHORTLY * 6, request()))).await {
         let error = end.expect("the call ends").unwrap_err();
         assert!(error.to_string().contains("the lease of 400ms had run out"), "{error}");
     }

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, clients, ms, next_renewal, setup,
+    EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, clients, ms, next_renewal, setup,
     setup_with_proxy,
 };
 
@@ -39,9 +39,9 @@ async fn stops_a_holder_after_a_restart_with_resp2() {
         let guard = locks.lock("k").ttl(LONG).await.unwrap();
         let mut redis = server.connection().await;
         let both = async || clients(&mut redis).await.len() == 2;
-        eventually("the connection for renewals is there, too", SOON, both).await;
+        eventually("the connection for renewals is there, too", SHORTLY, both).await;
         server.restart().await;
-        assert_eq!(timeout(SOON, guard.lost()).await, Ok(LossCause::Taken));
+        assert_eq!(timeout(SHORTLY, guard.lost()).await, Ok(LossCause::Taken));
     }
 }
 
@@ -54,14 +54,14 @@ async fn subscribes_again_after_a_busy_server() {
     let script = tokio::spawn(async move {
         redis::cmd("EVAL").arg("while true do end").arg(0).exec_async(&mut hanging).await
     });
-    eventually("the server is busy", SOON, async || redis.ping().await.is_err()).await;
+    eventually("the server is busy", SHORTLY, async || redis.ping().await.is_err()).await;
     assert!(locks.lock("k").fenced().wait(ms(90)).await.unwrap_err().is_unavailable());
     run(&mut redis, "SCRIPT KILL").await;
     script.await.unwrap().unwrap_err();
 
-    let _waiter = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+    let _waiter = tokio::spawn(locks.lock("k").wait(SHORTLY).into_future());
     let listens = async || clients(&mut redis).await.iter().any(|c| c.contains(" sub=1 "));
-    eventually("the waiter has subscribed", SOON, listens).await;
+    eventually("the waiter has subscribed", SHORTLY, listens).await;
 }
 
 #[tokio::test]
@@ -111,7 +111,7 @@ async fn turns_tcp_keep_alive_on() {
     let server = Server::start().await;
     let _locks = LockManager::connect(server.url()).await.unwrap();
     let port = format!(":{:04X}", server.port());
-    eventually("a connection has a keep-alive timer", SOON, async || {
+    eventually("a connection has a keep-alive timer", SHORTLY, async || {
         std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|socket| {
             let fields: Vec<_> = socket.split_whitespace().collect();
             fields[2].ends_with(&port) && fields[5].starts_with("02:")
@@ -124,7 +124,7 @@ async fn turns_tcp_keep_alive_on() {
 #[tokio::test]
 async fn leaves_the_server_alone_without_locks() {
     let (_server, proxy, _locks, _) = setup_with_proxy(TIMEOUT).await;
-    eventually("the manager is silent", SOON * 3, async || {
+    eventually("the manager is silent", SHORTLY * 3, async || {
         let before = proxy.sent_by_clients();
         proxy.cut();
         sleep(ms(3_000)).await;
@@ -140,7 +140,7 @@ async fn renews_beside_an_attempt_to_connect_that_hangs() {
     let (entrance, silent) = (Proxy::start(server.addr()), Proxy::start(server.addr()));
     silent.both_ways(Mode::Hold);
     // The attempt outlasts the lease, so a renewal must not wait for it.
-    let locks = LockManager::builder().timeout(SOON * 4).connect(entrance.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY * 4).connect(entrance.url()).await.unwrap();
     entrance.redirect_to(silent.addr());
     let attempt = silent.until_sent("HELLO");
     let guard = locks.lock("k").ttl(ms(6_000)).await.unwrap();

@@ -4,14 +4,14 @@ use harness::{Server, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{FENCE_KEY, SOON, setup, wait_for_waiters};
+use crate::support::{FENCE_KEY, SHORTLY, setup, wait_for_waiters};
 
 const LEGACY: &str = "lock-runtime:fence";
 /// Far ahead of the clock.
 const AHEAD: u64 = 1 << 52;
 
 async fn fence(locks: &LockManager) -> u64 {
-    let guard = locks.lock("k").fenced().wait(SOON).await.unwrap();
+    let guard = locks.lock("k").fenced().wait(SHORTLY).await.unwrap();
     let fence = guard.fence().unwrap().get();
     guard.release().await.unwrap();
     fence

@@ -10,11 +10,11 @@ use lock_runtime::{Fence, LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 
-use crate::support::{FENCE_KEY, FENCES, SOON, setup, wait_for_waiters};
+use crate::support::{FENCE_KEY, FENCES, SHORTLY, setup, wait_for_waiters};
 
 /// Acquires `key`, releases it and returns the fence.
 async fn fence(locks: &LockManager, key: &str) -> Fence {
-    let guard = locks.lock(key).fenced().wait(SOON).await.unwrap();
+    let guard = locks.lock(key).fenced().wait(SHORTLY).await.unwrap();
     let fence = guard.fence().unwrap();
     assert_eq!(guard.lease().fence(), fence);
     guard.release().await.unwrap();
@@ -44,7 +44,7 @@ async fn grows_fences_when_a_lock_is_handed_over() {
     let guard = locks.lock("k").fenced().await.unwrap();
     let fences = Mutex::new(vec![guard.fence().unwrap()]);
     let turns = join_all((0..WAITERS).map(async |_| {
-        let guard = locks.lock("k").fenced().wait(SOON).await.unwrap();
+        let guard = locks.lock("k").fenced().wait(SHORTLY).await.unwrap();
         fences.lock().unwrap().push(guard.fence().unwrap());
         guard.release().await.unwrap();
     }));
@@ -96,7 +96,7 @@ async fn grows_fences_when_the_clock_goes_back() {
         assert_eq!(fence(&locks, "k").await.get(), ahead + step);
     }
     let guard = locks.lock("k").fenced().await.unwrap();
-    let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
+    let waiting = tokio::spawn(locks.lock("k").fenced().wait(SHORTLY).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
     guard.release().await.unwrap();
     let guard = waiting.await.unwrap().unwrap();

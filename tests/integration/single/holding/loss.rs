@@ -15,8 +15,9 @@ use tokio::sync::oneshot::{self, Sender};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, TIMEOUT, assert_stopped_at_deadline, is_grant,
-    is_renewal, locked, ms, next_renewal, setup, setup_with_proxy, wait_until_absent, woken_within,
+    AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_stopped_at_deadline,
+    is_grant, is_renewal, locked, ms, next_renewal, setup, setup_with_proxy, wait_until_absent,
+    woken_within,
 };
 
 #[tokio::test]
@@ -37,7 +38,7 @@ async fn stops_a_cut_off_holder_before_the_next_grant() {
         let guard = b.lock("cut-off").wait(LONG).await.unwrap();
         (guard, Instant::now(), redis.get("cut-off").await.unwrap())
     };
-    let (end, (guard, granted, token)) = tokio::join!(timeout(2 * SOON, work), other);
+    let (end, (guard, granted, token)) = tokio::join!(timeout(2 * SHORTLY, work), other);
 
     let end: Result<(), _> = end.expect("the call ends");
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{end:?}");
@@ -45,7 +46,7 @@ async fn stops_a_cut_off_holder_before_the_next_grant() {
     assert!(last < granted, "a step {:?} after the next holder began", last - granted);
     sleep(ms(300)).await; // A still tries to release its lock
     proxy.both_ways(Mode::Pass);
-    a.shutdown_within(SOON * 4).await;
+    a.shutdown_within(SHORTLY * 4).await;
     assert_eq!(redis.get("cut-off").await.unwrap(), token);
     guard.release().await.unwrap();
 }
@@ -80,7 +81,7 @@ async fn ends_an_unrenewable_lease_at_its_deadline() {
 
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Expired, .. })), "{end:?}");
     proxy.both_ways(Mode::Pass);
-    wait_until_absent(&mut redis, "k", SOON).await;
+    wait_until_absent(&mut redis, "k", SHORTLY).await;
 }
 
 /// Renewals fail quickly and many times, each with a certain outcome.
@@ -106,7 +107,7 @@ async fn keeps_the_deadline_without_a_reply_to_a_renewal() {
     proxy.to_client(Mode::Pass);
     log.settle().await;
     assert!(log.count(|entry| entry.is("PEXPIRE")) > 1, "no further renewal has arrived");
-    wait_until_absent(&mut redis, "k", SOON).await;
+    wait_until_absent(&mut redis, "k", SHORTLY).await;
 }
 
 /// The silent connection is replaced after a timeout or after two late renewals, whichever comes first. The latter take
@@ -164,9 +165,9 @@ async fn lets_work_on_another_thread_see_the_loss() {
     let log = server.log();
     let (seen, received) = oneshot::channel();
     let (end, ()) = tokio::join!(work(&locks, seen), async {
-        log.wait_for(|entry| is_grant(entry, "f36"), SOON).await;
+        log.wait_for(|entry| is_grant(entry, "f36"), SHORTLY).await;
         redis.del("f36").await.unwrap();
     });
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::Taken, .. })), "{end:?}");
-    assert_eq!(timeout(SOON, received).await.unwrap().unwrap(), LossCause::Taken);
+    assert_eq!(timeout(SHORTLY, received).await.unwrap().unwrap(), LossCause::Taken);
 }

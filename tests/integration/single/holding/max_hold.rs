@@ -11,7 +11,7 @@ use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
 use tokio::time::sleep;
 
 use crate::support::{
-    AT_ONCE, LONG, RENEWED_TTL, SOON, is_grant, is_renewal, locked, ms, pttl, setup,
+    AT_ONCE, LONG, RENEWED_TTL, SHORTLY, is_grant, is_renewal, locked, ms, pttl, setup,
     wait_until_absent, woken_within, words,
 };
 
@@ -37,7 +37,7 @@ async fn keeps_the_lock_while_the_body_blocks_its_thread() {
     let (server, locks, _) = setup().await;
     let log = server.log();
     let call = tokio::spawn(block(locks.clone(), 71, &BLOCKING));
-    log.wait_for(|entry| is_grant(entry, "blocked:71"), SOON).await;
+    log.wait_for(|entry| is_grant(entry, "blocked:71"), SHORTLY).await;
     let next = tokio::spawn(follow(locks, 71, &BLOCKING));
 
     call.await.unwrap().unwrap();
@@ -73,10 +73,10 @@ async fn stops_a_stuck_body_at_max_hold() {
 
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::MaxHold, .. })), "{end:?}");
     assert!(held >= ms(4_500), "{held:?}");
-    wait_until_absent(&mut redis, "stuck-body", SOON).await;
+    wait_until_absent(&mut redis, "stuck-body", SHORTLY).await;
     sleep(ms(1_000)).await; // until the second renewal would be due
     log.settle().await;
-    let since = log.wait_for(|entry| is_grant(entry, "stuck-body"), SOON).await.at;
+    let since = log.wait_for(|entry| is_grant(entry, "stuck-body"), SHORTLY).await.at;
     let entries = log.entries();
     let renewals: Vec<_> = entries.iter().filter(|entry| is_renewal(entry, "4000")).collect();
     assert!(!renewals.is_empty());
@@ -108,7 +108,7 @@ async fn ends_a_leaked_guard_at_max_hold() {
     let lease = bounded.lease();
     mem::forget((bounded, unbounded));
 
-    let cause = woken_within(SOON * 2, lease.lost()).await;
+    let cause = woken_within(SHORTLY * 2, lease.lost()).await;
     assert_eq!(cause, LossCause::MaxHold);
     wait_until_absent(&mut redis, "bounded", RENEWED_TTL + AT_ONCE).await;
     locks.lock("bounded").await.unwrap().release().await.unwrap();

@@ -8,7 +8,7 @@ use redis::AsyncTypedCommands as _;
 use tokio::time::Instant;
 
 use crate::support::{
-    SOON, count_keys, is_acquire, ms, poll_once, queued_words, setup, wait_for_waiters,
+    SHORTLY, count_keys, is_acquire, ms, poll_once, queued_words, setup, wait_for_waiters,
 };
 
 #[tokio::test(start_paused = true)]
@@ -18,7 +18,7 @@ async fn keeps_the_key_for_min_hold() {
     let guard = locks.lock("k").min_hold(ms(300)).await.unwrap();
     guard.release().await.unwrap();
     assert!(locks.lock("k").await.unwrap_err().is_busy());
-    let guard = locks.lock("k").wait(SOON).await.unwrap();
+    let guard = locks.lock("k").wait(SHORTLY).await.unwrap();
     assert!(began.elapsed() >= ms(300) && began.elapsed() < ms(1_000), "{:?}", began.elapsed());
     guard.release().await.unwrap();
 }
@@ -33,7 +33,7 @@ async fn wakes_a_waiter_at_the_end_of_min_hold() {
     for key in ["a", "b", "c", "d", "e", "f"] {
         let (log, began) = (server.log(), Instant::now());
         let guard = locks.lock(key).min_hold(ms(400)).await.unwrap();
-        let waiting = tokio::spawn(locks.lock(key).wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock(key).wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, key, 1).await;
         guard.release().await.unwrap();
         let guard = waiting.await.unwrap().unwrap();
@@ -53,8 +53,8 @@ async fn wakes_a_waiter_at_the_end_of_min_hold() {
 #[tokio::test(start_paused = true)]
 async fn wakes_a_waiter_in_memory_after_min_hold() {
     let locks = LockManager::in_memory();
-    let guard = locks.lock("k").ttl(SOON * 4).min_hold(ms(300)).await.unwrap();
-    let waiter = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+    let guard = locks.lock("k").ttl(SHORTLY * 4).min_hold(ms(300)).await.unwrap();
+    let waiter = tokio::spawn(locks.lock("k").wait(SHORTLY).into_future());
     tokio::task::yield_now().await;
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
@@ -65,8 +65,8 @@ async fn wakes_a_waiter_in_memory_after_min_hold() {
 async fn serves_the_first_waiter_in_memory_that_is_polled() {
     for min_hold in [ms(0), ms(300)] {
         let locks = LockManager::in_memory();
-        let guard = locks.lock("k").ttl(SOON * 4).min_hold(min_hold).await.unwrap();
-        let request = || locks.lock("k").ttl(ms(300)).wait(SOON).into_future();
+        let guard = locks.lock("k").ttl(SHORTLY * 4).min_hold(min_hold).await.unwrap();
+        let request = || locks.lock("k").ttl(ms(300)).wait(SHORTLY).into_future();
         let (mut first, mut second) = (pin!(request()), pin!(request()));
         poll_once(first.as_mut()).await;
         poll_once(second.as_mut()).await;
@@ -80,8 +80,8 @@ async fn serves_the_first_waiter_in_memory_that_is_polled() {
 #[tokio::test]
 async fn hands_over_a_kept_lock_that_is_released_by_force() {
     let (_server, locks, mut redis) = setup().await;
-    locks.lock("k").min_hold(SOON * 4).await.unwrap().release().await.unwrap();
-    let waiter = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+    locks.lock("k").min_hold(SHORTLY * 4).await.unwrap().release().await.unwrap();
+    let waiter = tokio::spawn(locks.lock("k").wait(SHORTLY).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
     let first = queued_words(&mut redis, "k").await.pop();
 

@@ -7,7 +7,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::support::{LONG, SOON, is_renewal, ms, setup, spawn_holder};
+use crate::support::{LONG, SHORTLY, is_renewal, ms, setup, spawn_holder};
 
 #[redis_lock(key = "f19", ttl = "2s", manager = locks)]
 async fn walk(locks: &LockManager) -> Result<(), LockError> {
@@ -27,7 +27,7 @@ async fn stops_a_body_paused_beyond_its_lease() {
     }
     let (server, locks, mut redis) = setup().await;
     let child = Child::this_test(&[("TEST_REDIS", &server.url())]);
-    child.line_matching("step", SOON).await;
+    child.line_matching("step", SHORTLY).await;
     child.pause();
     let next = locks.lock("f19").wait(LONG).await.unwrap();
     let token = redis.get("f19").await.unwrap();
@@ -36,7 +36,7 @@ async fn stops_a_body_paused_beyond_its_lease() {
     assert_eq!(steps(&child), before);
     child.resume();
 
-    let end = child.line_matching("the end", SOON).await;
+    let end = child.line_matching("the end", SHORTLY).await;
     assert!(end.contains("lost"), "{end}");
     assert_eq!(steps(&child), before, "the body continued without the lock");
     next.run(sleep(ms(300))).await.unwrap();
@@ -63,7 +63,7 @@ async fn sends_few_renewals_after_a_pause() {
     let [slow, quick] = [start("slow:#", 8_000), start("quick:#", 2_000)];
     for holder in [&slow, &quick] {
         let held = async || holder.lines().iter().filter(|line| *line == "held").count() == TASKS;
-        eventually("all are held", SOON, held).await;
+        eventually("all are held", SHORTLY, held).await;
         holder.pause();
     }
     // A lease of 8 s is renewed after 4.7 to 5.3 s, and ends after 7.5 s.
@@ -82,7 +82,7 @@ async fn sends_few_renewals_after_a_pause() {
     let lost = |holder: &Child| holder.lines().iter().filter(|line| *line == "lost").count();
     let has_caught_up =
         async || lost(&quick) == TASKS && count().iter().all(|[renewed, _]| *renewed > 0);
-    eventually("both have caught up", SOON, has_caught_up).await;
+    eventually("both have caught up", SHORTLY, has_caught_up).await;
     sleep(ms(500)).await; // further renewals would follow at once
     log.settle().await;
     for ([renewed, ended], [renewed_before, ended_before]) in count().into_iter().zip(before) {

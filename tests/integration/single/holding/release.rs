@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use crate::support::{
-    AT_ONCE, Capture, EXPIRING_TTL, Event, LONG, RENEWED_TTL, SOON, TIMEOUT, is_release,
+    AT_ONCE, Capture, EXPIRING_TTL, Event, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, is_release,
     is_renewal, locked, setup, setup_with_proxy, wait_until_absent,
 };
 
@@ -127,7 +127,7 @@ async fn reports_no_loss_without_a_reply_to_the_release() {
     let start = Instant::now();
     assert_eq!(work(&locks, &proxy).await.unwrap(), 7);
     assert!(start.elapsed() >= TIMEOUT, "the reply has arrived");
-    wait_until_absent(&mut redis, "f09", SOON).await;
+    wait_until_absent(&mut redis, "f09", SHORTLY).await;
 
     proxy.to_client(Mode::Pass); // cuts the connection without replies
     let guard = locks.lock("f09").await.unwrap();
@@ -135,7 +135,7 @@ async fn reports_no_loss_without_a_reply_to_the_release() {
     let released = guard.release().await;
     assert!(matches!(released, Err(LockError::Unavailable { .. })), "{released:?}");
 
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     assert!(!capture.has("f09", "lost"));
     log.settle().await;
     assert!(log.count(|entry| is_release(entry, "f09")) >= 4, "the release was not repeated");

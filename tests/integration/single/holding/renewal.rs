@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use crate::support::{
-    Capture, LONG, RENEWED_TTL, SOON, TIMEOUT, count_keys, drop_at, is_renewal, locked, ms,
+    Capture, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, count_keys, drop_at, is_renewal, locked, ms,
     next_renewal, setup, setup_with_proxy, words,
 };
 
@@ -75,10 +75,10 @@ async fn ends_all_tasks_with_the_call() {
     // One command may release several of them.
     for end in ["return", "error", "panic", "abort", "drop"] {
         let key = format!("ended-call:{end}");
-        log.wait_for(|entry| entry.is_deletion() && entry.has(&key), SOON).await;
+        log.wait_for(|entry| entry.is_deletion() && entry.has(&key), SHORTLY).await;
     }
     assert_eq!(count_keys(&mut redis).await, 0);
-    eventually("the tasks have ended", SOON, async || tasks() == start).await;
+    eventually("the tasks have ended", SHORTLY, async || tasks() == start).await;
     log.settle().await;
     let renewals = || log.count(|entry| is_renewal(entry, "4000"));
     let before = renewals();
@@ -104,7 +104,7 @@ async fn sends_no_renewal_after_the_release() {
             end.unwrap();
         }
     }
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     log.settle().await;
 
     let mut renewed = 0;
@@ -133,7 +133,7 @@ async fn sends_no_first_renewal_after_the_release() {
         proxy.until_sent("first-renewal\r\n").await;
     };
     locked(&locks, "first-renewal", RENEWED_TTL, until_renewal).await.unwrap();
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     sleep(ms(200)).await;
     log.settle().await;
 
@@ -174,13 +174,13 @@ async fn reports_no_loss_with_a_renewal_in_flight() {
         proxy.to_server(Mode::Hold);
         gate.wait().await;
         let some = async || ended.load(Ordering::Relaxed) > 0;
-        eventually("bodies end while they are renewed", SOON, some).await;
+        eventually("bodies end while they are renewed", SHORTLY, some).await;
         sleep(ms(50)).await;
         proxy.to_server(Mode::Pass);
     };
     tokio::join!(join_all(calls), network);
 
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     assert_eq!(count_keys(&mut redis).await, 0);
     assert_eq!(capture.containing("lost").len(), 0);
 }
@@ -201,7 +201,7 @@ async fn sends_no_ttl_below_a_millisecond() {
 
     for micros in (1..1_000).step_by(111).chain(5_000..5_010) {
         let guard =
-            locks.lock("short-ttl").wait(SOON).min_hold(Duration::from_micros(micros)).await;
+            locks.lock("short-ttl").wait(SHORTLY).min_hold(Duration::from_micros(micros)).await;
         guard.unwrap().release().await.unwrap();
     }
     log.settle().await;

@@ -7,8 +7,8 @@ use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    FENCE_KEY, FENCES, LONG, SOON, fails_at_once, grants_in_order, pttl, setup, setup_with_proxy,
-    wait_for_waiters, wait_until_absent,
+    FENCE_KEY, FENCES, LONG, SHORTLY, fails_at_once, grants_in_order, pttl, setup,
+    setup_with_proxy, wait_for_waiters, wait_until_absent,
 };
 
 const WAITERS: &str = "{k}:queue";
@@ -39,7 +39,7 @@ async fn reports_and_keeps_a_foreign_counter() {
     ];
     for command in foreign {
         let guard = locks.lock("k").fenced().await.unwrap();
-        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         redis.del(FENCE_KEY).await.unwrap();
         run(&mut redis, &command).await;
@@ -53,7 +53,7 @@ async fn reports_and_keeps_a_foreign_counter() {
         }
         let error = locks.lock("k").fenced().await.unwrap_err();
         assert!(explains(&error, &server, FENCES), "{error}");
-        wait_until_absent(&mut redis, "k", SOON).await;
+        wait_until_absent(&mut redis, "k", SHORTLY).await;
         assert_eq!(content(&mut redis, FENCE_KEY).await, before);
 
         redis.del(FENCE_KEY).await.unwrap();
@@ -71,14 +71,14 @@ async fn skips_dead_waiters_seen_in_the_future() {
         redis.zadd(WAITERS, NO_OWNER, 0).await.unwrap();
         redis.hset(PEERS, NO_OWNER, entry).await.unwrap();
         redis::pipe().expire(WAITERS, 60).expire(PEERS, 60).exec_async(&mut redis).await.unwrap();
-        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 2).await;
 
         guard.release().await.unwrap();
         let guard = waiting.await.unwrap().unwrap();
 
         guard.release().await.unwrap();
-        wait_until_absent(&mut redis, PEERS, SOON).await;
+        wait_until_absent(&mut redis, PEERS, SHORTLY).await;
     }
 }
 
@@ -90,7 +90,7 @@ async fn serves_waiters_in_order_when_the_clock_is_behind() {
     redis.set(FENCE_KEY, guard.fence().unwrap().get() + 3_600_000_000).await.unwrap();
     let turns: JoinSet<()> = (0..8)
         .map(|_| {
-            let request = locks.lock("k").fenced().wait(SOON);
+            let request = locks.lock("k").fenced().wait(SHORTLY);
             async { request.await.unwrap().release().await.unwrap() }
         })
         .collect();
@@ -108,7 +108,7 @@ async fn requeues_waiters_that_seem_dead() {
     let holder = LockManager::connect(server.url()).await.unwrap();
     let guard = holder.lock("k").fenced().await.unwrap();
     let waiting = [(); 5].map(|()| {
-        let request = locks.lock("k").fenced().wait(SOON * 2);
+        let request = locks.lock("k").fenced().wait(SHORTLY * 2);
         tokio::spawn(async { request.await.unwrap().release().await.unwrap() })
     });
     wait_for_waiters(&mut redis, "k", 5).await;
@@ -130,7 +130,7 @@ async fn ignores_turns_in_the_future() {
     let (_server, locks, mut redis) = setup().await;
     for name in ["turn", "since", "others"] {
         let guard = locks.lock("k").fenced().await.unwrap();
-        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         redis.hset(PEERS, name, "9999999999999").await.unwrap();
 
@@ -138,13 +138,14 @@ async fn ignores_turns_in_the_future() {
         assert!(redis.exists("k").await.unwrap(), "{name}: the lock was not handed over");
         let guard = waiting.await.unwrap().unwrap();
 
-        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock("k").fenced().wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         redis.hset(PEERS, name, "9999999999999").await.unwrap();
         redis.del("k").await.unwrap();
         assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
         assert!(guard.release().await.unwrap_err().is_lost());
         waiting.await.unwrap().unwrap().release().await.unwrap();
-        eventually("the queue is gone", SOON, async || !redis.exists(PEERS).await.unwrap()).await;
+        eventually("the queue is gone", SHORTLY, async || !redis.exists(PEERS).await.unwrap())
+            .await;
     }
 }

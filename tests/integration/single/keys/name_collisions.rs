@@ -5,7 +5,7 @@ use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 
-use crate::support::{FENCE_KEY, SOON, is_acquire, ms, setup, wait_for_waiters};
+use crate::support::{FENCE_KEY, SHORTLY, is_acquire, ms, setup, wait_for_waiters};
 
 /// A helper key of the lock `k`, and the commands with which an application fills it.
 const NEIGHBOURS: [(&str, &[&str]); 7] = [
@@ -40,8 +40,8 @@ async fn exercise(server: &Server, locks: &LockManager) {
     let guard = locks.lock("k").fenced().await.unwrap();
     assert!(locks.lock("k").wait(ms(20)).await.unwrap_err().is_busy());
     let log = server.log();
-    let waiter = tokio::spawn(locks.lock("k").min_hold(SOON * 4).wait(SOON).into_future());
-    log.wait_for(|entry| is_acquire(entry, "k"), SOON).await;
+    let waiter = tokio::spawn(locks.lock("k").min_hold(SHORTLY * 4).wait(SHORTLY).into_future());
+    log.wait_for(|entry| is_acquire(entry, "k"), SHORTLY).await;
     guard.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
     let holder = locks.holder("k").await.unwrap().unwrap();
@@ -64,7 +64,7 @@ async fn frees_the_lock_when_its_queue_is_overwritten() {
     let (_server, locks, mut redis) = setup().await;
     for (key, commands) in NEIGHBOURS {
         let guard = locks.lock("k").await.unwrap();
-        let waiter = tokio::spawn(locks.lock("k").ttl(ms(1_500)).wait(SOON).into_future());
+        let waiter = tokio::spawn(locks.lock("k").ttl(ms(1_500)).wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         let before = fill(&mut redis, key, commands).await;
         guard.release().await.unwrap();

@@ -10,7 +10,7 @@ use lock_runtime::{Fence, LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::support::{LONG, SOON, count_keys, ms, setup_with_proxy};
+use crate::support::{LONG, SHORTLY, count_keys, ms, setup_with_proxy};
 
 /// The number of held keys `busy:<n>`, whose value is `<n>`.
 const BUSY: u64 = 8;
@@ -41,7 +41,7 @@ async fn matches_each_reply_to_its_request() {
 
     let ended = ended.into_inner();
     assert!(ended < 1_500, "{ended} of 1,600 calls were not dropped");
-    eventually("all acquired locks are free", SOON, async || count_keys(&mut redis).await == 8)
+    eventually("all acquired locks are free", SHORTLY, async || count_keys(&mut redis).await == 8)
         .await;
     for n in 0..BUSY {
         assert_eq!(redis.get(format!("busy:{n}")).await.unwrap(), Some(n.to_string()));

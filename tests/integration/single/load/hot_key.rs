@@ -3,7 +3,7 @@
 use harness::Entry;
 use tokio::task::JoinSet;
 
-use crate::support::{SOON, is_acquire, is_release, setup, wait_for_waiters};
+use crate::support::{SHORTLY, is_acquire, is_release, setup, wait_for_waiters};
 
 #[tokio::test]
 async fn joins_and_hands_over_with_nine_commands_each() {
@@ -12,7 +12,7 @@ async fn joins_and_hands_over_with_nine_commands_each() {
     let (guard, log) = (locks.lock("k").await.unwrap(), server.log());
     let turns: JoinSet<()> = (0..WAITERS)
         .map(|_| {
-            let request = locks.lock("k").wait(SOON * 4);
+            let request = locks.lock("k").wait(SHORTLY * 4);
             async { request.await.unwrap().release().await.unwrap() }
         })
         .collect();

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::size::Size;
 use crate::support::{
-    EXPIRING_TTL, FENCES, SOON, TIMEOUT, count_keys, is_renewal, ms, occupy, setup,
+    EXPIRING_TTL, FENCES, SHORTLY, TIMEOUT, count_keys, is_renewal, ms, occupy, setup,
     setup_with_proxy, woken_within,
 };
 
@@ -48,7 +48,7 @@ async fn leaks_nothing_per_key() {
         return;
     }
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(server.url()).await.unwrap();
     pay_many(&locks, 0..500).await;
     let before = Size::now();
     pay_many(&locks, 500..500 + KEYS).await;
@@ -102,7 +102,7 @@ async fn acquires_again_after_a_failed_release() {
         assert!(guard.release().await.unwrap_err().is_unavailable());
         sleep(away).await;
         proxy.accept();
-        let again = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+        let again = tokio::spawn(locks.lock("k").wait(SHORTLY).into_future());
         again.await.unwrap().unwrap().release().await.unwrap();
     }
 }
@@ -113,7 +113,7 @@ async fn leaks_nothing_after_waits_and_expired_leases() {
     if !harness::in_own_process().await {
         return;
     }
-    let (server, proxy, locks, mut redis) = setup_with_proxy(SOON).await;
+    let (server, proxy, locks, mut redis) = setup_with_proxy(SHORTLY).await;
     for n in 0..50 {
         occupy(&mut redis, &format!("held:{n}"), Duration::from_secs(600)).await;
     }
@@ -134,7 +134,7 @@ async fn leaks_nothing_after_waits_and_expired_leases() {
     proxy.refuse();
     proxy.cut();
     for guard in guards {
-        woken_within(SOON, guard.lost()).await;
+        woken_within(SHORTLY, guard.lost()).await;
     }
     sleep(EXPIRING_TTL).await; // until the attempted releases give up
     proxy.accept();
@@ -154,7 +154,7 @@ async fn leaves_no_keys_after_calls_that_fail() {
         return;
     }
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(server.url()).await.unwrap();
     let log = server.log();
     let calls = stream::iter(0..CALLS).for_each_concurrent(50, |id| {
         let locks = locks.clone();
@@ -162,13 +162,13 @@ async fn leaves_no_keys_after_calls_that_fail() {
             let how = if id % 10 == 0 { 1 + id / 10 % 2 } else { 0 };
             let call = tokio::spawn(async move { pay(&locks, id, how).await });
             let abort = call.abort_handle();
-            let outcome = timeout(if how == 2 { ms(100) } else { SOON * 4 }, call).await;
+            let outcome = timeout(if how == 2 { ms(100) } else { SHORTLY * 4 }, call).await;
             abort.abort();
             assert_eq!(outcome.is_ok_and(|joined| joined.is_ok()), how == 0, "{id}");
         }
     });
     calls.await;
-    eventually("all keys are gone", SOON, async || count_keys(&mut redis).await == 0).await;
+    eventually("all keys are gone", SHORTLY, async || count_keys(&mut redis).await == 0).await;
     log.settle().await;
     let mut made = 0;
     for entry in log.entries() {

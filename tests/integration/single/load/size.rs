@@ -10,7 +10,7 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{SOON, ms};
+use crate::support::{SHORTLY, ms};
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -48,7 +48,7 @@ impl Size {
             {
                 return println!("{self:?}, then {now:?}");
             }
-            assert!(began.elapsed() < SOON * 2, "the process has grown: {self:?}, then {now:?}");
+            assert!(began.elapsed() < SHORTLY * 2, "the process has grown: {self:?}, then {now:?}");
             sleep(ms(20)).await;
         }
     }

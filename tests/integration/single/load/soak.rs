@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::leaks::{SLACK, pay_many};
 use super::size::Size;
-use crate::support::{SOON, clients, count_keys, ms, next_renewal, setup};
+use crate::support::{SHORTLY, clients, count_keys, ms, next_renewal, setup};
 
 const KEYS: u64 = 1_000;
 const TASKS: u64 = 200;
@@ -40,7 +40,7 @@ async fn fault(number: u64, proxy: &Proxy, server: &Server, redis: &mut Multiple
 #[ignore = "takes minutes"]
 async fn leaks_nothing_over_a_million_keys() {
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SOON).connect(server.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(server.url()).await.unwrap();
     pay_many(&locks, 0..50_000).await;
     let before = Size::now();
     pay_many(&locks, 50_000..1_050_000).await;
@@ -63,8 +63,8 @@ async fn leaks_nothing_in_ten_minutes_of_faults() {
         let (grants, errors) = work_through_all_faults(&locks, &proxy, &server, &mut redis).await;
         assert!(grants > errors, "{grants} grants, {errors} errors");
         // Sizes can be compared only at rest, and with the same connections open.
-        sleep(SOON).await;
-        let guard = locks.lock("renewed").ttl(SOON).wait(SOON).await.unwrap();
+        sleep(SHORTLY).await;
+        let guard = locks.lock("renewed").ttl(SHORTLY).wait(SHORTLY).await.unwrap();
         next_renewal(&guard.lease()).await;
         guard.release().await.unwrap();
         let (size, connections) = (Size::now(), clients(&mut redis).await.len());

@@ -6,7 +6,7 @@ use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
 use crate::support::{
-    Capture, SOON, connect_restricted, drop_at, ms, setup, setup_with_proxy, wait_until_absent,
+    Capture, SHORTLY, connect_restricted, drop_at, ms, setup, setup_with_proxy, wait_until_absent,
 };
 
 #[tokio::test]
@@ -25,7 +25,7 @@ async fn fails_while_the_server_refuses_writes() {
         let error = locks.check().await.expect_err(refuse);
         assert!(error.is_unavailable(), "{refuse}: {error}");
         run(&mut redis, accept).await;
-        eventually(accept, SOON, async || locks.check().await.is_ok()).await;
+        eventually(accept, SHORTLY, async || locks.check().await.is_ok()).await;
     }
 }
 
@@ -39,7 +39,7 @@ async fn stores_nothing_with_the_permissions_of_the_guide() {
 
 #[tokio::test]
 async fn tries_again_after_a_broken_connection() {
-    let (_server, proxy, locks, _) = setup_with_proxy(SOON).await;
+    let (_server, proxy, locks, _) = setup_with_proxy(SHORTLY).await;
     proxy.to_server(Mode::Delay(ms(200)));
     let sent = proxy.until_sent("{check}");
     let cut = async {
@@ -56,17 +56,17 @@ async fn releases_the_lock_of_a_dropped_check() {
     let (proxy, mut redis) = (Proxy::start(server.addr()), server.connection().await);
     connect_restricted(&server, "").await;
     let url = proxy.url_as("app", "secret");
-    let locks = LockManager::builder().timeout(SOON).connect(url).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     proxy.to_client(Mode::Hold);
     let mut keys = Vec::new();
     let is_taken = async || {
         keys = redis.keys("*").await.unwrap();
         !keys.is_empty()
     };
-    drop_at(locks.check(), eventually("the lock is taken", SOON, is_taken)).await;
+    drop_at(locks.check(), eventually("the lock is taken", SHORTLY, is_taken)).await;
     redis.persist(&keys[0]).await.unwrap(); // only a release can remove it now
     proxy.to_client(Mode::Pass);
-    wait_until_absent(&mut redis, &keys[0], SOON).await;
+    wait_until_absent(&mut redis, &keys[0], SHORTLY).await;
 }
 
 #[tokio::test]
@@ -80,9 +80,9 @@ async fn counts_and_logs_nothing_even_in_an_outage() {
 
     locks.check().await.unwrap();
     server.pause();
-    assert!(timeout(SOON, locks.check()).await.unwrap().unwrap_err().is_unavailable());
+    assert!(timeout(SHORTLY, locks.check()).await.unwrap().unwrap_err().is_unavailable());
     server.resume();
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
 
     assert_eq!(locks.stats(), before);
     // The late reply after the pause is news about the server, and not about the check.

@@ -9,7 +9,7 @@ use lock_runtime::LockManager;
 use tokio::runtime;
 use tokio::time::{Instant, timeout};
 
-use crate::support::{SOON, ms, poll_once};
+use crate::support::{SHORTLY, ms, poll_once};
 
 /// As in a destructor that runs while the runtime shuts down.
 #[test]
@@ -25,7 +25,7 @@ fn does_not_hang_after_the_end_of_a_runtime_with_a_paused_clock() {
         let _ = pin!(locks.lock("k").into_future()).poll(&mut Context::from_waker(Waker::noop()));
         sender.send(()).unwrap();
     });
-    ended.recv_timeout(SOON).unwrap();
+    ended.recv_timeout(SHORTLY).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -38,9 +38,9 @@ async fn skips_a_dropped_waiter() {
         tokio::task::yield_now().await;
         guard.release().await.unwrap(); // wakes the first waiter, which is dropped before it runs
         dropped.abort();
-        let outcome = timeout(SOON, waiter).await.expect("the lock is free");
+        let outcome = timeout(SHORTLY, waiter).await.expect("the lock is free");
         drop(outcome.unwrap().unwrap());
-        locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+        locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
     }
 }
 
@@ -49,7 +49,7 @@ async fn ends_a_lease_without_renewal() {
     let locks = LockManager::in_memory();
     let began = Instant::now();
     let first = locks.lock("k").ttl(ms(300)).renew(false).await.unwrap();
-    let second = locks.lock("k").wait(SOON).await.unwrap();
+    let second = locks.lock("k").wait(SHORTLY).await.unwrap();
     assert!(began.elapsed() >= ms(300), "{:?}", began.elapsed());
     assert!(first.is_lost());
     let error = first.release().await.unwrap_err();
@@ -62,10 +62,10 @@ async fn ends_a_lease_without_renewal() {
 async fn frees_the_lock_of_a_dropped_or_panicking_holder() {
     let locks = LockManager::in_memory();
     drop(locks.lock("k").await.unwrap());
-    let guard = locks.lock("k").wait(SOON).await.unwrap();
+    let guard = locks.lock("k").wait(SHORTLY).await.unwrap();
     let holder = tokio::spawn(async move { guard.run(async { panic!("on purpose") }).await });
     assert!(holder.await.unwrap_err().is_panic());
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::time::{Instant, pause, resume, sleep};
 
-use crate::support::{LONG, SOON, ms, setup};
+use crate::support::{LONG, SHORTLY, ms, setup};
 
 #[redis_lock(key = "order:<id>", ttl = "30s")]
 async fn pay(id: u64) -> Result<u64, LockError> {
@@ -61,7 +61,7 @@ async fn connects_when_the_server_has_started() {
     let locks = LockManager::builder().connect_lazy(server.url()).unwrap();
     assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     server.restart().await;
-    locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+    locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
     let error = LockManager::builder().connect_lazy("redis//localhost").unwrap_err();
     assert!(matches!(error, LockError::NotConfigured { .. }), "{error}");
 }
@@ -95,7 +95,7 @@ async fn leases_in_memory_follow_a_paused_clock() {
     assert!(locks.lock("renewed").wait(ms(20_000)).await.unwrap_err().is_busy());
     assert_eq!(began.elapsed().as_secs(), 3_620);
     renewed.release().await.unwrap();
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     assert!(real.elapsed() < LONG, "{:?}", real.elapsed());
 }
 

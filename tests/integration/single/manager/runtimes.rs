@@ -10,7 +10,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{RENEWED_TTL, SOON, clients, ms, pttl};
+use crate::support::{RENEWED_TTL, SHORTLY, clients, ms, pttl};
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -33,7 +33,7 @@ impl Watch {
     fn wait_for_at_most(&self, limit: usize) {
         self.runtime.block_on(async {
             let mut redis = self.server.connection().await;
-            eventually(&format!("at most {limit} connections"), SOON, async || {
+            eventually(&format!("at most {limit} connections"), SHORTLY, async || {
                 clients(&mut redis).await.len() <= limit
             })
             .await;
@@ -140,7 +140,7 @@ fn renews_a_guard_that_outlives_its_runtime() {
     drop(second);
     drop(guard);
     watch.runtime.block_on(async {
-        locks.lock("k").wait(SOON).await.unwrap().release().await.unwrap();
+        locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
     });
 }
 
@@ -149,7 +149,7 @@ fn leaves_nothing_of_calls_that_end_with_their_runtime() {
     let watch = Watch::start();
     let locks = watch.runtime.block_on(LockManager::connect(watch.server.url())).unwrap();
     for n in 0..10 {
-        let held = watch.runtime.block_on(locks.lock("k").wait(SOON).into_future()).unwrap();
+        let held = watch.runtime.block_on(locks.lock("k").wait(SHORTLY).into_future()).unwrap();
         let other = runtime();
         other.block_on(async {
             let waiter = tokio::spawn(locks.lock("k").wait_forever().into_future());
@@ -163,7 +163,8 @@ fn leaves_nothing_of_calls_that_end_with_their_runtime() {
     watch.runtime.block_on(async {
         let mut redis = watch.server.connection().await;
         for key in ["k", "free"] {
-            eventually("the lock is free", SOON, async || pttl(&mut redis, key).await == -2).await;
+            eventually("the lock is free", SHORTLY, async || pttl(&mut redis, key).await == -2)
+                .await;
         }
     });
     watch.wait_for_at_most(2);

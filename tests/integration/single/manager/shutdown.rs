@@ -21,7 +21,7 @@ use tracing::span::Id;
 use tracing_subscriber::layer::{Context as LayerContext, Layer, SubscriberExt as _};
 
 use crate::support::{
-    AT_ONCE, LONG, RENEWED_TTL, SOON, drop_at, ms, next_renewal, setup, setup_with_proxy,
+    AT_ONCE, LONG, RENEWED_TTL, SHORTLY, drop_at, ms, next_renewal, setup, setup_with_proxy,
     wait_for_waiters, wait_until_absent,
 };
 
@@ -34,9 +34,9 @@ async fn waits_for_holders() {
         guard.release().await
     });
     let began = Instant::now();
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     let waited = began.elapsed();
-    assert!((ms(390)..SOON).contains(&waited), "{waited:?}");
+    assert!((ms(390)..SHORTLY).contains(&waited), "{waited:?}");
     assert!(!redis.exists("k").await.unwrap());
     work.await.unwrap().unwrap();
 }
@@ -94,27 +94,27 @@ async fn keeps_the_lock_of_a_blocked_body_beyond_the_limit() {
     });
     begun.await.unwrap();
 
-    timeout(SOON, locks.shutdown_within(ms(500))).await.unwrap();
+    timeout(SHORTLY, locks.shutdown_within(ms(500))).await.unwrap();
     assert!(redis.exists("k").await.unwrap());
 
     unblock.send(()).unwrap();
     assert!(body.join().unwrap().unwrap_err().is_lost());
-    wait_until_absent(&mut redis, "k", SOON).await;
+    wait_until_absent(&mut redis, "k", SHORTLY).await;
 }
 
 #[tokio::test]
 async fn returns_at_the_limit_while_the_store_is_silent() {
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SOON * 4).connect(server.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY * 4).connect(server.url()).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let body = tokio::spawn(async move { guard.run(pending::<()>()).await });
     server.pause();
 
-    timeout(SOON, locks.shutdown_within(ms(500))).await.unwrap();
+    timeout(SHORTLY, locks.shutdown_within(ms(500))).await.unwrap();
 
     assert!(body.await.unwrap().unwrap_err().is_lost());
     server.resume();
-    wait_until_absent(&mut redis, "k", SOON).await;
+    wait_until_absent(&mut redis, "k", SHORTLY).await;
 }
 
 #[tokio::test]
@@ -125,7 +125,7 @@ async fn leaves_no_lock_of_a_request_in_flight() {
     let request = tokio::spawn(locks.lock("flying").into_future());
     sent.await;
     let reply = async { proxy.to_client(Mode::Delay(ms(300))) };
-    tokio::join!(biased; locks.shutdown_within(SOON * 4), reply);
+    tokio::join!(biased; locks.shutdown_within(SHORTLY * 4), reply);
     assert!(!redis.exists("flying").await.unwrap());
     let error = request.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("shut down"), "{error}");
@@ -139,11 +139,11 @@ async fn ends_waiting_requests() {
     let waiting = tokio::spawn(locks.lock("k").wait_forever().into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
     let began = Instant::now();
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
     assert!(waiting.await.unwrap().is_err());
     guard.release().await.unwrap();
-    wait_until_absent(&mut redis, "k", SOON).await;
+    wait_until_absent(&mut redis, "k", SHORTLY).await;
 }
 
 #[tokio::test]
@@ -154,8 +154,8 @@ async fn does_not_wait_long_for_a_request_that_is_not_polled() {
     let mut waiting = pin!(locks.lock("k").wait_forever().into_future());
     drop_at(waiting.as_mut(), wait_for_waiters(&mut redis, "k", 1)).await;
     let began = Instant::now();
-    locks.shutdown_within(SOON * 4).await;
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+    locks.shutdown_within(SHORTLY * 4).await;
+    assert!(began.elapsed() < SHORTLY, "{:?}", began.elapsed());
     assert!(waiting.await.is_err());
     guard.release().await.unwrap();
 }

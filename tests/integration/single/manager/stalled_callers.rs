@@ -10,7 +10,9 @@ use lock_runtime::LockManager;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::support::{LONG, SOON, connect_with_timeout, ms, occupy, poll_once, setup_with_proxy};
+use crate::support::{
+    LONG, SHORTLY, connect_with_timeout, ms, occupy, poll_once, setup_with_proxy,
+};
 
 /// The first request that waits subscribes to the messages of its connection.
 #[tokio::test]
@@ -22,7 +24,7 @@ async fn waits_without_the_first_waiter_of_a_connection() {
     assert!(locks.lock("busy").await.unwrap_err().is_busy()); // requests skip `SET NX` from now on
     let mut first = pin!(locks.lock("busy").wait(LONG).into_future());
     poll_once(first.as_mut()).await;
-    let second = timeout(SOON, locks.lock("busy").wait(ms(300))).await.expect("the wait ends");
+    let second = timeout(SHORTLY, locks.lock("busy").wait(ms(300))).await.expect("the wait ends");
     assert!(second.unwrap_err().is_busy());
 }
 
@@ -33,7 +35,7 @@ async fn reconnects_without_the_first_caller() {
     run(&mut server.connection().await, "CLIENT KILL TYPE normal SKIPME yes").await;
     let mut first = pin!(locks.lock("a").wait(LONG).into_future());
     poll_once(first.as_mut()).await;
-    let second = timeout(SOON, locks.lock("b").wait(LONG)).await.expect("it connects");
+    let second = timeout(SHORTLY, locks.lock("b").wait(LONG)).await.expect("it connects");
     second.unwrap().release().await.unwrap();
 }
 
@@ -44,7 +46,7 @@ async fn reconnects_although_every_caller_gives_up_early() {
     proxy.to_client(Mode::Delay(ms(200)));
     proxy.cut();
     let mut keys = (0..).map(|n| format!("k{n}"));
-    eventually("a request is granted within one round trip", SOON * 4, async || {
+    eventually("a request is granted within one round trip", SHORTLY * 4, async || {
         let request = timeout(ms(390), locks.lock(keys.next().unwrap()));
         request.await.is_ok_and(|outcome| outcome.is_ok())
     })
@@ -85,7 +87,7 @@ async fn takes_a_lock_beside_hundreds_of_requests_that_are_not_polled() {
         poll_once(request.as_mut()).await;
     }
     let call = async { locks.lock("other").await?.release().await };
-    timeout(SOON, call).await.expect("the call is not held up").unwrap();
+    timeout(SHORTLY, call).await.expect("the call is not held up").unwrap();
 }
 
 /// Attempts to connect are further apart than the timeout.
@@ -103,6 +105,6 @@ async fn reconnects_under_load_with_a_short_timeout() {
         if began.elapsed() > ms(500) {
             proxy.accept();
         }
-        assert!(began.elapsed() < SOON * 4, "still not connected");
+        assert!(began.elapsed() < SHORTLY * 4, "still not connected");
     }
 }

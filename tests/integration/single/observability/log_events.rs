@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tracing::{Instrument as _, Level};
 
 use crate::support::{
-    Capture, Event, LONG, RENEWED_TTL, SOON, drop_at, ms, occupy, setup, setup_with_proxy,
+    Capture, Event, LONG, RENEWED_TTL, SHORTLY, drop_at, ms, occupy, setup, setup_with_proxy,
     wait_for_waiters,
 };
 
@@ -26,7 +26,7 @@ async fn pay(
 
 /// Waits for the event `message` with `key`, and checks the fields that every event has.
 async fn expect(capture: &Capture, key: &str, message: &str) -> Event {
-    eventually(message, SOON * 2, async || capture.has(key, message)).await;
+    eventually(message, SHORTLY * 2, async || capture.has(key, message)).await;
     let event = capture.with_key(key).into_iter().find(|event| event.message() == message).unwrap();
     assert_eq!(event.fields.get("template").map(String::as_str), Some("order:<id>"), "{event:?}");
     assert!(event.fields.contains_key("waited"), "{event:?}");

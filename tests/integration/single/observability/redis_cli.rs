@@ -7,7 +7,7 @@ use harness::{Child, Server, eventually};
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 
-use crate::support::{SOON, clients, setup, spawn_holder};
+use crate::support::{SHORTLY, clients, setup, spawn_holder};
 
 /// Returns the commands of the guide, one per line.
 fn commands() -> Vec<&'static str> {
@@ -36,7 +36,7 @@ fn spawn(server: &Server) -> Child {
 /// Waits until there are `count` waiters and returns their words, in order.
 async fn waiters(redis: &mut MultiplexedConnection, count: usize) -> Vec<String> {
     let mut all = Vec::new();
-    eventually("all are queued", SOON, async || {
+    eventually("all are queued", SHORTLY, async || {
         all = redis.zrange("{order:42}:queue", 0, -1).await.unwrap();
         all.len() == count
     })
@@ -71,7 +71,7 @@ async fn print_what_the_readme_says() {
     let _others = (locks.lock("order:43").await.unwrap(), locks.lock("stock:7").await.unwrap());
     let before = addresses(&mut redis).await;
     let first = spawn(&server);
-    first.line_matching("held", SOON).await;
+    first.line_matching("held", SHORTLY).await;
     let theirs = &addresses(&mut redis).await - &before;
     let _second = spawn(&server);
     let in_front = waiters(&mut redis, 1).await.remove(0);
@@ -103,8 +103,8 @@ async fn print_what_the_readme_says() {
 async fn find_the_queue_of_a_key_with_braces() {
     let (_server, locks, mut redis) = setup().await;
     let _held = locks.lock("{order}:42").await.unwrap();
-    let waits = locks.lock("{order}:42").wait(SOON);
-    let look = eventually("the call is queued", SOON, async || {
+    let waits = locks.lock("{order}:42").wait(SHORTLY);
+    let look = eventually("the call is queued", SHORTLY, async || {
         redis.zcard("{order}:42:queue").await.unwrap() == 1
     });
     tokio::select! {

@@ -3,7 +3,7 @@
 use harness::{eventually, run};
 use lock_runtime::LockManager;
 
-use crate::support::{SOON, ms, queued_words, setup, spawn_holder, wait_for_waiters};
+use crate::support::{SHORTLY, ms, queued_words, setup, spawn_holder, wait_for_waiters};
 
 /// The lock is never released, so nothing removes the dead waiter from the queue.
 #[tokio::test]
@@ -17,7 +17,7 @@ async fn lists_no_waiter_whose_process_has_died() {
     let words = queued_words(&mut redis, "k").await;
     let tokens: Vec<Box<str>> = words.iter().map(|word| word["w1".len()..].into()).collect();
     let listed = async || locks.waiters("k").await.unwrap().unwrap();
-    eventually("both waiters are listed", SOON, async || listed().await == tokens).await;
+    eventually("both waiters are listed", SHORTLY, async || listed().await == tokens).await;
 
     dead.kill();
 

@@ -9,8 +9,8 @@ use redis::{AsyncTypedCommands as _, Script};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    FENCES, LONG, RENEWED_TTL, SOON, drop_at, is_native_release, is_renewal, is_script, locked, ms,
-    next_renewal, pttl, setup, words,
+    FENCES, LONG, RENEWED_TTL, SHORTLY, drop_at, is_native_release, is_renewal, is_script, locked,
+    ms, next_renewal, pttl, setup, words,
 };
 
 /// With SETNX and then EXPIRE, a holder that dies in between locks for ever.
@@ -41,7 +41,7 @@ async fn compares_the_token_before_the_delete() {
     let guard = locks.lock("classic:foreign").ttl(ms(10_000)).await.unwrap();
     redis.set_ex("classic:foreign", "another holder", 60).await.unwrap();
     let released = guard.release().await;
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     log.settle().await;
 
     let commands = log.commands_on("k");

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use crate::support::{
-    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SOON, clients, is_script, ms, plain_permissions,
+    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, clients, is_script, ms, plain_permissions,
     setup, wait_for_waiters, warm_up,
 };
 
@@ -73,7 +73,7 @@ async fn needs_no_permission_to_load_scripts() {
     let held = locks.lock("order:1").fenced().await.unwrap();
     let error = locks.lock("order:1").fenced().await.unwrap_err();
     assert!(error.is_busy(), "{error}");
-    let waiter = tokio::spawn(locks.lock("order:1").fenced().wait(SOON).into_future());
+    let waiter = tokio::spawn(locks.lock("order:1").fenced().wait(SHORTLY).into_future());
     wait_for_waiters(&mut redis, "order:1", 1).await;
     held.release().await.unwrap();
     waiter.await.unwrap().unwrap().release().await.unwrap();
@@ -99,7 +99,7 @@ async fn declares_the_keys_of_scripts() {
         let word = redis.clone().get(key).await.unwrap().unwrap();
         assert!(locks.lock(key).fenced().await.unwrap_err().is_busy());
         log.wait_for(|entry| is_renewal(entry) && entry.has(key), LONG).await;
-        let waiting = tokio::spawn(locks.lock(key).wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock(key).wait(SHORTLY).into_future());
         log.wait_for(|entry| entry.is("APPEND") && entry.has(key), LONG).await;
         guard.release().await.unwrap();
         waiting.await.unwrap().unwrap().release().await.unwrap();

@@ -6,7 +6,7 @@ use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 
 use crate::support::{
-    SOON, count_keys, last_poll_interval, pttl, queued_words, setup, wait_for_waiters,
+    SHORTLY, count_keys, last_poll_interval, pttl, queued_words, setup, wait_for_waiters,
 };
 
 const QUEUE: &str = "{k}:queue";
@@ -30,7 +30,7 @@ async fn hands_over_behind_a_thousand_dead_waiters() {
     for is_released in [true, false] {
         let guard = locks.lock("k").await.unwrap();
         add_dead_waiters(&mut redis, DEAD).await;
-        let waiter = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+        let waiter = tokio::spawn(locks.lock("k").wait(SHORTLY * 4).into_future());
         wait_for_waiters(&mut redis, "k", DEAD + 1).await;
         let alive = queued_words(&mut redis, "k").await.pop();
 
@@ -52,13 +52,13 @@ async fn keeps_the_queue_when_its_first_waiter_is_dead() {
     let (_server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").await.unwrap();
     add_dead_waiters(&mut redis, 1).await;
-    let waiter = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+    let waiter = tokio::spawn(locks.lock("k").wait(SHORTLY * 4).into_future());
     wait_for_waiters(&mut redis, "k", 2).await;
 
     // As if half a minute had passed.
     redis::pipe().expire(QUEUE, 30).expire(WAITING, 30).exec_async(&mut redis).await.unwrap();
     for key in [QUEUE, WAITING] {
-        eventually("a poll keeps the key", SOON, async || pttl(&mut redis, key).await > 30_000)
+        eventually("a poll keeps the key", SHORTLY, async || pttl(&mut redis, key).await > 30_000)
             .await;
     }
 
@@ -82,7 +82,7 @@ async fn polls_as_the_first_waiter_behind_dead_ones() {
                 let entries: Vec<_> = words.iter().map(|word| (word, "1 30000 0 ")).collect();
                 redis.hset_multiple(WAITING, &entries).await.unwrap();
             }
-            let waiter = tokio::spawn(locks.lock("k").wait(SOON * 4).into_future());
+            let waiter = tokio::spawn(locks.lock("k").wait(SHORTLY * 4).into_future());
             wait_for_waiters(&mut redis, "k", DEAD + 1).await;
 
             let polls_in = last_poll_interval(&mut redis, "k").await;

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    AT_ONCE, LONG, RENEWED_TTL, SOON, count_keys, grants_in_order, is_acquire, is_grant, ms,
+    AT_ONCE, LONG, RENEWED_TTL, SHORTLY, count_keys, grants_in_order, is_acquire, is_grant, ms,
     queued_words, setup, spawn_holder, wait_for_waiters,
 };
 
@@ -28,7 +28,7 @@ async fn wait(locks: &LockManager, redis: &mut MultiplexedConnection) -> Waiting
 
 /// Checks that a released lock goes to the first waiter, and then to the second one.
 async fn assert_served_in_order([first, second]: [Waiting; 2], redis: &mut MultiplexedConnection) {
-    let next = timeout(SOON, first).await.unwrap().unwrap().unwrap();
+    let next = timeout(SHORTLY, first).await.unwrap().unwrap().unwrap();
     assert!(!second.is_finished());
     next.release().await.unwrap();
     second.await.unwrap().unwrap().release().await.unwrap();
@@ -64,7 +64,7 @@ async fn skips_a_killed_waiter() {
     let waiting = wait(&locks, &mut redis).await;
     others.iter().for_each(Child::kill);
     release_to_last(guard, &mut redis).await;
-    let next = timeout(SOON, waiting).await.unwrap().unwrap().unwrap();
+    let next = timeout(SHORTLY, waiting).await.unwrap().unwrap().unwrap();
 
     next.release().await.unwrap();
     assert_eq!(count_keys(&mut redis).await, 0);
@@ -105,7 +105,7 @@ async fn keeps_the_place_of_a_waiter_over_a_short_outage() {
         if is_polling {
             let before = polls();
             proxy.to_client(Mode::Hold);
-            eventually("it has polled", SOON, async || polls() > before).await;
+            eventually("it has polled", SHORTLY, async || polls() > before).await;
         }
         proxy.refuse();
         proxy.cut();
@@ -113,7 +113,7 @@ async fn keeps_the_place_of_a_waiter_over_a_short_outage() {
         sleep(ms(500)).await; // it tries to connect
         let before = polls();
         proxy.accept();
-        eventually("it has polled again", SOON, async || polls() > before).await;
+        eventually("it has polled again", SHORTLY, async || polls() > before).await;
         assert_eq!(queued_words(&mut redis, "k").await, places);
     }
     guard.release().await.unwrap();
@@ -136,7 +136,7 @@ async fn skips_a_paused_waiter_after_three_intervals() {
     wait_for_waiters(&mut redis, "k", 1).await;
     assert!(!has_held(&other));
     next.release().await.unwrap();
-    other.line_matching("released", SOON).await;
+    other.line_matching("released", SHORTLY).await;
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
@@ -152,7 +152,7 @@ async fn ignores_an_old_push_message_after_a_pause() {
     other.pause();
     let released = Instant::now();
     guard.release().await.unwrap();
-    log.wait_for(|entry| is_grant(entry, "k") && entry.has(&token), SOON).await;
+    log.wait_for(|entry| is_grant(entry, "k") && entry.has(&token), SHORTLY).await;
 
     let next = waiting.await.unwrap().unwrap();
     assert!(released.elapsed() < RENEWED_TTL + AT_ONCE, "{:?}", released.elapsed());
@@ -160,11 +160,11 @@ async fn ignores_an_old_push_message_after_a_pause() {
     let requests = || log.count(|entry| is_acquire(entry, "k") && entry.has(&token));
     let before = requests();
     other.resume();
-    eventually("it verifies the push message", SOON, async || requests() > before).await;
+    eventually("it verifies the push message", SHORTLY, async || requests() > before).await;
     next.run(sleep(ms(300))).await.unwrap();
     assert!(!has_held(&other), "two waiters hold the lock");
     next.release().await.unwrap();
-    other.line_matching("released", SOON).await;
+    other.line_matching("released", SHORTLY).await;
 }
 
 #[tokio::test]
@@ -193,7 +193,7 @@ async fn keeps_the_places_of_reconnecting_waiters() {
         let again =
             async || places.iter().map(requests).zip(&before).all(|(now, before)| now > *before);
 
-        eventually("all have polled again", SOON, again).await;
+        eventually("all have polled again", SHORTLY, again).await;
         times.push(began.elapsed());
         assert_eq!(queued_words(&mut redis, "k").await, places);
     }
@@ -223,7 +223,7 @@ async fn polls_after_a_push_message_was_lost() {
     log.settle().await;
     assert_eq!(grants_in_order(&log, "k").len(), 2, "the lock was handed over");
     proxy.to_client(Mode::Pass);
-    let next = timeout(SOON, waiting).await.expect("the waiter polls again").unwrap().unwrap();
+    let next = timeout(SHORTLY, waiting).await.expect("the waiter polls again").unwrap().unwrap();
     next.release().await.unwrap();
     log.settle().await;
     assert_eq!(count_keys(&mut redis).await, 0);
@@ -248,7 +248,7 @@ async fn skips_an_unreachable_waiter_until_it_returns() {
         assert!(!cut_off.is_finished(), "{mode:?}: two waiters hold the lock, or one has given up");
         next.release().await.unwrap();
         cut_off.await.unwrap().unwrap().release().await.unwrap();
-        eventually("nothing is left", SOON, async || count_keys(&mut redis).await == 0).await;
+        eventually("nothing is left", SHORTLY, async || count_keys(&mut redis).await == 0).await;
     }))
     .await;
 }
@@ -267,7 +267,7 @@ async fn serves_all_waiters_after_a_flush() {
     let flush = async {
         wait_for_waiters(&mut redis, "k", 8).await;
         run(&mut redis, "FLUSHALL SYNC").await;
-        timeout(SOON, guard.lost()).await.expect("the holder notices the loss")
+        timeout(SHORTLY, guard.lost()).await.expect("the holder notices the loss")
     };
     let (_, cause) = tokio::join!(turns, flush);
 
@@ -276,7 +276,7 @@ async fn serves_all_waiters_after_a_flush() {
     assert_eq!(fences.len(), 9);
     assert!(fences.is_sorted_by(|before, after| before < after), "{fences:?}");
     drop(guard);
-    locks.shutdown_within(SOON * 4).await;
+    locks.shutdown_within(SHORTLY * 4).await;
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 

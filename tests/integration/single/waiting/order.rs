@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    LONG, SOON, count_keys, grants_in_order, hold_times, is_acquire, is_release, ms, occupy,
+    LONG, SHORTLY, count_keys, grants_in_order, hold_times, is_acquire, is_release, ms, occupy,
     queued_words, setup, spawn_holder, wait_for_waiters,
 };
 
@@ -110,7 +110,7 @@ async fn refuses_a_call_without_wait_while_others_wait() {
     let (_server, locks, mut redis) = setup().await;
     let mut guard = locks.lock("k").await.unwrap();
     for _ in 0..20 {
-        let waiting = tokio::spawn(locks.lock("k").wait(SOON).into_future());
+        let waiting = tokio::spawn(locks.lock("k").wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         let first = queued_words(&mut redis, "k").await.remove(0);
         redis.del("k").await.unwrap();
@@ -201,7 +201,7 @@ async fn lets_foreign_clients_in_beside_a_full_queue() {
     // A stalled client misses its turn, so the server's log has to say when the lock was left free. That happens after
     // five seconds in any case, and after one second once the foreign client is known.
     log.settle().await;
-    let began = log.wait_for(|entry| entry.is("PUBLISH"), SOON).await.at;
+    let began = log.wait_for(|entry| entry.is("PUBLISH"), SHORTLY).await.at;
     let entries = log.entries().into_iter();
     let gaps: Vec<_> =
         entries.filter(|e| e.is("HSET") && e.has("turn")).map(|gap| gap.at).collect();
@@ -217,7 +217,7 @@ async fn notices_the_release_of_a_foreign_client_soon() {
     let mut quickest = Duration::MAX;
     for round in 0..5 {
         occupy(&mut redis, "k", LONG).await;
-        let waiting = tokio::spawn(locks.lock("k").wait(SOON * 2).into_future());
+        let waiting = tokio::spawn(locks.lock("k").wait(SHORTLY * 2).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         sleep(ms(110 + 7 * round)).await; // to a moment between two polls
         let released = Instant::now();

@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 use tracing::Level;
 
 use crate::support::{
-    Capture, LONG, SOON, assert_polling_waiter_is_served, count_keys, grants_in_order,
+    Capture, LONG, SHORTLY, assert_polling_waiter_is_served, count_keys, grants_in_order,
     last_poll_interval, setup, wait_for_waiters,
 };
 
@@ -27,7 +27,7 @@ async fn assert_served_in_order(server: &Server, url: String, why: &str) {
     wait_for_waiters(&mut redis, "k", WAITERS).await;
     // Each waiter has to poll: after 100 ms, and 60 ms later for each one ahead of it. With messages, it would be a second.
     let polls_often = async || last_poll_interval(&mut redis, "k").await < 600;
-    eventually("the waiters poll often", SOON, polls_often).await;
+    eventually("the waiters poll often", SHORTLY, polls_often).await;
     guard.release().await.unwrap();
     turns.join_all().await;
 
@@ -85,7 +85,7 @@ async fn joins_a_queue_that_the_last_waiter_has_left() {
     let (_server, locks, mut redis) = setup().await;
     let _held = locks.lock("k").await.unwrap();
     for _ in 0..2 {
-        let waiter = tokio::spawn(locks.lock("k").wait(SOON * 6).into_future());
+        let waiter = tokio::spawn(locks.lock("k").wait(SHORTLY * 6).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
         waiter.abort();
         wait_for_waiters(&mut redis, "k", 0).await;

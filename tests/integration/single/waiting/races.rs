@@ -10,7 +10,7 @@ use redis::AsyncTypedCommands as _;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
 
-use crate::support::{SOON, count_keys, ms, setup, wait_until_absent};
+use crate::support::{SHORTLY, count_keys, ms, setup, wait_until_absent};
 
 /// More than the 64 requests that a connection has in flight, and than the 200 waiters that a script reads at a time.
 #[tokio::test]
@@ -26,18 +26,18 @@ async fn nightly_serves_ten_thousand_waiters() {
 
 async fn serve(waiters: usize) {
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SOON * 4).connect(server.url()).await.unwrap();
+    let locks = LockManager::builder().timeout(SHORTLY * 4).connect(server.url()).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let turns: JoinSet<()> = (0..waiters)
         .map(|_| {
-            let request = locks.lock("k").wait(SOON * 120);
+            let request = locks.lock("k").wait(SHORTLY * 120);
             async { request.await.unwrap().release().await.unwrap() }
         })
         .collect();
     // The test shares its thread with the waiters, so on a busy machine, its own requests take long.
-    redis.set_response_timeout(SOON * 24);
+    redis.set_response_timeout(SHORTLY * 24);
     let all_wait = async || redis.zcard("{k}:queue").await.unwrap() == waiters;
-    eventually("all wait", SOON * 24, all_wait).await;
+    eventually("all wait", SHORTLY * 24, all_wait).await;
     guard.release().await.unwrap();
     assert_eq!(turns.join_all().await.len(), waiters);
     assert_eq!(count_keys(&mut redis).await, 0);
@@ -68,7 +68,7 @@ async fn race(
     after: Duration,
     ticks: &Cell<u32>,
 ) -> (u32, bool) {
-    let guard = locks.lock(key).wait(SOON).await.unwrap();
+    let guard = locks.lock(key).wait(SHORTLY).await.unwrap();
     let began = Instant::now();
     let release = async {
         until(began + ms(10)).await;
@@ -80,7 +80,7 @@ async fn race(
             GiveUp::WhenItsTimeIsOver => locks.lock(key).wait(after).await,
             GiveUp::WhenItIsDropped => tokio::select! {
                 biased;
-                outcome = locks.lock(key).wait(SOON).into_future() => outcome,
+                outcome = locks.lock(key).wait(SHORTLY).into_future() => outcome,
                 () = until(began + after) => return (ticks.get(), false),
             },
         };
@@ -92,7 +92,7 @@ async fn race(
         (ticks.get(), granted)
     };
     let second = async {
-        let guard = locks.lock(key).wait(SOON).await.unwrap();
+        let guard = locks.lock(key).wait(SHORTLY).await.unwrap();
         let granted = ticks.get();
         guard.release().await.unwrap();
         granted
@@ -106,7 +106,7 @@ async fn races(how: GiveUp, keys: u64, rounds: u64) {
     const WIDER_ROUNDS: u64 = 8;
     let (_server, locks, mut redis) = setup().await;
     drop(locks.lock("k").await.unwrap()); // released by the manager's thread, which connects for it
-    wait_until_absent(&mut redis, "k", SOON).await;
+    wait_until_absent(&mut redis, "k", SHORTLY).await;
     // Time is counted in ticks of 20 ms. A stall of the process is one tick, however long it lasts.
     let ticks = Cell::new(0);
     let count_ticks = async {
@@ -140,7 +140,7 @@ async fn races(how: GiveUp, keys: u64, rounds: u64) {
     // No second waiter had to wait for its next poll, which comes after a second, or 50 ticks.
     assert!(idle[idle.len() / 2] < 10, "{:?}", idle[idle.len() / 2]);
     assert!(*idle.last().unwrap() < 40, "{:?}", idle.last());
-    eventually("nothing is left", SOON, async || count_keys(&mut redis).await == 0).await;
+    eventually("nothing is left", SHORTLY, async || count_keys(&mut redis).await == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

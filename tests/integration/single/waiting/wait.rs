@@ -9,7 +9,7 @@ use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
 
 use crate::support::{
-    AT_ONCE, LONG, RENEWED_TTL, SOON, clients, count_keys, is_acquire, is_grant, is_release, ms,
+    AT_ONCE, LONG, RENEWED_TTL, SHORTLY, clients, count_keys, is_acquire, is_grant, is_release, ms,
     next_renewal, occupy, pttl, setup,
 };
 
@@ -21,7 +21,7 @@ async fn ends_a_wait_at_its_limit() {
     let error = locks.lock("k").wait(ms(250)).await.unwrap_err();
     let took = began.elapsed();
     assert!(error.is_busy(), "{error}");
-    assert!(took >= ms(250) && took < SOON, "{took:?}");
+    assert!(took >= ms(250) && took < SHORTLY, "{took:?}");
 
     // The limit is below the shortest poll interval, of 100 ms.
     let mut quickest = Duration::MAX;
@@ -42,7 +42,7 @@ async fn reports_the_time_of_the_wait_and_the_holder() {
         panic!("{error}");
     };
     assert_eq!(key.as_str(), "k");
-    assert!(waited >= ms(120) && waited < SOON, "{waited:?}");
+    assert!(waited >= ms(120) && waited < SHORTLY, "{waited:?}");
     assert_eq!(holder.as_deref(), Some("another program"));
     let left = retry_after.unwrap();
     assert!(left > ms(50_000) && left <= ms(59_900), "{left:?}");
@@ -126,7 +126,7 @@ async fn leaves_nothing_after_waits() {
     }
     let mut watch = redis.clone();
     let mut connections = async || clients(&mut watch).await.len();
-    eventually("two connections: the callers' and the manager's", SOON, async || {
+    eventually("two connections: the callers' and the manager's", SHORTLY, async || {
         connections().await == 2
     })
     .await;
@@ -152,7 +152,7 @@ async fn leaves_nothing_after_waits() {
     let channels = async |redis: &mut MultiplexedConnection| -> Vec<String> {
         redis::cmd("PUBSUB").arg("CHANNELS").arg("*").query_async(redis).await.unwrap()
     };
-    eventually("a call waits", SOON, async || !channels(&mut redis).await.is_empty()).await;
+    eventually("a call waits", SHORTLY, async || !channels(&mut redis).await.is_empty()).await;
     let freed: Vec<_> = (0..WAITS).step_by(2).map(|i| format!("k{i}")).collect();
     redis.del(freed).await.unwrap();
     let outcomes = waits.join_all().await;
@@ -161,11 +161,11 @@ async fn leaves_nothing_after_waits() {
 
     let channels = channels(&mut redis).await;
     assert_eq!(channels.len(), 1, "the one of the connection: {channels:?}");
-    eventually("there are no more connections than before", SOON, async || {
+    eventually("there are no more connections than before", SHORTLY, async || {
         connections().await == 2
     })
     .await;
-    eventually("only the held keys are left", SOON, async || {
+    eventually("only the held keys are left", SHORTLY, async || {
         count_keys(&mut redis).await == WAITS / 2
     })
     .await;

@@ -1,30 +1,13 @@
-//! Managers with which a busy machine fails no test, and steps that the tests of several stores share.
+//! Steps that the tests of several stores share.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use harness::{Server, eventually};
-use lock_runtime::{Builder, Fence, LockError, LockGuard, LockManager, LockRequest, LossCause};
+use lock_runtime::{Fence, LockError, LockGuard, LockRequest, LossCause};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{PATIENCE, RENEWED_TTL, clients, warm_up};
-
-/// Returns a builder whose timeout a busy server keeps.
-pub(crate) fn patient() -> Builder {
-    LockManager::builder().timeout(Duration::from_secs(5))
-}
-
-/// Connects a [`patient`] manager.
-pub(crate) async fn connect(url: impl AsRef<str>) -> LockManager {
-    patient().connect(url.as_ref()).await.unwrap()
-}
-
-/// Connects a [`patient`] manager, and lets the server learn its scripts.
-pub(crate) async fn warmed(url: impl AsRef<str>) -> LockManager {
-    let locks = connect(url).await;
-    warm_up(&locks).await;
-    locks
-}
+use super::{PATIENCE, RENEWED_TTL, clients};
 
 pub(crate) async fn wait_until(what: &str, condition: impl AsyncFnMut() -> bool) {
     eventually(what, PATIENCE, condition).await;
