@@ -1,35 +1,12 @@
 //! What the examples share.
 
+mod signals;
 #[path = "sqlite/store.rs"]
 pub mod sqlite_store;
 #[path = "wallet/service.rs"]
 pub mod wallet;
 
-use std::io;
-
-/// Returns a future that completes when the process has to end: on Ctrl-C, and on the SIGTERM that a service
-/// manager sends. From now on, these signals no longer end the process by themselves.
-///
-/// # Errors
-///
-/// An error of the operating system when signals cannot be received.
-pub fn terminated() -> io::Result<impl Future<Output = ()>> {
-    #[cfg(unix)]
-    {
-        use tokio::signal::unix::{SignalKind, signal};
-
-        let mut terminate = signal(SignalKind::terminate())?;
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        Ok(async move {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
-        })
-    }
-    #[cfg(not(unix))]
-    Ok(async { drop(tokio::signal::ctrl_c().await) })
-}
+pub use self::signals::terminated;
 
 /// The examples of the project's README and of the pages in `docs`, as doc tests.
 #[cfg(doctest)]

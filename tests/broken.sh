@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # A test also fails if its server is missing, which would count as having seen the fault.
-command -v redis-server >/dev/null || { echo "missing servers; bash tests/run.sh --install installs them"; exit 1; }
+command -v redis-server >/dev/null || { echo "missing servers; bash tests/run.sh --install --all installs them"; exit 1; }
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 tree=$target/broken
@@ -32,7 +32,7 @@ for patch in tests/broken/*.patch; do
     if [ "$tests" = torture ]; then
         see=(torture)
     elif [ "$tests" = simulation ]; then
-        # More seeds than the quick suite has, because any change of the runtime gives each seed another history.
+        # More seeds than the main tests have, because any change of the runtime gives each seed another history.
         see=(env SEEDS=0..200 bash tests/run.sh --test simulation keeps_the_promises_of_a_job)
     else
         read -ra names <<<"$tests"

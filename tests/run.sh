@@ -1,79 +1,105 @@
 #!/usr/bin/env bash
 # Runs the tests, also after a failure, and ends with their totals.
-#
-#   tests/run.sh              all tests but those of `.ci/nightly`; or lists the programs that are missing
-#   tests/run.sh --install    installs the missing programs first (Debian)
-#   tests/run.sh ARGUMENTS    passes them to `cargo nextest run`, such as a part of a test's name
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source tests/tools.sh
 
-install=
-if [[ ${1-} == --install ]]; then
-    install=yes
-    shift
-fi
+usage='tests/run.sh              the main tests, which need Redis and PostgreSQL
+tests/run.sh --all        all tests but those of .ci/nightly
+tests/run.sh ARGUMENTS    some of all tests; `cargo nextest run` gets the arguments, such as a part of a name
+
+--install first installs the programs that are missing (Debian).'
+
+install='' suite=main arguments=()
+for argument; do
+    case $argument in
+        -h | --help) exec echo "$usage" ;;
+        --install) install=yes ;;
+        --all) suite=all ;;
+        *) arguments+=("$argument") ;;
+    esac
+done
+[[ $suite == all || ${#arguments[@]} == 0 ]] || suite=some
 
 missing=() packages=()
 needs() { # program, and the Debian packages that contain it
     command -v "$1" >/dev/null || { missing+=("$1") packages+=("${@:2}"); }
 }
-needs redis-server redis-server
-needs redis-cli redis-tools
-PATH="$PATH:/usr/sbin" needs nutcracker nutcracker
-needs faketime faketime
 needs cc gcc libc6-dev
-needs ip iproute2
-needs pgrep procps
-needs openssl openssl
-PATH="$PATH:/usr/sbin" needs pgbouncer pgbouncer
-needs etcd etcd-server
-needs etcdctl etcd-client
-PATH="$PATH:/usr/share/zookeeper/bin" needs zkServer.sh zookeeper
+needs pkill procps
+needs "${REDIS_SERVER:-redis-server}" redis-server
 PATH="$PATH:$(printf '%s:' /usr/lib/postgresql/*/bin)" needs initdb postgresql
+if [[ $suite != main ]]; then
+    needs redis-cli redis-tools
+    PATH="$PATH:/usr/sbin" needs nutcracker nutcracker
+    needs faketime faketime
+    needs ip iproute2
+    needs openssl openssl
+    PATH="$PATH:/usr/sbin" needs pgbouncer pgbouncer
+    needs etcd etcd-server
+    needs etcdctl etcd-client
+    PATH="$PATH:/usr/share/zookeeper/bin" needs zkServer.sh zookeeper
+fi
 
-# With arguments, only some tests may run. A test whose program is missing fails, and names the package.
-if [[ ${#missing[@]} != 0 && ! $install && $# == 0 ]]; then
-    echo "missing programs: ${missing[*]} (Debian packages: ${packages[*]})"
-    echo "bash tests/run.sh --install installs them"
-    exit 1
-elif [[ ${#missing[@]} != 0 && $install ]]; then
-    if ! command -v apt-get >/dev/null; then
-        echo "--install needs apt-get; missing programs: ${missing[*]}"
+install_packages() {
+    local sudo clusters=/etc/postgresql-common/createcluster.conf
+    sudo=$([ "$(id -u)" = 0 ] || echo sudo)
+    if ! command -v apt-get >/dev/null || ! command -v "${sudo:-true}" >/dev/null; then
+        echo "--install needs apt-get, and either root or sudo"
         exit 1
     fi
-    sudo=$([ "$(id -u)" = 0 ] || echo sudo)
     # Without a first cluster, PostgreSQL does not start as a service of the system.
-    clusters=/etc/postgresql-common/createcluster.conf
     if [[ " ${packages[*]} " == *" postgresql "* && ! -e $clusters ]]; then
         $sudo mkdir -p /etc/postgresql-common
         echo "create_main_cluster = false" | $sudo tee $clusters >/dev/null
     fi
     $sudo apt-get update -q
     $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "${packages[@]}"
+}
+
+# A few tests may not need what is missing. A test whose program is missing fails, and names the package.
+if [[ ${#missing[@]} != 0 && ($install || $suite != some) ]]; then
+    echo "missing programs: ${missing[*]} (Debian packages: ${packages[*]})"
+    [[ $install ]] || { echo "add --install to install them"; exit 1; }
+    install_packages
 fi >&2
 
-cargo_plugin cargo-nextest 0.9.105
-[[ " $* " != *" --no-run "* ]] || exec cargo-nextest nextest run "${quick_suite[@]}" "$@"
+if [[ $suite != main ]]; then
+    cargo_plugin cargo-nextest 0.9.105
+    [[ " $* " != *" --no-run "* ]] || exec cargo-nextest nextest run "${all_tests[@]}" "${arguments[@]}"
 
-# Most tests wait more than they compute.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((4 * $(getconf _NPROCESSORS_ONLN)))}
-
-# In CI, a skipped test would hide that nothing checks its subject. So these tests run there anyway, and fail.
-if [[ ${CI-} != true ]] && ! unshare --net --pid --fork --mount-proc ip link add type veth 2>/dev/null; then
-    echo "Skipping the tests that create namespaces, which needs Linux, \`ip\` and root."
-    export NEXTEST_PROFILE=${NEXTEST_PROFILE:+$NEXTEST_PROFILE-}unprivileged
+    # In CI, a skipped test would hide that nothing checks its subject. So these tests run there anyway, and fail.
+    if [[ ${CI-} != true ]] && ! unshare --net --pid --fork --mount-proc ip link add type veth 2>/dev/null; then
+        echo "Skipping the tests that create namespaces, which needs Linux, \`ip\` and root."
+        export NEXTEST_PROFILE=${NEXTEST_PROFILE:+$NEXTEST_PROFILE-}unprivileged
+    fi
 fi
 
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
 export CARGO_TERM_COLOR=never
 status=0
-# Nextest cannot run doc tests. They come first, so that the output ends with nextest's list of failed tests.
-if [[ $# == 0 ]]; then
-    cargo test "${quick_suite[@]}" --doc --no-fail-fast 2>&1 | tee "$log" || status=$?
+logged() { "$@" 2>&1 | tee -a "$log" || status=$?; }
+
+# Most tests wait more than they compute.
+threads=$((4 * $(getconf _NPROCESSORS_ONLN)))
+
+if [[ $suite == main ]]; then
+    # Cargo would wait forever for a test that hangs. The doc tests get no runner, because under one they would share a
+    # process and its installed manager.
+    limit="target.'cfg(target_os = \"linux\")'.runner = 'timeout --foreground 15m'"
+    export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads}
+    logged cargo test "${main_tests[@]}" --no-fail-fast --tests --config "$limit"
+    logged cargo test "${main_tests[@]}" --no-fail-fast --doc
+    echo "These were the main tests. --all adds etcd, ZooKeeper, Sentinel, Cluster, Redlock, TLS, failing servers and"
+    echo "networks, the model checker, the torture test, lockctl, actix-web, sqlx and the other examples."
+    grep -E '^test .* FAILED$' "$log" || true
+else
+    # Nextest cannot run doc tests. They come first, so that the output ends with nextest's list of failed tests.
+    [[ $suite == some ]] || logged cargo test "${all_tests[@]}" --no-fail-fast --doc
+    export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads}
+    logged cargo-nextest nextest run "${all_tests[@]}" "${arguments[@]}"
 fi
-cargo-nextest nextest run "${quick_suite[@]}" "$@" 2>&1 | tee -a "$log" || status=$?
 
 awk -v status="$status" '
     function count(word) { return match($0, "[0-9]+ " word) ? substr($0, RSTART) + 0 : 0 }
@@ -87,7 +113,7 @@ awk -v status="$status" '
     }
     END {
         if (status != 0 && !failed) {
-            print "The build has failed, or no test matches; see above."
+            print "The build has failed, a test program has hung or crashed, or no test matches; see above."
             failed = 1
         }
         printf "%d passed, %d failed, %d skipped\n", passed, failed, skipped

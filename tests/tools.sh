@@ -2,9 +2,17 @@
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 
-# The packages of the quick suite. The others need a browser, npm or a long build of their own, and run at night.
-# Cargo builds the dependencies again for each other selection of packages or features, so all scripts use this one.
-quick_suite=(--workspace --all-features --exclude browser --exclude edition-2021 --exclude interop)
+# Cargo builds the dependencies again for each selection of packages or features, so all scripts use one of these two.
+
+# The main tests, which a newcomer runs first. Most of their time is the build, so keep heavy dependencies out of these
+# packages: TLS, gRPC, actix-web and sqlx.
+main_tests=(
+    -p lock-macros -p lock-runtime -p lock-store-tests -p guide -p ui
+    -p attribute -p recipes -p shop -p simulation -p stores
+)
+
+# The three excluded packages need a browser, npm or a long build of their own, and run at night.
+all_tests=(--workspace --all-features --exclude browser --exclude edition-2021 --exclude interop)
 
 # Makes a plugin of cargo available. If it is missing or too old, it is installed below `target`, which changes nothing
 # in the system.

@@ -36,7 +36,7 @@ jobs:
         with:
           cache-key: ${{ matrix.part }}
       - uses: mamba-org/setup-micromamba@v2 # for nextest, other servers and other compilers
-      - run: bash tests/run.sh --install --no-run
+      - run: bash tests/run.sh --install --all --no-run
       # For PostgreSQL's errors in other languages, for the clients of `interop`, and for the browser test.
       - run: apt-get update && apt-get install -y --no-install-recommends locales python3-pip npm chromium chromium-driver
       - run: bash .ci/nightly ${{ matrix.part }}

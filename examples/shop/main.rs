@@ -4,7 +4,7 @@
 //! One instance, with locks in memory:
 //!
 //! ```text
-//! cargo run -p examples --bin shop
+//! cargo run -p shop
 //! ```
 //!
 //! The page at <http://localhost:3000> shows a sale without the lock and with it, an instance that dies while it
@@ -13,14 +13,14 @@
 //! Two instances, with locks in Redis:
 //!
 //! ```text
-//! LOCK_URL=redis://127.0.0.1 cargo run -p examples --bin shop -- --port 3000
-//! LOCK_URL=redis://127.0.0.1 cargo run -p examples --bin shop -- --port 3001
+//! LOCK_URL=redis://127.0.0.1 cargo run -p shop -- --port 3000
+//! LOCK_URL=redis://127.0.0.1 cargo run -p shop -- --port 3001
 //! ```
 //!
 //! Without locks, to see what goes wrong:
 //!
 //! ```text
-//! cargo run -p examples --bin shop -- --reset --no-lock
+//! cargo run -p shop -- --reset --no-lock
 //! ```
 //!
 //! With `RUST_LOG=lock_runtime=debug`, the log shows every lock.
@@ -34,6 +34,8 @@ mod items;
 mod orders;
 mod race;
 mod scenes;
+#[path = "../signals.rs"]
+pub mod signals;
 mod stats;
 mod webhook;
 
@@ -100,7 +102,7 @@ async fn main() -> anyhow::Result<()> {
     }
     tracing_subscriber::fmt::init();
     LATENCY.get_or_init(|| Duration::from_millis(args.latency));
-    let terminated = examples::terminated()?;
+    let terminated = signals::terminated()?;
     let metrics = PrometheusBuilder::new().install_recorder()?;
     let locks = LockManager::connect(&args.redis_url).await?;
     locks.install();

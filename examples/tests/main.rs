@@ -7,7 +7,6 @@ mod nightly;
 mod orders;
 mod replay;
 mod schedule;
-mod shop;
 mod sqlite_store;
 mod support;
 mod testing;

@@ -27,7 +27,7 @@ use tower::{Layer as _, Service as _, ServiceExt as _, service_fn};
 use tracing::{Instrument as _, Span};
 
 use crate::servers::{receives, request, reset, serve_actix, serve_axum};
-use crate::support::SOON;
+use crate::support::PATIENCE;
 
 #[derive(Debug, Clone, Copy)]
 enum Framework {
@@ -102,10 +102,11 @@ impl Shop {
     /// Leaves once the card is charged, and waits until the server has dropped the request.
     async fn abandon_payment(&self, address: SocketAddr, leave: fn(TcpStream)) {
         let client = request(address).await;
-        eventually("the card is charged", SOON, async || self.charges.load(SeqCst) == 1).await;
+        eventually("the card is charged", PATIENCE, async || self.charges.load(SeqCst) == 1).await;
         assert!(self.locks.holder("payment").await.unwrap().is_some(), "the scope applies");
         leave(client);
-        eventually("the request is dropped", SOON, async || self.serving.try_write().is_ok()).await;
+        eventually("the request is dropped", PATIENCE, async || self.serving.try_write().is_ok())
+            .await;
     }
 }
 
@@ -140,7 +141,7 @@ async fn shutdown_waits_for_a_handler_that_needs_another_lock() {
     for framework in [Framework::Axum, Framework::Actix] {
         let (shop, address) = Shop::open(framework, true).await;
         shop.abandon_payment(address, reset).await;
-        let mut shutdown = pin!(shop.locks.shutdown_within(SOON * 4));
+        let mut shutdown = pin!(shop.locks.shutdown_within(PATIENCE * 4));
         assert!(shutdown.as_mut().now_or_never().is_none());
         shop.bank_replies.set(()).unwrap();
         shutdown.await;
@@ -153,8 +154,8 @@ async fn shutdown_waits_for_a_handler_that_needs_another_lock() {
 async fn shutdown_refuses_new_requests_in_actix() {
     let (shop, address) = Shop::open(Framework::Actix, true).await;
     let mut running = request(address).await;
-    eventually("the card is charged", SOON, async || shop.charges.load(SeqCst) == 1).await;
-    assert!(shop.locks.shutdown_within(SOON * 4).now_or_never().is_none());
+    eventually("the card is charged", PATIENCE, async || shop.charges.load(SeqCst) == 1).await;
+    assert!(shop.locks.shutdown_within(PATIENCE * 4).now_or_never().is_none());
     assert!(receives(&mut request(address).await, "503 Service Unavailable").await);
     shop.bank_replies.set(()).unwrap();
     assert!(receives(&mut running, "paid").await);
@@ -172,7 +173,7 @@ async fn shutdown_sends_its_503_through_outer_middleware() {
     let either = actix_web::App::new().wrap(Condition::new(true, DefaultHeaders::new()));
     let either = either.wrap(RunToEnd::new(&locks)).wrap(cors());
     let (plain, either) = (init_service(plain).await, init_service(either).await);
-    locks.shutdown_within(SOON).await;
+    locks.shutdown_within(PATIENCE).await;
 
     let request = || TestRequest::get().to_request();
     for response in [
@@ -191,7 +192,7 @@ async fn shutdown_sends_its_503_through_outer_layers_in_axum() {
     let routes = Router::new().route("/", post(move || shop.pay())).layer(RunToEnd::new(&locks));
     let routes =
         routes.layer(map_response(move |response: Response| async move { (cors, response) }));
-    locks.shutdown_within(SOON).await;
+    locks.shutdown_within(PATIENCE).await;
 
     let request = Request::post("/").body(axum::body::Body::empty()).unwrap();
     let response = locks.scope(routes.oneshot(request)).await.unwrap();

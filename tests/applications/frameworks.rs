@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tower::ServiceExt as _;
 
-use crate::support::{SOON, occupy, setup, wait_until_absent};
+use crate::support::{PATIENCE, occupy, setup, wait_until_absent};
 
 /// The state of the handlers.
 #[derive(Clone)]
@@ -320,7 +320,7 @@ async fn frees_the_lock_when_the_client_disconnects() {
     let mut client = TcpStream::connect(addr).await.unwrap();
     client.write_all(b"GET / HTTP/1.1\r\nHost: shop\r\n\r\n").await.unwrap();
     let is_held = async || redis.exists("disconnected-client").await.unwrap();
-    eventually("the lock is held", SOON, is_held).await;
+    eventually("the lock is held", PATIENCE, is_held).await;
     drop(client);
-    wait_until_absent(&mut redis, "disconnected-client", SOON).await;
+    wait_until_absent(&mut redis, "disconnected-client", PATIENCE).await;
 }

@@ -6,7 +6,6 @@ mod fence;
 mod frameworks;
 mod metrics;
 mod once;
-mod recipes;
 mod servers;
 mod sqlx;
 mod streams;

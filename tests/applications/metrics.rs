@@ -11,7 +11,7 @@ use lock_runtime::{LockError, LockManager, key, redis_lock};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use serde_json::Value;
 
-use crate::support::{SOON, ms};
+use crate::support::{PATIENCE, ms};
 
 /// Installs the exporter for this process.
 fn exporter() -> &'static PrometheusHandle {
@@ -48,18 +48,18 @@ async fn counts_grants_refusals_and_losses() {
     let manager = locks.clone();
     let holder = tokio::spawn(async move { manager.scope(pay(1, future::pending())).await });
     let is_renewed = async || value("lock_renewals_total", lock).is_some();
-    eventually("the lease is renewed", SOON, is_renewed).await;
+    eventually("the lease is renewed", PATIENCE, is_renewed).await;
     assert_eq!(value("lock_held", lock), Some(1.0));
     let margin = value("lock_renewal_margin_seconds_sum", lock).unwrap();
     assert!(margin > 0.0 && margin < 10.0, "{margin}");
     assert!(locks.scope(pay(1, async {})).await.unwrap_err().is_busy());
-    let waiting = locks.lock("paid:1").template("paid:<id>").wait(SOON).into_future();
+    let waiting = locks.lock("paid:1").template("paid:<id>").wait(PATIENCE).into_future();
     let waiting = tokio::spawn(waiting);
-    eventually("a call waits", SOON, async || value("lock_waiting", lock) == Some(1.0)).await;
+    eventually("a call waits", PATIENCE, async || value("lock_waiting", lock) == Some(1.0)).await;
     assert_eq!((locks.stats().held, locks.stats().waiting), (1, 1));
     waiting.abort();
     let is_cleaned_up = async || value("lock_cleanups_total", lock) == Some(1.0);
-    eventually("the abandoned request is released", SOON, is_cleaned_up).await;
+    eventually("the abandoned request is released", PATIENCE, is_cleaned_up).await;
 
     let token = locks.holder("paid:1").await.unwrap().unwrap().token;
     assert!(locks.force_release("paid:1", &token).await.unwrap());
@@ -84,7 +84,7 @@ async fn counts_grants_refusals_and_losses() {
 async fn counts_duplicates_under_once() {
     exporter();
     let locks = LockManager::in_memory();
-    let request = || locks.lock("hook:1").template("hook:<id>").once(SOON * 6);
+    let request = || locks.lock("hook:1").template("hook:<id>").once(PATIENCE * 6);
     let guard = request().await.unwrap();
     guard.mark_done();
     guard.release().await.unwrap();
@@ -172,9 +172,9 @@ async fn dashboard_and_alerts_know_the_metrics() {
     let locks = LockManager::in_memory();
     // Two hot calls wait behind a plain one, so the first of them passes the lock to the second.
     let holder = locks.lock("k").await.unwrap();
-    let hot = async || locks.lock("k").wait(SOON).hot().await.unwrap().release().await.unwrap();
+    let hot = async || locks.lock("k").wait(PATIENCE).hot().await.unwrap().release().await.unwrap();
     tokio::join!(hot(), hot(), async {
-        eventually("both calls wait", SOON, async || locks.stats().waiting == 2).await;
+        eventually("both calls wait", PATIENCE, async || locks.stats().waiting == 2).await;
         holder.release().await.unwrap();
     });
     let job =

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use crate::servers::{receives, request, reset, serve_actix, serve_axum};
-use crate::support::{SOON, ms, setup, wait_until_absent};
+use crate::support::{PATIENCE, ms, setup, wait_until_absent};
 
 /// The end of a complete response.
 const LAST_CHUNK: &str = "\r\n0\r\n\r\n";
@@ -86,7 +86,7 @@ async fn releases_the_lock_when_the_client_leaves() {
     let (_server, locks, mut redis) = setup().await;
     for address in serve(locks).await.0 {
         reset(begin(address).await);
-        wait_until_absent(&mut redis, "export", SOON).await;
+        wait_until_absent(&mut redis, "export", PATIENCE).await;
     }
 }
 
@@ -121,7 +121,7 @@ async fn drops_the_stream_before_the_release() {
 #[tokio::test(start_paused = true)]
 async fn records_only_a_stream_that_ends_without_an_error() {
     let locks = LockManager::in_memory();
-    let export = || locks.lock("export").once(ms(600_000)).wait(SOON);
+    let export = || locks.lock("export").once(ms(600_000)).wait(PATIENCE);
     for (first, read) in [(Err(io::Error::other("no row")), 3), (Ok(()), 1), (Ok(()), 3)] {
         export().await.unwrap().stream(stream::iter([first, Ok(())])).take(read).count().await;
     }
@@ -132,7 +132,7 @@ async fn records_only_a_stream_that_ends_without_an_error() {
 async fn records_a_download_with_a_content_length() {
     let locks = LockManager::in_memory();
     let download = move || {
-        let request = locks.lock("download").once(ms(600_000)).wait(SOON);
+        let request = locks.lock("download").once(ms(600_000)).wait(PATIENCE);
         async move {
             let rows = stream::iter(["first row", "last row"]).map(io::Result::Ok);
             let body = Body::from_stream(request.await?.stream(rows));

@@ -3,15 +3,12 @@
 use std::future::Future;
 use std::time::Duration;
 
-pub(crate) use harness::tick;
+pub(crate) use harness::{PATIENCE, tick};
 use harness::{Server, eventually};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::sync::OnceCell;
-
-/// The limit for what should happen soon, on a busy machine. It ends before a forgotten lock of 30 s would expire.
-pub(crate) const SOON: Duration = Duration::from_secs(20);
 
 pub(crate) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

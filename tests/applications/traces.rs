@@ -7,7 +7,7 @@ use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData
 use tracing::Instrument as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use crate::support::{SOON, ms};
+use crate::support::{PATIENCE, ms};
 
 #[redis_lock(key = "customer:<name>", ttl = "30s")]
 async fn charge(name: &str) -> Result<(), LockError> {
@@ -33,7 +33,7 @@ async fn exports_spans_without_keys() {
     guard.lost().await;
     drop(guard);
     // The manager's own thread may still use the lease.
-    eventually("the span of the hold has ended", SOON, async || {
+    eventually("the span of the hold has ended", PATIENCE, async || {
         exporter.get_finished_spans().unwrap().iter().any(|span| span.name == "lock.hold")
     })
     .await;

@@ -153,7 +153,7 @@ async fn page_shows_that_only_the_lock_prevents_overselling() {
     let (redis, folder) = (Server::start().await, TempDir::new().unwrap());
     let mut command = Command::new(env!("CARGO"));
     command
-        .args(["run", "--quiet", "--package", "examples", "--bin", "shop", "--"])
+        .args(["run", "--quiet", "--package", "shop", "--"])
         .args(["--port", "0", "--database"])
         .arg(folder.path().join("shop.db"))
         .env("LOCK_URL", redis.url())

@@ -101,6 +101,7 @@ pub(crate) fn standard<B: Backend>() -> Cases {
 }
 
 /// Returns the cases for the [second profile](stores::Restricted): its own, and a selection of the others.
+#[cfg(feature = "all")]
 pub(crate) fn restricted<B: Backend>() -> Cases {
     let mut all = Vec::from(cases! {
         lists_no_neighbouring_data

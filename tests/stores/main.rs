@@ -2,17 +2,23 @@
 //!
 //! Each test is a process of its own, and servers take seconds to start. So the test `passes_the_cases` of a set-up
 //! starts them once, and [runs](runner) all [`cases`] on them. Sweeps, floods and large sizes are tests of their own.
+//!
+//! Without the `all` feature, only `passes_the_cases` is left, in memory, on Redis and on PostgreSQL.
 
 #[macro_use]
 mod cases;
+#[cfg(feature = "all")]
 mod foreign_replies;
 mod runner;
+#[cfg(feature = "all")]
 mod table;
+#[cfg(feature = "all")]
 mod tasks;
 
 /// Defines tests that each run one case, on servers of their own.
 macro_rules! alone {
     ($backend:ty: $($(#[$attribute:meta])* $case:ident)*) => {$(
+        #[cfg(feature = "all")]
         $(#[$attribute])*
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $case() {
@@ -65,6 +71,7 @@ macro_rules! with_servers {
             nightly_serves_all_calls_in_a_large_flood
         }
 
+        #[cfg(feature = "all")]
         mod restricted {
             type Restricted = stores::Restricted<$backend>;
 
@@ -89,14 +96,17 @@ mod redis {
     with_servers!(stores::backends::Redis);
     with_records!(stores::backends::Redis);
 }
+#[cfg(feature = "all")]
 mod sentinel {
     with_servers!(stores::backends::Sentinel);
     with_records!(stores::backends::Sentinel);
 }
+#[cfg(feature = "all")]
 mod cluster {
     with_servers!(stores::backends::Cluster);
     with_records!(stores::backends::Cluster);
 }
+#[cfg(feature = "all")]
 mod etcd {
     with_servers!(stores::backends::Etcd);
     with_records!(stores::backends::Etcd);
@@ -105,9 +115,11 @@ mod postgres {
     with_servers!(stores::backends::Postgres);
     with_records!(stores::backends::Postgres);
 }
+#[cfg(feature = "all")]
 mod redlock {
     with_servers!(stores::backends::Redlock);
 }
+#[cfg(feature = "all")]
 mod zookeeper {
     mod look_ups;
 

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use futures_util::{StreamExt as _, stream};
-use lock_runtime::LockManager;
 use lock_store_tests::steps::builder;
 use stores::{Backend, Store, UnderTest, is_exception};
 use tokio::runtime::Builder;
@@ -46,10 +45,12 @@ pub(crate) async fn run_all<B: Backend>(Cases { mut side_by_side, mut last }: Ca
 }
 
 /// Starts the servers of `B` for one case.
+#[cfg(feature = "all")]
 pub(crate) async fn run_alone<B: Backend>(case: Case) {
     assert!(!is_exception::<B>(case.name), "a test of its own cannot be an exception");
     // A burst has to get through with the default timeout.
-    let store = UnderTest { backend: B::start().await, builder: LockManager::builder() };
+    let store =
+        UnderTest { backend: B::start().await, builder: lock_runtime::LockManager::builder() };
     (case.run)(&store).await;
     store.check().await;
 }

@@ -8,7 +8,7 @@ use lock_runtime::LockManager;
 use tempfile::TempDir;
 
 use super::postgres::{client, create, state, update};
-use crate::support::{SOON, ms};
+use crate::support::{PATIENCE, ms};
 
 /// Runs the holder, in a process of its own.
 async fn write_late(redis: &str) {
@@ -40,15 +40,15 @@ async fn rejects_a_write_after_the_lease() {
     let (url, params, path) = (redis.url(), postgres.url(), go.display().to_string());
     let first =
         Child::this_test(&[("TEST_REDIS", &url), ("TEST_POSTGRES", &params), ("TEST_GO", &path)]);
-    first.line_matching("about to write", SOON).await;
+    first.line_matching("about to write", PATIENCE).await;
     first.pause();
 
     let locks = LockManager::connect(&*url).await.unwrap();
-    let second = locks.lock("order:42").fenced().wait(SOON).await.unwrap();
+    let second = locks.lock("order:42").fenced().wait(PATIENCE).await.unwrap();
     assert!(update(&db, "paid", second.fence().unwrap().into()).await);
     fs::write(&go, "").unwrap();
     first.resume();
-    first.line_matching("lost: true, written: false", SOON).await;
+    first.line_matching("lost: true, written: false", PATIENCE).await;
     assert_eq!(state(&db).await, "paid");
     assert!(
         update(&db, "sent", second.fence().unwrap().into()).await,

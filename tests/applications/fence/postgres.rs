@@ -4,7 +4,7 @@ use harness::{Postgres, eventually};
 use tokio_postgres::{Client, NoTls};
 
 use super::{ARRIVALS, COLUMN, GATES, LAST, PASS, READ, UPDATE};
-use crate::support::SOON;
+use crate::support::PATIENCE;
 
 pub(super) async fn client(params: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(params, NoTls).await.unwrap();
@@ -43,7 +43,7 @@ pub(super) async fn state(client: &Client) -> String {
 /// Waits until a transaction is blocked by another one.
 async fn wait_for_blocked_transaction(client: &Client) {
     let waiting = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
-    eventually("a transaction waits for another", SOON, async || {
+    eventually("a transaction waits for another", PATIENCE, async || {
         !client.query(waiting, &[]).await.unwrap().is_empty()
     })
     .await;

@@ -8,9 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
-use redis::{
-    AsyncConnectionConfig, Client, ClientTlsConfig, FromRedisValue, RedisResult, TlsCertificates,
-};
+use redis::{AsyncConnectionConfig, Client, FromRedisValue, RedisResult};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -112,11 +110,14 @@ impl Server {
 
     /// Returns a client for the test itself.
     pub(crate) fn client(&self) -> RedisResult<Client> {
-        let Some(certificates) = &self.certificates else { return Client::open(self.url()) };
-        let (client_cert, client_key) = certificates.client();
-        let client_tls = Some(ClientTlsConfig { client_cert, client_key });
-        let root_cert = Some(certificates.root());
-        Client::build_with_tls(self.url(), TlsCertificates { client_tls, root_cert })
+        #[cfg(feature = "tls")]
+        if let Some(certificates) = &self.certificates {
+            let (client_cert, client_key) = certificates.client();
+            let client_tls = Some(redis::ClientTlsConfig { client_cert, client_key });
+            let files = redis::TlsCertificates { client_tls, root_cert: Some(certificates.root()) };
+            return Client::build_with_tls(self.url(), files);
+        }
+        Client::open(self.url())
     }
 
     /// Returns the folder of its files, such as a Unix socket with a relative name.
@@ -263,6 +264,7 @@ impl ServerBuilder {
     }
 
     /// Accepts TLS connections only, from clients with a certificate.
+    #[cfg(feature = "tls")]
     pub fn tls(mut self, certificates: &Certificates) -> Self {
         self.certificates = Some(certificates.clone());
         self

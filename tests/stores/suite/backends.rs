@@ -1,15 +1,19 @@
 //! The stores of `lock-runtime`, with their servers.
 
+#[cfg(feature = "all")]
 mod etcd;
 mod postgres;
 mod redis;
+#[cfg(feature = "all")]
 mod zookeeper;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+#[cfg(feature = "all")]
 pub use self::etcd::Etcd;
 pub use self::postgres::Postgres;
 pub use self::redis::{Cluster, Redis, Redlock, Sentinel};
+#[cfg(feature = "all")]
 pub use self::zookeeper::ZooKeeper;
 use crate::{Backend, builder};
 

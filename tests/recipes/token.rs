@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use harness::eventually;
+use harness::{PATIENCE, eventually};
 use lock_runtime::redis_lock;
 use tokio::sync::{Notify, RwLock};
 
-use crate::support::{SOON, setup};
+use crate::support::setup;
 
 #[redis_lock(key = "token:<id>", ttl = "30s", wait = "10s", max_hold = "1m", on_loss = "finish")]
 async fn refresh(shop: Shop, id: u64) -> Result<Token, Error> {
@@ -60,14 +60,14 @@ impl Account {
 
 #[tokio::test]
 async fn saves_the_new_token_although_redis_restarts_empty() {
-    let ((mut server, locks, _), shop) = (setup().await, Shop::default());
+    let ((mut server, locks), shop) = (setup().await, Shop::default());
     let call = tokio::spawn(locks.scope(refresh(shop.clone(), 7)));
-    eventually("the token is exchanged", SOON, async || shop.valid.load(Ordering::SeqCst) == 1)
+    eventually("the token is exchanged", PATIENCE, async || shop.valid.load(Ordering::SeqCst) == 1)
         .await;
 
     server.kill();
     server.restart().await;
-    eventually("the loss is noticed", SOON, async || locks.stats().lost == 1).await;
+    eventually("the loss is noticed", PATIENCE, async || locks.stats().lost == 1).await;
     shop.reply.notify_one();
 
     assert_eq!(call.await.unwrap().unwrap(), Token(1));

@@ -1,7 +1,6 @@
 //! The limit for each tenant, with two instances in processes of their own.
 
 use std::env;
-use std::future::pending;
 use std::time::Duration;
 
 use axum::Router;
@@ -9,12 +8,11 @@ use axum::routing::post;
 use harness::{Child, Server, eventually};
 use lock_runtime::LockManager;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::export;
 use super::shop::Shop;
-use crate::servers::serve_axum;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -47,8 +45,9 @@ async fn responds_429_to_the_fourth_export_of_a_tenant() {
 async fn serve_endless_exports(url: &str) {
     LockManager::connect(url).await.unwrap().install();
     let routes = Router::new().route("/{tenant}", post(export)).with_state(Shop::default());
-    println!("listening on {}", serve_axum(routes).await);
-    pending::<()>().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    println!("listening on {}", listener.local_addr().unwrap());
+    axum::serve(listener, routes).await.unwrap();
 }
 
 /// Starts an instance, and returns it with its address.

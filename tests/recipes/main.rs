@@ -7,6 +7,7 @@ mod limit;
 mod optional_key;
 mod rush;
 mod shop;
+mod support;
 mod tests;
 mod token;
 

@@ -5,12 +5,10 @@ use std::io;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, stream};
-use harness::eventually;
+use harness::{PATIENCE, eventually};
 use lock_runtime::LockError;
 use tokio::sync::watch::Sender;
 use tokio::task::{JoinError, yield_now};
-
-use crate::support::SOON;
 
 #[derive(Clone, Default)]
 pub(super) struct Shop {
@@ -28,7 +26,7 @@ impl Shop {
     }
 
     pub(super) async fn wait_for_steps(&self, count: usize) {
-        eventually("the steps have begun", SOON, async || self.steps().len() == count).await;
+        eventually("the steps have begun", PATIENCE, async || self.steps().len() == count).await;
     }
 
     pub(super) async fn is_paid(&self, id: u64) -> Result<bool, Error> {

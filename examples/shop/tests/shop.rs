@@ -1,5 +1,8 @@
 //! The shop as two processes that share a database and a Redis server.
 
+#[path = "../../tests/support.rs"]
+mod support;
+
 use std::path::Path;
 use std::process::Command;
 
@@ -20,7 +23,7 @@ struct Shop {
 
 impl Shop {
     async fn open(folder: &Path, redis_url: &str, options: &[&str]) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_shop"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_shop-demo"));
         command
             .args(["--port", "0", "--redis-url", redis_url, "--database"])
             .arg(folder.join("shop.db"))
@@ -43,7 +46,7 @@ impl Shop {
 async fn reads_the_url_from_either_variable() {
     let (redis, folder) = (Server::start().await, TempDir::new().unwrap());
     for variable in ["LOCK_URL", "REDIS_URL"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_shop"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_shop-demo"));
         command.args(["--port", "0", "--database"]).arg(folder.path().join("shop.db"));
         command.env_remove("LOCK_URL").env_remove("REDIS_URL").env(variable, redis.url());
 

@@ -2,7 +2,7 @@
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
-use harness::eventually;
+use harness::{PATIENCE, eventually};
 use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager};
 use tokio::spawn;
@@ -13,10 +13,10 @@ use tower::ServiceExt as _;
 
 use super::shop::{Error, Shop};
 use super::{Event, browse, check_out, download, import, rebuild, receive, routes, transfer};
-use crate::support::{SOON, setup};
+use crate::support::setup;
 
 async fn wait_for_waiter(locks: &LockManager, key: &str) {
-    eventually("a call waits", SOON, async || {
+    eventually("a call waits", PATIENCE, async || {
         locks.inspect(key).await.unwrap().is_some_and(|lock| !lock.waiters.is_empty())
     })
     .await;
@@ -25,13 +25,13 @@ async fn wait_for_waiter(locks: &LockManager, key: &str) {
 async fn finish(shop: &Shop, calls: impl IntoIterator<Item = JoinHandle<Result<(), Error>>>) {
     shop.open();
     for call in calls {
-        timeout(SOON, call).await.unwrap().unwrap().unwrap();
+        timeout(PATIENCE, call).await.unwrap().unwrap().unwrap();
     }
 }
 
 #[tokio::test]
 async fn charges_once_when_a_dropped_request_is_retried() {
-    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let ((_server, locks), shop) = (setup().await, Shop::default());
     let request = || Request::post("/pay/7").body(Body::empty()).unwrap();
     let send = || spawn(locks.scope(routes(shop.clone(), &locks).oneshot(request())));
     let first = send();
@@ -49,7 +49,7 @@ async fn charges_once_when_a_dropped_request_is_retried() {
 
 #[tokio::test]
 async fn transfers_in_both_directions_and_to_the_same_account() {
-    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let ((_server, locks), shop) = (setup().await, Shop::default());
     let calls = [(1, 2), (2, 1), (3, 3)];
     let calls = calls.map(|(from, to)| spawn(locks.scope(transfer(shop.clone(), from, to))));
     wait_for_waiter(&locks, "account:1").await;
@@ -60,7 +60,7 @@ async fn transfers_in_both_directions_and_to_the_same_account() {
 
 #[tokio::test]
 async fn queues_only_carts_that_share_an_item() {
-    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let ((_server, locks), shop) = (setup().await, Shop::default());
     let carts = [["cup", "tea"], ["pot", "tea"], ["jam", "jam"]];
     let carts = carts.map(|cart| cart.map(String::from).to_vec());
     let calls = carts.map(|cart| spawn(locks.scope(check_out(shop.clone(), cart))));
@@ -72,7 +72,7 @@ async fn queues_only_carts_that_share_an_item() {
 
 #[tokio::test]
 async fn acknowledges_all_deliveries_and_applies_one() {
-    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let ((_server, locks), shop) = (setup().await, Shop::default());
     let deliver = |id| spawn(locks.scope(receive(shop.clone(), Event { id })));
     let together = [1, 1].map(deliver);
     wait_for_waiter(&locks, "webhook:1").await;
@@ -83,7 +83,7 @@ async fn acknowledges_all_deliveries_and_applies_one() {
 
 #[tokio::test]
 async fn runs_readers_together_and_then_the_writer() {
-    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let ((_server, locks), shop) = (setup().await, Shop::default());
     let [first, second] = [(); 2].map(|()| spawn(locks.scope(browse(shop.clone()))));
     shop.wait_for_steps(2).await;
     let writer = spawn(locks.scope(rebuild(shop.clone())));
@@ -94,13 +94,13 @@ async fn runs_readers_together_and_then_the_writer() {
 
 #[tokio::test]
 async fn holds_the_lock_until_the_download_ends() {
-    let ((_server, locks, _), shop) = (setup().await, Shop::default());
+    let ((_server, locks), shop) = (setup().await, Shop::default());
     let body = spawn(to_bytes(download(shop.clone(), locks.clone(), 7).await.unwrap(), 100));
     shop.wait_for_steps(1).await;
     assert!(locks.lock("download:7").await.unwrap_err().is_busy());
     shop.open();
     assert_eq!(body.await.unwrap().unwrap(), "row");
-    locks.lock("download:7").wait(SOON).await.unwrap().release().await.unwrap();
+    locks.lock("download:7").wait(PATIENCE).await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test]
@@ -111,7 +111,9 @@ async fn stops_the_importing_thread_at_a_loss() {
 
     store.take_away("import");
 
-    let result = timeout(SOON, call).await.unwrap().unwrap();
+    let result = timeout(PATIENCE, call).await.unwrap().unwrap();
     assert!(matches!(result, Err(Error::Lock(LockError::Lost { .. }))), "{result:?}");
-    timeout(SOON, async { while rows.recv().await.is_some() {} }).await.expect("the thread ends");
+    timeout(PATIENCE, async { while rows.recv().await.is_some() {} })
+        .await
+        .expect("the thread ends");
 }
