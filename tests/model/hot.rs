@@ -1,7 +1,7 @@
 //! `hot` on any store with a queue: three calls of one manager share the runtime's own [`Line`], beside a plain call of
 //! another process.
 //!
-//! When a call that asks is dropped, the line gets a proxy, which acts at any time.
+//! When a call that asks is dropped, the line gets a placeholder, which acts at any time.
 //!
 //! A call may be dropped at any step, and may go without a poll for any time. Leases do not expire here, so a lock
 //! that nothing releases stays taken, and shows as a leak.
@@ -18,7 +18,7 @@ const NO_LEAK: &str = "the lock is free when all calls have ended";
 const SHORT_RUNS: &str =
     "the lock is passed on only in time, and to calls that waited at the grant";
 const NOT_BLOCKED: &str =
-    "a call that is polled gets to ask the store or has a proxy, whatever the others do";
+    "a call that is polled gets to ask the store or has a placeholder, whatever the others do";
 
 const CALLS: usize = 3;
 /// The number of the plain call.
@@ -33,7 +33,7 @@ enum Mistake {
     ForgetsAPassedGrant,
     BeginsARunWhenPassedTheLock,
     ChecksInForOthers,
-    ProxyKeepsItsGrant,
+    PlaceholderKeepsItsGrant,
 }
 
 struct World {
@@ -41,7 +41,7 @@ struct World {
     mistake: Option<Mistake>,
 }
 
-/// The number of the call that has asked the store. Those of proxies are greater than that of the plain call.
+/// The number of the call that has asked the store. Those of placeholders are greater than that of the plain call.
 type Token = usize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Hash)]
@@ -61,8 +61,8 @@ struct State {
     /// The `hot` calls arrive in order.
     calls: [Phase; CALLS + 1],
     tickets: [Ticket; CALLS + 1],
-    /// The proxy that waits in the store.
-    proxy: Option<(Ticket, Token)>,
+    /// The placeholder that waits in the store.
+    placeholder: Option<(Ticket, Token)>,
     /// The store's holder, and then its waiters.
     store: Vec<Token>,
     /// The tokens that the watchdog has yet to release.
@@ -76,7 +76,7 @@ struct State {
 enum Action {
     Poll(usize),
     Drop(usize),
-    PollProxy,
+    PollPlaceholder,
     Release(Token),
     Jump(Duration),
 }
@@ -94,9 +94,9 @@ impl World {
             Phase::InLine => match state.line.check_in(ticket, TTL, state.now) {
                 Step::Wait => {}
                 Step::Ask => state.ask(call),
-                Step::StartProxy(ticket) => {
+                Step::StartPlaceholder(ticket) => {
                     let token = PLAIN + usize::try_from(ticket).unwrap();
-                    assert_eq!(state.proxy.replace((ticket, token)), None);
+                    assert_eq!(state.placeholder.replace((ticket, token)), None);
                     state.store.push(token);
                 }
                 Step::Release(token) => state.releases.push(token),
@@ -127,9 +127,9 @@ impl World {
         }
     }
 
-    fn poll_proxy(&self, state: &mut State) -> Option<()> {
-        let (ticket, token) = state.proxy.take()?;
-        let is_passed = if state.line.idle_proxy() == Some(ticket) {
+    fn poll_placeholder(&self, state: &mut State) -> Option<()> {
+        let (ticket, token) = state.placeholder.take()?;
+        let is_passed = if state.line.idle_placeholder() == Some(ticket) {
             false
         } else if state.store[0] == token {
             state.begin_run(ticket);
@@ -137,7 +137,7 @@ impl World {
         } else {
             return None;
         };
-        if !is_passed && self.mistake != Some(Mistake::ProxyKeepsItsGrant) {
+        if !is_passed && self.mistake != Some(Mistake::PlaceholderKeepsItsGrant) {
             state.releases.push(token);
         }
         state.releases.extend(state.line.leave(ticket));
@@ -164,7 +164,7 @@ impl World {
         if state.calls[call] == Phase::InLine {
             self.poll(&mut state, call);
         }
-        state.calls[call] != Phase::InLine || state.proxy.is_some()
+        state.calls[call] != Phase::InLine || state.placeholder.is_some()
     }
 }
 
@@ -196,7 +196,7 @@ impl Model for World {
             jumps: 0,
             calls: [Phase::New; CALLS + 1],
             tickets: [0; CALLS + 1],
-            proxy: None,
+            placeholder: None,
             store: Vec::new(),
             releases: Vec::new(),
             granted: (self.start, [false; CALLS]),
@@ -213,7 +213,7 @@ impl Model for World {
                 _ => actions.extend([Action::Poll(call), Action::Drop(call)]),
             }
         }
-        actions.extend(state.proxy.map(|_| Action::PollProxy));
+        actions.extend(state.placeholder.map(|_| Action::PollPlaceholder));
         actions.extend(state.releases.iter().copied().map(Action::Release));
         if state.jumps < JUMPS {
             actions.extend([MAX_RUN, MAX_UNPOLLED].map(Action::Jump));
@@ -232,7 +232,7 @@ impl Model for World {
                 }
                 self.end(&mut state, call);
             }
-            Action::PollProxy => self.poll_proxy(&mut state)?,
+            Action::PollPlaceholder => self.poll_placeholder(&mut state)?,
             Action::Release(token) => {
                 state.releases.retain(|other| *other != token);
                 state.store.retain(|other| *other != token);
@@ -255,17 +255,20 @@ impl Model for World {
             }),
             Property::always(NO_LEAK, |_, state: &State| {
                 let is_over = state.calls == [Phase::Ended; CALLS + 1] && state.releases.is_empty();
-                let ends_proxy = |(ticket, _)| state.line.idle_proxy() == Some(ticket);
-                !is_over || state.store.is_empty() || state.proxy.is_some_and(ends_proxy)
+                let ends_placeholder = |(ticket, _)| state.line.idle_placeholder() == Some(ticket);
+                !is_over
+                    || state.store.is_empty()
+                    || state.placeholder.is_some_and(ends_placeholder)
             }),
             Property::always(SHORT_RUNS, |_, state: &State| !state.is_run_too_long),
             Property::always(NOT_BLOCKED, |world: &Self, state: &State| {
                 let waits = |call: &usize| state.calls[*call] == Phase::InLine;
                 (0..CALLS).filter(waits).all(|call| world.gets_further(state, call))
             }),
-            Property::sometimes("a call runs under the grant of a proxy", |_, state: &State| {
-                state.running().iter().any(|token| *token > PLAIN)
-            }),
+            Property::sometimes(
+                "a call runs under the grant of a placeholder",
+                |_, state: &State| state.running().iter().any(|token| *token > PLAIN),
+            ),
             Property::sometimes("all calls run under one grant", |_, state: &State| {
                 state.calls[CALLS - 1] == Phase::Runs(0)
             }),
@@ -283,7 +286,7 @@ fn finds_each_mistake() {
     for (promise, mistake) in [
         (EXCLUSION, Mistake::ReleasesAfterPassingOn),
         (NO_LEAK, Mistake::ForgetsAPassedGrant),
-        (NO_LEAK, Mistake::ProxyKeepsItsGrant),
+        (NO_LEAK, Mistake::PlaceholderKeepsItsGrant),
         (SHORT_RUNS, Mistake::BeginsARunWhenPassedTheLock),
         (NOT_BLOCKED, Mistake::ChecksInForOthers),
     ] {

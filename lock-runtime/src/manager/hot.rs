@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | [`line`](mod@line) | decides which call acts next; start reading there |
 //! | this file | keeps a line for each key, wakes its calls, and releases a grant that no call takes |
-//! | `request/attempts/hot.rs` | waits in the line, takes the lock from it or from the store, and runs the proxy |
+//! | `request/attempts/hot.rs` | waits in the line, takes the lock from it or from the store, and runs the placeholder |
 //! | `guard/release.rs` | passes the lock on, instead of releasing it |
 
 pub(crate) mod line;
@@ -62,8 +62,8 @@ pub(crate) enum Next {
     Wait,
     /// Ask the store. If that fails, the outage counts from this instant.
     Ask(Instant),
-    /// Start a proxy that has this place, and go on waiting.
-    StartProxy(Place),
+    /// Start a placeholder that has this place, and go on waiting.
+    StartPlaceholder(Place),
     Take(Grant),
 }
 
@@ -104,7 +104,9 @@ impl Place {
             match (step, outage) {
                 (Step::Take(passed), _) => return Next::Take(passed.grant),
                 (Step::Release(passed), _) => self.release(passed),
-                (Step::StartProxy(ticket), _) => return Next::StartProxy(self.of_proxy(ticket)),
+                (Step::StartPlaceholder(ticket), _) => {
+                    return Next::StartPlaceholder(self.of_placeholder(ticket));
+                }
                 (_, Some(outage)) => return Next::Ask(outage.began),
                 (Step::Ask, None) => return Next::Ask(now()),
                 (Step::Wait, None) => return Next::Wait,
@@ -112,15 +114,15 @@ impl Place {
         }
     }
 
-    fn of_proxy(&self, ticket: Ticket) -> Self {
+    fn of_placeholder(&self, ticket: Ticket) -> Self {
         let waker = Arc::new(Notify::new());
         self.change(|it, _| it.wakers.insert(ticket, Arc::clone(&waker)));
         Self { manager: self.manager.clone(), key: self.key.clone(), ticket, waker, ..*self }
     }
 
-    /// Waits until no call is left for this proxy to serve.
+    /// Waits until no call is left for this placeholder to serve.
     pub(crate) async fn idle(&self) {
-        while self.change(|it, _| it.line.idle_proxy()) != Some(self.ticket) {
+        while self.change(|it, _| it.line.idle_placeholder()) != Some(self.ticket) {
             self.woken().await;
         }
     }
@@ -180,13 +182,13 @@ impl Place {
         self.change(|it, _| it.line.leave(self.ticket));
     }
 
-    /// Changes the line, and wakes the call or the proxy that has something to do afterwards.
+    /// Changes the line, and wakes the call or the placeholder that has something to do afterwards.
     fn change<T>(&self, change: impl FnOnce(&mut KeyLine, Instant) -> T) -> T {
         let mut lines = lock(&self.manager.0.hot_lines.0);
         let key_line = lines.entry(self.key.clone()).or_default();
         let now = now();
         let result = change(key_line, now);
-        let next = [key_line.line.next_to_wake(now), key_line.line.idle_proxy()];
+        let next = [key_line.line.next_to_wake(now), key_line.line.idle_placeholder()];
         let wakers = next.map(|next| key_line.wakers.get(&next?).cloned());
         // Otherwise, the map would grow with every key that was ever hot.
         if key_line.wakers.is_empty() {

@@ -7,9 +7,9 @@
 //!
 //! A call that asks may end before its grant, because its `wait` is over or its caller is gone. It takes its position
 //! in the store's queue with it. In a line that is as old as the `wait`, each next call would do the same after a
-//! moment, and the process would never reach the front. So the line then gets a *proxy*: a request without a body or a
-//! deadline, which waits in the store for as long as the line has calls, and passes its grant to the first of them. A
-//! line begins without one, because the proxy runs on another thread, which would slow down each run.
+//! moment, and the process would never reach the front. So the line then gets a *placeholder*: a request without a body
+//! or a deadline, which waits in the store for as long as the line has calls, and passes its grant to the first of
+//! them. A line begins without one, because the placeholder runs on another thread, which would slow down each run.
 //!
 //! An application may keep a call's future without polling it. Two rules keep such a call from blocking the line:
 //!
@@ -40,15 +40,15 @@ pub struct Line<G> {
     /// The calls that wait, here or in the store.
     calls: BTreeMap<Ticket, Call>,
     run: Option<Run<G>>,
-    proxy: Proxy,
+    placeholder: Placeholder,
     next_ticket: Ticket,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Proxy {
+enum Placeholder {
     /// The first call asks the store.
     Unneeded,
-    /// A call has given up the position of the line, so the next one starts a proxy.
+    /// A call has given up the position of the line, so the next one starts a placeholder.
     Needed,
     Asking(Ticket),
 }
@@ -79,8 +79,8 @@ pub enum Step<G> {
     Wait,
     /// Ask the store.
     Ask,
-    /// Start a proxy under this ticket. Then check in again.
-    StartProxy(Ticket),
+    /// Start a placeholder under this ticket. Then check in again.
+    StartPlaceholder(Ticket),
     /// Hold the lock under this grant.
     Take(G),
     /// Release this grant, which was passed to a call that is not polled. Then check in again.
@@ -89,7 +89,12 @@ pub enum Step<G> {
 
 impl<G> Default for Line<G> {
     fn default() -> Self {
-        Self { calls: BTreeMap::new(), run: None, proxy: Proxy::Unneeded, next_ticket: 0 }
+        Self {
+            calls: BTreeMap::new(),
+            run: None,
+            placeholder: Placeholder::Unneeded,
+            next_ticket: 0,
+        }
     }
 }
 
@@ -113,10 +118,10 @@ impl<G> Line<G> {
         if self.next_to_ask(now) != Some(ticket) {
             return Step::Wait;
         }
-        if self.proxy == Proxy::Needed {
-            let proxy = self.draw_ticket();
-            self.proxy = Proxy::Asking(proxy);
-            return Step::StartProxy(proxy);
+        if self.placeholder == Placeholder::Needed {
+            let placeholder = self.draw_ticket();
+            self.placeholder = Placeholder::Asking(placeholder);
+            return Step::StartPlaceholder(placeholder);
         }
         self.note_asking(ticket, ttl, now);
         Step::Ask
@@ -127,12 +132,12 @@ impl<G> Line<G> {
         self.calls.insert(ticket, Call { ttl, polled: now, is_asking: true });
     }
 
-    /// Begins a run, because the store has granted the lock to a call or the proxy. Returns a grant that an earlier run
-    /// has passed on, and that now has to be released.
+    /// Begins a run, because the store has granted the lock to a call or the placeholder. Returns a grant that an
+    /// earlier run has passed on, and that now has to be released.
     pub fn begin_run(&mut self, holder: Ticket, ttl: Duration, now: Instant) -> Option<G> {
         self.calls.remove(&holder);
-        if [Proxy::Needed, Proxy::Asking(holder)].contains(&self.proxy) {
-            self.proxy = Proxy::Unneeded;
+        if [Placeholder::Needed, Placeholder::Asking(holder)].contains(&self.placeholder) {
+            self.placeholder = Placeholder::Unneeded;
         }
         let until = now + MAX_RUN;
         self.run.replace(Run { holder, passed: None, end: self.next_ticket, until, ttl })?.passed
@@ -153,24 +158,27 @@ impl<G> Line<G> {
         true
     }
 
-    /// Removes a call or the proxy, and ends the run if that is its holder. Returns a grant that was passed to the
-    /// call, and now has to be released.
+    /// Removes a call or the placeholder, and ends the run if that is its holder. Returns a grant that was passed to
+    /// the call, and now has to be released.
     pub fn leave(&mut self, ticket: Ticket) -> Option<G> {
         let was_asking = self.calls.remove(&ticket).is_some_and(|call| call.is_asking);
-        self.proxy = match self.proxy {
-            // The proxy has failed, or is no longer needed. The next call asks by itself, and so gets the error too.
-            Proxy::Asking(proxy) if proxy == ticket => Proxy::Unneeded,
-            Proxy::Unneeded | Proxy::Needed if self.calls.is_empty() => Proxy::Unneeded,
-            Proxy::Unneeded if was_asking => Proxy::Needed,
+        self.placeholder = match self.placeholder {
+            // The placeholder has failed, or is no longer needed. The next call asks by itself, and so gets the error
+            // too.
+            Placeholder::Asking(placeholder) if placeholder == ticket => Placeholder::Unneeded,
+            Placeholder::Unneeded | Placeholder::Needed if self.calls.is_empty() => {
+                Placeholder::Unneeded
+            }
+            Placeholder::Unneeded if was_asking => Placeholder::Needed,
             unchanged => unchanged,
         };
         self.run.take_if(|run| run.holder == ticket)?.passed
     }
 
-    /// Returns the proxy if it has to leave the store's queue, because no call waits.
-    pub fn idle_proxy(&self) -> Option<Ticket> {
-        if let Proxy::Asking(proxy) = self.proxy {
-            self.calls.is_empty().then_some(proxy)
+    /// Returns the placeholder if it has to leave the store's queue, because no call waits.
+    pub fn idle_placeholder(&self) -> Option<Ticket> {
+        if let Placeholder::Asking(placeholder) = self.placeholder {
+            self.calls.is_empty().then_some(placeholder)
         } else {
             None
         }
@@ -186,7 +194,7 @@ impl<G> Line<G> {
 
     fn next_to_ask(&mut self, now: Instant) -> Option<Ticket> {
         let (first, call) = self.first(now)?;
-        let is_asking = call.is_asking || matches!(self.proxy, Proxy::Asking(_));
+        let is_asking = call.is_asking || matches!(self.placeholder, Placeholder::Asking(_));
         (self.run.is_none() && !is_asking).then_some(first)
     }
 

@@ -27,7 +27,7 @@ impl Attempts<'_> {
                     None => place.refuse(grant),
                 },
                 Next::Ask(since) => return self.ask_for_line(place, since.max(self.started)).await,
-                Next::StartProxy(proxy) => self.start_proxy(proxy)?,
+                Next::StartPlaceholder(placeholder) => self.start_placeholder(placeholder)?,
                 // The wait is over. One try without waiting remains, because only the store can say who holds the lock.
                 Next::Wait if !self.can_wait() => {
                     place.step_aside();
@@ -68,11 +68,11 @@ impl Attempts<'_> {
     ///
     /// It runs on the watchdog's thread. The runtime of this call may end or stand still as soon as the call has
     /// returned, and a request that is left there would be handed the lock, and keep it for a ttl.
-    fn start_proxy(&self, proxy: Place) -> Result<(), LockError> {
+    fn start_placeholder(&self, placeholder: Place) -> Result<(), LockError> {
         self.manager.start().map_err(|error| self.failed(error))?;
         let (manager, key) = (self.manager.clone(), self.key.clone());
         let spec = Spec { terms: Terms { max_hold: None, ..self.spec.terms }, ..*self.spec };
-        // A shutdown has to wait until the proxy has left the store's queue.
+        // A shutdown has to wait until the placeholder has left the store's queue.
         let in_use = manager.activity().add_request();
         self.manager.watchdog().spawn(Box::pin(async move {
             let _in_use = in_use;
@@ -80,10 +80,10 @@ impl Attempts<'_> {
             let attempts = Attempts { manager, key, spec, started, wait_until: None, is_duplicate: None };
             let asked = tokio::select! {
                 biased;
-                () = proxy.idle() => return,
+                () = placeholder.idle() => return,
                 asked = attempts.patience().scope(attempts.run(started)) => asked,
             };
-            match attempts.conclude(proxy, started, asked) {
+            match attempts.conclude(placeholder, started, asked) {
                 // This passes the lock on. If it releases the lock instead, the guard logs a failure.
                 Ok(guard) => drop(guard.release().await),
                 Err(error) => {
