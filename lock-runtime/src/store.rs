@@ -66,7 +66,7 @@ pub(crate) mod backpressure;
 pub(crate) mod patience;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
-pub(crate) mod send_count;
+pub(crate) mod send_report;
 
 use std::collections::HashSet;
 use std::fmt;

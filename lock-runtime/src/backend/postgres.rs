@@ -28,9 +28,9 @@ mod connection;
 mod connector;
 mod dialect;
 mod error;
-mod found;
 mod inspect;
 mod listener;
+mod loaded_certificates;
 mod login;
 #[cfg(not(feature = "postgres-tls"))]
 mod no_tls;

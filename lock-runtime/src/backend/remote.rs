@@ -13,7 +13,7 @@
 //! | [`silence`] | lets all connections to a server know that one of them has found it silent |
 //! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
 //! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
-//! | `probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
+//! | `port_probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
 //! | [`address`], `pem`, `certificates` | split URLs; read and check certificates |
 //!
 //! Four rules explain most of the code:
@@ -39,7 +39,7 @@ pub(crate) mod members;
 pub(crate) mod pem;
 pub(crate) mod pool;
 #[cfg(any(feature = "redis", feature = "etcd", feature = "zookeeper"))]
-pub(crate) mod probe;
+pub(crate) mod port_probe;
 pub(crate) mod reply_timer;
 pub(crate) mod sender;
 pub(crate) mod silence;

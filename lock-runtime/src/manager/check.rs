@@ -27,7 +27,7 @@ const KEY_PREFIX: &str = "lock-runtime:fence:{check}:";
 const TTL: Duration = Duration::from_secs(5);
 
 /// How long a check may take, in multiples of the manager's timeout. That leaves time to replace a broken connection.
-const MAX_TIMEOUTS: u32 = 3;
+const CHECK_TIMEOUTS: u32 = 3;
 
 /// How many attempts may end with [`Acquired::Again`]. No other client wants the key, so even one is rare.
 const MAX_ATTEMPTS: u32 = 3;
@@ -68,7 +68,7 @@ impl LockManager {
         self.start().map_err(failed(Step::Acquire))?;
 
         // The store's own timeouts are not enough. In a burst, a request may wait 30 seconds for its turn to be sent.
-        let deadline = (now() + self.timeout() * MAX_TIMEOUTS).into();
+        let deadline = (now() + self.timeout() * CHECK_TIMEOUTS).into();
         let taken = timeout_at(deadline, repeat_once(|| Box::pin(CheckLock::take(self)))).await;
         let lock = taken.unwrap_or_else(|_| Err(StoreError::no_reply()));
         let released = timeout_at(deadline, lock.map_err(failed(Step::Acquire))?.release()).await;

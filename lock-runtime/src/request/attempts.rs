@@ -26,7 +26,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use self::clean_up::OpenAttempt;
-use self::recovery::Failure;
+use self::recovery::FailedAttempt;
 use crate::clock::lease::Moment;
 use crate::clock::{now, runtime_with_timers};
 use crate::error::{LockError, Step};
@@ -37,7 +37,7 @@ use crate::lease::spec::Spec;
 use crate::manager::LockManager;
 use crate::store::backpressure::Backpressure;
 use crate::store::patience::{self, Patience};
-use crate::store::retry::MAX_OUTAGE;
+use crate::store::retry::OUTAGE_TIMEOUTS;
 use crate::store::{Acquired, Claim, StoreError};
 use crate::token::Token;
 
@@ -68,7 +68,7 @@ enum NotGranted {
     /// The call ends with this error, such as `Busy`.
     Final(LockError),
     /// A request has failed, which may be worth a retry.
-    Failed(Failure),
+    Failed(FailedAttempt),
 }
 
 impl From<LockError> for NotGranted {
@@ -189,7 +189,7 @@ impl Attempts<'_> {
             let ttl = spec.terms.ttl;
             let what = format!("the reply came after the lease of {ttl:?} had run out");
             let failure = attempt.fail(StoreError::unknown(what));
-            return Err(NotGranted::Failed(Failure { is_late: true, ..failure }));
+            return Err(NotGranted::Failed(FailedAttempt { is_late: true, ..failure }));
         }
         // The guard takes over before the attempt is settled, so that one of them always releases the lock.
         let guard = LockGuard::new(manager.clone(), lease);
@@ -198,7 +198,7 @@ impl Attempts<'_> {
             let waited = now() - started;
             tracing::debug!(key = %key.logged(), template = spec.template, ?waited, "handed over");
         }
-        let backpressure = spec.once.and(claim.send_count.backpressure()).cloned();
+        let backpressure = spec.once.and(claim.send_report.backpressure()).cloned();
         Ok(Granted { guard, is_unrecorded: claim.unrecorded.get().is_some(), backpressure })
     }
 
@@ -238,6 +238,6 @@ impl Attempts<'_> {
     }
 
     fn max_outage(&self) -> Duration {
-        self.manager.timeout() * MAX_OUTAGE
+        self.manager.timeout() * OUTAGE_TIMEOUTS
     }
 }

@@ -28,7 +28,7 @@ use crate::guard::held::HeldKeys;
 use crate::lease::spec::Spec;
 use crate::manager::duplicates::Duplicate;
 use crate::store::backpressure::Backpressure;
-use crate::store::retry::{self, MAX_TIMEOUTS, Retry};
+use crate::store::retry::{self, OVERLOAD_TIMEOUTS, Retry};
 use crate::store::{Record, StoreError};
 
 /// Takes the lock, or fails with [`LockError::Done`] if its key has a record.
@@ -105,7 +105,7 @@ async fn check_before_work(
     call: &Duplicate<'_>,
     is_behind: impl Fn() -> bool,
 ) -> Result<(), LockError> {
-    let (since, limit) = (now(), attempts.manager.timeout() * MAX_TIMEOUTS);
+    let (since, limit) = (now(), attempts.manager.timeout() * OVERLOAD_TIMEOUTS);
     loop {
         check_not_done(attempts, call).await?;
         if !is_behind() {

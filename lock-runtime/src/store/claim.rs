@@ -12,7 +12,7 @@ use super::holder::{Holder, Limit};
 use super::lease::{Release, Standing};
 use super::patience;
 use super::retry::{self, Retry, Situation};
-use super::send_count::SendCount;
+use super::send_report::SendReport;
 use crate::clock::now;
 use crate::error::store::StoreError;
 use crate::fence::Fence;
@@ -64,7 +64,7 @@ pub struct Claim {
     pub(crate) checks_record: bool,
     /// Set by a store that has looked, and found no record at or after the grant. Otherwise, the manager reads it.
     pub(crate) unrecorded: OnceLock<()>,
-    pub(crate) send_count: SendCount,
+    pub(crate) send_report: SendReport,
     /// Set by [`Self::note_keeper`].
     pub(crate) keeper: OnceLock<Box<str>>,
     /// Set by [`Self::reject_key`].
@@ -103,7 +103,7 @@ impl Claim {
             max_outage,
             checks_record: false,
             unrecorded: OnceLock::new(),
-            send_count: SendCount::default(),
+            send_report: SendReport::default(),
             keeper: OnceLock::new(),
             key_error: OnceLock::new(),
             reachability: Mutex::default(),

@@ -19,11 +19,11 @@ const BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 
 /// The longest outage that a call tolerates, in multiples of the manager's timeout. It applies to `wait = "forever"`
 /// too: without it, the requests of a service would pile up for as long as the store is down.
-pub(crate) const MAX_OUTAGE: u32 = 5;
+pub(crate) const OUTAGE_TIMEOUTS: u32 = 5;
 
 /// How long a request may take while others get replies, in timeouts. Without it, an overloaded server would keep
 /// callers waiting without a bound.
-pub(crate) const MAX_TIMEOUTS: u32 = 30;
+pub(crate) const OVERLOAD_TIMEOUTS: u32 = 30;
 
 /// How many grants in a row may arrive after their leases have run out. The store is then too slow for this ttl, and
 /// further attempts would only keep the lock from other clients.

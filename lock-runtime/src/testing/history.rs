@@ -21,10 +21,10 @@ use crate::sync::lock;
 /// charges.assert_exclusive();
 /// ```
 #[derive(Debug, Clone, Default)]
-pub struct History(Arc<Mutex<Record>>);
+pub struct History(Arc<Mutex<HistoryState>>);
 
 #[derive(Debug, Default)]
-struct Record {
+struct HistoryState {
     begun: u64,
     open: Vec<Open>,
     by_subject: HashMap<Box<str>, Counts>,

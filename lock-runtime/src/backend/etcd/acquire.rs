@@ -91,7 +91,7 @@ async fn create_key(
     };
     let write =
         Write::new(TxnRequest::if_free(directory, put, or_else), Some(entry.creation.clone()));
-    match etcd.client().await?.write(Lane::Acquire(&claim.send_count), write).await {
+    match etcd.client().await?.write(Lane::Acquire(&claim.send_report), write).await {
         // Without this, each claim would get the same dead lease until a refresh noticed its end.
         Err(error) if is_lease_gone(&error) => {
             entry.session().end();

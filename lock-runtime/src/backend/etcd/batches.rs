@@ -24,7 +24,7 @@ use crate::store::{BoxFuture, StoreError};
 const MAX_BYTES: usize = 500_000;
 
 /// A request, and the channel for its reply.
-pub(super) enum Job {
+pub(super) enum Operation {
     Write(Write, oneshot::Sender<Reply>),
     /// Any other request, which travels beside the transaction. It yields whether it has succeeded.
     Call(BoxFuture<'static, bool>),
@@ -54,7 +54,7 @@ pub(super) struct Batches {
 type Reply = Result<TxnResponse, StoreError>;
 
 impl Transport for Batches {
-    type Request = Job;
+    type Request = Operation;
     /// Whether any request of the batch has succeeded. The replies themselves go through the channels of the jobs.
     type Reply = bool;
 
@@ -72,11 +72,11 @@ impl Transport for Batches {
     ///
     /// Releases and claims travel apart. A full database refuses a transaction that creates a key, and the releases in
     /// it would fail too.
-    fn joins(&self, batch: &[Job], next: &Job) -> bool {
-        let Job::Write(next, _) = next else { return true };
-        let mut writes = batch.iter().filter_map(|job| match job {
-            Job::Write(write, _) => Some(write),
-            Job::Call(_) => None,
+    fn joins(&self, batch: &[Operation], next: &Operation) -> bool {
+        let Operation::Write(next, _) = next else { return true };
+        let mut writes = batch.iter().filter_map(|operation| match operation {
+            Operation::Write(write, _) => Some(write),
+            Operation::Call(_) => None,
         });
         let is_compatible = |write: &Write| {
             write.creation.is_some() == next.creation.is_some()
@@ -86,15 +86,15 @@ impl Transport for Batches {
         bytes + next.bytes <= MAX_BYTES && writes.all(is_compatible)
     }
 
-    async fn send(&self, batch: Vec<Job>, _: &Progress) -> Vec<bool> {
+    async fn send(&self, batch: Vec<Operation>, _: &Progress) -> Vec<bool> {
         let size = batch.len();
         let mut txns = Vec::new();
         let mut callers = Vec::new();
         let mut calls = Vec::new();
-        for job in batch {
-            match job {
-                Job::Call(call) => calls.push(call),
-                Job::Write(Write { txn, creation, .. }, caller) => {
+        for operation in batch {
+            match operation {
+                Operation::Call(call) => calls.push(call),
+                Operation::Write(Write { txn, creation, .. }, caller) => {
                     let in_flight = creation.as_ref().and_then(Creation::begin);
                     // An acquire that was withdrawn meanwhile is left out, because its key would never be deleted.
                     if creation.is_none() || in_flight.is_some() {

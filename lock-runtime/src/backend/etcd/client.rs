@@ -11,7 +11,7 @@ use prost::Message;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::batches::{Batches, Job, Write};
+use super::batches::{Batches, Operation, Write};
 use super::error::{classify, is_denied, needs_new_connection, require_own};
 use super::grpc::{Grpc, RANGE, TXN};
 use super::messages::{
@@ -75,7 +75,7 @@ impl Client {
         lane: Lane<'_>,
         write: Write,
     ) -> Result<(Instant, TxnResponse), StoreError> {
-        self.send(lane, |caller| Job::Write(write, caller)).await
+        self.send(lane, |caller| Operation::Write(write, caller)).await
     }
 
     /// Changes a key if it contains this token, and returns whether it did.
@@ -240,26 +240,26 @@ impl Client {
     ) -> impl Future<Output = Result<R, StoreError>> {
         // Boxed, because tonic's futures are large, and would otherwise enlarge the future of every claim.
         let call = Box::pin(async { call.await.map_err(|status| classify(&status)) });
-        let job = |caller: oneshot::Sender<_>| {
-            Job::Call(Box::pin(async {
+        let operation = |caller: oneshot::Sender<_>| {
+            Operation::Call(Box::pin(async {
                 let reply = call.await;
                 let has_succeeded = reply.is_ok();
                 let _ = caller.send(reply);
                 has_succeeded
             }))
         };
-        async move { Ok(self.send(lane, job).await?.1) }
+        async move { Ok(self.send(lane, operation).await?.1) }
     }
 
     /// Sends a request, and records a failure of the connection.
     async fn send<R>(
         &self,
         lane: Lane<'_>,
-        job: impl FnOnce(oneshot::Sender<Result<R, StoreError>>) -> Job,
+        operation: impl FnOnce(oneshot::Sender<Result<R, StoreError>>) -> Operation,
     ) -> Result<(Instant, R), StoreError> {
         let (caller, mut reply) = oneshot::channel();
-        let sent = self.sender.send(lane, job(caller)).await;
-        // The job has delivered its reply by the time the sender returns, unless the sender has given up on it.
+        let sent = self.sender.send(lane, operation(caller)).await;
+        // The operation has delivered its reply by the time the sender returns, unless the sender has given up on it.
         let reply = match reply.try_recv() {
             // Authentication has been turned on since. The manager repeats the request on a new connection, which logs
             // in.

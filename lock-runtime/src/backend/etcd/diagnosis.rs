@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use crate::backend::options::Options;
-use crate::backend::remote::probe::{is_tls_alert, reply_to, speaks_tls};
+use crate::backend::remote::port_probe::{is_tls_alert, reply_to, speaks_tls};
 
 /// What a client of HTTP/2 sends first: the preface, and a `SETTINGS` frame without settings.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -78,7 +78,7 @@ mod tls {
     use super::{Address, HTTP2_PREFACE, is_http2};
     use crate::backend::options::Certificates;
     use crate::backend::remote::certificates::{provider, tls_error};
-    use crate::backend::remote::probe::reply_to;
+    use crate::backend::remote::port_probe::reply_to;
     use crate::backend::remote::rejects_certificate;
 
     /// Returns the same settings as those of the real connections, which tonic keeps to itself.

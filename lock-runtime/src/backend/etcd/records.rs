@@ -67,7 +67,7 @@ impl RecordStore for Records {
                 let mut found = reply.into_ranges().map(|keys| keys.into_iter().next());
                 (found.next().flatten(), found.next().flatten())
             } else {
-                (client.first(Lane::Record, RangeRequest::one(&record)).await?, None)
+                (client.first(Lane::ReadRecord, RangeRequest::one(&record)).await?, None)
             };
             let Some(record) = record else {
                 self.await_newest_lease().await;
@@ -75,7 +75,7 @@ impl RecordStore for Records {
             };
             let value = value.filter(|_| record.value == HAS_VALUE).map(|key| key.value.into());
             // etcd rounds the time down, and reports zero in the last second of a record that still exists.
-            let keep = client.time_left(Lane::Record, record.lease).await?.max(SECOND);
+            let keep = client.time_left(Lane::ReadRecord, record.lease).await?.max(SECOND);
             Ok(Some(Record::new(keep, value)))
         })
     }
@@ -127,7 +127,7 @@ impl Records {
         let put =
             |key: String, value: &[u8]| PutRequest { key: key.into(), value: value.into(), lease };
         let Some(value) = &record.value else {
-            return client.put(Lane::Write, put(record_key, &[])).await;
+            return client.put(Lane::WriteRecord, put(record_key, &[])).await;
         };
         let both = [put(record_key, HAS_VALUE), put(value_key, value.as_bytes())].map(Request::Put);
         client.execute(Lane::of_write(value), TxnRequest::together(both)).await.map(drop)

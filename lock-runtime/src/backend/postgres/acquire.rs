@@ -16,7 +16,7 @@ use tokio_postgres::Row;
 
 use super::call::{Acquire, Call};
 use super::connector::Connector;
-use super::error::Failure;
+use super::error::StatementError;
 use super::listener::Listener;
 use super::statement::{duration, read, read_fence, read_open_transaction, unexpected};
 use super::unanswered::Unanswered;
@@ -80,7 +80,7 @@ pub(super) async fn take(
             "locked" if waiter.may_queue(Instant::now()) => continue,
             // The server could not look at the group, which may have room, so "busy" could be untrue.
             "locked" if limit != Limit::ONE && !claim.has_waited() => {
-                return Err(Failure::Conflict.into());
+                return Err(StatementError::Conflict.into());
             }
             outcome @ ("busy" | "locked") => {
                 // With `locked`, the last request could not remove the waiter from the queue.
@@ -135,8 +135,8 @@ async fn request(
         connection.require_groups().await?;
     }
     let in_flight = unanswered.track(claim, &connection);
-    let reply = connection.call(Lane::Acquire(&claim.send_count), Call::Acquire(acquire)).await;
-    if let Err(Failure::InvalidKey(reason)) = &reply {
+    let reply = connection.call(Lane::Acquire(&claim.send_report), Call::Acquire(acquire)).await;
+    if let Err(StatementError::InvalidKey(reason)) = &reply {
         claim.reject_key(reason.clone());
     }
     let reply = reply.map_err(StoreError::from);

@@ -18,7 +18,7 @@ use tokio_postgres::Row;
 
 use super::call::{self, Acquire, BatchRules, Call};
 use super::dialect::Dialect;
-use super::error::Failure;
+use super::error::StatementError;
 use super::session::Session;
 use super::statement::{Statement, claimant};
 use crate::backend::remote::health::Health;
@@ -69,7 +69,7 @@ impl Request {
 }
 
 /// The rows that concern one request.
-pub(super) type Reply = Result<Vec<Row>, Failure>;
+pub(super) type Reply = Result<Vec<Row>, StatementError>;
 
 /// Sends the batches of one connection.
 pub(super) struct Batcher {
@@ -154,7 +154,7 @@ impl Transport for Batcher {
     }
 
     fn is_from_server(&self, reply: &Reply) -> bool {
-        !matches!(reply, Err(Failure::Other(error)) if error.may_have_run())
+        !matches!(reply, Err(StatementError::Other(error)) if error.may_have_run())
     }
 
     fn health_changed(&self, health: Health) {

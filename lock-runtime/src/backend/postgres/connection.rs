@@ -22,7 +22,7 @@ use tokio_postgres::Row;
 use super::batch::{Batcher, Reply, Request};
 use super::call::{BatchRules, Call};
 use super::dialect::{Dialect, GROUPS_SINCE, VALUES_SINCE};
-use super::error::Failure;
+use super::error::StatementError;
 use super::schema::Database;
 use super::session::Session;
 use super::statement::{Statement, only_row, read};
@@ -140,7 +140,11 @@ impl Connection {
     ///
     /// Retries end one timeout after the first try that found the row locked. The caller then gets the last result,
     /// which may be a row with the outcome `locked`.
-    pub(super) async fn call(&self, lane: Lane<'_>, call: Call) -> Result<Sent<Row>, Failure> {
+    pub(super) async fn call(
+        &self,
+        lane: Lane<'_>,
+        call: Call,
+    ) -> Result<Sent<Row>, StatementError> {
         let mut max_batch = if call.must_run_alone() { 1 } else { Batcher::BATCH };
         let mut tries = 1_u32;
         let mut blocked_since = None;
@@ -162,11 +166,11 @@ impl Connection {
                 }
                 // The error does not say which request of the batch has caused it. This one is probably innocent,
                 // so the round counts neither as a try nor against its time.
-                Err(Failure::Conflict | Failure::InvalidKey(_)) if max_batch > 1 => {
+                Err(StatementError::Conflict | StatementError::InvalidKey(_)) if max_batch > 1 => {
                     max_batch = max_batch.div_ceil(SPLIT_INTO);
                     continue;
                 }
-                Err(Failure::Conflict) if has_time => {}
+                Err(StatementError::Conflict) if has_time => {}
                 Err(failure) => return Err(failure),
             }
             blocked_since.get_or_insert_with(now);

@@ -1,6 +1,6 @@
 //! Classifies the errors of the server by their SQLSTATE. Their messages depend on the server's language.
 //!
-//! [`Failure`] sets apart the two cases that this backend handles itself. [`explain`] turns all others into a
+//! [`StatementError`] sets apart the two cases that this backend handles itself. [`explain`] turns all others into a
 //! [`StoreError`], whose variant says whether the statement may have run.
 
 use std::error::Error as _;
@@ -17,7 +17,7 @@ pub(crate) const GRANT_ADVICE: &str = "; run `GRANT USAGE ON SCHEMA lock_runtime
 
 /// Why a statement failed.
 #[derive(Debug, Clone)]
-pub(super) enum Failure {
+pub(super) enum StatementError {
     /// Another transaction was in the way, and nothing has changed.
     Conflict,
     /// The database cannot store one of the keys, for this reason, and nothing has changed.
@@ -25,7 +25,7 @@ pub(super) enum Failure {
     Other(StoreError),
 }
 
-impl Failure {
+impl StatementError {
     pub(super) fn new(error: &Error) -> Self {
         match error.code() {
             Some(
@@ -62,20 +62,20 @@ impl Failure {
     }
 }
 
-impl From<StoreError> for Failure {
+impl From<StoreError> for StatementError {
     fn from(error: StoreError) -> Self {
         Self::Other(error)
     }
 }
 
-impl From<Failure> for StoreError {
-    fn from(failure: Failure) -> Self {
+impl From<StatementError> for StoreError {
+    fn from(failure: StatementError) -> Self {
         match failure {
-            Failure::Conflict => {
+            StatementError::Conflict => {
                 Self::not_executed("another transaction keeps the lock's row or table locked")
             }
-            Failure::InvalidKey(reason) => Self::refused(reason),
-            Failure::Other(error) => error,
+            StatementError::InvalidKey(reason) => Self::refused(reason),
+            StatementError::Other(error) => error,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_postgres::{Client, Row};
 
 use super::connection::Connection;
-use super::error::Failure;
+use super::error::StatementError;
 use super::statement::{
     Statement, duration, only_row, read, read_fence, read_open_transaction, unexpected,
 };
@@ -161,7 +161,7 @@ fn listing(sql: &'static str, prefix: &str) -> Statement {
 /// Runs a query. A text that the database cannot store matches no row.
 async fn rows_of(connection: &Connection, query: Statement) -> Result<Vec<Row>, StoreError> {
     match connection.query(Lane::Other, query).await {
-        Err(Failure::InvalidKey(_)) => Ok(Vec::new()),
+        Err(StatementError::InvalidKey(_)) => Ok(Vec::new()),
         rows => Ok(rows?),
     }
 }

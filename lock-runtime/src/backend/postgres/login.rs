@@ -9,7 +9,7 @@ use tokio_postgres::Config;
 use tokio_postgres::error::SqlState;
 
 use super::error::text;
-use super::found::Found;
+use super::loaded_certificates::LoadedCertificates;
 use super::socket::OpenError;
 use super::tls;
 use super::url::PasswordSource;
@@ -49,7 +49,7 @@ pub(super) fn explain(
     error: &OpenError,
     login: &Config,
     source: &PasswordSource,
-    found: &Found,
+    found: &LoadedCertificates,
 ) -> StoreError {
     let error = match error {
         OpenError::Host(error) if is_connect_timeout(error) => return StoreError::no_connection(),

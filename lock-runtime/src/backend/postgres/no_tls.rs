@@ -1,6 +1,6 @@
 //! Stands in for the module `tls` in a build without the feature `postgres-tls`.
 
-use super::found::Found;
+use super::loaded_certificates::LoadedCertificates;
 use super::url::{SslMode, Url, UrlOptions};
 use crate::backend::options::Certificates;
 
@@ -14,15 +14,15 @@ pub(super) fn connector(
     url: &Url,
     _given: &Certificates,
     _system: &SystemRoots,
-) -> Result<(Tls, Found), String> {
+) -> Result<(Tls, LoadedCertificates), String> {
     if url.ssl_mode >= SslMode::Require {
         let option = if url.options.get("sslmode").is_some() { "sslmode" } else { "sslrootcert" };
         let option = UrlOptions::label(option);
         return Err(format!("{option} needs the feature `postgres-tls` of lock-runtime"));
     }
-    Ok((tokio_postgres::NoTls, Found::default()))
+    Ok((tokio_postgres::NoTls, LoadedCertificates::default()))
 }
 
-pub(super) fn advice(_error: &tokio_postgres::Error, _found: &Found) -> String {
+pub(super) fn advice(_error: &tokio_postgres::Error, _found: &LoadedCertificates) -> String {
     String::new()
 }

@@ -8,7 +8,7 @@ use tokio_postgres::Row;
 
 use super::call::Call;
 use super::connection::Connection;
-use super::error::Failure;
+use super::error::StatementError;
 use super::statement::{duration, read};
 use crate::backend::remote::sender::Lane;
 use crate::key::Key;
@@ -21,9 +21,9 @@ pub(super) async fn get(
     key: &Key,
 ) -> Result<Option<Duration>, StoreError> {
     connection.require_groups().await?;
-    match connection.call(Lane::Record, Call::ReadRecord(key.clone())).await {
+    match connection.call(Lane::ReadRecord, Call::ReadRecord(key.clone())).await {
         // A key that the database cannot store has no record.
-        Err(Failure::InvalidKey(_)) => Ok(None),
+        Err(StatementError::InvalidKey(_)) => Ok(None),
         sent => Ok(read::<Option<_>>(&sent?.reply, "left_ms")?.map(duration)),
     }
 }
@@ -36,9 +36,9 @@ pub(super) async fn set(
 ) -> Result<(), StoreError> {
     connection.require_groups().await?;
     let keep = (!keep.is_zero()).then_some(keep);
-    let lane = if keep.is_some() { Lane::Write } else { Lane::Release };
+    let lane = if keep.is_some() { Lane::WriteRecord } else { Lane::Release };
     match connection.call(lane, Call::WriteRecord(key.clone(), keep)).await {
-        Err(Failure::InvalidKey(_)) if keep.is_none() => Ok(()),
+        Err(StatementError::InvalidKey(_)) if keep.is_none() => Ok(()),
         sent => check_written(connection, &sent?.reply),
     }
 }
@@ -49,8 +49,8 @@ pub(super) async fn get_with_value(
     key: &Key,
 ) -> Result<Option<Record>, StoreError> {
     connection.require_values().await?;
-    let row = match connection.call(Lane::Record, Call::ReadValue(key.clone())).await {
-        Err(Failure::InvalidKey(_)) => return Ok(None),
+    let row = match connection.call(Lane::ReadRecord, Call::ReadValue(key.clone())).await {
+        Err(StatementError::InvalidKey(_)) => return Ok(None),
         sent => sent?.reply,
     };
     let value = read::<Option<Vec<u8>>>(&row, "result")?.map(RecordValue::from);
@@ -66,7 +66,7 @@ pub(super) async fn set_with_value(
 ) -> Result<(), StoreError> {
     connection.require_values().await?;
     let write = Call::WriteValue(key.clone(), keep, value.clone());
-    check_written(connection, &connection.call(Lane::Write, write).await?.reply)
+    check_written(connection, &connection.call(Lane::WriteRecord, write).await?.reply)
 }
 
 /// The rows of records name only their key, so the row of a duplicate's read would otherwise pass for that of the

@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::call::Call;
 use super::connection::Connection;
-use super::error::Failure;
+use super::error::StatementError;
 use super::statement::{read, read_open_transaction, unexpected};
 use crate::backend::remote::sender::Lane;
 use crate::backoff::Backoff;
@@ -38,7 +38,7 @@ pub(super) async fn release_on(
     loop {
         let row = match connection.call(lane, Call::Release(release.clone())).await {
             // A key that the database cannot store was never held.
-            Err(Failure::InvalidKey(_)) => return Ok(Owned::No),
+            Err(StatementError::InvalidKey(_)) => return Ok(Owned::No),
             sent => sent?.reply,
         };
         match read(&row, "outcome")? {
@@ -51,7 +51,7 @@ pub(super) async fn release_on(
                     "{transaction} keeps the lock; end a transaction that relies on the lease first"
                 )));
             }
-            "locked" => return Err(Failure::Conflict.into()),
+            "locked" => return Err(StatementError::Conflict.into()),
             outcome => return Err(unexpected(outcome)),
         }
         retry += 1;

@@ -12,7 +12,7 @@ use tokio_postgres::types::Type;
 use super::batch::{Reply, distribute};
 use super::connection::Connection;
 use super::connector::Connector;
-use super::error::Failure;
+use super::error::StatementError;
 use super::statement::{Statement, millis, only_row, read, unexpected};
 use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::Lane;
@@ -50,7 +50,7 @@ impl Renewer {
 
     /// Renews the leases whose rows are not locked, and then waits a moment for the others.
     async fn renew_part(&self, pool: &Pool<Connector>, leases: &Leases<'_>, report: &Report<'_>) {
-        let report = |index, owned: Result<Owned, Failure>| {
+        let report = |index, owned: Result<Owned, StatementError>| {
             report(index, owned.map_err(StoreError::from));
         };
         let patience = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
@@ -58,7 +58,7 @@ impl Renewer {
         let reply = async { send(&connection().await?, leases, false).await }.await;
         let mut locked = Vec::new();
         for (&(index, lease), owned) in leases.iter().zip(outcomes(reply, leases)) {
-            if matches!(owned, Err(Failure::Conflict)) {
+            if matches!(owned, Err(StatementError::Conflict)) {
                 locked.push((index, lease));
             } else {
                 report(index, owned);
@@ -94,12 +94,12 @@ async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> R
     connection.query(Lane::Renewal, statement).await
 }
 
-/// Returns the result for each lease, in order. A locked row becomes [`Failure::Conflict`].
-fn outcomes(reply: Reply, leases: &Leases<'_>) -> Vec<Result<Owned, Failure>> {
+/// Returns the result for each lease, in order. A locked row becomes [`StatementError::Conflict`].
+fn outcomes(reply: Reply, leases: &Leases<'_>) -> Vec<Result<Owned, StatementError>> {
     let outcome = |reply: Reply| match read(only_row(&reply?)?, "outcome")? {
         "held" => Ok(Owned::Yes),
         "lost" => Ok(Owned::No),
-        "locked" => Err(Failure::Conflict),
+        "locked" => Err(StatementError::Conflict),
         outcome => Err(unexpected(outcome).into()),
     };
     let tokens = leases.iter().map(|(_, lease)| lease.token.as_bytes());

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row};
 
-use super::error::{Failure, explain, is_stale, refuse_if_read_only};
+use super::error::{StatementError, explain, is_stale, refuse_if_read_only};
 use super::socket::{Driver, Opened, Route};
 use super::statement::{Statement, unexpected};
 use crate::backend::remote::health::Health;
@@ -121,7 +121,7 @@ impl Session {
     }
 
     /// Executes a statement in a transaction of its own, which the first poll sends whole.
-    pub(super) async fn execute(&self, statement: &Statement) -> Result<Vec<Row>, Failure> {
+    pub(super) async fn execute(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
         let unconfirmed = || self.signals.unconfirmed.load(Ordering::Relaxed);
         let before = unconfirmed();
         let mut transaction = pin!(self.transact(statement));
@@ -150,11 +150,13 @@ impl Session {
     /// - to be followed by a flush on the same backend;
     /// - if it is large. PgBouncer takes the backend away when the previous statement ends, even if it has already
     ///   passed on a part of this one.
-    async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, Failure> {
+    async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
         let failed = |error: Error| {
             self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
-            match Failure::new(&error) {
-                Failure::Other(error) if self.is_wrong_server => refuse_if_read_only(error).into(),
+            match StatementError::new(&error) {
+                StatementError::Other(error) if self.is_wrong_server => {
+                    refuse_if_read_only(error).into()
+                }
                 failure => failure,
             }
         };

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use tokio_postgres::Config;
 
-use super::found::Found;
+use super::loaded_certificates::LoadedCertificates;
 use super::tls::{self, SystemRoots, Tls};
 use super::url::Url;
 use crate::backend::options::Certificates;
@@ -20,7 +20,7 @@ pub(super) struct Settings {
     /// The settings for each host.
     pub(super) hosts: Vec<Config>,
     pub(super) tls: Tls,
-    pub(super) found: Found,
+    pub(super) found: LoadedCertificates,
 }
 
 /// Reads the [`Settings`] of a URL.

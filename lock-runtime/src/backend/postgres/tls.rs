@@ -16,7 +16,7 @@ use rustls::{CertificateError, ClientConfig, InconsistentKeys, SupportedProtocol
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use self::verifier::{Roots, Verifier};
-use super::found::Found;
+use super::loaded_certificates::LoadedCertificates;
 use super::url::{SslMode, Url, UrlOptions};
 use crate::backend::options::Certificates;
 use crate::backend::remote::certificates::{is_for_another_name, provider, tls_error};
@@ -52,7 +52,7 @@ pub(super) fn connector(
     url: &Url,
     given: &Certificates,
     system: &SystemRoots,
-) -> Result<(Tls, Found), String> {
+) -> Result<(Tls, LoadedCertificates), String> {
     let provider = Arc::new(provider());
     let (roots, why_untrusted) = roots(url, given, system)?;
     let authorities = roots.iter().filter(|roots| !roots.is_empty()).count();
@@ -84,7 +84,8 @@ pub(super) fn connector(
                 .and_then(|client| identify(client).ok()),
         }
     };
-    let found = Found { authorities, has_identity: identified.is_some(), why_untrusted };
+    let found =
+        LoadedCertificates { authorities, has_identity: identified.is_some(), why_untrusted };
     let mut config = identified.unwrap_or_else(|| config.with_no_client_auth());
     config.enable_sni = url.options.get("sslsni") != Some("0");
     if url.options.get("sslnegotiation") == Some("direct") {
@@ -112,7 +113,7 @@ fn identity(pem: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<Certified
 }
 
 /// Returns what to append to the message of a rejected certificate, or an empty text for other errors.
-pub(super) fn advice(error: &tokio_postgres::Error, found: &Found) -> String {
+pub(super) fn advice(error: &tokio_postgres::Error, found: &LoadedCertificates) -> String {
     const WRONG_NAME: &str = "with `sslrootcert`, the mode `verify-ca` does not check the name";
     const NO_AUTHORITY: &str = "set `sslrootcert` to the file of the authority that signed it";
     let Some(rustls::Error::InvalidCertificate(problem)) = tls_error(error) else {
@@ -131,8 +132,8 @@ pub(super) fn advice(error: &tokio_postgres::Error, found: &Found) -> String {
     format!("; {advice}")
 }
 
-/// Returns the CA certificates that may vouch for the server, and [`Found::why_untrusted`]. Without any set of them,
-/// the server is not verified.
+/// Returns the CA certificates that may vouch for the server, and [`LoadedCertificates::why_untrusted`]. Without any
+/// set of them, the server is not verified.
 fn roots(
     url: &Url,
     given: &Certificates,

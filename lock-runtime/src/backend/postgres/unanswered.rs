@@ -75,7 +75,7 @@ impl InFlight<'_> {
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         // An acquire that never left the sender's queue cannot run.
-        if self.connection.is_some() && !self.claim.send_count.is_all_withdrawn() {
+        if self.connection.is_some() && !self.claim.send_report.is_all_withdrawn() {
             let mut connections = lock(&self.unanswered.connections);
             connections.entry(self.claim.token).or_insert(self.connection.cloned());
         }

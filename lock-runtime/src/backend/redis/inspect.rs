@@ -138,7 +138,7 @@ const PAGE: usize = 1_000;
 
 /// The result of a scan of one server.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct ScanResult {
     pub(super) locks: Vec<Key>,
     /// Keys of any kind, about which another node of the cluster has to be asked.
     pub(super) redirected: Vec<String>,
@@ -150,9 +150,9 @@ pub(super) async fn keys(
     connection: &Connection,
     prefix: &str,
     is_lock: fn(&str) -> bool,
-) -> Result<Found, StoreError> {
+) -> Result<ScanResult, StoreError> {
     let mut cursor = "0".to_owned();
-    let mut found = Found::default();
+    let mut found = ScanResult::default();
     let pattern = starting_with(prefix);
     loop {
         let names = scan(connection, &pattern, &mut cursor).await?;

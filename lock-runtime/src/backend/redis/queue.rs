@@ -17,7 +17,7 @@
 //!   `lua/acquire.lua` beside it. [`lua`] lists all scripts.
 //! - [`pending`] tracks the acquires in flight, and delivers push messages to them.
 //! - [`contention`] remembers for which locks the fast path is not worth trying.
-//! - [`group`] is for `permits` and `shared`, and [`record`] and [`one_server`] for `once`.
+//! - [`group`] is for `permits` and `shared`, and [`record`] and [`shard_probe`] for `once`.
 //!
 //! # Rules
 //!
@@ -33,11 +33,11 @@ mod acquire;
 mod contention;
 mod group;
 pub(crate) mod lua;
-mod one_server;
 mod pending;
 mod record;
 mod release;
 mod renew;
+mod shard_probe;
 mod value;
 
 use std::collections::HashSet;
@@ -46,8 +46,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use self::contention::Contention;
-use self::one_server::OneServer;
 use self::pending::PendingAcquires;
+use self::shard_probe::ShardProbe;
 use self::value::LockValue;
 use super::client::config::{Config, PushHandler};
 use super::client::connection::{Connection, PerConnection};
@@ -81,7 +81,7 @@ pub(super) struct QueueStore {
     failed_probes: Throttle,
     pending: Arc<PendingAcquires>,
     contention: Contention,
-    one_server: OneServer,
+    shard_probe: ShardProbe,
     /// Whether a push message can prove a grant. Otherwise the waiter confirms it with a poll.
     trusts_messages: bool,
     /// In a cluster: the epoch that each node has last reported, for its fences.
@@ -113,7 +113,7 @@ impl QueueStore {
             failed_probes: Throttle::default(),
             pending,
             contention: Contention::new(),
-            one_server: OneServer::default(),
+            shard_probe: ShardProbe::default(),
             trusts_messages,
             epochs: PerConnection::default(),
             floor: Floor::new(fence_floor),

@@ -24,7 +24,7 @@ const MAX_LIMIT: u32 = 10;
 const FALL_BACK_AFTER: u32 = 10;
 /// After how many timeouts without a late reply a server has recovered. That is longer than the interval of the usual
 /// renewals, which may be the only late requests. Each of them would otherwise log a warning and a recovery.
-const RECOVERED_AFTER: u32 = 30;
+const RECOVERY_TIMEOUTS: u32 = 30;
 
 /// The reply times of a server. All connections to it share them through clones.
 #[derive(Debug, Clone)]
@@ -201,7 +201,7 @@ impl Latency {
     }
 
     fn is_over(&self, slow: &SlowPeriod) -> bool {
-        now() - slow.last_late_reply >= self.timeout() * RECOVERED_AFTER
+        now() - slow.last_late_reply >= self.timeout() * RECOVERY_TIMEOUTS
     }
 }
 

@@ -14,9 +14,9 @@
 //!   would stay held until its ttl is over, and a small record. A request that was sent runs to its end, even if its
 //!   caller has gone.
 //! - **A request times out only when the whole connection is silent**; see [`progress`]. While other replies arrive,
-//!   the server is only busy, and the request may wait for [`MAX_TIMEOUTS`](crate::store::retry::MAX_TIMEOUTS)
-//!   timeouts. Where replies come in any order, that holds only until the request is sent; see
-//!   [`Transport::REPLIES_IN_ORDER`].
+//!   the server is only busy, and the request may wait for
+//!   [`OVERLOAD_TIMEOUTS`](crate::store::retry::OVERLOAD_TIMEOUTS) timeouts. Where replies come in any order, that
+//!   holds only until the request is sent; see [`Transport::REPLIES_IN_ORDER`].
 
 mod error;
 mod lane;
@@ -40,7 +40,7 @@ pub(crate) use self::error::SendError;
 pub(crate) use self::lane::Lane;
 #[cfg(feature = "redis")]
 pub(crate) use self::lane::MAX_SMALL;
-use self::lane::{Role, Track};
+use self::lane::{RecordAccess, Track};
 pub(crate) use self::progress::Progress;
 use self::progress::SilenceStart;
 use self::queue::{EntryId, Queue};
@@ -55,7 +55,7 @@ use crate::sync::lock;
 /// How many requests may wait in one lane; this bounds the memory under overload. Each lane counts for itself, so that
 /// a flood of one kind of request does not get the others refused. Renewals, releases and small records are accepted
 /// beyond that, because refusing them would lose locks or leave them held. The held locks bound their number, and
-/// [`MAX_TIMEOUTS`](crate::store::retry::MAX_TIMEOUTS) their age.
+/// [`OVERLOAD_TIMEOUTS`](crate::store::retry::OVERLOAD_TIMEOUTS) their age.
 const MAX_QUEUED: usize = 100_000;
 
 /// Carries batches of requests to a server.
@@ -276,7 +276,7 @@ impl<T: Transport> SenderInner<T> {
         let (caller, reply) = oneshot::channel();
         let is_first = state.queue.len_of(lane) == 0;
         let entry = Some(state.queue.push(lane, request, caller));
-        if lane.place().role == Role::Records {
+        if lane.spec().access == RecordAccess::Write {
             self.update_backpressure(&state);
         }
         drop(state);

@@ -3,7 +3,7 @@
 //! ZooKeeper closes such a connection without a reason, and another kind of server may simply wait for more input. So
 //! we ask the server for its state, with the four-letter command `srvr`.
 
-use crate::backend::remote::probe::{is_tls_alert, reply_to};
+use crate::backend::remote::port_probe::{is_tls_alert, reply_to};
 use crate::store::StoreError;
 
 /// ZooKeeper reads only the first four letters. The rest makes Redis and HTTP servers, such as etcd, reply too.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 use super::Attempts;
-use super::recovery::Failure;
+use super::recovery::FailedAttempt;
 use crate::clock::now;
 use crate::lease::release::ReleaseJob;
 use crate::lease::spec::Spec;
@@ -33,7 +33,7 @@ impl<'a> OpenAttempt<'a> {
     }
 
     /// Ends the attempt with an error, and starts the clean-up if it may have left anything in the store.
-    pub(super) fn fail(mut self, error: StoreError) -> Failure {
+    pub(super) fn fail(mut self, error: StoreError) -> FailedAttempt {
         self.is_open = false;
         let has_waited = self.claim.has_waited();
         let failing_since = has_waited.then(|| self.claim.note_failure());
@@ -45,14 +45,14 @@ impl<'a> OpenAttempt<'a> {
             tried
         });
         let (token, is_released) =
-            (self.claim.token, clean_up.is_none() || self.claim.send_count.is_all_withdrawn());
-        Failure { error, token, failing_since, is_late: false, clean_up, is_released }
+            (self.claim.token, clean_up.is_none() || self.claim.send_report.is_all_withdrawn());
+        FailedAttempt { error, token, failing_since, is_late: false, clean_up, is_released }
     }
 
     fn release(&self, first_try: Option<oneshot::Sender<()>>) {
         // When a burst of calls times out in the send queue, a release for each of them would double the load on a
         // store that is already behind.
-        if self.claim.send_count.is_all_withdrawn() {
+        if self.claim.send_report.is_all_withdrawn() {
             return;
         }
         let Attempts { manager, key, spec: &Spec { template, terms, .. }, started, .. } =

@@ -20,7 +20,7 @@ use crate::token::Token;
 const MAX_OVERRUN: u32 = 3;
 
 /// Why an attempt failed.
-pub(super) struct Failure {
+pub(super) struct FailedAttempt {
     pub(super) error: StoreError,
     pub(super) token: Token,
     /// When the current outage began; `None` if the store has never replied to this attempt. Without it, the first
@@ -34,7 +34,7 @@ pub(super) struct Failure {
     pub(super) is_released: bool,
 }
 
-impl Failure {
+impl FailedAttempt {
     /// Records when the store replied to an earlier attempt, if it did.
     pub(super) fn after_reply_at(self, last_reply: Option<Instant>) -> Self {
         Self { failing_since: self.failing_since.or(last_reply), ..self }
@@ -52,7 +52,7 @@ impl Attempts<'_> {
     /// Follows the retry policy after the first failure.
     pub(super) async fn recover(
         &self,
-        mut failure: Failure,
+        mut failure: FailedAttempt,
         since: Instant,
     ) -> Result<Granted, LockError> {
         let since = failure.failing_since.unwrap_or(since);
@@ -77,7 +77,7 @@ impl Attempts<'_> {
     }
 
     /// Makes one more attempt after a broken connection.
-    async fn retry_at_once(&self, mut first: Failure) -> Result<Granted, NotGranted> {
+    async fn retry_at_once(&self, mut first: FailedAttempt) -> Result<Granted, NotGranted> {
         // The clean-up should go first. But it may meet dead connections as well, and usually has nothing to release.
         // So it gets only a short head start.
         if runtime_with_timers().is_ok() {
@@ -99,7 +99,7 @@ impl Attempts<'_> {
     /// Repeats a failed attempt for as long as the retry policy allows it.
     async fn retry_while_waiting(
         &self,
-        mut failure: Failure,
+        mut failure: FailedAttempt,
         mut failing_since: Instant,
     ) -> Result<Granted, LockError> {
         let mut late_grants = 0;
@@ -127,7 +127,7 @@ impl Attempts<'_> {
     /// Replaces `Busy` with the error of the call's `earlier` attempt, if that attempt may be what keeps the lock busy.
     /// Its clean-up may have failed, or have overtaken a slow commit. A caller that takes `Busy` to mean that another
     /// holder is doing the work would otherwise leave it undone.
-    fn doubt_busy(&self, error: LockError, earlier: Failure) -> LockError {
+    fn doubt_busy(&self, error: LockError, earlier: FailedAttempt) -> LockError {
         let LockError::Busy { holder, .. } = &error else { return error };
         let is_own = match holder {
             Some(holder) if self.spec.limit == Limit::ONE => {
@@ -142,7 +142,7 @@ impl Attempts<'_> {
     /// Goes on after a failure of [`try_now`](Self::try_now), and fails unless the call may ask for the key again.
     pub(super) async fn prepare_retry(
         &self,
-        mut failure: Failure,
+        mut failure: FailedAttempt,
         since: Instant,
     ) -> Result<(), LockError> {
         let first = Situation { is_first_failure: true, ..self.situation(since) };
@@ -158,7 +158,7 @@ impl Attempts<'_> {
 
     /// Waits for the clean-up of a failure. Returns `false` if the outage, which began at `failing_since`, reaches its
     /// limit first. On a silent store, the clean-ups of a burst of calls queue up for far longer than that.
-    async fn await_clean_up(&self, failure: &mut Failure, failing_since: Instant) -> bool {
+    async fn await_clean_up(&self, failure: &mut FailedAttempt, failing_since: Instant) -> bool {
         // The limit grows if a late reply arrives meanwhile.
         let limit = || failing_since + self.max_outage() + patience::allowance();
         while timeout_at(limit().into(), failure.cleaned_up()).await.is_err() {

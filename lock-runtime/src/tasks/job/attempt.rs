@@ -24,7 +24,7 @@ use crate::manager::LockManager;
 use crate::request::LockRequest;
 use crate::store::StoreError;
 use crate::store::patience::Patience;
-use crate::store::retry::{self, MAX_OUTAGE};
+use crate::store::retry::{self, OUTAGE_TIMEOUTS};
 use crate::tasks::{End, catch_failure, end_at_mistake, unless_stopping};
 
 /// How long an instance waits before it repeats a run that may have succeeded during an outage. The instance that did
@@ -291,7 +291,7 @@ async fn persist<T, F>(locks: &LockManager, request: impl Fn() -> F) -> Result<T
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let max_outage = locks.timeout() * MAX_OUTAGE;
+    let max_outage = locks.timeout() * OUTAGE_TIMEOUTS;
     let until = clock::now() + max_outage;
     loop {
         match Patience::new(Some(until), max_outage).scope(request()).await {

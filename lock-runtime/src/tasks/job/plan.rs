@@ -65,7 +65,7 @@ enum State {
 
 /// What the job does next. A scheduled time that comes during the delay `after` cancels the step.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Step {
+pub(super) enum PlanStep {
     Attempt(Attempt),
     Look {
         after: Duration,
@@ -123,18 +123,20 @@ impl Plan {
         }
     }
 
-    pub(super) fn step(&self, outage_delay: Duration) -> Step {
+    pub(super) fn step(&self, outage_delay: Duration) -> PlanStep {
         let is_last = self.upcoming.is_none();
         match (self.state, self.current) {
             (State::Queue, Some(run)) => {
                 let run = Candidate { is_queued: true, ..run };
-                Step::Attempt(Attempt { policy: self.policy, run, next: self.upcoming })
+                PlanStep::Attempt(Attempt { policy: self.policy, run, next: self.upcoming })
             }
-            (_, None) | (State::Settled | State::Look { earlier: 1.. }, _) if is_last => Step::End,
-            (State::Look { earlier: 0 }, _) => Step::Look { after: Duration::ZERO },
-            (State::Look { earlier }, _) => Step::Look { after: LOOKS.delay(earlier - 1) },
-            (State::Outage, _) => Step::Look { after: outage_delay },
-            _ => Step::Sleep,
+            (_, None) | (State::Settled | State::Look { earlier: 1.. }, _) if is_last => {
+                PlanStep::End
+            }
+            (State::Look { earlier: 0 }, _) => PlanStep::Look { after: Duration::ZERO },
+            (State::Look { earlier }, _) => PlanStep::Look { after: LOOKS.delay(earlier - 1) },
+            (State::Outage, _) => PlanStep::Look { after: outage_delay },
+            _ => PlanStep::Sleep,
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::attempt::Try;
 use super::note::Note;
-use super::plan::{Attempt, Ending, Plan, Step};
+use super::plan::{Attempt, Ending, Plan, PlanStep};
 use super::rules::Verdict;
 use super::times::{Times, unix_seconds};
 use super::{Job, Run};
@@ -45,15 +45,15 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         loop {
             runner.export();
             match runner.plan.step(BACKOFF.jittered(0)) {
-                Step::Attempt(attempt) if runner.pause(Duration::ZERO).await? => {
+                PlanStep::Attempt(attempt) if runner.pause(Duration::ZERO).await? => {
                     runner.attempt(attempt, &mut work).await?;
                 }
-                Step::Look { after } if runner.pause(after).await? => {
+                PlanStep::Look { after } if runner.pause(after).await? => {
                     unless_stopping(&job.locks, runner.look()).await?;
                 }
-                Step::Attempt(_) | Step::Look { .. } => {}
-                Step::Sleep => unless_stopping(&job.locks, runner.await_next_time()).await?,
-                Step::End => {
+                PlanStep::Attempt(_) | PlanStep::Look { .. } => {}
+                PlanStep::Sleep => unless_stopping(&job.locks, runner.await_next_time()).await?,
+                PlanStep::End => {
                     runner.resume_panic();
                     return Ok(());
                 }

@@ -10,7 +10,7 @@ use redis::{ConnectionAddr, ErrorKind, RedisError};
 use tokio::time::{sleep, timeout};
 
 use super::error;
-use crate::backend::remote::probe;
+use crate::backend::remote::port_probe;
 
 /// Awaits a connection to `address`, and explains its failure if only one side uses TLS.
 pub(crate) async fn explain<T>(
@@ -53,13 +53,14 @@ async fn is_plain(address: &ConnectionAddr, delay: Duration) {
 async fn speaks_tls(address: &ConnectionAddr) -> bool {
     match address {
         ConnectionAddr::Tcp(host, port) => {
-            !replies_plainly(host, *port).await && probe::speaks_tls((host.as_str(), *port)).await
+            !replies_plainly(host, *port).await
+                && port_probe::speaks_tls((host.as_str(), *port)).await
         }
         _ => false,
     }
 }
 
 async fn replies_plainly(host: &str, port: u16) -> bool {
-    let reply = probe::reply_to(b"PING\r\n", (host, port)).await;
+    let reply = port_probe::reply_to(b"PING\r\n", (host, port)).await;
     matches!(reply.as_deref(), Ok([b'+' | b'-', ..]))
 }

@@ -87,7 +87,7 @@ impl QueueStore {
         let mut command = Cmd::with_capacity(6, 64 + claim.key.as_str().len());
         command.arg("SET").arg(claim.key.as_str()).arg(LockValue::of(claim.token).as_ref());
         command.arg("NX").arg("PX").arg(whole_millis(claim.ttl));
-        let lane = Lane::Acquire(&claim.send_count);
+        let lane = Lane::Acquire(&claim.send_report);
         let reply = if connection.is_replicated() {
             Box::pin(async {
                 acknowledged(connection, connection.write(lane, command).await?).await
@@ -250,7 +250,8 @@ impl QueueStore {
         let value = LockValue::of(claim.token);
         // In a cluster, the record is in the slot of its lock.
         let checks_record = claim.checks_record
-            && (self.router.is_cluster() || self.one_server.is_proven(&connection, claim.token));
+            && (self.router.is_cluster()
+                || self.shard_probe.proves_one_server(&connection, claim.token));
         let record = checks_record.then(|| keys::record_key(&claim.key));
         let plain_script = if record.is_some() { &record::ACQUIRE } else { &ACQUIRE };
         let (script, fenced_or_limit) = match claim.limit {
@@ -311,7 +312,7 @@ async fn call_acquire(
     call: Call<'_>,
     expects_grant: bool,
 ) -> Result<Sent<Value>, StoreError> {
-    let lane = Lane::Acquire(&claim.send_count);
+    let lane = Lane::Acquire(&claim.send_report);
     let written = if expects_grant {
         script.write(connection, lane, call).await?
     } else {

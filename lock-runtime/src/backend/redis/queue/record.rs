@@ -35,7 +35,7 @@ pub(super) async fn read(
 ) -> Result<Option<Duration>, StoreError> {
     let record = keys::record_key(key);
     let call = Call { keys: &[&record], args: &[] };
-    connection.read(&READ.call(connection, Lane::Record, call).await?.reply, time_left)
+    connection.read(&READ.call(connection, Lane::ReadRecord, call).await?.reply, time_left)
 }
 
 /// Returns the record with its value.
@@ -49,7 +49,7 @@ pub(super) async fn read_with_value(
     let max_length = MAX_SMALL.to_string();
     let keys = &[&*keys::record_key(key), &*keys::value_key(key)];
     let small = Call { keys, args: &[max_length.as_bytes()] };
-    let mut reply = READ_WITH_VALUE.call(connection, Lane::Record, small).await?.reply;
+    let mut reply = READ_WITH_VALUE.call(connection, Lane::ReadRecord, small).await?.reply;
     if let Some([Value::Int(_), Value::Int(_length)]) = reply.as_sequence() {
         reply = READ_WITH_VALUE
             .call(connection, Lane::LargeRead, Call { keys, args: &[] })
@@ -103,7 +103,7 @@ pub(super) async fn write(
 ) -> Result<(), StoreError> {
     let record = keys::record_key(key);
     let value_key = keys::value_key(key);
-    let lane = if keep.is_zero() { Lane::Release } else { Lane::Write };
+    let lane = if keep.is_zero() { Lane::Release } else { Lane::WriteRecord };
     // `millis` never returns 0.
     let keep = if keep.is_zero() { "0".to_owned() } else { millis(keep) };
     let written = if let Some(value) = value {

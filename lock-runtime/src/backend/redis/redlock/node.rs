@@ -280,7 +280,7 @@ impl Node {
         let floor = if attempt.is_fenced { self.floor.get().to_string() } else { String::new() };
         let args = [attempt.token.as_bytes(), ttl.as_bytes(), floor.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
-        let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.send_count), call).await;
+        let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.send_report), call).await;
         let reply = reply
             .inspect(|sent| attempt.note_sent(sent.at))
             .inspect_err(|error| self.warn(error))

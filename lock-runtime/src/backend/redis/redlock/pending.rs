@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use super::eligibility::Voters;
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::keys::Keys;
-use crate::store::send_count::SendCount;
+use crate::store::send_report::SendReport;
 use crate::store::{Claim, Release};
 use crate::sync::lock;
 use crate::token::Token;
@@ -42,7 +42,7 @@ impl PendingAttempts {
             ttl: claim.ttl,
             is_fenced: claim.fenced,
             voters: Voters::default(),
-            send_count: SendCount::default(),
+            send_report: SendReport::default(),
             requests: Mutex::new(requests),
         });
         lock(&self.0).insert(claim.token, Arc::clone(&attempt));
@@ -71,7 +71,7 @@ impl PendingAttempts {
     pub(super) fn end_unsent(&self, token: Token) -> bool {
         let mut all = lock(&self.0);
         let is_unsent =
-            all.get(&token).is_some_and(|attempt| attempt.send_count.is_all_withdrawn());
+            all.get(&token).is_some_and(|attempt| attempt.send_report.is_all_withdrawn());
         is_unsent && all.remove(&token).is_some()
     }
 
@@ -90,7 +90,7 @@ pub(super) struct Attempt {
     pub(super) is_fenced: bool,
     pub(super) voters: Voters,
     /// Counts the requests in place of the claim's own counter, which they cannot borrow because they may outlive it.
-    pub(super) send_count: SendCount,
+    pub(super) send_report: SendReport,
     requests: Mutex<Requests>,
 }
 

@@ -20,7 +20,7 @@ pub fn quorum(nodes: usize) -> usize {
 /// The votes of all servers, from the request to the end of the round.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Round {
-    votes: Vec<Vote>,
+    votes: Vec<VoteStage>,
     /// The fence that the servers confirm, once a majority has granted the lock.
     fence: Option<u64>,
     is_fenced: bool,
@@ -28,7 +28,7 @@ pub struct Round {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Vote {
+enum VoteStage {
     Requested,
     /// With the next number of the server's counter.
     Granted(u64),
@@ -84,7 +84,12 @@ pub enum Action {
 impl Round {
     /// A round of `nodes` servers.
     pub fn new(nodes: usize) -> Self {
-        Self { votes: vec![Vote::Requested; nodes], fence: None, is_fenced: true, is_over: false }
+        Self {
+            votes: vec![VoteStage::Requested; nodes],
+            fence: None,
+            is_fenced: true,
+            is_over: false,
+        }
     }
 
     /// A round for a lock without a fence. The votes alone exclude other holders, so it needs no confirmation.
@@ -105,25 +110,25 @@ impl Round {
         let mut actions = Vec::new();
         match (event, self.fence) {
             (Event::Granted { node, .. }, _) if !self.is_fenced => {
-                self.votes[node] = Vote::Confirmed;
+                self.votes[node] = VoteStage::Confirmed;
             }
             (Event::Granted { node, number }, None) => {
-                self.votes[node] = Vote::Granted(number);
+                self.votes[node] = VoteStage::Granted(number);
                 actions = self.confirm();
             }
             (Event::Granted { node, number }, Some(fence)) if number < fence => {
-                self.votes[node] = Vote::Granted(number);
+                self.votes[node] = VoteStage::Granted(number);
                 actions.push(Action::Confirm { node, fence });
             }
-            (Event::Confirmed { node }, _) => self.votes[node] = Vote::Confirmed,
+            (Event::Confirmed { node }, _) => self.votes[node] = VoteStage::Confirmed,
             (Event::Granted { node, .. } | Event::Lost { node }, _) => {
-                self.votes[node] = Vote::Lost;
+                self.votes[node] = VoteStage::Lost;
             }
             (Event::Deadline, _) => {}
         }
         let quorum = quorum(self.votes.len());
-        let confirmed = self.votes.iter().filter(|vote| **vote == Vote::Confirmed).count();
-        let possible = self.votes.iter().filter(|vote| **vote != Vote::Lost).count();
+        let confirmed = self.votes.iter().filter(|vote| **vote == VoteStage::Confirmed).count();
+        let possible = self.votes.iter().filter(|vote| **vote != VoteStage::Lost).count();
         if confirmed >= quorum {
             self.is_over = true;
             actions.push(Action::Win { fence: self.fence });
@@ -137,7 +142,7 @@ impl Round {
     /// Chooses the fence, and requests its confirmation, once a majority has granted the lock.
     fn confirm(&mut self) -> Vec<Action> {
         let granted = self.votes.iter().enumerate().filter_map(|(node, vote)| match vote {
-            Vote::Granted(number) => Some((node, *number)),
+            VoteStage::Granted(number) => Some((node, *number)),
             _ => None,
         });
         let granted: Vec<_> = granted.collect();

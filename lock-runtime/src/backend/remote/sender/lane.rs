@@ -2,14 +2,14 @@
 
 use crate::store::RecordValue;
 use crate::store::backpressure::Backpressure;
-use crate::store::send_count::SendCount;
+use crate::store::send_report::SendReport;
 
 /// The size in bytes above which a value of `replay` has to use the [bulk lanes](Track::Bulk). A full window of Redis,
 /// with 2,048 requests, then carries at most 6 MiB of values. That has to stay below 8 MiB: Redis closes a connection
 /// that has subscribed to a channel if its unread replies exceed that size for a minute.
 pub(crate) const MAX_SMALL: usize = 3 * 1024;
 
-/// The kind of a request, which decides in which line it waits, and what happens when it is dropped.
+/// The kind of a request, which decides where it waits, and what happens when it is dropped.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Lane<'a> {
     /// Keeps leases alive. It waits for no request of another kind, because a late renewal loses the lock.
@@ -17,15 +17,15 @@ pub(crate) enum Lane<'a> {
     /// Frees a lock, or deletes a record. It is sent even if its caller has gone.
     Release,
     /// Writes the record of a body that has finished. It is sent even if its caller has gone.
-    Write,
+    WriteRecord,
     /// May take a lock, or join its queue. The claim counts these requests, and needs no release if all of them were
     /// withdrawn. So a request that may leave something in the store must not use another lane.
-    Acquire(&'a SendCount),
+    Acquire(&'a SendReport),
     /// Shows a claim whether it can have the lock, and leaves nothing that needs a release. It waits with the acquires,
     /// or a flood of look-ups would keep a free lock from its next holder.
     Poll,
     /// Reads the record of `once`. Duplicates need no lock for that, so nothing limits how often they ask.
-    Record,
+    ReadRecord,
     /// Anything else, such as a look-up.
     Other,
     /// Reads a value of `replay` that may have more than [`MAX_SMALL`] bytes.
@@ -50,51 +50,52 @@ impl Track {
     pub(super) const ALL: [Self; 3] = [Self::Renewals, Self::Common, Self::Bulk];
 }
 
-/// What the requests of a lane mean for the number of finished bodies that have no record.
+/// What the requests of a lane do with the records of `once`. The queue slows the reads down while the writes are
+/// behind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Role {
-    /// Reads a record, as each call with `once` does before its body. Acquires do not have this role, or calls without
+pub(super) enum RecordAccess {
+    /// Reads a record, as each call with `once` does before its body. Acquires are not slowed down, or calls without
     /// `once` would wait for records too.
-    Begins,
-    /// The body has run, and would run again if the process crashed before this request is sent.
-    Records,
+    Read,
+    /// Writes a record. The body has run, and would run again if the process crashed before this request is sent.
+    Write,
     #[default]
-    Neutral,
+    None,
 }
 
-/// Where the requests of a lane wait.
+/// Where the requests of a lane wait, and how they are scheduled.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct LaneSpec {
     pub(super) track: Track,
-    /// The position of the line in the order in which those of its track take turns.
-    pub(super) line: usize,
-    pub(super) role: Role,
+    /// The position of the lane in the order in which those of its track take turns.
+    pub(super) index: usize,
+    pub(super) access: RecordAccess,
 }
 
 impl Lane<'_> {
     /// Returns the lane in which a record with this value is written.
     pub(crate) fn of_write(value: &RecordValue) -> Self {
-        if value.as_bytes().len() > MAX_SMALL { Self::LargeWrite } else { Self::Write }
+        if value.as_bytes().len() > MAX_SMALL { Self::LargeWrite } else { Self::WriteRecord }
     }
 
-    pub(super) fn place(self) -> Place {
-        let (track, line, role) = match self {
-            Self::Renewal => (Track::Renewals, 0, Role::Neutral),
-            Self::Release => (Track::Common, 0, Role::Neutral),
-            Self::Write => (Track::Common, 1, Role::Records),
-            Self::Acquire(_) | Self::Poll => (Track::Common, 2, Role::Neutral),
-            Self::Record => (Track::Common, 3, Role::Begins),
-            Self::Other => (Track::Common, 4, Role::Neutral),
-            Self::LargeWrite => (Track::Bulk, 0, Role::Records),
-            Self::LargeRead => (Track::Bulk, 1, Role::Begins),
-            Self::Listing => (Track::Bulk, 2, Role::Neutral),
+    pub(super) fn spec(self) -> LaneSpec {
+        let (track, index, access) = match self {
+            Self::Renewal => (Track::Renewals, 0, RecordAccess::None),
+            Self::Release => (Track::Common, 0, RecordAccess::None),
+            Self::WriteRecord => (Track::Common, 1, RecordAccess::Write),
+            Self::Acquire(_) | Self::Poll => (Track::Common, 2, RecordAccess::None),
+            Self::ReadRecord => (Track::Common, 3, RecordAccess::Read),
+            Self::Other => (Track::Common, 4, RecordAccess::None),
+            Self::LargeWrite => (Track::Bulk, 0, RecordAccess::Write),
+            Self::LargeRead => (Track::Bulk, 1, RecordAccess::Read),
+            Self::Listing => (Track::Bulk, 2, RecordAccess::None),
         };
-        Place { track, line, role }
+        LaneSpec { track, index, access }
     }
 
     /// Whether the request is sent even if its caller has gone.
     pub(super) fn outlives_caller(self) -> bool {
-        matches!(self, Self::Release | Self::Write)
+        matches!(self, Self::Release | Self::WriteRecord)
     }
 
     pub(super) fn may_be_refused(self) -> bool {
@@ -102,14 +103,14 @@ impl Lane<'_> {
     }
 
     pub(super) fn note_submitted(self, backpressure: &Backpressure) {
-        if let Self::Acquire(send_count) = self {
-            send_count.note_submitted(backpressure);
+        if let Self::Acquire(send_report) = self {
+            send_report.note_submitted(backpressure);
         }
     }
 
     pub(super) fn note_withdrawn(self) {
-        if let Self::Acquire(send_count) = self {
-            send_count.note_withdrawn();
+        if let Self::Acquire(send_report) = self {
+            send_report.note_withdrawn();
         }
     }
 }

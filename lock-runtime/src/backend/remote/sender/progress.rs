@@ -26,7 +26,7 @@ use crate::backend::remote::latency::Latency;
 use crate::backend::remote::reply_timer::has_backlog;
 use crate::clock::now;
 use crate::store::patience;
-use crate::store::retry::MAX_TIMEOUTS;
+use crate::store::retry::OVERLOAD_TIMEOUTS;
 use crate::sync::lock;
 
 /// How often one silence is extended for a busy runtime. Once is not enough, because a request and its reply pass
@@ -154,7 +154,7 @@ impl Progress {
             return Ok(reply);
         }
         self.latency.extend_patience();
-        let limit = self.latency.timeout() * MAX_TIMEOUTS;
+        let limit = self.latency.timeout() * OVERLOAD_TIMEOUTS;
         loop {
             let finding = self.check(since, start, due);
             let health = self.health.get();

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::store::patience::Patience;
-use crate::store::send_count::SendCount;
+use crate::store::send_report::SendReport;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW: Duration = Duration::from_millis(400);
@@ -99,8 +99,9 @@ async fn keeps_the_server_busy_while_half_of_the_callers_run() {
 
 #[tokio::test(start_paused = true)]
 async fn lets_no_lane_be_passed_by_more_than_four_batches() {
-    let count = SendCount::default();
-    let lanes = [Lane::Release, Lane::Write, Lane::Acquire(&count), Lane::Record, Lane::Other];
+    let report = SendReport::default();
+    let lanes =
+        [Lane::Release, Lane::WriteRecord, Lane::Acquire(&report), Lane::ReadRecord, Lane::Other];
     for own in 0..lanes.len() {
         let sender = sender(SLOW);
         let flooded = lanes.into_iter().enumerate().filter(|(other, _)| *other != own);
@@ -118,9 +119,10 @@ async fn lets_no_lane_be_passed_by_more_than_four_batches() {
 
 #[test]
 fn slows_reads_but_not_acquires_while_records_are_behind() {
-    for write in [Lane::Write, Lane::LargeWrite] {
+    for write in [Lane::WriteRecord, Lane::LargeWrite] {
         let mut queue = Queue::default();
-        for (lane, name) in [(write, "write"), (Lane::Poll, "acquire"), (Lane::Record, "read")] {
+        for (lane, name) in [(write, "write"), (Lane::Poll, "acquire"), (Lane::ReadRecord, "read")]
+        {
             (0..400).for_each(|_| _ = queue.push(lane, name, ()));
         }
         let mut sent = Vec::new();
@@ -137,10 +139,10 @@ fn slows_reads_but_not_acquires_while_records_are_behind() {
 
 #[tokio::test(start_paused = true)]
 async fn signals_backpressure_only_while_records_wait() {
-    let (sender, claim) = (sender(SLOW), SendCount::default());
+    let (sender, claim) = (sender(SLOW), SendReport::default());
     sender.send(Lane::Acquire(&claim), 0).await.unwrap();
     let backpressure = claim.backpressure().unwrap();
-    for (lane, expected) in [(Lane::Release, false), (Lane::Write, true)] {
+    for (lane, expected) in [(Lane::Release, false), (Lane::WriteRecord, true)] {
         let mut flood = Box::pin(join_all((0..20).map(|n| sender.send(lane, n))));
         assert!(flood.as_mut().now_or_never().is_none());
         assert_eq!(backpressure.is_on(), expected, "{lane:?}");
@@ -191,7 +193,7 @@ async fn sends_renewals_at_once_and_releases_next() {
 
 #[tokio::test(start_paused = true)]
 async fn finishes_a_dropped_request_only_if_it_was_sent() {
-    let (sender, sent, queued) = (sender(SLOW), SendCount::default(), SendCount::default());
+    let (sender, sent, queued) = (sender(SLOW), SendReport::default(), SendReport::default());
     assert!(sender.send(Lane::Acquire(&sent), 1).now_or_never().is_none());
     assert!(sender.send(Lane::Acquire(&queued), 2).now_or_never().is_none());
     sender.send(Lane::Other, 3).await.unwrap();
@@ -238,8 +240,8 @@ async fn refuses_only_the_lane_that_is_full() {
     let admit = |lane| sender.inner.admit(lane, 0, true);
     let _waiting: Vec<_> = (0..=MAX_QUEUED).map(|_| admit(Lane::Other).ok().unwrap()).collect();
     assert_eq!(admit(Lane::Other).err(), Some(SendError::QueueFull(MAX_QUEUED)));
-    assert!(admit(Lane::Record).is_ok());
-    for lane in [Lane::Release, Lane::Write, Lane::Renewal] {
+    assert!(admit(Lane::ReadRecord).is_ok());
+    for lane in [Lane::Release, Lane::WriteRecord, Lane::Renewal] {
         let waiting: Vec<_> = (0..=MAX_QUEUED).map(|_| admit(lane)).collect();
         assert!(waiting.iter().all(Result::is_ok));
     }

@@ -1,25 +1,30 @@
-//! [`SendCount`]: whether a claim may have left anything in its store.
+//! [`SendReport`]: what the sender of a connection reports back to the core about one claim.
 //!
-//! The manager releases the token of every dropped acquire, in case it has taken the lock. Under overload, most of
-//! them were dropped while their request still stood in the queue of a connection. A release for each would add load
-//! just when the store can least bear it, so the sender counts here, and the manager skips the release if nothing
-//! was sent.
+//! The core knows no connections, so the report travels with the claim. It answers two questions.
+//!
+//! **Was anything sent?** The manager releases the token of every dropped acquire, in case it has taken the lock. Under
+//! overload, most of them were dropped while their request still stood in the queue of a connection. A release for each
+//! would add load just when the store can least bear it, so the manager skips the release if nothing was sent.
+//!
+//! **Does the connection keep up with its records?** A call with `once` checks that [`Backpressure`] before its body.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::backpressure::Backpressure;
 
-/// Counts the requests of a claim that were given to a sender, and those that it never sent.
+/// The report for one claim.
 #[derive(Debug, Default)]
-pub(crate) struct SendCount {
+pub(crate) struct SendReport {
+    /// How many requests were given to a sender.
     submitted: AtomicU64,
+    /// How many of those were never sent.
     withdrawn: AtomicU64,
-    /// That of the sender which got the first request.
+    /// The flag of the sender that got the first request.
     backpressure: OnceLock<Backpressure>,
 }
 
-impl SendCount {
+impl SendReport {
     /// Whether the claim has made requests, and all of them were withdrawn. It is then certain that nothing was sent.
     ///
     /// Two zeros prove nothing: a custom store sends its requests without counting them.

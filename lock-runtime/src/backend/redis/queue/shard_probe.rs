@@ -1,4 +1,4 @@
-//! [`OneServer`]: finds out whether a single server keeps all keys behind a connection.
+//! [`ShardProbe`]: finds out whether a single server keeps all keys behind a connection.
 //!
 //! A call with `once` saves a round trip if the script that grants its lock also looks for its record. That is correct
 //! only if both keys are on the same server. A proxy may keep them apart, and run the script on the server of the lock.
@@ -16,16 +16,16 @@ use crate::backend::redis::client::connection::{Connection, PerConnection};
 use crate::token::Token;
 
 /// How many scripts look for the key. With two shards, all would find it by chance once in four billion probes.
-const LOOKS: usize = 32;
+const SCRIPTS: usize = 32;
 
 /// The result of the probe on each connection; `false` until it has succeeded.
 #[derive(Debug, Default)]
-pub(super) struct OneServer(PerConnection<AtomicBool>);
+pub(super) struct ShardProbe(PerConnection<AtomicBool>);
 
-impl OneServer {
+impl ShardProbe {
     /// Whether it is proven that a script on this connection sees all keys. The first call starts the probe in the
     /// background, with a key that `token` makes unique.
-    pub(super) fn is_proven(&self, connection: &Connection, token: Token) -> bool {
+    pub(super) fn proves_one_server(&self, connection: &Connection, token: Token) -> bool {
         if !connection.is_unsharded() {
             return false;
         }
@@ -55,7 +55,7 @@ async fn probe(connection: &Connection, token: Token) -> bool {
     let mut commands = redis::pipe();
     // The expiry removes the key if the connection breaks before the `DEL`.
     commands.cmd("SET").arg(&key).arg("").arg("PX").arg(10_000);
-    for look in 0..LOOKS {
+    for look in 0..SCRIPTS {
         // The first key is not used. It only makes a proxy choose a server.
         let keys = [&format!("{key}:{look}"), &key];
         commands.cmd("EVAL").arg("return redis.call('EXISTS', KEYS[2])").arg(2).arg(&keys);
@@ -63,6 +63,6 @@ async fn probe(connection: &Connection, token: Token) -> bool {
     commands.cmd("DEL").arg(&key);
     let Ok(replies) = connection.send(&commands).await else { return false };
     let found =
-        replies.iter().skip(1).take(LOOKS).filter(|reply| matches!(reply, Ok(Value::Int(1))));
-    found.count() == LOOKS
+        replies.iter().skip(1).take(SCRIPTS).filter(|reply| matches!(reply, Ok(Value::Int(1))));
+    found.count() == SCRIPTS
 }

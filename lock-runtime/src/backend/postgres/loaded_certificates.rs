@@ -1,11 +1,11 @@
-//! [`Found`]: which certificates were found for a connection.
+//! [`LoadedCertificates`]: which certificates were found for a connection.
 //!
 //! As in libpq, a missing file is often no error. A reload therefore has to compare what it has found with what was
 //! there before, or a file that has vanished could turn the verification of the server off.
 
 /// The result of one reading of the files. Without TLS, nothing is found.
 #[derive(Clone, Default)]
-pub(super) struct Found {
+pub(super) struct LoadedCertificates {
     /// How many sets of CAs contain at least one certificate.
     pub(super) authorities: usize,
     pub(super) has_identity: bool,
@@ -13,7 +13,7 @@ pub(super) struct Found {
     pub(super) why_untrusted: Option<String>,
 }
 
-impl Found {
+impl LoadedCertificates {
     /// Fails if certificates that were there `before` are gone.
     pub(super) fn check_against(&self, before: &Self) -> Result<(), String> {
         if self.authorities < before.authorities {
