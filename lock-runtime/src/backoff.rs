@@ -1,6 +1,6 @@
 //! [`Backoff`]: how long to wait before the next try.
 //!
-//! It gives a loop delays that grow, or that have jitter. A loop that needs neither may sleep for a plain `Duration`.
+//! It gives a loop delays that grow, or that have jitter. A loop that needs neither sleeps for a plain `Duration`.
 //! Either way, the constant stands beside the loop that uses it, with the reason for its value.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ impl Backoff {
         Self { first, longest }
     }
 
-    /// Returns a backoff whose delays are all the same.
+    /// Returns a backoff that does not grow, for use with [`jittered`](Self::jittered).
     pub(crate) const fn constant(delay: Duration) -> Self {
         Self::doubling(delay, delay)
     }

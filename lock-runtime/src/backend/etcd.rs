@@ -48,7 +48,6 @@ use super::remote::address::ServerList;
 use super::sessions::registry::{Entry, Sessions};
 use super::sessions::session::SessionBackend as _;
 use super::sessions::store::{LockBackend, SessionStore};
-use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::error::LockError;
 use crate::store::{Acquired, Claim, Store, StoreError};
@@ -60,7 +59,7 @@ const DEFAULT_PORT: u16 = 2_379;
 const DEFAULT_PREFIX: &str = "lock-runtime";
 
 /// The delay before `verify` asks again. An election takes a second or two, so the delay need not grow.
-const ELECTION_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
+const ELECTION_DELAY: Duration = Duration::from_millis(100);
 
 /// Opens the store of a URL, without connecting.
 pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
@@ -86,7 +85,7 @@ impl LockBackend for Etcd {
                 // Members that have just started refuse requests until they have elected a leader. A service that
                 // starts together with them should not fail because of that.
                 Err(error) if !error.is_refused() && now() < until => {
-                    sleep(ELECTION_BACKOFF.delay(0)).await;
+                    sleep(ELECTION_DELAY).await;
                 }
                 found => return found.map(drop),
             }

@@ -25,7 +25,6 @@ use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::names::encode_key;
 use crate::backend::sessions::session::{Session, SessionBackend};
-use crate::backoff::Backoff;
 use crate::clock::lease::Clock;
 use crate::store::StoreError;
 use crate::token::Token;
@@ -38,7 +37,7 @@ const MAX_KEYS: usize = 1_000;
 const MAX_KEYS_WITH_LOGIN: usize = 100;
 /// The delay before the marker of a lease is watched again after an error. There is no hurry, because refreshes notice
 /// the end of the lease too.
-const WATCH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(500));
+const WATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// The connections to a cluster of etcd.
 #[derive(Debug)]
@@ -189,7 +188,7 @@ impl SessionBackend for Etcd {
     async fn ended(&self, session: &Session<i64>) {
         while let Err(error) = self.wait_until_deleted(&self.marker(session.handle)).await {
             tracing::debug!(%error, "the watch of a session is interrupted");
-            sleep(WATCH_BACKOFF.delay(0)).await;
+            sleep(WATCH_DELAY).await;
         }
     }
 

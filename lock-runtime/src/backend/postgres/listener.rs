@@ -26,7 +26,6 @@ use crate::backend::remote::reply_timer::timeout;
 use crate::backend::remote::sender::Lane;
 use crate::backend::waiter::Message;
 use crate::background::Throttle;
-use crate::backoff::Backoff;
 use crate::fence::Fence;
 use crate::store::StoreError;
 use crate::store::patience::Patience;
@@ -37,10 +36,10 @@ use crate::token::names::connection_name;
 /// The payload of the notification that shows whether notifications arrive.
 const PROBE: &str = "probe";
 /// The delay after the connection has failed. Waiters poll meanwhile, so there is no hurry.
-const RECONNECT: Backoff = Backoff::constant(Duration::from_millis(500));
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// The delay after a refusal, or a test that has shown that notifications do not arrive. The cause is usually a wrong
 /// URL or a pooler, which stays.
-const TEST_AGAIN: Backoff = Backoff::constant(Duration::from_secs(60));
+const RETEST_DELAY: Duration = Duration::from_secs(60);
 /// How often backends are compared. A busy pooler may look like a direct connection by chance.
 const COMPARISONS: u32 = 4;
 
@@ -173,8 +172,7 @@ impl Listener {
                 Err(error) => tracing::debug!(store, %error, "notifications are interrupted"),
                 Ok(_) => {}
             }
-            let backoff = if is_unavailable { TEST_AGAIN } else { RECONNECT };
-            sleep(backoff.delay(0)).await;
+            sleep(if is_unavailable { RETEST_DELAY } else { RECONNECT_DELAY }).await;
         }
     }
 
@@ -188,7 +186,8 @@ impl Listener {
 
     /// Connects, and delivers notifications until the connection ends. Returns `false` at once if the test shows that
     /// they do not arrive. Returns `true` or an error when the connection ends, even during the test: a broken
-    /// connection is no sign of a pooler, so the next attempt follows after `RECONNECT`, and not after `TEST_AGAIN`.
+    /// connection is no sign of a pooler, so the next attempt follows after `RECONNECT_DELAY`, and not after
+    /// `RETEST_DELAY`.
     async fn listen(&self, pool: &Pool<Connector>) -> Result<bool, StoreError> {
         let Opened { client, driver: mut connection, .. } = self.connector.open().await?;
         let mut delivering = pin!(async {

@@ -24,7 +24,6 @@ use super::statement::{Statement, unexpected};
 use crate::backend::remote::health::Health;
 use crate::backend::remote::silence::SilenceWatch;
 use crate::backend::remote::socket::Sockets;
-use crate::backoff::Backoff;
 use crate::store::StoreError;
 use crate::sync::lock;
 use crate::token::names::process_label;
@@ -40,7 +39,7 @@ const COMMIT_AND_FLUSH: &str = "COMMIT; SELECT lock_runtime.flush()";
 /// connection.
 const CANCELS: u32 = 3;
 /// The delay between two cancellations, in which the server can begin its next statement.
-const CANCEL_NEXT: Backoff = Backoff::constant(Duration::from_millis(50));
+const CANCEL_DELAY: Duration = Duration::from_millis(50);
 /// How long one cancellation may take. It needs a new connection, to a server that may be unreachable.
 const CANCEL_LIMIT: Duration = Duration::from_secs(1);
 /// How long the statements of a dropped session may go on.
@@ -208,13 +207,13 @@ async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, ro
         () = signals.given_up.notified() => {}
         () = closing => {}
     }
-    for cancel in 0..CANCELS {
+    for _ in 0..CANCELS {
         let cancelled = timeout(CANCEL_LIMIT, route.cancel(&statement)).await;
         // No warning, because the requests that made us give up have reported the same outage.
         if !matches!(cancelled, Ok(Ok(()))) {
             tracing::debug!("the statement of a closed connection was not cancelled");
         }
-        sleep(CANCEL_NEXT.delay(cancel)).await;
+        sleep(CANCEL_DELAY).await;
     }
 }
 

@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::registry::Sessions;
 use super::session::{IDLE_TIMEOUT, Session, SessionBackend};
 use crate::background::{Throttle, restart_after_panic};
-use crate::backoff::Backoff;
 use crate::store::patience::Patience;
 use crate::store::{Alarm, StoreError};
 
@@ -21,7 +20,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// lifetime left, and several refreshes in a row may fail before the session expires.
 const REFRESHES_PER_LIFETIME: u32 = 5;
 /// The delay after a failed refresh. It is short and does not grow, because the session is running out meanwhile.
-const REFRESH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
+const REFRESH_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Logs the failures of the background work. The throttles are shared, because an outage hits all sessions at once.
 struct Failures {
@@ -118,7 +117,7 @@ async fn refresh_until_idle<B: SessionBackend>(
             }
             Err(error) => {
                 failures.refresh(&error);
-                due = Instant::now() + REFRESH_BACKOFF.delay(0);
+                due = Instant::now() + REFRESH_RETRY_DELAY;
             }
         }
     }

@@ -21,14 +21,13 @@ use super::creation::{Creation, CreationStage};
 use super::group::fence;
 use super::pool::{Reservation, SessionPool};
 use super::session::{Session, SessionBackend, session_ended};
-use crate::backoff::Backoff;
 use crate::clock::{noting_polls, now};
 use crate::store::{Acquired, Claim, Renewal, Report, StoreError};
 use crate::sync::lock;
 use crate::token::Token;
 
 /// The delay before the next attempt to delete an entry. It does not grow, because the entry blocks its lock.
-const DELETE_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(1));
+const DELETE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many overdue entries are deleted at a time. After an outage there may be thousands, which should not all stand
 /// in the connection's queue ahead of new acquires.
 const MAX_DELETIONS: usize = 256;
@@ -160,7 +159,7 @@ impl<B: SessionBackend> Sessions<B> {
         if deleted.is_ok() && stage != CreationStage::InFlight {
             lock(&self.entries).remove(&entry.token);
         } else {
-            entry.delete_at(now() + DELETE_BACKOFF.delay(0));
+            entry.delete_at(now() + DELETE_RETRY_DELAY);
         }
         match deleted {
             // As a success, this would let a shutdown end before the entry appears.
@@ -289,7 +288,7 @@ impl<B: SessionBackend> Drop for PendingEntry<'_, B> {
         } else if self.entry.is_waiting() {
             // The manager usually releases an abandoned claim at once. The delay lets that release go first, so that
             // the entry is not deleted twice.
-            self.entry.delete_at(now() + DELETE_BACKOFF.delay(0));
+            self.entry.delete_at(now() + DELETE_RETRY_DELAY);
         }
     }
 }

@@ -32,7 +32,6 @@ use crate::backend::redis::reply::{Acquisition, owned};
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::silence::Silence;
 use crate::background::Throttle;
-use crate::backoff::Backoff;
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::store::{Owned, Release, Renewal, Standing, StoreError};
@@ -59,7 +58,7 @@ static RELEASE: Script =
 const KEEP_REVOKED: Duration = Duration::from_secs(600);
 
 /// The delay before each `PING` to a silent server. It need not grow, because each of them waits for a timeout.
-const PING_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
+const PING_DELAY: Duration = Duration::from_millis(100);
 
 /// All servers that vote.
 #[derive(Debug, Clone)]
@@ -198,7 +197,7 @@ impl Node {
     pub(super) async fn ping_while_silent(self: Arc<Self>) {
         loop {
             self.silence.known().await;
-            sleep(PING_BACKOFF.delay(0)).await;
+            sleep(PING_DELAY).await;
             let ping = async { self.pool.connection().await?.call(&redis::cmd("PING")).await };
             // Any other error ends the silence too. A server that refuses the connection or the command delays no call.
             if !ping.await.is_err_and(|error| error.is_timeout()) {

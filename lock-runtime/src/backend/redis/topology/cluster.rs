@@ -32,11 +32,11 @@ use crate::sync::lock;
 
 /// The delay after `TRYAGAIN`, which means that only some keys of the request have moved to their new node yet. With
 /// the router's 50 redirections, the rest get about a second.
-const TRY_AGAIN_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(20));
+const TRY_AGAIN_DELAY: Duration = Duration::from_millis(20);
 /// The shortest time between two refreshes of the slot map. While a node is down, every failed request asks for one.
 const REFRESH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 /// How often a caller that waits for a connection looks whether its slot has another owner.
-const SLOW_CONNECT: Backoff = Backoff::constant(Duration::from_millis(200));
+const OWNER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The nodes of a cluster, and the slot map.
 pub(crate) struct Cluster {
@@ -108,7 +108,7 @@ impl Cluster {
     /// would otherwise sit out their timeout although its replica has taken over.
     async fn successor(self: &Arc<Self>, slot: Slot, owner: &Arc<str>) -> Arc<str> {
         loop {
-            sleep(SLOW_CONNECT.delay(0)).await;
+            sleep(OWNER_CHECK_INTERVAL).await;
             let current = lock(&self.map).owner(slot).cloned();
             match current.filter(|current| current != owner) {
                 Some(successor) => return successor,
@@ -127,7 +127,7 @@ impl Cluster {
             let until = Instant::now() + self.latency.max_silence();
             while has_suspect() && Instant::now() < until {
                 self.refresh_soon();
-                sleep(SLOW_CONNECT.delay(0)).await;
+                sleep(OWNER_CHECK_INTERVAL).await;
             }
         }
     }
@@ -179,7 +179,7 @@ impl Cluster {
                 Ok(Some(self.new_owner(&address).connection().await?.asking()))
             }
             Some(Cause::TryAgain) => {
-                sleep(TRY_AGAIN_BACKOFF.delay(0)).await;
+                sleep(TRY_AGAIN_DELAY).await;
                 self.connection(key, Duration::MAX).await.map(Some)
             }
             _ if matches!(error, StoreError::NotExecuted(_)) => {

@@ -26,7 +26,6 @@ use crate::backend::redis::client::{error, pubsub};
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::reply_timer::{ReplyTimer, measure};
 use crate::background::Throttle;
-use crate::backoff::Backoff;
 use crate::store::StoreError;
 
 /// The channel on which a sentinel announces a new master.
@@ -35,7 +34,7 @@ const SWITCH: &str = "+switch-master";
 const TRY_FAILOVER: &str = "+try-failover";
 /// The delay before listening to a sentinel again. No request waits for this, and the other sentinels announce the same
 /// failovers meanwhile.
-const RECONNECT_BACKOFF: Backoff = Backoff::constant(Duration::from_secs(1));
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// How often a sentinel that announces nothing is asked for the master. A firewall may have dropped the connection
 /// unnoticed, or an announcement may not have arrived as a push message. Either way, we would miss a failover.
 const QUERY_INTERVAL: Duration = Duration::from_secs(10);
@@ -93,7 +92,7 @@ impl Follower<'_> {
             if let Err(error) = ended {
                 self.warn(&self.explain(&error));
             }
-            sleep(RECONNECT_BACKOFF.delay(0)).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -160,7 +159,7 @@ impl Follower<'_> {
                 Ok(subscription) => return subscription,
                 Err(error) => self.warn(&self.explain(&error)),
             }
-            sleep(RECONNECT_BACKOFF.delay(0)).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 
