@@ -1,4 +1,4 @@
-//! [`Jitter`]: random parts of durations.
+//! [`Jitter`]: random parts of durations, and random numbers that spread clients over hosts.
 
 #![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
 
@@ -27,11 +27,16 @@ impl Jitter {
 
     /// A random part of `limit`.
     pub(crate) fn up_to(&mut self, limit: Duration) -> Duration {
+        limit.saturating_mul(u32::from(self.number())) / u32::from(u16::MAX)
+    }
+
+    /// A random number.
+    pub(crate) fn number(&mut self) -> u16 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
         let [high, low, ..] = self.0.to_be_bytes();
-        limit.saturating_mul(u32::from(u16::from_be_bytes([high, low]))) / u32::from(u16::MAX)
+        u16::from_be_bytes([high, low])
     }
 }
 

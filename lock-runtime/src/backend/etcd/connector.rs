@@ -255,8 +255,7 @@ impl Connect for Connector {
             Some(provider) => Some(provider.provide(timer).await?),
             None => self.login.clone(),
         };
-        let random = Jitter::random().up_to(Duration::from_secs(1)).as_millis();
-        let first = usize::try_from(random).unwrap_or(0);
+        let first = usize::from(Jitter::random().number());
         let is_silent = |member: usize| self.members[member].silence.is_known();
         let order = in_order(first, self.members.len(), is_silent);
         let attempts = order.into_iter().zip(0..).map(|(member, offset)| {

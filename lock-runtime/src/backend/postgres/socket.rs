@@ -6,7 +6,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use socket2::TcpKeepalive;
 use tokio::net::{TcpStream, lookup_host};
@@ -82,7 +81,7 @@ async fn addresses(host: &Config) -> io::Result<Vec<Option<SocketAddr>>> {
         _ => vec![None],
     };
     if host.get_load_balance_hosts() == LoadBalanceHosts::Random {
-        addresses.sort_by_cached_key(|_| Jitter::random().up_to(Duration::from_secs(1)));
+        addresses.sort_by_cached_key(|_| Jitter::random().number());
     }
     Ok(addresses)
 }

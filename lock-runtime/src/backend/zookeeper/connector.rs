@@ -77,11 +77,10 @@ impl Connector {
     pub(super) fn new(servers: &ServerList, root: String, options: &Options) -> Self {
         let login = servers.login.clone();
         let credentials = options.credentials.clone();
-        let random = Jitter::random().up_to(Duration::from_secs(1)).subsec_millis();
         Self {
             hosts: servers.hosts.iter().map(|(host, port)| authority(host, *port)).collect(),
             silences: servers.hosts.iter().map(|_| Arc::default()).collect(),
-            preferred: AtomicUsize::new(random as usize),
+            preferred: AtomicUsize::new(Jitter::random().number().into()),
             latest: Mutex::default(),
             tree: Arc::new(Tree::new(root, login.is_some() || credentials.is_some())),
             login,
