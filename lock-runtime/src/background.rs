@@ -27,16 +27,24 @@ const RESTART_BACKOFF: Backoff =
 /// A task that has run for this long counts as recovered, so its next restart is quick again.
 const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 
-/// Limits a warning to one in a minute. A task that retries ten times a second would otherwise bury all other events.
-/// A single warning would not do either, because it does not show that a fault is still there.
+/// Limits a warning, by default to one in a minute. A task that retries ten times a second would otherwise bury all
+/// other events. A single warning would not do either, because it does not show that a fault is still there.
 #[derive(Debug, Default)]
-pub(crate) struct Throttle(Mutex<Option<Instant>>);
+pub(crate) struct Throttle {
+    last: Mutex<Option<Instant>>,
+    is_once: bool,
+}
 
 impl Throttle {
+    /// Allows a single warning. That suits a setting or a version of the server, which an operator may choose to keep.
+    pub(crate) fn once() -> Self {
+        Self { is_once: true, ..Self::default() }
+    }
+
     /// Returns whether to log now.
     pub(crate) fn allows(&self) -> bool {
-        let mut last = lock(&self.0);
-        let is_due = last.is_none_or(|last| now() >= last + WARN_INTERVAL);
+        let mut last = lock(&self.last);
+        let is_due = last.is_none_or(|last| !self.is_once && now() >= last + WARN_INTERVAL);
         if is_due {
             *last = Some(now());
         }
@@ -71,12 +79,17 @@ pub(crate) async fn catch_panic<T>(task: &'static str, work: impl Future<Output 
 
 /// Logs a panic. The process's panic hook has printed it too, but only to standard error, where few alerts look.
 pub(crate) fn log_panic(task: &'static str, panic: &(dyn Any + Send)) {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+    let text = panic_text(panic).unwrap_or_default();
     // The subscriber may be what has panicked, and may do so again.
     let _ = catch_unwind(AssertUnwindSafe(|| {
         tracing::error!(task, panic = %printable(text, SHOWN), "a background task has panicked");
     }));
+}
+
+/// Returns the message of a panic, unless its payload is not a string.
+pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> Option<&str> {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    formatted.or_else(|| panic.downcast_ref::<&str>().copied())
 }
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ use futures_util::FutureExt as _;
 
 pub use self::job::{Job, Run};
 pub use self::leader::{Lead, Term};
+use crate::background::panic_text;
 use crate::backoff::Backoff;
 use crate::clock::runtime_with_timers;
 use crate::error::LockError;
@@ -176,6 +177,5 @@ impl<F> Drop for Contained<F> {
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let formatted = panic.downcast_ref::<String>().map(String::as_str);
-    formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("(no message)")
+    panic_text(panic).unwrap_or("(no message)")
 }

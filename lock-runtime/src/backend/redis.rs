@@ -28,7 +28,6 @@ pub(crate) mod reply;
 mod topology;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use redis::{Client, ConnectionInfo};
 use tokio::sync::{Notify, watch};
@@ -43,6 +42,7 @@ use self::queue::QueueStore;
 use self::redlock::Redlock;
 use self::topology::router::Router;
 use super::options::Options;
+use crate::background::Throttle;
 use crate::error::LockError;
 use crate::store::Store;
 use crate::token;
@@ -82,7 +82,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
         newest_epoch,
         pause: Arc::default(),
         suspected: Notify::new(),
-        warned_no_push: AtomicBool::default(),
+        no_push_warning: Throttle::once(),
     }
 }
 

@@ -22,12 +22,12 @@ mod times;
 
 use std::fmt::{self, Display};
 use std::iter;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
 use self::runner::Runner;
 use self::times::Times;
 use super::{End, Failure, run_loop};
+use crate::background::Throttle;
 use crate::error::LockError;
 use crate::key::Key;
 use crate::lease::Lease;
@@ -65,8 +65,8 @@ pub struct Job {
     once: Duration,
     catch_up: Duration,
     on_failure: Box<OnFailure>,
-    /// Whether the job has logged that the store refuses its note.
-    has_warned: AtomicBool,
+    /// Limits the warning that the store refuses its note.
+    note_warning: Throttle,
 }
 
 type OnFailure = dyn Fn(SystemTime, &Failure) + Send + Sync;
@@ -176,7 +176,7 @@ impl LockManager {
             once: Duration::from_secs(2 * 24 * 60 * 60),
             catch_up: Duration::ZERO,
             on_failure: Box::new(|_, _| {}),
-            has_warned: AtomicBool::new(false),
+            note_warning: Throttle::once(),
         }
     }
 }

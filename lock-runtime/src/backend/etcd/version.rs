@@ -1,7 +1,6 @@
 //! [`VersionCheck`]: refuses the versions of etcd that cannot keep a lock, and warns about those that may lose one.
 
-use std::sync::Once;
-
+use crate::background::Throttle;
 use crate::store::StoreError;
 
 /// Checks the version of each member that a manager connects to.
@@ -9,12 +8,12 @@ use crate::store::StoreError;
 pub(super) struct VersionCheck {
     /// The name of the store, for the log.
     store: String,
-    warning: Once,
+    warning: Throttle,
 }
 
 impl VersionCheck {
     pub(super) fn new(store: String) -> Self {
-        Self { store, warning: Once::new() }
+        Self { store, warning: Throttle::once() }
     }
 
     pub(super) fn check(&self, version: &str) -> Result<(), StoreError> {
@@ -24,14 +23,14 @@ impl VersionCheck {
                 let what = format!("etcd {version} is too old to keep locks; upgrade etcd");
                 return Err(StoreError::refused(what));
             }
-            Some(numbers) if revokes_live_leases(numbers) => self.warning.call_once(|| {
+            Some(numbers) if revokes_live_leases(numbers) && self.warning.allows() => {
                 tracing::warn!(
                     store = self.store,
                     version,
                     "this version may free a held lock when the leader's disk hangs; upgrade etcd \
                      to 3.4.31, 3.5.13 or newer"
                 );
-            }),
+            }
             _ => {}
         }
         Ok(())
@@ -58,7 +57,7 @@ mod tests {
     fn sorts_versions_by_what_they_can_keep() {
         let outcome = |version| {
             let versions = VersionCheck::new("test".into());
-            versions.check(version).ok().map(|()| versions.warning.is_completed())
+            versions.check(version).ok().map(|()| !versions.warning.allows())
         };
         assert_eq!(outcome("3.2.32"), None);
         for version in ["3.3.0", "3.4.30", "3.5.0-rc.1", "3.5.12"] {

@@ -6,7 +6,6 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::sleep;
@@ -165,7 +164,7 @@ impl Job {
         match reply {
             Ok(value) => Ok(Some(value)),
             Err(error) if error.is_refused() => {
-                if !self.has_warned.swap(true, Ordering::Relaxed) {
+                if self.note_warning.allows() {
                     tracing::warn!(
                         key = %self.key.logged(), %error,
                         "the job cannot note that a run has begun, so a run that is interrupted may not be repeated"

@@ -11,6 +11,7 @@ use super::pause::Pause;
 use super::replication::Replication;
 use crate::backend::options::Credentials;
 use crate::backend::remote::latency::Latency;
+use crate::background::Throttle;
 
 /// The configuration that all connections of a manager share.
 pub(crate) struct Config {
@@ -42,8 +43,8 @@ pub(crate) struct Config {
     pub(crate) pause: Arc<Pause>,
     /// Notified when a connection becomes suspect.
     pub(crate) suspected: Notify,
-    /// Whether it was logged that push messages do not arrive.
-    pub(crate) warned_no_push: AtomicBool,
+    /// Limits the warning that push messages do not arrive.
+    pub(crate) no_push_warning: Throttle,
 }
 
 impl Config {

@@ -102,7 +102,7 @@ impl ConnectionState {
 
     /// Whether this is the first time that push messages do not arrive, for all connections of the manager.
     pub(super) fn is_first_without_push(&self) -> bool {
-        !self.config.warned_no_push.swap(true, Ordering::Relaxed)
+        self.config.no_push_warning.allows()
     }
 
     /// Whether this is the first call of `script` on this connection.

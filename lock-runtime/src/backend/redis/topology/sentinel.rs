@@ -15,7 +15,6 @@ mod known;
 mod query;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, mem};
@@ -35,6 +34,7 @@ use crate::backend::redis::client::pause::Pause;
 use crate::backend::redis::client::url::{self, SentinelSettings};
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::{authority, current_runtime, reply_timer};
+use crate::background::Throttle;
 use crate::store::StoreError;
 use crate::sync::lock;
 
@@ -49,10 +49,10 @@ pub(crate) struct Sentinels {
     pause: Arc<Pause>,
     /// The indices of the sentinels whose first report the first requests still wait for.
     unheard: watch::Sender<BTreeSet<usize>>,
-    /// Whether it was logged that a sentinel refuses a subscription.
-    warned_no_pause: AtomicBool,
-    /// Whether it was logged that the URL names only some of the sentinels.
-    warned_unnamed: AtomicBool,
+    /// Limits the warning that a sentinel refuses a subscription.
+    no_pause_warning: Throttle,
+    /// Limits the warning that the URL names only some of the sentinels.
+    unnamed_warning: Throttle,
 }
 
 impl Sentinels {
@@ -68,8 +68,8 @@ impl Sentinels {
             newest_epoch,
             known: Mutex::default(),
             pause: Arc::clone(&config.pause),
-            warned_no_pause: AtomicBool::default(),
-            warned_unnamed: AtomicBool::default(),
+            no_pause_warning: Throttle::once(),
+            unnamed_warning: Throttle::once(),
         }
     }
 

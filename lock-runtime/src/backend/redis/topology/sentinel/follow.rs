@@ -11,7 +11,6 @@
 //! A sentinel that refuses the subscription is polled instead. The manager then still follows each failover, but its
 //! pause may begin too late.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -175,7 +174,7 @@ impl Follower<'_> {
             match in_time(&self.latency, async move { connection.subscribe(channel).await }).await {
                 Ok(()) => {}
                 Err(error) if error.code() == Some("NOPERM") || error::is_rejected(&error) => {
-                    if !self.sentinels.warned_no_pause.swap(true, Ordering::Relaxed) {
+                    if self.sentinels.no_pause_warning.allows() {
                         tracing::warn!(
                             error = error::text(&error),
                             "a planned failover may lose locks and records; give the user of the \
@@ -238,7 +237,7 @@ impl Follower<'_> {
     /// Logs once that the order for a failover may go to a sentinel that the manager does not follow.
     fn warn_of_unnamed(&self, known: usize) {
         let named = self.sentinels.settings.sentinels.len();
-        if named < known && !self.sentinels.warned_unnamed.swap(true, Ordering::Relaxed) {
+        if named < known && self.sentinels.unnamed_warning.allows() {
             tracing::warn!(
                 named,
                 known,
