@@ -12,6 +12,7 @@
 //! | [`reply_timer`] | limits the steps of connecting, where there is no sender yet |
 //! | [`silence`] | lets all connections to a server know that one of them has found it silent |
 //! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
+//! | `in_flight` | notices that an acquire has ended without a reply; for Redis and PostgreSQL |
 //! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
 //! | `port_probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
 //! | [`address`], `pem`, `certificates` | split URLs; read and check certificates |
@@ -32,6 +33,8 @@ pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;
 pub(crate) mod health;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(crate) mod in_flight;
 pub(crate) mod latency;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod members;

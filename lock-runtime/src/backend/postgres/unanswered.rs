@@ -26,6 +26,7 @@ use super::connection::Connection;
 use super::connector::Connector;
 use super::release::release_on;
 use super::statement::{Statement, millis};
+use crate::backend::remote::in_flight::InFlight;
 use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::Lane;
 use crate::background::Throttle;
@@ -58,37 +59,15 @@ pub(super) struct Unanswered {
     wake: Notify,
 }
 
-/// An acquire on its way. Dropping this without [`replied`](Self::replied) records the acquire as unanswered.
-pub(super) struct InFlight<'a> {
-    unanswered: &'a Unanswered,
-    claim: &'a Claim,
-    /// `None` once the reply has arrived.
-    connection: Option<&'a Connection>,
-}
-
-impl InFlight<'_> {
-    pub(super) fn replied(mut self) {
-        self.connection = None;
-    }
-}
-
-impl Drop for InFlight<'_> {
-    fn drop(&mut self) {
-        // An acquire that never left the sender's queue cannot run.
-        if self.connection.is_some() && !self.claim.send_report.is_all_withdrawn() {
-            let mut connections = lock(&self.unanswered.connections);
-            connections.entry(self.claim.token).or_insert(self.connection.cloned());
-        }
-    }
-}
-
 impl Unanswered {
-    pub(super) fn track<'a>(
-        &'a self,
-        claim: &'a Claim,
-        connection: &'a Connection,
-    ) -> InFlight<'a> {
-        InFlight { unanswered: self, claim, connection: Some(connection) }
+    /// Returns a guard that records the acquire as unanswered if it is dropped before [`InFlight::replied`].
+    pub(super) fn track(&self, claim: &Claim, connection: &Connection) -> InFlight<impl FnOnce()> {
+        InFlight::new(move || {
+            // An acquire that never left the sender's queue cannot run.
+            if !claim.send_report.is_all_withdrawn() {
+                lock(&self.connections).entry(claim.token).or_insert(Some(connection.clone()));
+            }
+        })
     }
 
     /// Records that a failed request is repeated, perhaps on another connection.

@@ -20,6 +20,7 @@ use tokio::time::timeout_at;
 
 use super::value::LockValue;
 use crate::backend::redis::client::connection::Connection;
+use crate::backend::remote::in_flight::InFlight;
 use crate::backend::waiter::Message;
 use crate::fence::Fence;
 use crate::store::Claim;
@@ -54,12 +55,12 @@ impl PendingAcquires {
 
     /// Returns a guard for a request that cannot join the queue. If it is dropped before [`InFlight::replied`], it
     /// registers the connection for the release.
-    pub(super) fn in_flight<'a>(
-        &'a self,
+    pub(super) fn in_flight(
+        &self,
         token: Token,
-        connection: &'a Connection,
-    ) -> InFlight<'a> {
-        InFlight { pending: self, token, connection, replied: false }
+        connection: &Connection,
+    ) -> InFlight<impl FnOnce()> {
+        InFlight::new(move || self.sent(token, connection))
     }
 
     /// Returns a guard that removes the entry of a claim if none of its requests was ever sent. The manager does not
@@ -132,30 +133,6 @@ impl PendingAcquires {
                 drop(all);
                 waker.wake();
             }
-        }
-    }
-}
-
-/// The guard of [`PendingAcquires::in_flight`].
-#[derive(Debug)]
-pub(super) struct InFlight<'a> {
-    pending: &'a PendingAcquires,
-    token: Token,
-    connection: &'a Connection,
-    replied: bool,
-}
-
-impl InFlight<'_> {
-    /// Ends the request with a known outcome.
-    pub(super) fn replied(mut self) {
-        self.replied = true;
-    }
-}
-
-impl Drop for InFlight<'_> {
-    fn drop(&mut self) {
-        if !self.replied {
-            self.pending.sent(self.token, self.connection);
         }
     }
 }
