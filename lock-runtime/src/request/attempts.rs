@@ -37,7 +37,7 @@ use crate::lease::spec::Spec;
 use crate::manager::LockManager;
 use crate::store::backpressure::Backpressure;
 use crate::store::patience::{self, Patience};
-use crate::store::retry::OUTAGE_TIMEOUTS;
+use crate::store::retry::{self, OUTAGE_TIMEOUTS};
 use crate::store::{Acquired, Claim, StoreError};
 use crate::token::Token;
 
@@ -235,6 +235,12 @@ impl Attempts<'_> {
 
     pub(super) fn patience(&self) -> Patience {
         Patience::new(self.wait_until, self.max_outage())
+    }
+
+    /// Whether attempts that began at `since`, and have found the store unavailable, were ended by the outage limit. If
+    /// the end of the wait has ended them instead, the outage may have only just begun.
+    fn has_reached_outage_limit(&self, since: Instant) -> bool {
+        now() - since >= self.max_outage() && retry::has_time(self.wait_left())
     }
 
     fn max_outage(&self) -> Duration {

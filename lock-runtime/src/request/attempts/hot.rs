@@ -14,7 +14,6 @@ use crate::lease::spec::Spec;
 use crate::lease::terms::Terms;
 use crate::manager::hot::line::CHECK_IN;
 use crate::manager::hot::{Next, Place};
-use crate::store::retry;
 
 impl Attempts<'_> {
     /// Waits until the call before this one passes the lock on, or until this one has to ask the store.
@@ -108,11 +107,8 @@ impl Attempts<'_> {
             }
             Err(error) => {
                 if error.is_unavailable() {
-                    // Reports when the outage began. If this call has given up with some of its wait left, the store
-                    // has failed for the whole outage limit. If it has given up because its wait ended, the outage may
-                    // have only just begun, so it counts from now.
-                    let is_long =
-                        now() - since >= self.max_outage() && retry::has_time(self.wait_left());
+                    // Reports when the outage began. Unless it has lasted for the whole limit, it counts from now.
+                    let is_long = self.has_reached_outage_limit(since);
                     let began = now().checked_sub(self.max_outage()).filter(|_| is_long);
                     place.report_outage(began.unwrap_or_else(now));
                 }

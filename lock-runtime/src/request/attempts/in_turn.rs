@@ -3,7 +3,7 @@
 use super::{Attempts, Granted};
 use crate::clock::now;
 use crate::error::LockError;
-use crate::store::{StoreError, retry};
+use crate::store::StoreError;
 
 impl Attempts<'_> {
     /// Waits in the manager's own queue for this key, and then competes in the store.
@@ -28,8 +28,9 @@ impl Attempts<'_> {
         let result = turn.run(self.compete(since)).await;
         // The store was down for the whole outage limit. Fail the requests queued behind this one too, or they would
         // sit out the same outage one after another.
-        let is_outage = now() - since >= max_outage && retry::has_time(self.wait_left());
-        if is_outage && result.as_ref().is_err_and(LockError::is_unavailable) {
+        if self.has_reached_outage_limit(since)
+            && result.as_ref().is_err_and(LockError::is_unavailable)
+        {
             turn.dismiss_others();
         }
         result
