@@ -31,7 +31,7 @@ use crate::tasks::{End, catch_failure, end_at_mistake, unless_stopping};
 const RECORD_WAIT: Duration = Duration::from_secs(3);
 
 /// The backoff with which a queued instance polls the note, until the note shows that its run has begun.
-const PEEKS: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(10));
+const NOTE_POLLS: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(10));
 
 /// A try that may begin its work.
 pub(super) struct Try<'a> {
@@ -91,10 +91,12 @@ impl Job {
     }
 
     /// Completes when the note shows that the run has begun. Errors of the store are ignored, because the concurrent
-    /// request for the locks reports them.
+    /// request for the locks reports them. A refusal ends the polling, because it usually means a missing permission.
+    ///
+    /// Only one read is pending at a time. It waits with the other reads of records, so it delays no renewal.
     pub(super) async fn await_beginning(&self, due: SystemTime) {
         for earlier in 0.. {
-            sleep(PEEKS.delay(earlier)).await;
+            sleep(NOTE_POLLS.delay(earlier)).await;
             match Note::read(&self.locks, &self.key).await {
                 Ok(Some(note)) if note.is_of(due) => return,
                 Err(error) if error.is_refused() => std::future::pending().await,

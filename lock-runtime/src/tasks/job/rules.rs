@@ -35,6 +35,7 @@ pub(super) struct Candidate {
     /// Whether the instance saw the run fall due, or read the store while the note showed no failure of that run.
     /// Unlike a comparison of timestamps, this does not depend on the clocks of two machines.
     pub(super) was_up: bool,
+    /// Whether an attempt of this instance has ended with failed work, or with a [refusal](Verdict::Refuse).
     pub(super) has_failed_here: bool,
     pub(super) has_seen_outage: bool,
 }
@@ -68,7 +69,7 @@ pub(super) fn decide(
         _ if is_overtaken && !policy.is_by_hand => false,
         // It may have succeeded so long ago that its record has expired.
         _ if delay > policy.max_delay => return Verdict::Refuse(Failure::TooLate),
-        // It has failed in its work.
+        // It has failed in its work, or this instance has already refused it under the lock.
         _ if run.has_failed_here => false,
         Some(Outcome::Failed) => run.is_queued || run.was_up || may_catch_up,
         // It was stopped. This arm and the next apply only until the next run is due, because the plan then moves on to
