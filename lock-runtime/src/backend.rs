@@ -2,7 +2,7 @@
 //!
 //! Each of them implements [`Store`](crate::store::Store), and the core imports none of them. Unlike a custom
 //! store, they may use the private fields of a [`Claim`](crate::store::Claim), and the hidden methods of the trait. The
-//! only way in is [`url::open`], which the [`Builder`](crate::Builder) calls with the URL of the application.
+//! only way in is [`url`], which the [`Builder`](crate::Builder) calls with the URL of the application.
 //!
 //! | part | job |
 //! | --- | --- |
@@ -13,7 +13,7 @@
 //! | `redis`, `postgres`, `etcd`, `zookeeper` | one kind of server each |
 //!
 //! A backend imports the shared parts, and never another backend. The shared parts import no backend, except for
-//! `url`, which names all of them.
+//! `url`, which names all of them. `tests/guide/imports.rs` checks these rules.
 
 #[cfg(feature = "etcd")]
 mod etcd;

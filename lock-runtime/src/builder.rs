@@ -409,10 +409,7 @@ impl Builder {
         let store = match endpoint.0 {
             Location::Url(url) => url::open(&url, &mut self.options)?,
             #[cfg(feature = "redis")]
-            Location::Client(client) => {
-                self.options.warn_about_ignored("redis");
-                crate::backend::redis::open_client(&client, &self.options)?
-            }
+            Location::Client(client) => url::open_client(&client, &self.options)?,
         };
         Ok(LockManager::new(store, self.options.timeout, self.key_prefix.clone()))
     }

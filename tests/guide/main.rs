@@ -1,6 +1,7 @@
-//! The guide in `docs`, and all other Markdown files, are up to date.
+//! The guide in `docs`, and all other Markdown files, are up to date, and the source has the layers that they describe.
 
 mod failures;
+mod imports;
 mod pages;
 
 use std::path::{Path, PathBuf};

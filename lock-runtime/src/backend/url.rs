@@ -113,6 +113,16 @@ pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, L
     Ok(store)
 }
 
+/// Opens the store of a client of the `redis` crate, which an application may pass instead of a URL.
+#[cfg(feature = "redis")]
+pub(crate) fn open_client(
+    client: &redis::Client,
+    options: &Options,
+) -> Result<Arc<dyn Store>, LockError> {
+    options.warn_about_ignored("redis");
+    super::redis::open_client(client, options)
+}
+
 /// Returns the error for a text that does not begin with a scheme, with advice for the store that it seems to name. It
 /// quotes nothing, because any part may be a password.
 fn explain_missing_scheme(text: &str) -> &'static str {
