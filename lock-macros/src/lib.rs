@@ -92,7 +92,7 @@ use crate::model::Lock;
 /// | `done` | what a call returns if `once` skips its body, such as `Ok(())` | `once` needs this or `replay` |
 /// | `replay` | takes no value; a call that `once` skips returns the first call's result | none |
 /// | `permits` | how many calls may hold the lock together: a number, or an expression of type `u32` | `1` |
-/// | `shared` | takes no value; such calls run together, but never beside a plain call | not shared |
+/// | `shared` | takes no value; such calls run together, but never alongside a plain call | not shared |
 /// | `hot` | takes no value; a process that gets the lock serves its own waiting calls before it releases the lock, which is faster when many calls want one key | each call asks the store |
 /// | `or_else` | a path or closure that turns a `LockError` into the return value | `From<LockError>` |
 /// | `lease` | a variable for the body, with `fence()`, `remaining()`, `is_lost()` and `lost()` | none |
@@ -194,7 +194,7 @@ use crate::model::Lock;
 /// and its record in the store, the body runs again. `docs/reference/once.md` has all rules.
 ///
 /// With `replay` in place of `done`, a duplicate returns what the first call has returned. This
-/// needs the feature `serde` of `lock-runtime`, and a `Result` whose `Ok` can be kept as JSON.
+/// needs the `serde` feature of `lock-runtime`, and a `Result` whose `Ok` can be kept as JSON.
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager, redis_lock};
@@ -236,7 +236,7 @@ use crate::model::Lock;
 ///
 /// Fences, `min_hold` and `once` need a lock with one holder.
 ///
-/// # A rush on one key
+/// # Contention on one key
 ///
 /// With `hot`, a process that gets the lock first serves the calls that were already waiting in it,
 /// for up to 50 ms. They still run one at a time, but need no request to the store in between.
@@ -274,8 +274,8 @@ use crate::model::Lock;
 /// # Failures
 ///
 /// A function that returns a `Result`, under any alias, reports a lock that it could not acquire,
-/// or that it lost, through the `From<LockError>` conversion of its error type. With the features
-/// `axum` and `actix-web` of the runtime, a function can return their responses, too, and their
+/// or that it lost, through the `From<LockError>` conversion of its error type. With the `axum`
+/// and `actix-web` features of the runtime, a function can return their responses, too, and their
 /// error types, such as `Result<Json<Order>, StatusCode>`. For any other type, `or_else` gives the
 /// value to return:
 ///

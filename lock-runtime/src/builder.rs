@@ -32,14 +32,14 @@ impl LockManager {
     /// | URL | store |
     /// | --- | --- |
     /// | `redis://[user:password@]host[:port][/database]` | Redis or Valkey |
-    /// | `rediss://…` | the same over TLS, with the feature `tls` |
+    /// | `rediss://…` | the same over TLS, with the `tls` feature |
     /// | `redis+unix:///path/to/socket[?db=1]` | the same over a Unix socket |
     /// | `redis-sentinel://[user:password@]host[:port],…/service[/database]` | the master that these sentinels name; `rediss-sentinel://…` over TLS |
     /// | `redis-cluster://[user:password@]host[:port],…` | the Redis Cluster that these nodes belong to; `rediss-cluster://…` over TLS |
     /// | `redlock://[user:password@]host[:port],host[:port],host[:port]…[/database]` | an odd number of at least three independent servers; `redlocks://…` over TLS |
-    /// | `postgres://[user:password@]host[:port]/database` | PostgreSQL, with the feature `postgres`; the URL is that of `libpq` |
-    /// | `etcd://[user:password@]host[:port],…[/prefix]` | the etcd cluster that these members belong to, with the feature `etcd`; `etcds://…` over TLS |
-    /// | `zookeeper://[user:password@]host[:port],…[/path]` | the ZooKeeper ensemble that these servers belong to, with the feature `zookeeper` |
+    /// | `postgres://[user:password@]host[:port]/database` | PostgreSQL, with the `postgres` feature; the URL is that of `libpq` |
+    /// | `etcd://[user:password@]host[:port],…[/prefix]` | the etcd cluster that these members belong to, with the `etcd` feature; `etcds://…` over TLS |
+    /// | `zookeeper://[user:password@]host[:port],…[/path]` | the ZooKeeper ensemble that these servers belong to, with the `zookeeper` feature |
     /// | `memory://[name]` | this process only, for tests and local runs; managers with the same name share their locks, others have their own |
     ///
     /// Special characters of user and password are percent-encoded, such as `%23` for `#`. The database
@@ -294,7 +294,7 @@ impl Builder {
         self
     }
 
-    /// Receives notifications from PostgreSQL on a connection of its own: for URLs that lead to a pooler in
+    /// Receives notifications from PostgreSQL on a dedicated connection: for URLs that lead to a pooler in
     /// transaction mode, such as PgBouncer, which does not pass notifications on. Without them, waiters
     /// poll ten times a second.
     ///
@@ -496,7 +496,7 @@ fn log_process(manager: &LockManager) {
     tracing::info!(%store, %process, "the tokens of this process begin with these digits");
 }
 
-/// Where locks are kept: a URL or, with the feature `redis`, a `redis::Client` with settings that a
+/// Where locks are kept: a URL or, with the `redis` feature, a `redis::Client` with settings that a
 /// URL cannot express.
 ///
 /// ```

@@ -9,7 +9,7 @@
 //! | `request.rs` | `lock` and `lock_all` |
 //! | `tasks/` | `job` and `lead` |
 //! | [`installed`] | `install`, `scope` and `current`: how a locked function finds its manager |
-//! | [`inspect`] | look-ups and `force_release`, for operators |
+//! | [`inspect`] | lookups and `force_release`, for operators |
 //! | [`check`] | `check`, for a readiness probe |
 //! | [`shutdown`] | `shutdown_within`, `shutdown` and `stopping`, and the counts of what a shutdown waits for |
 //!
@@ -45,7 +45,7 @@ use crate::store::{Store, StoreError};
 /// Takes locks in one store, and keeps held locks alive.
 ///
 /// Cheap to clone; all clones share the store's connections and one background thread. A manager
-/// works from several Tokio runtimes, one after the other or side by side.
+/// works from several Tokio runtimes, one after the other or concurrently.
 ///
 /// ```
 /// use lock_runtime::{LockError, LockManager};
@@ -93,7 +93,7 @@ impl LockManager {
         }))
     }
 
-    /// Returns what this manager has done since it was created. The Cargo feature `metrics` has more detail.
+    /// Returns what this manager has done since it was created. The `metrics` feature has more detail.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};

@@ -1,4 +1,4 @@
-//! Locks in PostgreSQL (`postgres://`, feature `postgres`): exclusion inside the transactions that the lock
+//! Locks in PostgreSQL (`postgres://`, with the `postgres` feature): exclusion inside the transactions that the lock
 //! protects.
 //!
 //! A lease alone cannot stop a process that was suspended: it wakes up after the next holder has begun, and

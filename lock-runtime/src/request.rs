@@ -389,7 +389,7 @@ impl LockRequest {
         self.with_values()
     }
 
-    /// `replay` for the attribute, whose code has to compile without the feature `serde` too.
+    /// `replay` for the attribute, whose code has to compile without the `serde` feature too.
     pub(crate) fn with_values(mut self) -> Self {
         self.0.spec.replays = true;
         self
@@ -437,7 +437,7 @@ impl LockRequest {
         self
     }
 
-    /// Serves a rush on one key faster. When this manager is granted the lock, it first serves its own `hot` requests
+    /// Speeds up a heavily contended key. When this manager is granted the lock, it first serves its own `hot` requests
     /// that were already waiting for that key, for up to 50 ms, without a request to the store for each of them.
     ///
     /// [`LockGuard::release`] passes the lock on to the next of them. A guard that is dropped releases it instead,

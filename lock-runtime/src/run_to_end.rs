@@ -8,8 +8,8 @@ use tracing::Instrument as _;
 
 use crate::manager::LockManager;
 
-/// Runs each request to its end, even if the client disconnects: a tower layer (features `tower` and `axum`), and
-/// a middleware of actix-web (feature `actix-web`).
+/// Runs each request to its end, even if the client disconnects: a tower layer (with the `tower` or `axum` feature),
+/// and a middleware of actix-web (with the `actix-web` feature).
 ///
 /// Without it, the server drops the handler midway and the lock is released. A client that retries then finds its
 /// card charged but its order unpaid, and is charged again.
@@ -19,7 +19,7 @@ use crate::manager::LockManager;
 /// App::new().service(pay).wrap(RunToEnd::new(&locks))
 /// ```
 ///
-/// The request runs in a task of its own, with the current span and the [scoped](LockManager::scope) manager, but
+/// The request runs in a separate task, with the current span and the [scoped](LockManager::scope) manager, but
 /// without other task-local values. It ends with the response; a streamed body still ends with its connection.
 ///
 /// # Outer layers no longer stop the handler
@@ -91,7 +91,7 @@ impl RunToEnd {
         Self { manager: manager.clone() }
     }
 
-    /// Prepares a handler for a task of its own.
+    /// Prepares a handler for a separate task.
     fn detach<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
         let handler = LockManager::in_current_scope(handler).in_current_span();
         self.manager.activity().add_handler(handler)

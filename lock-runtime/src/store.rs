@@ -1,7 +1,7 @@
 //! The contract between a [`LockManager`](crate::LockManager) and whatever keeps its locks.
 //!
 //! An application needs this module only to keep its locks in a system that is not built in. It implements [`Store`],
-//! and passes the store to [`Builder::connect_store`](crate::Builder::connect_store). The crate `lock-store-tests` has
+//! and passes the store to [`Builder::connect_store`](crate::Builder::connect_store). The `lock-store-tests` crate has
 //! the tests that a store has to pass, and its README lists the mistakes that are easy to make. `examples/sqlite` in
 //! the repository is a complete store.
 //!
@@ -26,7 +26,7 @@
 //!   release the lock of its successor.
 //! - **An unknown outcome is an error that says so.** The variant of a [`StoreError`] tells the manager whether it has
 //!   to release a lock that the request may have taken.
-//! - **Each request has a timeout of the store's own.** The manager puts none around it, because only the store can
+//! - **The store applies its own timeout to each request.** The manager puts none around it, because only the store can
 //!   tell a waiter in a queue from a dead connection.
 //! - **No method blocks its thread.** One thread renews all leases of a manager, and stops their holders.
 //!
@@ -118,7 +118,7 @@ pub type Alarm = Arc<dyn Fn() + Send + Sync>;
 /// The [module](self) lists the rules that all methods follow.
 ///
 /// A store is called concurrently, and from several Tokio runtimes. [`acquire`](Self::acquire),
-/// [`release`](Self::release) and the look-ups usually run on the caller's runtime. [`start`](Self::start),
+/// [`release`](Self::release) and the lookups usually run on the caller's runtime. [`start`](Self::start),
 /// [`renew`](Self::renew), background releases and some acquires of `hot` run on the manager's own thread, so that a
 /// blocked application does not lose its locks. That works only if they use no connection that is driven by the
 /// application's runtime.

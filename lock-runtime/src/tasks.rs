@@ -131,7 +131,7 @@ async fn unless_stopping<F: IntoFuture>(locks: &LockManager, step: F) -> Result<
 
 /// Ends the loop if a request for a lock has failed for a mistake in the program. Otherwise, it returns the error.
 ///
-/// An operator can mend everything else while the process runs: a store that is read-only or full, a missing
+/// An operator can fix everything else while the process runs: a store that is read-only or full, a missing
 /// permission, other data in the key. Processes are restarted during just such incidents, and one whose loop had ended
 /// would look healthy after the repair, and do nothing.
 fn end_at_mistake(error: LockError) -> Result<LockError, End> {

@@ -1,5 +1,5 @@
 //! For tests of code that takes locks: an in-memory store with faults on demand, and a check that work does not
-//! overlap (feature `test-util`).
+//! overlap (with the `test-util` feature).
 //!
 //! With a paused clock, a lease of minutes ends in an instant, and always at the same step of the test:
 //!

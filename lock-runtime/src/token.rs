@@ -30,7 +30,7 @@ const NAMED: u128 = 1 << 75;
 /// version 7 UUID: it has [the time of the request](Self::time_of) for operators, and 73 random bits. No lock depends
 /// on that time.
 ///
-/// Each attempt to take a lock has a token of its own, so a client never renews or releases the
+/// Each attempt to take a lock has a new token, so a client never renews or releases the
 /// lock of another holder. The bits come from the operating system each time, because a generator
 /// inside the process would repeat itself in a forked child or a restored snapshot.
 ///

@@ -35,7 +35,7 @@ impl LockGuard {
     /// # A client that stops reading keeps the lock
     ///
     /// Limit that with [`max_hold`](crate::LockRequest::max_hold). The stream sees a loss only when it is polled:
-    /// until then, `items` stays alive with all that it owns, even beside the next holder.
+    /// until then, `items` stays alive with all that it owns, even while the next holder runs.
     pub fn stream<T, E: From<LockError>>(
         self,
         items: impl Stream<Item = Result<T, E>>,

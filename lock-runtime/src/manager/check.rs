@@ -33,7 +33,7 @@ const CHECK_TIMEOUTS: u32 = 3;
 const MAX_ATTEMPTS: u32 = 3;
 
 impl LockManager {
-    /// Checks that locks can be taken now, for a readiness probe. A look-up would not show that: it also succeeds on a
+    /// Checks that locks can be taken now, for a readiness probe. A lookup would not show that: it also succeeds on a
     /// server that is full, read-only or a replica.
     ///
     /// This takes and releases one lock with a random key, so any number of checks can run at once. That lock does not

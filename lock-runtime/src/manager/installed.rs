@@ -41,7 +41,7 @@ impl LockManager {
 
     /// Runs `work` with this as the manager of all locked functions that it calls and that do not name one.
     /// This takes precedence over the [installed](Self::install) manager, but does not extend to tasks that
-    /// `work` spawns. With a manager for each test, tests that run side by side do not share locks:
+    /// `work` spawns. With a manager for each test, tests that run concurrently do not share locks:
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager, redis_lock};

@@ -22,7 +22,7 @@ use crate::token::Token;
 
 /// One attempt to take a lock.
 ///
-/// Each attempt has a token of its own. A request of an earlier attempt may still be on its way, and so may the release
+/// Each attempt has a new token. A request of an earlier attempt may still be on its way, and so may the release
 /// that cleans up after it. With the same token, that release could free the lock of this attempt.
 ///
 /// ```
@@ -49,7 +49,7 @@ pub struct Claim {
     pub token: Token,
     /// How long the lease lives without renewal.
     pub ttl: Duration,
-    /// When the wait for a busy lock ends, or `None` to wait for ever. With a past instant, the store tries once.
+    /// When the wait for a busy lock ends, or `None` to wait forever. With a past instant, the store tries once.
     pub wait_until: Option<Instant>,
     /// The number of earlier attempts of the same request that ended with [`Acquired::Again`].
     pub attempt: u32,
@@ -216,7 +216,7 @@ pub enum Acquired {
 }
 
 impl Acquired {
-    /// Returns the outcome for a busy lock. `holder` is `None` if it left between the refusal and the look-up.
+    /// Returns the outcome for a busy lock. `holder` is `None` if it left between the refusal and the lookup.
     pub(crate) fn busy(holder: Option<Holder>) -> Self {
         let expires_in = holder.as_ref().and_then(|holder| holder.expires_in);
         Self::Busy { holder: holder.map(|holder| holder.token), expires_in }

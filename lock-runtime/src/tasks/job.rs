@@ -35,10 +35,10 @@ use crate::manager::LockManager;
 
 /// A scheduled job: set its options, and then spawn [`every`](Self::every) or [`at`](Self::at) on every instance.
 ///
-/// The work runs once for each scheduled time, and never beside another run of the job. If the work fails, each other
-/// instance that is up tries that run once. A run that was interrupted, as by a crash or a deployment, is repeated until
-/// the next run is due, even by an instance that starts later.
-/// The store has to support [`once`](crate::LockRequest::once).
+/// The work runs once for each scheduled time, and never concurrently with another run of the job. If the work fails,
+/// each other instance that is up tries that run once. A run that was interrupted, as by a crash or a deployment, is
+/// repeated until the next run is due, even by an instance that starts later. The store has to support
+/// [`once`](crate::LockRequest::once).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -393,7 +393,7 @@ impl Job {
     ///
     /// # Errors
     ///
-    /// A mistake in the program: an invalid key or option, or a store without `once`. Whatever an operator can mend in
+    /// A mistake in the program: an invalid key or option, or a store without `once`. Whatever an operator can fix in
     /// the store, such as a missing permission, counts as an outage. The job tries out the locks `key` and `key:0` when
     /// it starts, so that both kinds show long before the first run.
     ///

@@ -106,7 +106,7 @@ impl LockManager {
     ///
     /// # Errors
     ///
-    /// A mistake in the program, such as an invalid key or ttl. Whatever an operator can mend in the store, such as a
+    /// A mistake in the program, such as an invalid key or ttl. Whatever an operator can fix in the store, such as a
     /// missing permission, counts as an outage.
     ///
     /// # Cancel safety

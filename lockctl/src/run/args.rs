@@ -42,7 +42,7 @@ pub(crate) struct Run {
     #[arg(long, default_value_t = 1)]
     pub(crate) permits: u32,
 
-    /// Run beside other shared holders, as a reader; a call without this option is a writer
+    /// Run alongside other shared holders, as a reader; a call without this option is a writer
     #[arg(long, conflicts_with = "permits")]
     pub(crate) shared: bool,
 
