@@ -4,6 +4,9 @@
 //! sending fewer reads, but it cannot stop the calls that have made theirs. There may be any number of those: one
 //! task that polls a whole burst, as `join_all` does, asks for all locks before it looks at the first reply. So a call
 //! checks this flag just before its body begins; see `request/once.rs`.
+//!
+//! The flag alone would not do either. A whole burst would take its locks, and then repeat its reads at full speed, on
+//! the connection that the records need.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -208,6 +208,10 @@ impl<T: Transport> Sender<T> {
                     if is_local { SilenceStart::FirstSend } else { SilenceStart::LastReply };
                 let progress = &self.inner.progress;
                 let due = at + progress.latency.timeout();
+                // Each queued request has a timer, because its batch may not leave before the caller has to give up.
+                // A request that leaves with the next batch could do without one, which would save about 1,200
+                // instructions per lock. But the lanes take turns, so that is hard to predict here.
+                //
                 // Boxed, so that the timer does not enlarge the future of every request.
                 let reply = Box::pin(progress.await_reply((at, due), start, reply)).await;
                 let reply = reply.map_err(|error| queued.fail(error))?;

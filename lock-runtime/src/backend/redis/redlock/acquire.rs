@@ -1,7 +1,8 @@
 //! [`Acquire`]: carries out one round of votes. [`Round`] makes the decisions, and this file sends the requests.
 //!
 //! Most of the file is about votes that are left over. A vote that stays on a server after a lost round blocks that
-//! server for a whole ttl, and a few of those keep every client from a majority. So:
+//! server for a whole ttl, and a few of those keep every client from a majority. The core cannot release them, because
+//! it sees one store and not its servers. So:
 //!
 //! - After a lost round, the known votes are released before the caller goes on.
 //! - A request without a reply gets a release behind it, on the same connection.

@@ -9,6 +9,9 @@
 //! - **A new vote extends no lease.** It counts only when its server confirms the next renewal.
 //! - **A released token gets no vote.** [`Releases`] stops the refills of this manager, and undoes those that were on
 //!   their way. A forced release comes from another process, so it leaves a mark that `lua/refill.lua` respects.
+//!
+//! The registry in [`pending`](super::pending) cannot replace [`Releases`]: it forgets a round once that has all its
+//! replies, while each renewal may begin further refills.
 
 use std::collections::BTreeMap;
 use std::mem;

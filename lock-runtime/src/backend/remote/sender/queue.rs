@@ -8,7 +8,7 @@
 //! than locks are to take. Finished bodies would pile up, and all run again after a crash. So while more than one batch
 //! of records waits, a lane that [reads](RecordAccess::Read) records sends only one request for every
 //! [`RECORDS_PER_START`] records. The records then catch up, and that lane still moves. Each call with `once` begins
-//! with such a read, and other calls make none.
+//! with such a read. Acquires keep their turns.
 //!
 //! When a server stalls, thousands of callers may withdraw their requests at once. Removing each from the middle of a
 //! deque would take quadratic time. So entries are numbered, a withdrawal finds its entry by binary search and leaves a

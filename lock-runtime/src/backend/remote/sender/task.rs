@@ -15,7 +15,9 @@ use crate::clock::now;
 use crate::sync::lock;
 
 /// How many requests of [`Track::Bulk`] may be in flight. With the largest results, that is 8 MiB.
-/// Redis closes a connection that has subscribed to a channel, as ours do, when 32 MiB of replies wait for it.
+/// Redis closes a connection that has subscribed to a channel, as ours do, when 32 MiB of replies wait for it. It
+/// also does so after a minute above 8 MiB. Between two of these batches, only the small results remain, which
+/// [`MAX_SMALL`](super::lane::MAX_SMALL) keeps below that.
 const BULK_IN_FLIGHT: usize = 32;
 
 pub(super) struct SenderTask<T: Transport>(pub(super) Arc<SenderInner<T>>);
