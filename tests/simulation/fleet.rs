@@ -1,9 +1,10 @@
 //! Plays a [`Story`]: starts and ends its instances, and applies its faults.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Once};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{mem, panic};
 
 use fastrand::Rng;
 use lock_runtime::internals::{seed_random_bits, set_wall_clock};
@@ -52,10 +53,30 @@ tokio::task_local! {
     pub(crate) static INSTANCE: Instance;
 }
 
+thread_local! {
+    static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
+}
+
 /// Returns the history of a story.
 pub(crate) fn run(story: &Story) -> Vec<Entry> {
+    watch_for_panics();
     let runtime = runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.unwrap().block_on(play(story))
+    let history = runtime.unwrap().block_on(play(story));
+    assert!(!HAS_PANICKED.take(), "SEEDS={} makes a task panic", story.seed);
+    history
+}
+
+/// Tokio catches the panic of a background task, so a story would go on without that task, and might pass. The panics
+/// that a story plans use `resume_unwind`, which calls no hook.
+fn watch_for_panics() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            HAS_PANICKED.set(true);
+            print(info);
+        }));
+    });
 }
 
 async fn play(story: &Story) -> Vec<Entry> {

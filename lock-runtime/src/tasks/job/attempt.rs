@@ -152,7 +152,8 @@ impl Job {
         // When an old run is made up by hand, the note must keep describing the newer run.
         if !stored.is_some_and(|note| note.is_after(run.due, now)) {
             let begun = *note.begun.insert(Note::begin(stored, run.due, next));
-            let write = persist(&self.locks, || begun.write(&self.locks, &self.key, self.once));
+            let lifetime = begun.lifetime(self.once);
+            let write = persist(&self.locks, || begun.write(&self.locks, &self.key, lifetime));
             if self.unless_refused(note.job_lock.run(write).await?)?.is_none() {
                 note.begun = None;
             }
@@ -258,13 +259,14 @@ impl OpenNote<'_> {
     fn write_outcome(&self) -> Option<impl Future<Output = ()> + use<>> {
         let Job { locks, key, once, .. } = self.job;
         let note = self.begun?.end(self.outcome)?;
-        let (locks, key, once) = (locks.clone(), key.clone(), *once);
+        // The lifetime depends on the wall clock, and a simulated one can be read only in the task of the job.
+        let (locks, key, lifetime) = (locks.clone(), key.clone(), note.lifetime(*once));
         let job_lock = Arc::clone(&self.job_lock);
         Some(async move {
             // If the store no longer keeps the lock, the note belongs to the next holder.
             let write = || async {
                 if job_lock.is_kept_by_store() {
-                    note.write(&locks, &key, once).await
+                    note.write(&locks, &key, lifetime).await
                 } else {
                     Ok(())
                 }

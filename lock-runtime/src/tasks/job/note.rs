@@ -82,20 +82,23 @@ impl Note {
         Ok(record.and_then(|record| Self::parse(record.value?.as_bytes())))
     }
 
-    /// Writes the note. It is kept for `keep` beyond the next time, or that of a weekly job would expire between runs.
-    pub(super) fn write(
-        self,
-        locks: &LockManager,
-        job: &Key,
-        keep: Duration,
-    ) -> impl Future<Output = Result<(), StoreError>> + use<> {
+    /// Returns how long the store has to keep the note: for `once` beyond the next time, or that of a weekly job would
+    /// expire between runs.
+    pub(super) fn lifetime(self, once: Duration) -> Duration {
         let until_next = self.next.and_then(|next| next.duration_since(wall::now()).ok());
         // In whole hours, because etcd needs a lease for each length.
         let hours = until_next.unwrap_or_default().as_secs().div_ceil(3_600);
-        let keep = keep.saturating_add(Duration::from_secs(hours * 3_600)).min(MAX_ONCE);
+        once.saturating_add(Duration::from_secs(hours * 3_600)).min(MAX_ONCE)
+    }
+
+    pub(super) async fn write(
+        self,
+        locks: &LockManager,
+        job: &Key,
+        lifetime: Duration,
+    ) -> Result<(), StoreError> {
         let (key, value) = (key_of(locks, job), RecordValue::from(self.json().into_bytes()));
-        let locks = locks.clone();
-        async move { repeat_once(|| locks.store().set_record_with_value(&key, keep, &value)).await }
+        repeat_once(|| locks.store().set_record_with_value(&key, lifetime, &value)).await
     }
 
     /// Whether the note is about the run at `due`. A run is a whole second: the times of `at` may differ between the
