@@ -38,6 +38,7 @@ struct State {
     faults: Vec<(Option<Id>, Fault)>,
     /// The instances whose processes have exited or crashed.
     gone: Vec<Id>,
+    crashed: Vec<Id>,
 }
 
 /// One process of the service.
@@ -90,7 +91,13 @@ async fn play(story: &Story) -> Vec<Entry> {
         store: TestStore::new(),
         changed: Notify::new(),
         began: Instant::now(),
-        state: Mutex::new(State { rng, history: Vec::new(), faults: Vec::new(), gone: Vec::new() }),
+        state: Mutex::new(State {
+            rng,
+            history: Vec::new(),
+            faults: Vec::new(),
+            gone: Vec::new(),
+            crashed: Vec::new(),
+        }),
     });
     let mut processes = BTreeMap::new();
     for &(at, step) in &story.steps {
@@ -106,6 +113,7 @@ async fn play(story: &Story) -> Vec<Entry> {
             // Dropping the sender is the signal.
             Step::Stop(id) => drop(processes.remove(&id)),
             Step::Crash(id) => {
+                world.state().crashed.push(id);
                 world.cut_off(id);
                 processes.remove(&id).unwrap().0.abort();
             }
@@ -167,6 +175,10 @@ impl Instance {
 
     pub(crate) fn is_gone(&self) -> bool {
         self.world.state().gone.contains(&self.id)
+    }
+
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.world.state().crashed.contains(&self.id)
     }
 
     pub(crate) fn has(&self, fault: Fault) -> bool {

@@ -74,7 +74,7 @@ impl Service {
         let mut job = self.locks.job(JOB).ttl(ttl).once(once).catch_up(catch_up).on_failure(
             move |due, why| {
                 // The simulation drops the job of a process that crashes, but a real one runs no destructors.
-                if service.instance.is_gone() {
+                if service.instance.has_crashed() {
                     return;
                 }
                 service.instance.log(Event::Reported(unix_seconds(due), why.to_string()));

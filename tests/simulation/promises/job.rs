@@ -123,10 +123,9 @@ impl Facts<'_> {
             let is_witness = |id: &Id| {
                 let up = &self.instances[*id].1;
                 // A process that crashes cannot report the run that it still waits for.
-                let has_moved_on = self
-                    .runs
-                    .range(due..)
-                    .any(|(_, tries)| tries.iter().any(|it| it.instance == *id));
+                // A later run shows that the wait is over, unless a wrong clock has begun it early.
+                let mut later = self.runs.range(due..).flat_map(|(_, tries)| tries);
+                let has_moved_on = later.any(|it| it.instance == *id && time.start < it.time.start);
                 up.start < time.start
                     && time.end < up.end
                     && (has_moved_on || !self.crashed.contains(id))
