@@ -253,8 +253,9 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         let steady = self.clock.steady();
         let upcoming = self.times.upcoming();
         // A clock that was ahead has returned. Only times that it had jumped over come again, and not those that this
-        // process has lived through: their records may have expired.
-        if self.plan.due().is_some_and(|due| due > now + MAX_STEP) {
+        // process has lived through: their records may have expired. After such a return, there is no current time
+        // to compare with, but the clock may go back further.
+        if self.plan.due().is_none_or(|due| due > now + MAX_STEP) {
             self.times.rewind(now.max(steady));
         }
         if self.times.upcoming() != upcoming {

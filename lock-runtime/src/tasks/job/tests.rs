@@ -292,6 +292,24 @@ async fn goes_on_when_a_clock_returns_from_a_jump() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn goes_on_when_a_clock_returns_in_two_steps() {
+    for uses_at in [false, true] {
+        let service = Service::at(10);
+        if uses_at {
+            service.start_at(service.job(), 60, 1);
+        } else {
+            service.start(service.job(), 1);
+        }
+        for shown in [86_405, 3_605, 70] {
+            sleep(SECOND * 20).await;
+            set_clock(shown);
+        }
+        sleep_until(130).await;
+        assert_eq!(service.runs(), [(86_400, 86_415), (120, 120)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn repeats_a_run_on_an_instance_that_starts_later() {
     for (start, expected) in [(80, &[(60, 60), (60, 80)][..]), (125, &[(60, 60)])] {
         let service = Service::at(10);
