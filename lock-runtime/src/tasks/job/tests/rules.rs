@@ -49,6 +49,17 @@ async fn leaves_a_failed_run_to_the_instances_that_were_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn repeats_a_run_that_has_failed_between_two_looks() {
+    let service = Service::at(61);
+    // This instance looks at the store in seconds 68 and 76, and only the note tells it of the run.
+    service.start_at(service.job(), 120, 1);
+    sleep_until(70).await;
+    service.start_failing(service.job().catch_up(MINUTE));
+    sleep_until(110).await;
+    assert_eq!(service.runs(), [(60, 70), (60, 76)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn repeats_the_run_of_a_dropped_job_at_once() {
     let service = Service::at(50);
     let first = service.start(service.job(), 50);
