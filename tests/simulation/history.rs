@@ -32,6 +32,8 @@ pub(crate) enum Event {
     LoopEnded(&'static str, String),
     /// The store has written the record of this key, and keeps it for this time.
     Recorded(String, Duration),
+    /// The store has written the job's note, which is this JSON.
+    Noted(String),
     /// All instances have shut down, and this key is still taken.
     LeftLocked(String),
 }
@@ -67,7 +69,7 @@ impl Event {
             Self::Step(_) | Self::LeftLocked(_) | Self::LoopEnded(..) => true,
             Self::Began(body) | Self::Ended(body, _) => body.keys.contains(&key),
             Self::NotServed(other, _) => *other == key,
-            Self::Reported(..) => key == JOB,
+            Self::Reported(..) | Self::Noted(_) => key == JOB,
             Self::Recorded(record, _) => record.starts_with(key),
         }
     }

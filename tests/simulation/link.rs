@@ -190,6 +190,7 @@ impl Store for Link {
     ) -> Reply<'a, ()> {
         self.send(Access::Write, async move {
             self.check_values()?;
+            self.0.log(Event::Noted(String::from_utf8_lossy(value.as_bytes()).into()));
             self.store().set_record_with_value(key, keep, value).await
         })
     }

@@ -208,7 +208,7 @@ impl Facts<'_> {
             None
         } else if earlier.iter().any(|it| it.instance == this.instance && self.has_failed(it)) {
             Some("its work has failed there")
-        } else if is_newcomer && earlier.is_empty() {
+        } else if is_newcomer && earlier.is_empty() && !self.was_noted_elsewhere(due, this) {
             Some("it has started after that time")
         } else if is_newcomer && earlier.last().is_some_and(failed_before_start) {
             Some("it has started after the failure")
@@ -223,6 +223,15 @@ impl Facts<'_> {
         } else {
             None
         }
+    }
+
+    /// Whether another instance has noted the run as begun before `this` try. It may have crashed before its work.
+    fn was_noted_elsewhere(&self, due: u64, this: &Try) -> bool {
+        let field = format!("\"due\":{due}");
+        self.history.iter().take_while(|entry| entry.at <= this.time.start).any(|entry| {
+            entry.instance != Some(this.instance)
+                && matches!(&entry.event, Event::Noted(note) if note.contains(&field))
+        })
     }
 
     /// An instance reports a run a second time only to say how the run has ended there.
