@@ -3,8 +3,10 @@
 //! A call is polled once for each of its steps. So the sweep lets the outage begin at the first poll of one call, at
 //! the second poll of the next, and so on, until a call ends before its outage.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use harness::{Mode, Proxy};
@@ -13,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::calls::Call;
-use crate::{Relay, SOON, Store, ms};
+use crate::{DAY, Relay, SOON, Store, ms};
 
 /// What becomes of the request at which the outage begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +39,12 @@ enum Rival {
 pub async fn outlasts_an_outage_at_each_request(store: &dyn Store) {
     // The sweeps mostly wait for their outages to end, so they run side by side.
     let kinds = Call::offered(store);
-    tokio::join!(sweep(store, &kinds, Loss::Request), sweep(store, &kinds, Loss::Reply));
+    tokio::join!(
+        sweep(store, &kinds, Loss::Request),
+        sweep(store, &kinds, Loss::Reply),
+        Box::pin(sweep_a_job(store, Loss::Request)),
+        Box::pin(sweep_a_job(store, Loss::Reply))
+    );
 }
 
 async fn sweep(store: &dyn Store, kinds: &[Call], loss: Loss) {
@@ -98,8 +105,8 @@ impl Case<'_> {
             drop(rival.transpose().unwrap());
         };
         let (begin, signal) = oneshot::channel();
-        let (made, has_met_outage, ()) =
-            tokio::join!(self.call(relay, locks, begin), outage(relay, signal), leave);
+        let call = disturb(kind.make(locks, prefix, number), self.polls, self.loss, relay, begin);
+        let (made, has_met_outage, ()) = tokio::join!(call, outage(relay, signal), leave);
 
         match made {
             Ok(()) => assert_ne!(self.rival, Rival::DoesTheWork, "the work runs again: {self:?}"),
@@ -115,33 +122,67 @@ impl Case<'_> {
         drop(lock().await.unwrap_or_else(|error| panic!("{self:?}: {error}")));
         has_met_outage
     }
+}
 
-    /// Makes the call. Just before the chosen poll, the proxies begin to hold back its requests or their replies.
-    async fn call(
-        self,
-        relay: &Relay,
-        locks: &LockManager,
-        begin: oneshot::Sender<()>,
-    ) -> Result<(), LockError> {
-        let (mut polls, mut begin) = (0, Some(begin));
-        let counted = async {
-            let mut call = pin!(self.kind.make(locks, self.prefix, self.number));
-            poll_fn(|cx| {
-                if let Some(begin) = begin.take_if(|_| polls == self.polls) {
-                    relay.proxies().for_each(|proxy| match self.loss {
-                        Loss::Request => proxy.to_server(Mode::Hold),
-                        Loss::Reply => proxy.to_client(Mode::Hold),
-                    });
-                    begin.send(()).unwrap();
-                }
-                polls += 1;
-                call.as_mut().poll(cx)
-            })
-            .await
-        };
-        // The set polls the call only when that was woken, and not when another future of the test was.
-        FuturesUnordered::from_iter([counted]).next().await.expect("the set has one future")
+/// A job that queues for a run does it exactly once, and leaves its record. Unlike a call, it also reads and writes a note.
+async fn sweep_a_job(store: &dyn Store, loss: Loss) {
+    if !store.offers("once") {
+        return;
     }
+    let relay = store.relay().await;
+    let (locks, others) = (relay.connect().await, relay.connect().await);
+    let (prefix, due) = (format!("short-outage:{loss:?}:job"), SystemTime::now());
+    for polls in 0.. {
+        assert!(polls < 100, "the job never ends");
+        Call::Free.make(&locks, &format!("{prefix}:reconnect"), polls as u64).await.unwrap();
+        let (key, runs) = (format!("{prefix}:{polls}"), Cell::new(0));
+        let rival = others.lock(&key).wait(SOON).await.unwrap();
+        let leave = async {
+            sleep(ms(150)).await; // the queued job has usually polled the note by then
+            drop(rival);
+        };
+        let job = locks.job(&key).catch_up(DAY / 24).at([due], async |_| {
+            runs.set(runs.get() + 1);
+            Ok::<_, LockError>(())
+        });
+        let (begin, signal) = oneshot::channel();
+        let (ended, has_met_outage, ()) =
+            tokio::join!(disturb(job, polls, loss, &relay, begin), outage(&relay, signal), leave);
+
+        ended.unwrap();
+        assert_eq!(runs.get(), 1, "{key}");
+        let run = format!("{key}:{}", due.duration_since(UNIX_EPOCH).unwrap().as_secs());
+        let again = others.lock(run).once(DAY).wait(SOON).await;
+        assert!(again.as_ref().is_err_and(LockError::is_done), "{key}: {again:?}");
+        drop(others.lock(&key).wait(SOON).await.unwrap());
+        if !has_met_outage {
+            break;
+        }
+    }
+}
+
+/// Makes a call. After `undisturbed` polls, the proxies begin to hold back its requests or their replies.
+async fn disturb<T>(
+    call: impl Future<Output = T>,
+    undisturbed: usize,
+    loss: Loss,
+    relay: &Relay,
+    begin: oneshot::Sender<()>,
+) -> T {
+    let (mut polls, mut begin, mut call) = (0, Some(begin), pin!(call));
+    let counted = poll_fn(|cx| {
+        if let Some(begin) = begin.take_if(|_| polls == undisturbed) {
+            relay.proxies().for_each(|proxy| match loss {
+                Loss::Request => proxy.to_server(Mode::Hold),
+                Loss::Reply => proxy.to_client(Mode::Hold),
+            });
+            begin.send(()).unwrap();
+        }
+        polls += 1;
+        call.as_mut().poll(cx)
+    });
+    // The set polls the call only when that was woken, and not when another future of the test was.
+    FuturesUnordered::from_iter([counted]).next().await.expect("the set has one future")
 }
 
 /// Closes all connections, and refuses new ones for longer than a single retry takes. Returns whether the call has
