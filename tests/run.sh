@@ -57,7 +57,8 @@ install_packages() {
     $sudo env DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "${packages[@]}"
 }
 
-# A few tests may not need what is missing. A test whose program is missing fails, and names the package.
+# Selected tests run anyway, because they may not need the missing programs. A test whose program is missing fails, and
+# names the package.
 if [[ ${#missing[@]} != 0 && ($install || $suite != some) ]]; then
     echo "missing programs: ${missing[*]} (Debian packages: ${packages[*]})"
     [[ $install ]] || { echo "add --install to install them"; exit 1; }

@@ -103,8 +103,8 @@ impl LockGuard {
     /// Awaits a step of the call during which it holds this one key, but runs none of the application's work.
     ///
     /// The watchdog renews a lease whether or not its call is polled, and `max_hold` covers only the work. So a call
-    /// that hangs in such a step would keep its lock forever. This proves regularly that it is still polled. If the
-    /// proof stops for a ttl, the watchdog releases the lock.
+    /// that hangs in such a step would keep its lock forever. This method regularly records that the call is still
+    /// polled. If that stops for a ttl, the watchdog releases the lock.
     pub(crate) async fn keep_while_polled<F: Future>(&self, step: F) -> F::Output {
         // The watchdog need not be woken, because it looks at each lease within a ttl anyway.
         noting_polls(self.lease.terms.ttl / 4, || self.lease.note_poll(), step).await

@@ -50,7 +50,7 @@ pub fn run<S: Store>(create: impl AsyncFn() -> S, test: impl AsyncFnOnce(&dyn Fi
     block_on(test(&CustomStore { create, key_prefix: random_prefix() }));
 }
 
-/// Runs a test on a runtime of its own.
+/// Runs a test on a dedicated runtime.
 pub fn block_on(test: impl Future<Output = ()>) {
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let ended = runtime.block_on(async { timeout(MAX_TEST_TIME, test).await });

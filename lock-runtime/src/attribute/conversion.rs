@@ -63,7 +63,7 @@ pub trait Convert<From, To> {
     fn convert(output: From) -> To;
 }
 
-/// A [`Conversion`] that can yield a response. It is implemented with the feature `axum`.
+/// A [`Conversion`] that can yield a response. It is implemented with the `axum` feature.
 pub trait ToResponse {
     /// Does nothing at run time. Calling it on a `&Conversion` makes the compiler infer `To` and `How` from the first
     /// implementation that fits, as for a [`Probe`](super::probe::Probe).

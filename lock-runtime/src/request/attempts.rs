@@ -237,8 +237,8 @@ impl Attempts<'_> {
         Patience::new(self.wait_until, self.max_outage())
     }
 
-    /// Whether attempts that began at `since`, and have found the store unavailable, were ended by the outage limit. If
-    /// the end of the wait has ended them instead, the outage may have only just begun.
+    /// Whether a call that began trying at `since`, and found the store unavailable, gave up because of the outage
+    /// limit. If its wait ran out instead, the outage may have only just begun.
     fn has_reached_outage_limit(&self, since: Instant) -> bool {
         now() - since >= self.max_outage() && retry::has_time(self.wait_left())
     }

@@ -65,7 +65,7 @@ pub struct Job {
     once: Duration,
     catch_up: Duration,
     on_failure: Box<OnFailure>,
-    /// Limits the warning that the store refuses its note.
+    /// Limits the warning that the store refuses the job's note.
     note_warning: Throttle,
 }
 

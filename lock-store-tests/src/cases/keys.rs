@@ -35,7 +35,7 @@ const PRINTABLE: &[&str] = &[
 const REFUSED: &[&str] =
     &["🍺", "\u{20BB7}", "\u{FFFD}", "\u{F8FF}", "\u{99}", "\0", "\r\n", "\u{1b}"];
 
-/// Each key is a lock of its own on every path, or is invalid and never held.
+/// Each key is a separate lock on every path, or is invalid and never held.
 pub async fn takes_or_refuses_odd_keys(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let mut random = fastrand::Rng::with_seed(1); // text that cannot be compressed

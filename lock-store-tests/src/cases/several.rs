@@ -46,7 +46,7 @@ async fn transfer(store: &dyn Fixture, accounts: [&str; 2], calls: usize) {
     }
 }
 
-/// A busy key is named, and the call keeps none of the others. Each key has fences of its own.
+/// A busy key is named, and the call keeps none of the others. Each key has its own fences.
 pub async fn takes_all_keys_or_none(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let keys = ["all:c", "all:b", "all:a"];

@@ -96,7 +96,7 @@ pub(crate) async fn connect_restricted(server: &Server, further: &str) -> LockMa
     LockManager::connect(server.url_as("app", "secret")).await.unwrap()
 }
 
-/// Returns a builder whose timeout a busy server keeps.
+/// Returns a builder whose timeout is long enough for a busy server.
 pub(crate) fn patient() -> Builder {
     LockManager::builder().timeout(Duration::from_secs(5))
 }

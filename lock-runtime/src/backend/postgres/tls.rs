@@ -132,8 +132,8 @@ pub(super) fn advice(error: &tokio_postgres::Error, found: &LoadedCertificates) 
     format!("; {advice}")
 }
 
-/// Returns the CA certificates that may vouch for the server, and [`LoadedCertificates::why_untrusted`]. Without any
-/// set of them, the server is not verified.
+/// Returns the CA certificates that may vouch for the server, and [`LoadedCertificates::why_untrusted`]. If the
+/// returned list is empty, the server is not verified.
 fn roots(
     url: &Url,
     given: &Certificates,

@@ -3,7 +3,7 @@
 //! The server may still execute such an acquire, so the backend has to remember its connection for the release. The
 //! caller may be dropped at any await, so only a destructor can do that. An acquire with a reply touches no registry.
 
-/// An acquire on its way. Dropping this without [`replied`](Self::replied) calls the function.
+/// An acquire on its way. Dropping this without [`replied`](Self::replied) calls `if_unanswered`.
 #[must_use = "the acquire counts as unanswered when this is dropped"]
 pub(crate) struct InFlight<F: FnOnce()>(Option<F>);
 

@@ -82,8 +82,8 @@ impl Note {
         Ok(record.and_then(|record| Self::parse(record.value?.as_bytes())))
     }
 
-    /// Returns how long the store has to keep the note: for `once` beyond the next time, or that of a weekly job would
-    /// expire between runs.
+    /// Returns how long the store has to keep the note: until the next run is due, plus `once`. With `once` alone, the
+    /// note of a weekly job would expire between runs.
     pub(super) fn lifetime(self, once: Duration) -> Duration {
         let until_next = self.next.and_then(|next| next.duration_since(wall::now()).ok());
         // In whole hours, because etcd needs a lease for each length.

@@ -222,7 +222,8 @@ impl Plan {
             let is_news =
                 |due: &SystemTime| Some(unix_seconds(*due)) > self.due().map(unix_seconds);
             if let Some(due) = latest.filter(has_passed).filter(is_news) {
-                // An earlier look knew nothing of this run, so the instance was up before any failure of it.
+                // If this instance has checked the store before without finding this run, it was up before the run
+                // could fail.
                 let was_up = self.has_looked;
                 self.current = Some(Candidate { is_own: false, was_up, ..Candidate::new(due) });
                 self.needs_report = false;

@@ -253,8 +253,8 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         let steady = self.clock.steady();
         let upcoming = self.times.upcoming();
         // A clock that was ahead has returned. Only times that it had jumped over come again, and not those that this
-        // process has lived through: their records may have expired. After such a return, there is no current time
-        // to compare with, but the clock may go back further.
+        // process has lived through: their records may have expired. After a rewind, the plan has no current run to
+        // compare with. The clock may still go back further, so `None` rewinds too.
         if self.plan.due().is_none_or(|due| due > now + MAX_STEP) {
             self.times.rewind(now.max(steady));
         }

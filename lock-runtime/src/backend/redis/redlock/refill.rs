@@ -10,8 +10,8 @@
 //! - **A released token gets no vote.** [`Releases`] stops the refills of this manager, and undoes those that were on
 //!   their way. A forced release comes from another process, so it leaves a mark that `lua/refill.lua` respects.
 //!
-//! The registry in [`pending`](super::pending) cannot replace [`Releases`]: it forgets a round once that has all its
-//! replies, while each renewal may begin further refills.
+//! The registry in [`pending`](super::pending) cannot replace [`Releases`]: it forgets a round as soon as all its
+//! replies have arrived, but any later renewal may begin further refills.
 
 use std::collections::BTreeMap;
 use std::mem;

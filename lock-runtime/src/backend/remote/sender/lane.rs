@@ -67,7 +67,7 @@ pub(super) enum RecordAccess {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LaneSpec {
     pub(super) track: Track,
-    /// The position of the lane in the order in which those of its track take turns.
+    /// The lane's position in its track. The lanes of a track take turns in this order.
     pub(super) index: usize,
     pub(super) access: RecordAccess,
 }
