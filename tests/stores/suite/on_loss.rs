@@ -1,5 +1,6 @@
 //! A body with `on_loss = "finish"` outlasts the loss of its lock.
 
+use harness::eventually;
 use lock_runtime::{LockError, LockGuard, LockManager, redis_lock};
 
 use crate::{SOON, Store};
@@ -10,8 +11,10 @@ pub async fn finishes_a_body_after_its_loss(store: &dyn Store) {
 
     let next_holder = lose_to(&locks, &rival).await.unwrap();
 
-    assert_eq!(locks.stats().lost, 1);
+    // The watchdog wakes the holder before it counts the loss, so that a slow recorder cannot delay a stop.
+    eventually("the loss is counted", SOON, async || locks.stats().lost > 0).await;
     locks.shutdown_within(SOON).await; // sends whatever the call has left to the background
+    assert_eq!(locks.stats().lost, 1);
     next_holder.release().await.unwrap();
 }
 
