@@ -74,7 +74,9 @@ async fn counts_grants_refusals_and_losses() {
         ("lock_hold_seconds_count", "", 1.0),
         ("lock_wait_seconds_count", "", 3.0),
     ] {
-        assert_eq!(value(name, &format!("{lock},{label}")), Some(expected), "{name} {label}");
+        // The watchdog wakes the holder before it counts the loss.
+        let is_counted = async || value(name, &format!("{lock},{label}")) == Some(expected);
+        eventually(&format!("{name} {label} is {expected}"), PATIENCE, is_counted).await;
     }
     let stats = locks.stats();
     assert_eq!([stats.held, stats.waiting, stats.granted, stats.busy, stats.lost], [0, 0, 1, 1, 1]);
