@@ -6,7 +6,7 @@ use std::{env, fs};
 use stores::Backend;
 use stores::backends::{Cluster, Etcd, Memory, Postgres, Redis, Redlock, Sentinel, ZooKeeper};
 
-const BEGIN: &str = "<!-- written by `UPDATE=1 cargo test -p stores table` -->\n";
+const BEGIN: &str = "<!-- written by `UPDATE=1 cargo test -p stores --features all table` -->\n";
 const END: &str = "<!-- end -->";
 const NO_SERVER: &str = "there is no server, and other processes do not see the locks";
 
@@ -52,6 +52,6 @@ fn is_up_to_date_in_the_documentation() {
     if env::var_os("UPDATE").is_some() {
         fs::write(&page, [before, BEGIN, &table(), END, after].concat()).unwrap();
     } else {
-        assert_eq!(written, table(), "run `UPDATE=1 cargo test -p stores table`");
+        assert_eq!(written, table(), "run `UPDATE=1 cargo test -p stores --features all table`");
     }
 }
