@@ -8,7 +8,7 @@
 //! | [`private`] | the functions that generated code calls |
 //! | [`run`] | the future behind them: acquire, poll the body while the lease lasts, release. Start reading here. |
 //! | [`outcome`] | how a return type expresses a lock failure; `http` has that for web frameworks |
-//! | [`probe`], [`success`] | whether the body's output is a failure, and whether `once` records it |
+//! | [`output_probe`], [`success`] | whether the body's output is a failure, and whether `once` records it |
 //! | [`conversion`] | turns an `impl IntoResponse` into a response, whose status `once` can read |
 //! | [`replay`] | records the output, and returns it to duplicates |
 //! | [`lease`] | the value that `lease = name` binds |
@@ -21,9 +21,9 @@ mod conversion;
 mod http;
 mod lease;
 pub(crate) mod outcome;
+mod output_probe;
 #[doc(hidden)]
 pub mod private;
-mod probe;
 mod replay;
 mod run;
 mod success;

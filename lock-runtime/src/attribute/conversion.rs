@@ -66,7 +66,7 @@ pub trait Convert<From, To> {
 /// A [`Conversion`] that can yield a response. It is implemented with the `axum` feature.
 pub trait ToResponse {
     /// Does nothing at run time. Calling it on a `&Conversion` makes the compiler infer `To` and `How` from the first
-    /// implementation that fits, as for a [`Probe`](super::probe::Probe).
+    /// implementation that fits, as for a [`Probe`](super::output_probe::Probe).
     fn choose(&self) {}
 }
 

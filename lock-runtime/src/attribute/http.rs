@@ -182,7 +182,7 @@ mod actix_web {
 
     use super::ErrorResponse;
     use crate::attribute::outcome::Outcome;
-    use crate::attribute::probe::Probe;
+    use crate::attribute::output_probe::Probe;
     use crate::attribute::success::{ByActixType, HasStatus, is_ok_without_status};
     use crate::error::LockError;
 

@@ -20,7 +20,7 @@ pub use lock_macros::key_template;
 pub use crate::attribute::conversion::{Conversion, Opaque, ToResponse, ToSame};
 pub use crate::attribute::lease::{lease, lease_of_keys, lease_of_member};
 pub use crate::attribute::outcome::Outcome;
-pub use crate::attribute::probe::{AnyOutput, KnownOutput, Probe};
+pub use crate::attribute::output_probe::{AnyOutput, KnownOutput, Probe};
 pub use crate::attribute::replay::{ByEquality, Requested, WithoutEquality, replay};
 pub use crate::attribute::run::OnFailure;
 pub use crate::attribute::success::{

@@ -6,7 +6,7 @@
 use std::future::{Future, ready};
 use std::pin::Pin;
 
-use crate::attribute::probe::Probe;
+use crate::attribute::output_probe::Probe;
 use crate::attribute::run::{Acquiring, OnFailure, Run};
 use crate::error::LockError;
 use crate::guard::LockGuard;

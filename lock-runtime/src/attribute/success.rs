@@ -13,7 +13,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 
 use crate::attribute::outcome::Outcome;
-use crate::attribute::probe::Probe;
+use crate::attribute::output_probe::Probe;
 use crate::sync::lock;
 
 /// A [`Probe`] with room for three more rules.
