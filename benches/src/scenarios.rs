@@ -212,7 +212,7 @@ impl Scenario {
             | Self::HotKeyStores
             | Self::HandOver
             | Self::ManyWaiters => "Waiting for a lock",
-            Self::Rush => "A rush with and without `hot`",
+            Self::Rush => "A flash sale with and without `hot`",
             Self::Leases | Self::Burst => "Many locks at once",
             Self::Shapes | Self::Carts | Self::Replay | Self::Permits | Self::Readers => {
                 "Other kinds of locks"

@@ -73,7 +73,7 @@ const QUESTIONS: &[Question] = &[
 
 const HOT_KEY: &str = "a-hot-key-unpinned";
 const HAND_OVER: &str = "hand-over-to-another-process-unpinned";
-const RUSH: &str = "a-rush-in-redis-unpinned";
+const RUSH: &str = "a-flash-sale-in-redis-unpinned";
 const TURNS: &str = "turns a second";
 const REAL_TURNS: &str = "turns a second, real body";
 

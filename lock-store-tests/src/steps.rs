@@ -34,7 +34,7 @@ pub fn builder() -> Builder {
     LockManager::builder().timeout(TIMEOUT)
 }
 
-/// Returns the token of a holder, as look-ups show it.
+/// Returns the token of a holder, as lookups show it.
 #[must_use]
 pub fn token(guard: &LockGuard) -> String {
     guard.lease().token().expect("the lease has begun").to_string()
@@ -95,7 +95,7 @@ pub async fn assert_busy(request: LockRequest) {
     assert!(error.is_busy(), "{error}");
 }
 
-/// Releases a lock that is lost. A look-up first renews an expired login: a repeated release has an unknown outcome.
+/// Releases a lock that is lost. A lookup first renews an expired login: a repeated release has an unknown outcome.
 pub async fn assert_lost(locks: &LockManager, guard: LockGuard) {
     locks.holder(guard.key()).await.unwrap();
     let error = guard.release().await.unwrap_err();

@@ -73,7 +73,8 @@ async fn measure_store(bench: &Bench, store: Store, database: &str) -> Result<Se
     } else {
         format!("The same with the lock in {}.", store.name())
     };
-    let section = Section::new(format!("A rush in {}", store.name()), description, METRICS, &[]);
+    let section =
+        Section::new(format!("A flash sale in {}", store.name()), description, METRICS, &[]);
     let time = bench.pick(Duration::from_millis(800), Duration::from_millis(200));
     let measured = section.measure(bench, &subjects, async |(contender, callers), _| {
         Trial { bench, url: &url, contender, callers, time }.measure(database).await

@@ -51,7 +51,7 @@ pub async fn skips_a_queue_of_waiters_that_hang(store: &dyn Fixture) {
     release(take(&others, vec![key.to_owned()]).await).await;
 }
 
-/// Parks a look-up with a long reply at every poll. It shares its connection with the other calls of its manager.
+/// Parks a lookup with a long reply at every poll. It shares its connection with the other calls of its manager.
 pub async fn serves_calls_beside_a_look_up_that_hangs(store: &dyn Fixture) {
     let (locks, others) = (store.connect().await, store.connect().await);
     let keys = (0..100).map(|number| format!("hanging:listed:{number:0>400}"));

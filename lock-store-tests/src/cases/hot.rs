@@ -14,7 +14,7 @@ use super::cancellation::drop_after;
 use crate::fixture::Fixture;
 use crate::steps::{DAY, Polled, SOON, eventually, ms, park_after};
 
-/// Two managers have a rush on one key that never lets up. A plain call of a third gets the lock all the same.
+/// Two managers contend for one key without a pause. A plain call of a third gets the lock all the same.
 pub async fn serves_a_plain_call_during_a_rush(store: &dyn Fixture) {
     let inside = Arc::new(AtomicUsize::new(0));
     let is_over = Arc::new(AtomicBool::new(false));
