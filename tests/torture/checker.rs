@@ -2,6 +2,7 @@
 
 mod accesses;
 mod bursts;
+pub(crate) mod compare;
 mod deliveries;
 pub(crate) mod drill;
 mod expiry;

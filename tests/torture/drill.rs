@@ -3,14 +3,17 @@
 //! - `drill/procedures.rs` starts the servers, and takes the operator's steps. Start there.
 //! - `drill/silence.rs` has the drills in which a server is first dead, and then silent.
 //! - `drill/slow.rs` has the drills in which servers are slow, with a service and rules of their own.
+//! - `drill/compare.rs` compares two versions. It shares `drill/servers.rs` with the slow drills.
 //! - `drill/service.rs` runs the client processes, whose calls are in `load.rs`.
 //! - `drill/probe.rs` writes to the store without a manager, which shows how long each pause really was.
 //! - `checker/drill.rs` has the rules.
 //!
 //! This file runs the procedures one after the other, and prints the table of `docs/maintainers/torture.md`.
 
+pub(crate) mod compare;
 mod probe;
 mod procedures;
+mod servers;
 mod service;
 mod silence;
 pub(crate) mod slow;
@@ -27,8 +30,8 @@ use crate::checker::slow::StepFigures;
 use crate::checker::{self, Kind, Violation};
 use crate::{history, load};
 use procedures::Procedure;
+use servers::Store;
 use service::Plan;
-use slow::Store;
 
 /// Number of violations of each kind that are printed.
 const MAX_PRINTED: usize = 3;

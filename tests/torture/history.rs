@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -72,6 +72,14 @@ pub(crate) enum Event {
     Dequeued { key: Key, position: usize },
     /// In a slow drill, a step has cost this many connections to one server, and in etcd this many logins.
     Counted { managers: usize, connections: u64, logins: Option<u64> },
+    /// In a comparison, the only call that may use this key has ended.
+    Unused { key: Key },
+    /// In a comparison, the store has these locks.
+    Listed { keys: Vec<Key> },
+    /// In a comparison, a worker has opened a connection.
+    Connected,
+    /// In a comparison, a worker has logged a warning or an error.
+    Warned { text: String },
     /// The clients are told to stop, so that grants may cease.
     Stopped,
     /// The clients have stopped, and any lease that they held has expired.
@@ -146,6 +154,19 @@ pub(crate) struct Holder {
     pub(crate) token: String,
     /// The remaining ttl of the key, or `None` without an expiry.
     pub(crate) left: Option<Duration>,
+}
+
+/// Which calls a worker of a comparison makes, and where it records them. The worker gets this as JSON.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct WorkerPlan {
+    pub(crate) url: String,
+    pub(crate) dir: PathBuf,
+    /// Unique among the workers of both versions.
+    pub(crate) number: usize,
+    /// 0 for the old version, and 1 for the new one.
+    pub(crate) version: usize,
+    /// At most ten kinds, because each gets a tenth of a second.
+    pub(crate) calls: Vec<Call>,
 }
 
 /// Returns the time since the host was started.

@@ -90,12 +90,14 @@ struct Args {
     part: Option<Part>,
 }
 
-/// The part of this program that runs as a process of its own.
+/// The parts of this program that a script or the program itself starts.
 #[derive(Debug, Subcommand)]
 enum Part {
     /// Takes locks until told to stop
     #[command(hide = true)]
     Client(client::Options),
+    /// Compares the workers of two versions, which `.ci/compare` builds
+    Compare(drill::compare::Options),
 }
 
 #[tokio::main(worker_threads = 2)]
@@ -104,6 +106,10 @@ async fn main() -> ExitCode {
     if let Some(Part::Client(options)) = args.part {
         client::run(options).await;
         return ExitCode::SUCCESS;
+    }
+    if let Some(Part::Compare(options)) = &args.part {
+        let passed = LocalSet::new().run_until(drill::compare::run_all(options)).await;
+        return ExitCode::from(u8::from(!passed));
     }
     if let Some(drills) = args.drill {
         let passed =

@@ -1,13 +1,12 @@
 //! The drills in which the servers are slow, but reply to every request. That may make calls slow, and nothing else.
 //!
 //! - This file has the steps, which are the same for each store.
-//! - `slow/servers.rs` starts the servers, each behind a proxy and on a disk that can be slowed down.
+//! - `servers.rs` starts the servers, each behind a proxy and on a disk that can be slowed down.
 //! - `slow/service.rs` has the managers and their calls.
 //! - `checker/slow.rs` has the rules.
 //!
 //! The other drills excuse whatever happens while their probe finds the store slow. These have no probe, and no excuse.
 
-mod servers;
 mod service;
 
 use std::fmt;
@@ -18,13 +17,12 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::sleep;
 
+use super::servers::{Scope, Servers, Store};
 use crate::checker::slow::{MARGIN, MEASURING, RECOVERY};
 use crate::history::{Event, Log};
 use crate::millis;
 use Scope::{All, One};
 use Slowness::{Flushes, Replies, Stalls};
-use servers::Servers;
-pub(crate) use servers::Store;
 use service::Service;
 pub(super) use service::calls;
 
@@ -78,13 +76,6 @@ enum Slowness {
     Flushes(Duration),
     /// The processes are stopped again and again.
     Stalls,
-}
-
-/// Which servers of a store are slow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Scope {
-    All,
-    One,
 }
 
 /// Runs the servers, the service and the steps, and leaves the history in `dir`.

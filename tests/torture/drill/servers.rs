@@ -1,4 +1,5 @@
-//! The servers of a slow drill, with passwords and with the settings of production that `tests/README.md` lists.
+//! The servers of a slow drill or a comparison, with passwords and with the settings of production that
+//! `tests/README.md` lists.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -10,8 +11,10 @@ use harness::{
     Cluster, Disk, Etcd, Mode, PgBouncer, Postgres, Proxy, Sentinels, Server, ServerBuilder,
     ZooKeeper, eventually, run,
 };
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep_until};
 
-use super::Scope;
 use crate::drill::procedures::{ZOO_SAMPLE, execute};
 use crate::ensemble::MEMBERS;
 use crate::topology::Topology;
@@ -52,6 +55,20 @@ pub(crate) enum Store {
 }
 
 impl Store {
+    /// Returns the name in a comparison, which is that of the slow drill without its suffix.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Redis => "redis",
+            Self::Sentinel => "sentinel",
+            Self::Cluster => "cluster",
+            Self::Redlock => "redlock",
+            Self::Postgres => "postgres",
+            Self::PgBouncer => "pgbouncer",
+            Self::Etcd => "etcd",
+            Self::ZooKeeper => "zookeeper",
+        }
+    }
+
     pub(crate) fn topology(self) -> Topology {
         match self {
             Self::Redis => Topology::Server,
@@ -69,6 +86,13 @@ impl fmt::Display for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.to_possible_value().expect("no variant is hidden").get_name())
     }
+}
+
+/// Which servers of a store a fault hits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    One,
 }
 
 /// The running servers. A server, its proxy and its disk have the same number.
@@ -172,6 +196,57 @@ impl Servers {
         }
     }
 
+    /// Ends a server, and restarts it with its data. Clients reach it after `downtime`, if it has started by then.
+    pub(super) async fn restart(&mut self, server: usize, downtime: Duration) {
+        // The port of a dead server refuses connections, but its proxy would accept them.
+        self.proxies[server].refuse();
+        let end = Instant::now() + downtime;
+        match &self.processes {
+            Processes::Redis(all) => all[server].kill(),
+            Processes::Sentinels(all) => all.servers()[server].kill(),
+            Processes::Cluster(cluster) => cluster.nodes()[server].kill(),
+            // After a kill, PostgreSQL flushes each of its files, which adds seconds. The outage would then be about as
+            // long as a call tolerates, and chance would decide which calls fail.
+            Processes::Postgres { servers, .. } => servers[server].shut_down().await,
+            Processes::Etcd(etcd) => etcd.kill(server),
+            Processes::ZooKeeper(zookeeper) => zookeeper.kill(server),
+        }
+        match &mut self.processes {
+            Processes::Redis(all) => all[server].restart().await,
+            Processes::Sentinels(all) => all.restart(server).await,
+            Processes::Cluster(cluster) => cluster.restart(server).await,
+            Processes::Postgres { servers, .. } => servers[server].restart().await,
+            Processes::Etcd(etcd) => etcd.restart(server).await,
+            Processes::ZooKeeper(zookeeper) => zookeeper.restart(server).await,
+        }
+        sleep_until(end).await;
+        self.proxies[server].accept();
+    }
+
+    /// Makes Redis and etcd refuse new data, and PostgreSQL and ZooKeeper new connections, or ends that.
+    pub(super) async fn set_full(&self, is_full: bool) {
+        let limit_memory = async |servers: &[Server]| {
+            let command = format!("CONFIG SET maxmemory {}", u8::from(is_full));
+            for server in servers {
+                run(&mut server.connection().await, &command).await;
+            }
+        };
+        match &self.processes {
+            Processes::Redis(all) => limit_memory(all).await,
+            Processes::Sentinels(all) => limit_memory(all.servers()).await,
+            Processes::Cluster(cluster) => limit_memory(cluster.nodes()).await,
+            Processes::Postgres { servers, .. } => {
+                // The limit does not apply to a superuser.
+                let role = if is_full { "NOSUPERUSER CONNECTION LIMIT 0" } else { "SUPERUSER" };
+                execute(&servers[0].url(), &format!("ALTER USER app {role}")).await;
+            }
+            Processes::Etcd(etcd) => set_space_alarm(etcd, is_full).await,
+            // `maxClientCnxns` cannot be changed while a server runs.
+            Processes::ZooKeeper(_) if is_full => self.proxies.iter().for_each(Proxy::refuse),
+            Processes::ZooKeeper(_) => self.proxies.iter().for_each(Proxy::accept),
+        }
+    }
+
     pub(super) async fn counters(&self) -> Counters {
         let logins = match &self.processes {
             Processes::Etcd(etcd) => Some(etcd.metric(ETCD_LOGINS).await),
@@ -187,6 +262,18 @@ impl Servers {
         let connections = connections.map(|(now, before)| now - before).max().unwrap_or(0);
         (connections, now.logins.zip(before.logins).map(|(now, before)| now - before))
     }
+}
+
+/// Raises or clears the alarm of an etcd that has used up its quota. `etcdctl` can only clear it.
+async fn set_space_alarm(etcd: &Etcd, is_raised: bool) {
+    let action = if is_raised { "ACTIVATE" } else { "DEACTIVATE" };
+    let body = format!(r#"{{"action":"{action}","alarm":"NOSPACE","memberID":1}}"#);
+    let head = format!("POST /v3/maintenance/alarm HTTP/1.0\r\nContent-Length: {}", body.len());
+    let mut stream = TcpStream::connect(etcd.addr(0)).await.expect("etcd accepts connections");
+    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.expect("etcd reads");
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).await.expect("etcd replies");
+    assert!(reply.contains("200 OK"), "cannot change the alarm: {reply}");
 }
 
 async fn start_independent(scheme: &str, count: usize) -> Servers {
