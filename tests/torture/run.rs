@@ -33,7 +33,7 @@ fn finds_no_violations_in_ten_seconds() {
     let (head, row) = (cells(head), cells(text.lines().last()));
     assert_eq!(head.len(), row.len(), "{text}");
     for (title, is_zero) in
-        [("beside others", false), ("duplicates skipped", false), ("violations", true)]
+        [("joined a group", false), ("duplicates skipped", false), ("violations", true)]
     {
         let column = head.iter().position(|cell| cell == title).unwrap();
         assert_eq!(row[column] == "0", is_zero, "{title}: {text}");
