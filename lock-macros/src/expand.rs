@@ -9,6 +9,7 @@
 //! Locals are named `__redis_lock_…` nevertheless: a pattern such as `let request` resolves to a
 //! constant, a static or a unit struct `request` of the user's module, whatever its span.
 
+mod boxing;
 mod conversion;
 mod rebinding;
 mod request;
@@ -67,16 +68,9 @@ pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     };
     let locked = match &lock.output {
         Output::Async(_) => locked,
-        // Attributes such as `#[instrument]` look for exactly this last expression. With a `return`,
-        // they would wrap only the creation of the future. `instrument(err)` also declares variables
-        // with the span of the block's braces, and finds them only if those are the user's.
-        Output::Boxed(_) => {
-            let block = braces(locked, func);
-            quote_spanned! {site=>
-                #[allow(clippy::implicit_return)]
-                ::std::boxed::Box::pin(async move #block)
-            }
-        }
+        // `instrument(err)` declares variables with the span of the block's braces, and finds them
+        // only if those are the user's.
+        Output::Boxed(_) => boxing::box_future(&braces(locked, func), func),
     };
     let braces = braces(locked, func);
     let head = &func.head;

@@ -47,6 +47,8 @@ pub(crate) struct Param {
     pub(crate) is_plain_data: bool,
     /// Whether its pattern or its type contains `mut`.
     pub(crate) is_mutable: bool,
+    /// Whether its pattern or its type contains `&`.
+    pub(crate) is_borrowed: bool,
 }
 
 impl Func {
@@ -105,11 +107,13 @@ impl Func {
             let is_plain_data = param_type::is_plain_data(input);
             let is_mutable =
                 mentions(input.to_token_stream(), &Ident::new("mut", Span::call_site()));
+            let is_borrowed = input.to_token_stream().to_string().contains('&');
             params.extend(bindings.0.into_iter().map(|ident| Param {
                 ident,
                 cfgs: cfgs.clone(),
                 is_plain_data,
                 is_mutable,
+                is_borrowed,
             }));
         }
         params

@@ -355,6 +355,8 @@ use crate::model::Lock;
 /// - In a function that returns `Pin<Box<dyn Future>>`, prefer `Box::pin(async move { add(n).await })`
 ///   to `Box::pin(add(n))`. An `#[instrument]` above covers only the first form. The second may also
 ///   fail to compile if `n` is a `&mut`, and the body uses an owned parameter of your own type.
+/// - If such a function has a parameter that neither its body nor its key uses, `skip` that parameter
+///   in an `#[instrument]` below. Otherwise, the span may cover only the creation of the future.
 /// - Values are compared as text: `"01"` and `"1"` are two different strings, and two locks.
 #[proc_macro_attribute]
 pub fn redis_lock(

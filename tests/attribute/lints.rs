@@ -191,7 +191,7 @@ async fn keeps_lints_of_the_body() {
 async fn explicit_return(id: u64) -> Result<u64, AppError> {
     return work(id).await;
 }
-#[deny(clippy::implicit_return)]
+#[forbid(clippy::implicit_return)]
 #[allow(clippy::needless_return)]
 #[redis_lock(key = "return:<id>", ttl = "5s")]
 fn boxed_return(id: u64) -> Pin<Box<dyn Future<Output = Result<u64, AppError>>>> {

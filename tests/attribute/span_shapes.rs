@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -181,4 +182,29 @@ async fn logs_in_the_span_with_other_return_types() {
     assert_eq!(in_span(&locks, opaque_below(7)).await, ["acquired", "paid", "released"]);
     assert_eq!(in_span(&locks, ().unit_above(7)).await, ["paid"]);
     assert_eq!(in_span(&locks, ().unit_below(7)).await, ["acquired", "paid", "released"]);
+}
+
+#[redis_lock(key = "pay:<id>", ttl = "1h")]
+#[instrument]
+fn records_a_reference(id: u64, note: &str) -> Pin<Box<dyn Future<Output = Paid>>> {
+    Box::pin(charge())
+}
+#[redis_lock(key = "pay:<id>", ttl = "1h")]
+#[instrument(skip_all, fields(%note))]
+fn records_an_rc(id: u64, note: Rc<str>) -> Pin<Box<dyn Future<Output = Paid> + Send>> {
+    Box::pin(charge())
+}
+#[redis_lock(key = "pay:7", ttl = "1h")]
+#[instrument(name = "pay", skip(_note))]
+fn skips_a_reference(id: u64, _note: &str) -> Pin<Box<dyn Future<Output = Paid>>> {
+    Box::pin(charge())
+}
+
+#[tokio::test]
+async fn keeps_an_unused_parameter_out_of_a_future_that_cannot_hold_it() {
+    let locks = LockManager::in_memory();
+    assert_eq!(locks.scope(records_a_reference(7, "gift")).await.unwrap(), 7);
+    assert_eq!(locks.scope(records_an_rc(7, "gift".into())).await.unwrap(), 7);
+    let events = in_span(&locks, skips_a_reference(7, "gift")).await;
+    assert_eq!(events, ["acquired", "paid", "released"]);
 }
