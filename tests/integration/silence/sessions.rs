@@ -34,6 +34,27 @@ async fn moves_a_waiter_away_from_a_silent_member_of_etcd() {
 }
 
 #[tokio::test]
+async fn finds_a_member_of_etcd_silent_in_a_process_that_only_waits() {
+    let etcd = Etcd::start_alone(&[]).await;
+    let ([first, second], hosts) = two_ways_to(etcd.addr(0));
+    second.refuse();
+    let builder = LockManager::builder().timeout(ms(4_000));
+    let locks = builder.connect(format!("etcd://{hosts}")).await.unwrap();
+    let other = LockManager::connect(etcd.url()).await.unwrap();
+    let held = other.lock("held").ttl(LONG_TTL).await.unwrap();
+    let waiter = tokio::spawn(locks.lock("held").ttl(LONG_TTL).wait(LONG_TTL).into_future());
+    let is_watching = async || etcd.metric("etcd_debugging_mvcc_watcher_total").await >= 4;
+    harness::eventually("the waiter watches", PATIENCE, is_watching).await;
+
+    second.accept();
+    first.both_ways(Mode::Hold);
+    held.release().await.unwrap();
+    // The waiter's poll is overdue after 10 seconds. A ping would fail after 22.
+    let granted = timeout(ms(18_000), waiter).await.expect("the waiter has moved");
+    granted.unwrap().unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
 async fn moves_all_sessions_away_from_a_silent_zookeeper() {
     let zookeeper = ZooKeeper::start(1).await;
     let (proxies, hosts) = two_ways_to(zookeeper.addr(0));

@@ -152,6 +152,11 @@ impl QueuedEntry for QueuedKey<'_> {
             ahead.names().into_iter().chain([own.to_vec()]).map(|key| (key, Vec::new())).collect()
         };
         let is_last = |key| key == own || !ahead.block_without(&key);
-        self.etcd.client().await?.watch_deletions(ranges, revision, is_last).await
+        let client = self.etcd.client().await?;
+        tokio::select! {
+            biased;
+            deleted = client.watch_deletions(ranges, revision, is_last) => deleted,
+            () = client.turn_to_poll() => Ok(()),
+        }
     }
 }

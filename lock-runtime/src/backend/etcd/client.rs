@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
 
 use super::batches::{Batches, Operation, Write};
@@ -28,6 +28,8 @@ use crate::store::StoreError;
 use crate::token::Token;
 
 const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
+/// How often one of the waiters of a client polls, to find out whether its member still replies.
+const POLL_TURN: Duration = Duration::from_secs(6);
 
 /// A connection to one member of the cluster.
 #[derive(Debug)]
@@ -36,6 +38,8 @@ pub(super) struct Client {
     /// A second connection. Each waiter keeps a stream open, and the server limits the streams of a connection. On the
     /// first one, waiters could leave none for the release that they are waiting for.
     watches: Grpc,
+    /// Has one permit; see [`Client::turn_to_poll`].
+    poll_turn: Semaphore,
     sender: Sender<Batches>,
     pub(super) silence: SilenceWatch,
     /// Counts failures, and is shared by the clients of all runtimes. One failure makes all of them unusable, because
@@ -58,7 +62,17 @@ impl Client {
         let (grpc, silence) = (batches.grpc.clone(), batches.silence.clone());
         let sender = Sender::new(batches, latency);
         let failures_before = failures.load(Ordering::Relaxed);
-        Self { grpc, watches, sender, silence, failures, failures_before, has_unused_login }
+        let poll_turn = Semaphore::new(1);
+        Self {
+            grpc,
+            watches,
+            poll_turn,
+            sender,
+            silence,
+            failures,
+            failures_before,
+            has_unused_login,
+        }
     }
 
     pub(super) fn progress(&self) -> &Arc<Progress> {
@@ -168,6 +182,15 @@ impl Client {
         let TimeToLiveResponse { ttl, .. } =
             self.unary(lane, TIME_TO_LIVE, request, TimeToLiveRequest::owns).await?;
         Ok(Duration::from_secs(ttl.try_into().unwrap_or(0)))
+    }
+
+    /// Completes for one waiter at a time, when it should poll although its watch is quiet.
+    ///
+    /// A process that only waits sends no request that could find its member silent. The pings of the watches would
+    /// find that too, but seconds later, because their limit has to allow for a slow member.
+    pub(super) async fn turn_to_poll(&self) {
+        let _turn = self.poll_turn.acquire().await;
+        tokio::time::sleep(POLL_TURN).await;
     }
 
     /// Passes each key that is deleted in these ranges after `revision` to `is_last`, until that returns true. A range
