@@ -1,9 +1,10 @@
 //! Each login costs etcd a hash of the password, so new connections must not log in again.
 
-use futures_util::FutureExt as _;
-use harness::{Etcd, Proxy};
+use futures_util::FutureExt;
+use harness::{Etcd, Mode, Proxy};
+use lock_runtime::LockManager;
 
-use crate::support::{PATIENCE, connect, take_turn};
+use crate::support::{PATIENCE, connect, ms, take_turn};
 
 #[tokio::test]
 async fn reconnects_without_another_login() {
@@ -22,6 +23,25 @@ async fn reconnects_without_another_login() {
         proxy.forget_connections();
     }
     assert!(second.now_or_never().is_none(), "the manager has logged in again");
+}
+
+#[tokio::test]
+async fn tries_a_wrong_password_at_one_member_only() {
+    let etcd = Etcd::start_alone(&[]).await;
+    drop(etcd.enable_logins());
+    let members = [(); 3].map(|()| Proxy::start(etcd.addr(0)));
+    let logins = members.each_ref().map(|member| {
+        // All members then wait for the first login.
+        member.to_client(Mode::Delay(ms(1_500)));
+        member.until_sent("wrong-password")
+    });
+    let hosts = members.each_ref().map(|member| member.addr().to_string()).join(",");
+    let builder = LockManager::builder().timeout(PATIENCE);
+
+    let error = builder.connect(format!("etcd://app:wrong-password@{hosts}")).await.unwrap_err();
+
+    assert!(error.to_string().contains("check the user and the password"), "{error}");
+    assert_eq!(logins.into_iter().filter_map(FutureExt::now_or_never).count(), 1);
 }
 
 /// The new cluster neither accepts nor refuses the old token, because its log is shorter.

@@ -31,6 +31,10 @@ pub(super) struct Logins {
 #[derive(Default)]
 struct LoginState {
     token: Option<(Login, AsciiMetadataValue)>,
+    /// The last login that etcd has refused, with the time and the error.
+    refusal: Option<(Login, Instant, StoreError)>,
+    /// The login that began last.
+    latest: Option<Login>,
     /// How many logins have begun since the last one ended.
     unanswered: u32,
     next_login_at: Option<Instant>,
@@ -53,30 +57,45 @@ impl Logins {
         login: &Login,
         refused: Option<&AsciiMetadataValue>,
     ) -> Result<Option<AsciiMetadataValue>, StoreError> {
-        let mut changes = self.state.subscribe();
+        let (mut changes, began) = (self.state.subscribe(), now());
         loop {
             if let Some(token) = self.token(login).filter(|token| Some(token) != refused) {
                 return Ok(Some(token));
             }
-            let Err(turn) = self.take_turn() else { break };
+            // If each member tried a wrong password in turn, the attempt to connect would time out, and hide the cause.
+            if let Some((refused, at, error)) = &self.state.borrow().refusal
+                && refused == login
+                && *at > began
+            {
+                return Err(error.clone());
+            }
+            let Err(turn) = self.take_turn(login) else { break };
             let _ = timeout_at(turn.into(), changes.changed()).await;
         }
         let outcome = log_in(grpc, login.clone()).await;
         self.state.send_modify(|state| {
             (state.unanswered, state.next_login_at) = (0, None);
-            if let Ok(token) = &outcome {
-                state.token = token.clone().map(|token| (login.clone(), token));
+            match &outcome {
+                Ok(token) => state.token = token.clone().map(|token| (login.clone(), token)),
+                Err(error) if error.is_refused() => {
+                    state.refusal = Some((login.clone(), now(), error.clone()))
+                }
+                Err(_) => {}
             }
         });
         outcome
     }
 
     /// Takes the right to log in now, or returns when to ask again.
-    fn take_turn(&self) -> Result<(), Instant> {
+    fn take_turn(&self, login: &Login) -> Result<(), Instant> {
         let mut later = None;
         self.state.send_if_modified(|state| {
-            later = state.next_login_at.filter(|at| now() < *at);
+            // A new password does not wait for a login with the old one, whose token it could not use.
+            later = state
+                .next_login_at
+                .filter(|at| now() < *at && state.latest.as_ref() == Some(login));
             if later.is_none() {
+                state.latest = Some(login.clone());
                 state.next_login_at = Some(now() + self.backoff.jittered(state.unanswered));
                 state.unanswered += 1;
             }
@@ -102,4 +121,16 @@ async fn log_in(
         response => response?,
     };
     token.parse().map(Some).map_err(|_| StoreError::unknown("invalid token"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn holds_up_only_logins_with_the_same_password() {
+        let logins = Logins::new(Duration::from_secs(1));
+        let may_begin = |password: &str| logins.take_turn(&("app".into(), password.into())).is_ok();
+        assert_eq!(["old", "old", "new", "new"].map(may_begin), [true, false, true, false]);
+    }
 }
