@@ -33,6 +33,8 @@ struct Figure {
 enum Better {
     More,
     Fewer,
+    /// For counts that are zero in a usual run, and so have no noise.
+    Zero,
 }
 
 /// Compares the histories of both versions, each sorted by time. That of the `drill` has the lists of locks.
@@ -63,11 +65,11 @@ pub(crate) fn check(old: &[Entry], new: &[Entry], drill: &[Entry]) -> Comparison
     let figures = vec![
         count(Better::More, &|it| matches!(it.event, Event::Granted { .. })),
         count(Better::More, &|it| matches!(it.event, Event::Served { call: Call::Job, .. })),
-        count(Better::Fewer, &|it| begun_message(it).is_some_and(|id| first_runs[&id] < it.at)),
+        count(Better::Zero, &|it| begun_message(it).is_some_and(|id| first_runs[&id] < it.at)),
         count(Better::Fewer, &|it| matches!(it.event, Event::Failed { call, .. } if call.waits())),
         count(Better::Fewer, &|it| matches!(it.event, Event::Failed { call, .. } if !call.waits())),
         count(Better::Fewer, &|it| matches!(it.event, Event::Lost { .. })),
-        count(Better::Fewer, &|it| leaves_a_key(it, drill)),
+        count(Better::Zero, &|it| leaves_a_key(it, drill)),
         count(Better::Fewer, &|it| matches!(it.event, Event::Connected)),
         count(Better::Fewer, &|it| matches!(it.event, Event::Warned { .. })),
     ];
@@ -107,13 +109,14 @@ impl Comparison {
 }
 
 impl Figure {
-    /// Returns whether the count that should be smaller is more than twice the other one, plus five. The factor covers
-    /// the noise in large counts, and the five that in small ones.
+    /// Returns whether the new count is worse by more than its noise.
     fn is_worse(self) -> bool {
+        // The factor covers the noise in large counts, and the five covers the noise in small ones.
         let exceeds = |count, other| count > 2 * other + 5;
         match self.better {
             Better::More => exceeds(self.old, self.new),
             Better::Fewer => exceeds(self.new, self.old),
+            Better::Zero => self.new > self.old,
         }
     }
 }

@@ -32,6 +32,8 @@ const WORKERS: usize = 2;
 const WARM_UP: Duration = Duration::from_secs(9);
 /// A fault that held locks and waiting calls should survive. If it were near their limits, chance would decide.
 const SHORT: Duration = Duration::from_secs(2);
+/// A stall that raises the limit for replies above the five seconds of an outage that calls tolerate.
+const STALL: Duration = millis(3_500);
 /// A fault that outlasts the workers' ttl.
 const LONG: Duration = Duration::from_secs(16);
 /// The delay of a slow reply, which is longer than the default timeout.
@@ -66,6 +68,8 @@ enum Situation {
     Outage,
     /// All replies are late
     Slow,
+    /// The servers stall twice, and then a load balancer forgets all connections
+    Relapse,
     /// The servers have no room for data, or for connections
     Full,
     /// Each worker asks for many free locks at once
@@ -163,6 +167,16 @@ impl Situation {
             }
             Self::Outage => delay_replies(LONG, LONG).await,
             Self::Slow => delay_replies(LATE, LONG).await,
+            Self::Relapse => {
+                for _ in 0..2 {
+                    servers.pause(&all);
+                    sleep(STALL).await;
+                    servers.resume(&all);
+                    sleep(STALL).await;
+                }
+                servers.forget_connections();
+                sleep(STALL).await;
+            }
             Self::Full => {
                 servers.set_full(true).await;
                 // A limit on connections matters only to a manager that has a reason to open another one.

@@ -164,6 +164,11 @@ impl Servers {
         }
     }
 
+    /// Loses all further packets of the open connections. New connections work.
+    pub(super) fn forget_connections(&self) {
+        self.proxies.iter().for_each(Proxy::forget_connections);
+    }
+
     pub(super) fn delay_flushes(&self, servers: &[usize], delay: Duration) {
         for disk in servers.iter().filter_map(|&server| self.disks.get(server)) {
             disk.delay_flushes(delay);

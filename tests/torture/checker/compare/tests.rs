@@ -57,7 +57,7 @@ fn counts_a_repetition_for_the_later_version() {
 fn counts_a_listed_key_only_well_after_its_call() {
     let new = served([(1, 1), (1, 2), (2_500, 3)].map(|(at, key)| (at, Event::Unused { key })));
     let list = Entry { at: millis(3_000), event: Event::Listed { keys: vec![1, 3, 4] } };
-    assert_eq!(cell(&check(&served([]), &new, &[list]), "keys left"), "0 → 1");
+    assert_eq!(cell(&check(&served([]), &new, &[list]), "keys left"), "0 → 1 **worse**");
 }
 
 #[test]
