@@ -85,3 +85,21 @@ async fn fails_a_waiter_soon_when_zookeeper_falls_silent() {
 
     assert!(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap_err().is_unavailable());
 }
+
+/// The late reply raises the limit to 14 seconds. The session's first refresh is due ten seconds after it.
+#[tokio::test]
+async fn moves_a_session_for_its_refresh_when_a_slow_zookeeper_falls_silent() {
+    let server = ZooKeeper::start_with(1, "").await;
+    let proxy = Proxy::start(server.addr(0));
+    let builder = LockManager::builder().timeout(ms(2_000));
+    let locks = builder.connect(format!("zookeeper://{}", proxy.addr())).await.unwrap();
+    let lock = |key: &'static str| locks.lock(key).ttl(ms(85_000)).wait_forever();
+    let _first = lock("first").await.unwrap();
+    proxy.to_client(Mode::Delay(ms(7_000)));
+    let _late = lock("late").await.unwrap();
+
+    proxy.forget_connections();
+    proxy.to_client(Mode::Pass);
+
+    drop(timeout(ms(13_000), lock("next")).await.expect("the session has moved").unwrap());
+}

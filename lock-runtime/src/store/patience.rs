@@ -30,6 +30,9 @@ pub(crate) struct Patience {
     failing_since: Cell<Option<Instant>>,
     /// The last server that has kept the caller waiting.
     server: RefCell<Option<Arc<dyn SlowServer>>>,
+    /// The largest [`allowance`] in this outage. The first quick reply after a failover lowers that of the server, which
+    /// would fail a caller that has waited under it, just when it could be served.
+    allowance: Cell<Duration>,
 }
 
 /// A server whose reply times are measured.
@@ -41,7 +44,8 @@ pub(crate) trait SlowServer: Send + Sync {
 impl Patience {
     /// Waits until the end of a `wait`, if it has one, but not through an outage longer than `max_outage`.
     pub(crate) fn new(until: Option<Instant>, max_outage: Duration) -> Self {
-        Self { until, max_outage, failing_since: Cell::new(None), server: RefCell::new(None) }
+        let (failing_since, server, allowance) = Default::default();
+        Self { until, max_outage, failing_since, server, allowance }
     }
 
     /// Waits for as long as the connection is kept.
@@ -52,6 +56,14 @@ impl Patience {
     /// Applies to all requests that `work` makes on its own task.
     pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         PATIENCE.scope(self, work)
+    }
+
+    /// Raises the caller's allowance to that of its server, and returns it.
+    fn update_allowance(&self) -> Duration {
+        if let Some(server) = &*self.server.borrow() {
+            self.allowance.set(self.allowance.get().max(server.allowance()));
+        }
+        self.allowance.get()
     }
 }
 
@@ -67,14 +79,16 @@ pub(crate) fn deadline(since: Instant) -> Option<Instant> {
 
 /// Records which server the caller is waiting for.
 pub(crate) fn note_server(server: Arc<dyn SlowServer>) {
-    let _ = PATIENCE.try_with(|patience| patience.server.replace(Some(server)));
+    let _ = PATIENCE.try_with(|patience| {
+        patience.server.replace(Some(server));
+        patience.update_allowance();
+    });
 }
 
 /// Returns by how much the caller's outage limit is extended, because its server is slow. The retry policy adds this
 /// too, or a call whose connection is replaced would have used up its limit with one late request.
 pub(crate) fn allowance() -> Duration {
-    let server = PATIENCE.try_with(|patience| patience.server.borrow().clone());
-    server.ok().flatten().map_or(Duration::ZERO, |server| server.allowance())
+    PATIENCE.try_with(Patience::update_allowance).unwrap_or_default()
 }
 
 /// Records that the caller's requests have failed `since` then, and returns when their outage began.
@@ -89,5 +103,8 @@ pub(crate) fn note_failure(since: Instant) -> Instant {
 
 /// Records that the store has served the caller, which ends an outage.
 pub(crate) fn note_reply() {
-    let _ = PATIENCE.try_with(|patience| patience.failing_since.set(None));
+    let _ = PATIENCE.try_with(|patience| {
+        patience.failing_since.set(None);
+        patience.allowance.set(Duration::ZERO);
+    });
 }

@@ -171,8 +171,7 @@ impl SessionBackend for Etcd {
     /// majority. The list of the lease's keys then shows which entries still exist.
     async fn refresh(&self, session: &Session<i64>) -> Result<Option<HashSet<String>>, StoreError> {
         let lease = session.handle;
-        // A little less than the time after which the manager repeats a renewal.
-        let client = self.pool.connection_within(session.lifetime / 20).await?;
+        let client = self.pool.connection_within(session.patience()).await?;
         if !client.keep_alive(lease).await? {
             return Ok(None);
         }

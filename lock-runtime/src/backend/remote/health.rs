@@ -50,7 +50,7 @@ impl HealthCell {
     /// Records that a reply is overdue.
     pub(crate) fn suspect(&self) {
         self.change(Health::Healthy, Health::Suspect);
-        if self.is_replaced.load(Ordering::SeqCst) {
+        if self.is_replaced() {
             self.give_up();
         }
     }
@@ -60,6 +60,10 @@ impl HealthCell {
     pub(super) fn replace(&self) {
         self.is_replaced.store(true, Ordering::SeqCst);
         self.give_up();
+    }
+
+    pub(super) fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::SeqCst)
     }
 
     /// Gives the connection up if it is suspect.

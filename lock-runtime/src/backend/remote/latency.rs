@@ -112,6 +112,12 @@ impl Latency {
         self.allowance_in(self.period())
     }
 
+    /// Returns how long a renewal waits for its reply before it tries another connection. A slow server gets more than
+    /// the `usual` time, but half of the lease's reserve has to remain for that other connection.
+    pub(crate) fn renewal_patience(&self, usual: Duration) -> Duration {
+        self.allowance().clamp(usual, usual.saturating_mul(2))
+    }
+
     /// Extends the outage limit of the current caller by the [allowance](Self::allowance), also for its retries.
     pub(super) fn extend_patience(&self) {
         patience::note_server(Arc::new(self.clone()));

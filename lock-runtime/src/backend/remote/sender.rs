@@ -331,11 +331,14 @@ struct DirectRequest<'a, T: Transport> {
 
 impl<T: Transport> DirectRequest<'_, T> {
     /// Awaits the replies for as long as the caller may. The timer of the batch wakes this task too, so the caller
-    /// needs no timer of its own until the connection is suspect.
+    /// needs no timer of its own until the connection is suspect. On a slow server, it does not rely on that, because
+    /// the raised limit that it is entitled to may have fallen by then.
     async fn replies(&mut self) -> Result<Vec<T::Reply>, SendError> {
         let progress = &*self.inner.progress;
+        let needs_timer =
+            || progress.health.get() == Health::Suspect || !progress.latency.allowance().is_zero();
         let while_healthy = poll_fn(|cx| match self.poll(cx) {
-            Poll::Pending if progress.health.get() == Health::Suspect => Poll::Ready(None),
+            Poll::Pending if needs_timer() => Poll::Ready(None),
             polled => polled.map(Some),
         });
         if let Some(replies) = while_healthy.await {

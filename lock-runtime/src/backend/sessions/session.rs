@@ -122,6 +122,12 @@ impl<H> Session<H> {
         state.confirmed = state.confirmed.max(sent);
     }
 
+    /// Returns how long a refresh may go without a reply before the next one tries another connection. That is a little
+    /// less than the time after which the manager repeats a renewal.
+    pub(crate) fn patience(&self) -> Duration {
+        self.lifetime / 20
+    }
+
     /// Returns by how much a lease of this ttl that began now could outlast the session; zero if it cannot.
     pub(crate) fn shortfall(&self, ttl: Duration) -> Duration {
         let age = Clock::Machine.now() - lock(&self.state).confirmed;

@@ -85,7 +85,16 @@ impl ReconnectingClient {
     }
 
     /// Like [`connection`](Self::connection), but accepts a suspect one, because a renewal does no harm if it is late.
-    pub(super) async fn connection_for_renewal(&self) -> Found<Arc<Connection>> {
+    ///
+    /// The limit of a slow server may be longer than a lease can wait. So the session looks for another server once a
+    /// reply is missing for the renewal's `patience`. That is at least a timeout, because each trial costs a commit.
+    pub(super) async fn connection_for_renewal(
+        &self,
+        patience: Duration,
+    ) -> Found<Arc<Connection>> {
+        let patience = self.latency.renewal_patience(patience).max(self.latency.timeout());
+        let current = Arc::clone(self.connection.borrow().progress());
+        current.suspect_after(patience);
         self.in_time(self.open_connection()).await
     }
 

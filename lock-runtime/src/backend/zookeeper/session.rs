@@ -104,7 +104,8 @@ impl SessionBackend for ZooKeeper {
     }
 
     async fn refresh(&self, session: &Session<ReconnectingClient>) -> Found<HashSet<String>> {
-        let Some(connection) = session.handle.connection_for_renewal().await? else {
+        let Some(connection) = session.handle.connection_for_renewal(session.patience()).await?
+        else {
             return Ok(None);
         };
         // The root's permissions are read again on this occasion, so that new nodes follow an operator's change. A

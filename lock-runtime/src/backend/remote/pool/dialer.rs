@@ -132,11 +132,9 @@ impl<C: Connect> Dialer<C> {
     /// See [`Pool::connection_within`](super::Pool::connection_within).
     pub(super) async fn connection_for_renewal(self: &Arc<Self>, patience: Duration) -> Outcome<C> {
         let latency = self.connector.latency();
-        // A slow server gets more time, but half of the lease's reserve has to remain for another connection.
-        let patience = latency.allowance().clamp(patience, patience.saturating_mul(2));
+        let patience = latency.renewal_patience(patience);
         if let Some(connection) = self.usable() {
-            // A little less, because the renewal before this one was sent a moment after its time began to count.
-            C::progress(&connection).suspect_after(patience / 10 * 9);
+            C::progress(&connection).suspect_after(patience);
         }
         if let Some(connection) = self.healthy() {
             return Ok(connection);

@@ -90,10 +90,12 @@ impl Progress {
         Self { health, latency, state: Mutex::new(state) }
     }
 
-    /// Makes the connection suspect before its usual limit, if a request has had no reply for this long.
-    pub(crate) fn suspect_after(&self, limit: Duration) {
+    /// Makes the connection suspect before its usual limit, if a request has had no reply for about the `patience` of a
+    /// renewal; see [`Latency::renewal_patience`].
+    pub(crate) fn suspect_after(&self, patience: Duration) {
         let first_send = lock(&self.state).gap.first_send;
-        if first_send.is_some_and(|sent| now() - sent >= limit) {
+        // A little less, because the renewal before this one was sent a moment after its time began to count.
+        if first_send.is_some_and(|sent| now() - sent >= patience / 10 * 9) {
             self.health.suspect();
         }
     }
@@ -155,12 +157,19 @@ impl Progress {
         }
         self.latency.extend_patience();
         let limit = self.latency.timeout() * OVERLOAD_TIMEOUTS;
+        let mut in_time_until = due;
         loop {
             let finding = self.check(since, start, due);
             let health = self.health.get();
             due = match finding {
                 _ if health == Health::GivenUp => return Err(SendError::GivenUp),
-                Finding::InTimeUntil(deadline) => deadline,
+                // A limit that has fallen meanwhile does not cut this wait short. A quick reply on another connection
+                // has lowered it, so this one is about to be replaced, and the request can then be repeated.
+                _ if now() < in_time_until => in_time_until,
+                Finding::InTimeUntil(deadline) => {
+                    in_time_until = deadline;
+                    deadline
+                }
                 Finding::SilentSince(silent) => {
                     let Some(deadline) = patience::deadline(silent).filter(|end| *end > now())
                     else {
@@ -243,8 +252,11 @@ impl Progress {
             (SilenceStart::LastReply, Some((_, silent))) => silent,
             (SilenceStart::FirstSend, None) => state.gap.first_send.unwrap_or(now),
         });
-        let deadline =
-            state.gap.extend(silent + self.latency.limit(), self.latency.timeout(), now, now - due);
+        let timeout = self.latency.timeout();
+        // The raised limit spares a slow server new connections. Once there is one, as after a failover, it would only
+        // keep callers from using it.
+        let limit = if self.health.is_replaced() { timeout } else { self.latency.limit() };
+        let deadline = state.gap.extend(silent + limit, timeout, now, now - due);
         if deadline > now {
             return Finding::InTimeUntil(deadline);
         }

@@ -385,6 +385,33 @@ async fn lets_each_caller_wait_for_its_own_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn keeps_the_limits_of_waiting_callers_when_another_connection_is_quick() {
+    let sender = sender(SILENT);
+    let latency = &sender.progress().latency;
+    latency.record(TIMEOUT * 3);
+    sleep(TIMEOUT * 9).await;
+    let began = now();
+    let waited = [Some(began), None].map(async |until| {
+        Patience::new(until, TIMEOUT * 2).scope(sender.send(Lane::Other, 1)).await.unwrap_err();
+        now() - began
+    });
+    let quick_reply = async {
+        sleep(TIMEOUT * 3).await;
+        latency.record(Duration::ZERO);
+    };
+    assert_eq!(tokio::join!(join_all(waited), quick_reply).0, [TIMEOUT * 6, TIMEOUT * 8]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waits_only_one_timeout_on_a_replaced_connection() {
+    let (sender, began) = (sender(SILENT), now());
+    sender.progress().latency.record(TIMEOUT * 3);
+    sender.progress().health.replace();
+    let error = sender.send(Lane::Other, 1).await.unwrap_err();
+    assert_eq!((error, now() - began), (SendError::GivenUp, TIMEOUT));
+}
+
+#[tokio::test(start_paused = true)]
 async fn takes_no_unpolled_caller_for_a_slow_server() {
     let sender = sender(SLOW);
     let mut parked = Box::pin(sender.send(Lane::Other, 1));
