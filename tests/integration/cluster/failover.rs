@@ -130,3 +130,21 @@ async fn grows_fences_over_an_old_connection_to_a_master() {
 
     assert!(draw_fence(locks.lock("k").wait(PATIENCE)).await > fence);
 }
+
+/// One after the other, two forgotten connections would use up both tries of a listing.
+#[tokio::test]
+async fn scans_the_other_masters_while_one_is_silent() {
+    let cluster = Cluster::start_with(|server| server.config("cluster-node-timeout 15000")).await;
+    let locks = LockManager::builder().timeout(LONG_TTL).connect(cluster.url()).await.unwrap();
+    let mut masters: Vec<_> = cluster.nodes()[..3].iter().collect();
+    masters.sort_by_key(|master| master.addr().to_string());
+    let log = masters[2].log();
+    masters[0].pause();
+
+    let (held, records, ()) = tokio::join!(locks.list(""), locks.records(""), async {
+        wait_until("both scan", async || log.count(|entry| entry.is("SCAN")) >= 2).await;
+        masters[0].resume();
+    });
+
+    assert!(held.unwrap().is_empty() && records.unwrap().is_empty());
+}

@@ -149,8 +149,10 @@ impl QueueStore {
     /// Returns the locks on all servers whose keys begin with `prefix`.
     async fn find_keys(&self, prefix: &str) -> Result<Vec<Key>, StoreError> {
         let mut keys = Vec::new();
-        for connection in self.router.connections().await? {
-            let found = inspect::keys(&connection, prefix, value::is_lock_value).await?;
+        let scan = |connection| async move {
+            inspect::keys(&connection, prefix, value::is_lock_value).await
+        };
+        for found in self.router.ask_all(scan).await? {
             keys.extend(found.locks);
             // The slots of these keys have moved during the scan, so their new nodes have to say whether they are
             // locks.
@@ -391,10 +393,11 @@ impl Store for QueueStore {
         &'a self,
         prefix: &'a str,
     ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
-        Box::pin(async {
+        Box::pin(async move {
             let mut records = Vec::new();
-            for connection in self.router.connections().await? {
-                for (key, left) in inspect::records(&connection, prefix).await? {
+            let scan = |connection| async move { inspect::records(&connection, prefix).await };
+            for found in self.router.ask_all(scan).await? {
+                for (key, left) in found {
                     let left = if left.is_some() { left } else { self.record(&key).await? };
                     records.extend(left.map(|left| (key, left)));
                 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
 
@@ -165,6 +165,20 @@ impl Router {
         if let Self::Cluster(cluster) = self {
             cluster.check_owners().await;
         }
+    }
+
+    /// Sends a request to all servers at once, and awaits each, even after an error.
+    ///
+    /// A load balancer forgets idle connections together, and a look-up is repeated only once. Its first try therefore
+    /// has to find all dead connections, or the second would fail on the next one.
+    pub(crate) async fn ask_all<T, F>(
+        &self,
+        request: impl Fn(Connection) -> F,
+    ) -> Result<Vec<T>, StoreError>
+    where
+        F: Future<Output = Result<T, StoreError>>,
+    {
+        join_all(self.connections().await?.into_iter().map(request)).await.into_iter().collect()
     }
 
     /// Returns a connection to each server that keeps keys now.
