@@ -84,23 +84,27 @@ async fn contend(rounds: usize, races: usize) {
 async fn notifies_waiters_of_a_release() {
     let mut group = Group::start(3).await;
     let (locks, other) = (warmed(group.url()).await, warmed(group.url()).await);
-    let (began, mut turns) = (Instant::now(), Vec::new());
+    let mut turns = Vec::new();
     for key in (0..40).map(|n| format!("k{n}")) {
-        let guard = locks.lock(&key).fenced().await.unwrap();
+        let guard = locks.lock(&key).ttl(LONG_TTL).fenced().await.unwrap();
         turns.push((guard, other.lock(key).fenced().wait_forever().into_future()));
     }
-    let free = began.elapsed();
     let turns: Vec<_> =
         turns.into_iter().map(|(guard, next)| (guard, tokio::spawn(next))).collect();
     sleep(ms(1_600)).await; // by then, the backoff is up to a second long
-    let began = Instant::now();
-    for (guard, next) in turns {
+    let (mut took, mut free) = (ms(0), ms(0));
+    for (number, (guard, next)) in turns.into_iter().enumerate() {
+        let began = Instant::now();
         guard.release().await.unwrap();
         drop(next.await.unwrap().unwrap());
+        took += began.elapsed();
+        // Measured in each turn, because the remaining waiters keep the machine busy too.
+        let began = Instant::now();
+        drop(other.lock(format!("free{number}")).fenced().await.unwrap());
+        free += began.elapsed();
     }
     // Without notifications, each waiter would be a third of a second late on average, which makes 13 seconds. A busy
     // machine slows the release, the notification and the grant down like the acquire of a free lock.
-    let took = began.elapsed();
     assert!(took < ms(4_000) + free * 3, "{took:?}, and {free:?} for free locks");
 
     let channels = async |redis: &mut _| {
