@@ -189,6 +189,7 @@ async fn logs_in_the_span_with_other_return_types() {
 fn records_a_reference(id: u64, note: &str) -> Pin<Box<dyn Future<Output = Paid>>> {
     Box::pin(charge())
 }
+#[allow(clippy::needless_pass_by_value, reason = "an owned `Rc` is the subject")]
 #[redis_lock(key = "pay:<id>", ttl = "1h")]
 #[instrument(skip_all, fields(%note))]
 fn records_an_rc(id: u64, note: Rc<str>) -> Pin<Box<dyn Future<Output = Paid> + Send>> {

@@ -78,7 +78,7 @@ impl Logins {
             match &outcome {
                 Ok(token) => state.token = token.clone().map(|token| (login.clone(), token)),
                 Err(error) if error.is_refused() => {
-                    state.refusal = Some((login.clone(), now(), error.clone()))
+                    state.refusal = Some((login.clone(), now(), error.clone()));
                 }
                 Err(_) => {}
             }
