@@ -46,8 +46,8 @@ pub(super) fn box_future(block: &Group, func: &Func) -> TokenStream {
     }
 }
 
-/// Returns whether the future is certain to compile with `param` inside it. A reference may not live
-/// long enough, and a type that we do not know may not be `Send`.
+/// Returns whether the future should compile with `param` inside it, judging by names alone. A
+/// reference may not live long enough, and a type that we do not know may not be `Send`.
 fn fits_into_future(param: &Param, block: &Group, func: &Func) -> bool {
     // `#[async_trait]` bounds its future by this lifetime, which all parameters outlive.
     let lifetime = Ident::new("async_trait", Span::call_site());

@@ -186,8 +186,9 @@ impl Client {
 
     /// Completes for one waiter at a time, when it should poll although its watch is quiet.
     ///
-    /// A process that only waits sends no request that could find its member silent. The pings of the watches would
-    /// find that too, but seconds later, because their limit has to allow for a slow member.
+    /// Without these polls, only the pings of the watches would show a waiter that its member is silent. That takes
+    /// seconds longer, because their limit has to allow for a slow member. Waiters take turns, or a long queue would
+    /// flood the member with reads.
     pub(super) async fn turn_to_poll(&self) {
         let _turn = self.poll_turn.acquire().await;
         tokio::time::sleep(POLL_TURN).await;

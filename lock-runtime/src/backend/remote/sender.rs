@@ -331,8 +331,10 @@ struct DirectRequest<'a, T: Transport> {
 
 impl<T: Transport> DirectRequest<'_, T> {
     /// Awaits the replies for as long as the caller may. The timer of the batch wakes this task too, so the caller
-    /// needs no timer of its own until the connection is suspect. On a slow server, it does not rely on that, because
-    /// the raised limit that it is entitled to may have fallen by then.
+    /// needs no timer of its own until the connection is suspect.
+    ///
+    /// On a slow server, the caller sets its timer at once. Otherwise, a quick reply on another connection could lower
+    /// the limit before the caller has read it, and the call would fail just before its connection is replaced.
     async fn replies(&mut self) -> Result<Vec<T::Reply>, SendError> {
         let progress = &*self.inner.progress;
         let needs_timer =
