@@ -189,6 +189,16 @@ async fn logs_in_the_span_with_other_return_types() {
 fn records_a_reference(id: u64, note: &str) -> Pin<Box<dyn Future<Output = Paid>>> {
     Box::pin(charge())
 }
+#[redis_lock(key = "pay:<id>", ttl = "1h")]
+#[instrument]
+fn records_the_name_of_an_option(id: u64, ttl: &str) -> Pin<Box<dyn Future<Output = Paid>>> {
+    Box::pin(charge())
+}
+#[redis_lock(key = "pay:<id>", ttl = "1h")]
+#[instrument]
+fn records_a_request(id: u64, request: &str) -> Pin<Box<dyn Future<Output = Paid>>> {
+    Box::pin(charge())
+}
 #[allow(clippy::needless_pass_by_value, reason = "an owned `Rc` is the subject")]
 #[redis_lock(key = "pay:<id>", ttl = "1h")]
 #[instrument(skip_all, fields(%note))]
@@ -205,6 +215,8 @@ fn skips_a_reference(id: u64, _note: &str) -> Pin<Box<dyn Future<Output = Paid>>
 async fn keeps_an_unused_parameter_out_of_a_future_that_cannot_hold_it() {
     let locks = LockManager::in_memory();
     assert_eq!(locks.scope(records_a_reference(7, "gift")).await.unwrap(), 7);
+    assert_eq!(locks.scope(records_the_name_of_an_option(7, "1h")).await.unwrap(), 7);
+    assert_eq!(locks.scope(records_a_request(7, "gift")).await.unwrap(), 7);
     assert_eq!(locks.scope(records_an_rc(7, "gift".into())).await.unwrap(), 7);
     let events = in_span(&locks, skips_a_reference(7, "gift")).await;
     assert_eq!(events, ["acquired", "paid", "released"]);

@@ -8,6 +8,8 @@
 //!
 //! The first is what users of such an attribute want, but only the second compiles in every function.
 
+use std::mem;
+
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens as _, quote_spanned};
 use syn::ext::IdentExt as _;
@@ -52,9 +54,29 @@ fn fits_into_future(param: &Param, block: &Group, func: &Func) -> bool {
     // `#[async_trait]` bounds its future by this lifetime, which all parameters outlive.
     let lifetime = Ident::new("async_trait", Span::call_site());
     mentions(func.sig.output.to_token_stream(), &lifetime)
-        || mentions(block.stream(), &param.ident.unraw())
+        || uses_variable(block, &param.ident.unraw())
         || func.body_formats(param)
         || (param.is_plain_data && !param.is_borrowed)
+}
+
+/// Returns whether `name` occurs in `code`, other than after `.` or `::`. The generated code calls
+/// functions such as `ttl` and `request`, and a parameter may have the same name.
+fn uses_variable(code: &Group, name: &Ident) -> bool {
+    let mut operator = String::new();
+    code.stream().into_iter().any(|token| {
+        let before = mem::take(&mut operator);
+        match token {
+            TokenTree::Ident(ident) => {
+                ident.unraw() == *name && !before.ends_with('.') && !before.ends_with("::")
+            }
+            TokenTree::Group(group) => uses_variable(&group, name),
+            TokenTree::Punct(punct) => {
+                operator = format!("{before}{punct}");
+                false
+            }
+            TokenTree::Literal(_) => false,
+        }
+    })
 }
 
 /// Returns whether `attr` is an `#[instrument]` whose span has a field from `param`. If it wraps the
