@@ -9,6 +9,7 @@ use redis::{
     TlsCertificates,
 };
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio_rustls::TlsConnector;
@@ -35,12 +36,18 @@ impl Tls {
         Self { certificates, roots: Mutex::default() }
     }
 
-    /// Returns what turns a socket into a TLS connection. Call [`install_provider`] first.
+    /// Returns what turns a socket into a TLS connection.
     ///
     /// Returns `None` if we know no authority, as in an empty container. The `redis` crate may then have its own, from
     /// its feature `tls-rustls-webpki-roots`.
     pub(super) fn connector(&self, is_insecure: bool) -> RedisResult<Option<TlsConnector>> {
-        let builder = ClientConfig::builder();
+        // The application may have installed a provider of its own, such as a certified one.
+        let provider = CryptoProvider::get_default().cloned().unwrap_or_else(|| provider().into());
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| {
+                (ErrorKind::InvalidClientConfig, "TLS cannot be set up", error.to_string())
+            })?;
         let builder = if is_insecure {
             let algorithms = builder.crypto_provider().signature_verification_algorithms;
             let verifier = Arc::new(Unverified(algorithms.supported_schemes()));
@@ -121,7 +128,7 @@ pub(crate) fn apply(
 /// only for TLS, because the application's own call to install one would fail afterwards.
 pub(crate) fn install_provider(address: &ConnectionAddr) {
     let is_encrypted = matches!(address, ConnectionAddr::TcpTls { .. });
-    if is_encrypted && rustls::crypto::CryptoProvider::get_default().is_none() {
+    if is_encrypted && CryptoProvider::get_default().is_none() {
         // An error means that another thread has just installed one, which is as good.
         let _ = provider().install_default();
     }
