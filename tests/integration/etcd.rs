@@ -1,6 +1,7 @@
 //! Locks in etcd: what operators and broken members do.
 
 mod batches;
+mod elections;
 mod logins;
 mod records;
 mod setups;

@@ -7,7 +7,8 @@
 //! | part | job |
 //! | --- | --- |
 //! | [`acquire`] | creates the key of a claim, and waits; start here |
-//! | [`lease`] | begins and refreshes leases, and knows the layout of the keys |
+//! | [`lease`] | begins and refreshes sessions, and knows the layout of the keys |
+//! | [`election`] | gives a session a new lease after each election |
 //! | [`keys`] | chooses the name of a claim's key |
 //! | [`records`], [`inspect`] | the records of `once`, and the locks of other processes |
 //! | [`connector`], [`client`], [`batches`] | find a working member, send requests to it, and combine writes |
@@ -22,6 +23,7 @@ mod batches;
 mod client;
 mod connector;
 mod diagnosis;
+mod election;
 mod error;
 mod grpc;
 mod inspect;

@@ -157,13 +157,7 @@ pub(super) async fn etcd(plan: Plan) {
             etcd.leader().await;
         };
         service.measure_without(name, Silent, false, silence).await;
-        if member == leader {
-            // Before etcd 3.4.31, a leader that is resumed revokes the live leases (etcd's issue 15247).
-            etcd.kill(member);
-            service.step("restart", etcd.restart(member)).await;
-        } else {
-            service.step("SIGCONT", async { etcd.resume(member) }).await;
-        }
+        service.step("SIGCONT", async { etcd.resume(member) }).await;
     }
     service.stop().await;
 }

@@ -78,11 +78,10 @@ async fn create_key(
     entry: &Entry<Etcd>,
     claim: &Claim,
 ) -> Result<(Instant, TxnResponse), StoreError> {
-    let key = entry.name.as_ref().into();
     let directory = entry.name.directory();
-    let value = entry.token.as_bytes().to_vec();
-    let lease = entry.session().handle;
-    let put = Request::Put(PutRequest { key, value, lease });
+    let leases = &entry.session().handle;
+    let lease = leases.current();
+    let put = Request::Put(PutRequest::new(entry.name.as_ref(), entry.token.as_bytes(), lease.id));
     let or_else = if queue::has_time(claim) || claim.limit != Limit::ONE {
         // The read comes before the write, so that it does not return the claim's own key.
         vec![Request::Range(RangeRequest::ahead(directory, claim.limit)), put.clone()]
@@ -92,9 +91,11 @@ async fn create_key(
     let write =
         Write::new(TxnRequest::if_free(directory, put, or_else), Some(entry.creation.clone()));
     match etcd.client().await?.write(Lane::Acquire(&claim.send_report), write).await {
-        // Without this, each claim would get the same dead lease until a refresh noticed its end.
         Err(error) if is_lease_gone(&error) => {
-            entry.session().end();
+            // Without this, each claim would get the same dead lease until a refresh noticed its end.
+            if leases.current().id == lease.id {
+                entry.session().end();
+            }
             Err(session_ended())
         }
         reply => reply,

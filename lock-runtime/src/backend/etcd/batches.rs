@@ -33,7 +33,7 @@ pub(super) enum Operation {
 /// A transaction that changes one key.
 pub(super) struct Write {
     txn: TxnRequest,
-    /// Present for an acquire, which may create the key; absent for a release.
+    /// Present for an acquire, which may create the key; absent for any other write.
     creation: Option<Creation>,
     bytes: usize,
 }

@@ -108,6 +108,18 @@ impl Client {
         self.release(key, token, Request::Delete(DeleteRequest { key: key.into() })).await
     }
 
+    /// Moves a key from one lease to another. Does nothing if the key is gone, or no longer has the first lease.
+    pub(super) async fn move_key(
+        &self,
+        key: Vec<u8>,
+        from: i64,
+        to: i64,
+    ) -> Result<(), StoreError> {
+        self.write(Lane::Other, Write::new(TxnRequest::move_key(key, from, to), None))
+            .await
+            .map(drop)
+    }
+
     /// Deletes a key, and returns whether there was one. Unlike a transaction, this works in a full database.
     pub(super) async fn delete(&self, key: &str) -> Result<bool, StoreError> {
         let request = DeleteRequest { key: key.into() };
@@ -148,11 +160,16 @@ impl Client {
         Ok(self.range(lane, request).await?.kvs.into_iter().next())
     }
 
-    /// Creates a lease, and returns its time to live, which may be longer than requested.
-    pub(super) async fn grant(&self, lane: Lane<'_>, id: i64, ttl: i64) -> Result<i64, StoreError> {
+    /// Creates a lease. Its time to live may be longer than requested.
+    pub(super) async fn grant(
+        &self,
+        lane: Lane<'_>,
+        id: i64,
+        ttl: i64,
+    ) -> Result<LeaseResponse, StoreError> {
         let request = GrantRequest { ttl, id };
         let owns = |request: &GrantRequest, reply: &LeaseResponse| reply.id == request.id;
-        Ok(self.unary(lane, "/etcdserverpb.Lease/LeaseGrant", request, owns).await?.ttl)
+        self.unary(lane, "/etcdserverpb.Lease/LeaseGrant", request, owns).await
     }
 
     /// Prolongs a lease, and returns whether it exists.

@@ -3,7 +3,7 @@
 //! | key below the prefix | what it is |
 //! | --- | --- |
 //! | `<lock>/<name>` | the entry of a claim |
-//! | `.leases/<id>` | the marker of a lease |
+//! | `.leases/<id>` | the marker of a session, named after its first lease |
 //! | `.done/<lock>` | the record of `once` |
 //!
 //! etcd can watch keys, but not leases. So each session has a *marker*: an empty key that is deleted with the lease.
@@ -12,13 +12,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 
 use super::client::{Client, random_lease_id};
 use super::connector::Connector;
-use super::error::is_login_stale;
+use super::election::Leases;
+use super::error::{is_lease_gone, is_login_stale};
 use super::keys::{AssignedKey, KeyNames};
-use super::messages::{PutRequest, RangeRequest};
+use super::messages::{LeaseResponse, PutRequest, RangeRequest};
 use super::txn::Request;
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::pool::Pool;
@@ -35,6 +37,9 @@ const MAX_KEYS: usize = 1_000;
 /// The same for a client with a login. For each key that is written, etcd checks the user's permission for all keys
 /// that its lease already has, so each lock would cost more than the one before.
 const MAX_KEYS_WITH_LOGIN: usize = 100;
+/// How many keys move to a new lease at a time. A manager may have thousands, which would otherwise fill the connection
+/// after each election, just when the calls that have waited for it arrive.
+const MAX_MOVES: usize = 64;
 /// The delay before the marker of a lease is watched again after an error. There is no hurry, because refreshes notice
 /// the end of the lease too.
 const WATCH_DELAY: Duration = Duration::from_millis(500);
@@ -48,12 +53,20 @@ pub(super) struct Etcd {
     pub(super) keys: Arc<KeyNames>,
     /// How many keys share a lease at most.
     pub(super) max_keys: usize,
+    /// Has [`MAX_MOVES`] permits, for all sessions together.
+    moves: Semaphore,
 }
 
 impl Etcd {
     pub(super) fn new(connector: Connector, prefix: String, manager_id: u64) -> Self {
         let max_keys = if connector.has_login { MAX_KEYS_WITH_LOGIN } else { MAX_KEYS };
-        Self { pool: Pool::new(connector), prefix, keys: KeyNames::new(manager_id), max_keys }
+        Self {
+            pool: Pool::new(connector),
+            prefix,
+            keys: KeyNames::new(manager_id),
+            max_keys,
+            moves: Semaphore::new(MAX_MOVES),
+        }
     }
 
     pub(super) async fn client(&self) -> Result<Arc<Client>, StoreError> {
@@ -93,28 +106,22 @@ impl Etcd {
         token: Token,
         keep: Duration,
     ) -> Result<bool, StoreError> {
-        let (lease, _) = self.grant(Lane::Release, keep).await?;
-        let put = PutRequest { key: key.into(), value: token.as_bytes().to_vec(), lease };
+        let lease = self.grant(Lane::Release, keep).await?.id;
+        let put = PutRequest::new(key, token.as_bytes(), lease);
         self.client().await?.release(key, token, Request::Put(put)).await
     }
 
-    /// Returns the key that is deleted when this lease ends.
-    fn marker(&self, lease: i64) -> String {
-        format!("{}/.leases/{lease:x}", self.prefix)
-    }
-
-    /// Creates a lease, and returns its id and its time to live. etcd may grant more time than was requested. A lease
-    /// whose reply is lost has no keys, and simply expires.
+    /// Creates a lease. etcd may grant more time than was requested. A lease whose reply is lost has no keys, and
+    /// simply expires.
     pub(super) async fn grant(
         &self,
         lane: Lane<'_>,
         ttl: Duration,
-    ) -> Result<(i64, Duration), StoreError> {
+    ) -> Result<LeaseResponse, StoreError> {
         let id = random_lease_id()?;
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX);
         let grant = |client: Arc<Client>| async move { client.grant(lane, id, seconds).await };
-        let granted = self.with_valid_login(grant).await?;
-        Ok((id, Duration::from_secs(granted.unsigned_abs())))
+        self.with_valid_login(grant).await
     }
 
     /// Sends a request that many calls wait for, and repeats it if its login has expired. The manager repeats each call
@@ -145,8 +152,7 @@ impl Etcd {
 }
 
 impl SessionBackend for Etcd {
-    /// The id of a lease.
-    type Handle = i64;
+    type Handle = Leases;
     type Name = AssignedKey;
 
     fn latency(&self) -> &Latency {
@@ -154,51 +160,70 @@ impl SessionBackend for Etcd {
     }
 
     /// The lease lasts a third longer, so that a lock that is taken between two refreshes has its whole ttl.
-    async fn begin(&self, ttl: Duration) -> Result<Session<i64>, StoreError> {
+    async fn begin(&self, ttl: Duration) -> Result<Session<Leases>, StoreError> {
         // Connects first, so that the time for it is not taken off the lease.
         self.client().await?;
         let sent = Clock::Machine.now();
-        let (lease, ttl) = self.grant(Lane::Renewal, ttl * 4 / 3).await?;
-        let put = PutRequest { key: self.marker(lease).into_bytes(), value: Vec::new(), lease };
-        let put = &put;
+        let granted = self.grant(Lane::Renewal, ttl * 4 / 3).await?;
+        let marker = format!("{}/.leases/{:x}", self.prefix, granted.id);
+        let put = &PutRequest::new(&marker, &[], granted.id);
         self.with_valid_login(|client| async move { client.put(Lane::Renewal, put.clone()).await })
             .await?;
-        Ok(Session::new(lease, ttl, sent))
+        let lifetime = Duration::from_secs(granted.ttl.unsigned_abs());
+        Ok(Session::new(Leases::new(marker, &granted), lifetime, sent))
     }
 
-    /// A keep-alive alone proves too little. Old versions of etcd confirm it for a lease that was revoked, and a leader
-    /// that has lost its majority goes on confirming for a while. So the marker is read as well, which needs a
-    /// majority. The list of the lease's keys then shows which entries still exist.
-    async fn refresh(&self, session: &Session<i64>) -> Result<Option<HashSet<String>>, StoreError> {
-        let lease = session.handle;
+    async fn refresh(
+        &self,
+        session: &Session<Leases>,
+    ) -> Result<Option<HashSet<String>>, StoreError> {
+        let leases = &session.handle;
         let client = self.pool.connection_within(session.patience()).await?;
-        if !client.keep_alive(lease).await? {
-            return Ok(None);
+        let mut refreshed = leases.refresh(&client).await?;
+        // A former leader revokes a lease no sooner than a lifetime after the last refresh that it saw, and the keys
+        // usually move long before that. If less than half of that time is left, they should move before the holders
+        // get more time. The wait is short, because a late renewal loses the lock for certain.
+        let is_urgent = !session.shortfall(session.lifetime / 2).is_zero();
+        if is_urgent && refreshed.as_ref().is_some_and(|refreshed| refreshed.is_at_risk) {
+            let _ = timeout(session.lifetime / 10, leases.move_ended.notified()).await;
+            refreshed = leases.refresh(&client).await?;
         }
-        let marker = self.marker(lease);
-        let read = client.first(Lane::Renewal, RangeRequest::one(&marker));
-        let (Some(keys), Some(_)) = tokio::try_join!(client.keys_of(lease), read)? else {
-            return Ok(None);
-        };
-        let keys = keys.into_iter().filter_map(|key| String::from_utf8(key).ok());
-        Ok(Some(keys.filter(|key| *key != marker).collect()))
+        Ok(refreshed.map(|refreshed| refreshed.entries))
     }
 
-    async fn ended(&self, session: &Session<i64>) {
-        while let Err(error) = self.wait_until_deleted(&self.marker(session.handle)).await {
+    /// Makes one attempt for each refresh that asks for it, so a failed move needs no timer of its own.
+    async fn follow_election(&self, session: &Session<Leases>) -> Result<(), StoreError> {
+        let leases = &session.handle;
+        leases.move_needed.notified().await;
+        let move_keys =
+            |client: Arc<Client>| async move { leases.move_keys(&client, &self.moves).await };
+        let moved = self.with_valid_login(move_keys).await;
+        if moved.as_ref().is_err_and(is_lease_gone) {
+            session.end();
+        }
+        leases.move_ended.notify_waiters();
+        moved
+    }
+
+    async fn ended(&self, session: &Session<Leases>) {
+        while let Err(error) = self.wait_until_deleted(&session.handle.marker).await {
             tracing::debug!(%error, "the watch of a session is interrupted");
             sleep(WATCH_DELAY).await;
         }
     }
 
-    async fn find(&self, _: &Session<i64>, key: &str) -> Result<Option<(Token, i64)>, StoreError> {
+    async fn find(
+        &self,
+        _: &Session<Leases>,
+        key: &str,
+    ) -> Result<Option<(Token, i64)>, StoreError> {
         let found = self.client().await?.first(Lane::Other, RangeRequest::one(key)).await?;
         Ok(found.and_then(|found| Some((found.token()?, found.create_revision))))
     }
 
     async fn delete(
         &self,
-        _: &Session<i64>,
+        _: &Session<Leases>,
         key: &str,
         token: Token,
         revision: Option<i64>,

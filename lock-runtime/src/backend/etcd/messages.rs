@@ -14,6 +14,9 @@ use crate::token::Token;
 pub(super) struct Header {
     #[prost(int64, tag = "3")]
     pub(super) revision: i64,
+    /// Grows with each election.
+    #[prost(uint64, tag = "4")]
+    pub(super) term: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -123,6 +126,15 @@ pub(super) struct PutRequest {
     pub(super) value: Vec<u8>,
     #[prost(int64, tag = "3")]
     pub(super) lease: i64,
+    /// Keeps the value that the key has.
+    #[prost(bool, tag = "5")]
+    pub(super) ignore_value: bool,
+}
+
+impl PutRequest {
+    pub(super) fn new(key: &str, value: &[u8], lease: i64) -> Self {
+        Self { key: key.into(), value: value.into(), lease, ignore_value: false }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -148,11 +160,19 @@ pub(super) struct GrantRequest {
 /// The reply to a grant, and to a keep-alive.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct LeaseResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<Header>,
     #[prost(int64, tag = "2")]
     pub(super) id: i64,
     /// In seconds; zero or less if there is no such lease.
     #[prost(int64, tag = "3")]
     pub(super) ttl: i64,
+}
+
+impl LeaseResponse {
+    pub(super) fn term(&self) -> u64 {
+        self.header.as_ref().map_or(0, |header| header.term)
+    }
 }
 
 /// The request of a keep-alive.

@@ -124,8 +124,7 @@ impl Records {
         let lease = self.lease_of(self.reserve(record.keep)).await?;
         let client = self.etcd.client().await?;
         let (record_key, value_key) = self.keys(key);
-        let put =
-            |key: String, value: &[u8]| PutRequest { key: key.into(), value: value.into(), lease };
+        let put = |key: String, value: &[u8]| PutRequest::new(&key, value, lease);
         let Some(value) = &record.value else {
             return client.put(Lane::WriteRecord, put(record_key, &[])).await;
         };
@@ -137,7 +136,7 @@ impl Records {
     async fn lease_of(&self, Bucket { lease, end, .. }: Bucket) -> Result<i64, StoreError> {
         let grant = || {
             let etcd = Arc::clone(&self.etcd);
-            async move { Ok(etcd.grant(Lane::Release, end - Clock::Machine.now()).await?.0) }
+            async move { Ok(etcd.grant(Lane::Release, end - Clock::Machine.now()).await?.id) }
         };
         match lease.value() {
             Some(lease) => Ok(lease),

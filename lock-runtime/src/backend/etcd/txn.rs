@@ -26,6 +26,15 @@ impl TxnRequest {
         Self { compare, success: operations([request]), failure: Vec::new() }
     }
 
+    /// Attaches a key to the lease `to`, but only if it still has the lease `from`. Otherwise, a late request could take
+    /// the key away from a newer lease, or from that of its `min_hold`.
+    pub(super) fn move_key(key: Vec<u8>, from: i64, to: i64) -> Self {
+        let put = PutRequest { key: key.clone(), value: Vec::new(), lease: to, ignore_value: true };
+        let expected = Some(Expected::Lease(from));
+        let compare = vec![Compare { target: 4, key, expected, range_end: Vec::new() }];
+        Self { compare, success: operations([Request::Put(put)]), failure: Vec::new() }
+    }
+
     /// Executes `request` if the directory of a lock has no keys, and `or_else` if it has.
     pub(super) fn if_free(directory: &str, request: Request, or_else: Vec<Request>) -> Self {
         let key = directory.into();
@@ -74,12 +83,12 @@ fn operations(requests: impl IntoIterator<Item = Request>) -> Vec<Operation> {
 /// The condition that a property of a key equals the expected one.
 #[derive(Clone, PartialEq, Message)]
 struct Compare {
-    /// 1: the revision of the creation, 3: the value.
+    /// 1: the revision of the creation, 3: the value, 4: the lease.
     #[prost(int32, tag = "2")]
     target: i32,
     #[prost(bytes = "vec", tag = "3")]
     key: Vec<u8>,
-    #[prost(oneof = "Expected", tags = "5, 7")]
+    #[prost(oneof = "Expected", tags = "5, 7, 8")]
     expected: Option<Expected>,
     /// If it is set, the condition applies to all keys of the range.
     #[prost(bytes = "vec", tag = "64")]
@@ -93,6 +102,8 @@ enum Expected {
     CreateRevision(i64),
     #[prost(bytes = "vec", tag = "7")]
     Value(Vec<u8>),
+    #[prost(int64, tag = "8")]
+    Lease(i64),
 }
 
 #[derive(Clone, PartialEq, Message)]

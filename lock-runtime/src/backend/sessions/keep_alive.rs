@@ -26,6 +26,7 @@ const REFRESH_RETRY_DELAY: Duration = Duration::from_millis(100);
 struct Failures {
     store: String,
     refreshes: Throttle,
+    elections: Throttle,
     deletions: Throttle,
 }
 
@@ -33,6 +34,12 @@ impl Failures {
     fn refresh(&self, error: &StoreError) {
         if self.refreshes.allows() {
             tracing::warn!(store = self.store, %error, "a session was not refreshed, and may expire");
+        }
+    }
+
+    fn election(&self, error: &StoreError) {
+        if self.elections.allows() {
+            tracing::warn!(store = self.store, %error, "a session was not moved after an election");
         }
     }
 
@@ -48,6 +55,7 @@ pub(super) async fn run<B: SessionBackend>(sessions: Arc<Sessions<B>>, store: &s
     let failures = Arc::new(Failures {
         store: store.to_owned(),
         refreshes: Throttle::default(),
+        elections: Throttle::default(),
         deletions: Throttle::default(),
     });
     let adopt_sessions = async {
@@ -81,7 +89,17 @@ async fn supervise<B: SessionBackend>(
     failures: &Failures,
     alarm: &Alarm,
 ) {
+    let follow_elections = async {
+        loop {
+            if let Err(error) =
+                Patience::unlimited().scope(sessions.backend.follow_election(session)).await
+            {
+                failures.election(&error);
+            }
+        }
+    };
     tokio::select! {
+        () = follow_elections => {}
         _ = session.until_end(refresh_until_idle(sessions, session, failures)) => {}
         () = sessions.backend.ended(session) => session.end(),
     }

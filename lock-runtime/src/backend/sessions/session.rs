@@ -9,6 +9,7 @@
 
 use std::collections::HashSet;
 use std::fmt::Debug;
+use std::future::pending;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -52,6 +53,15 @@ pub(crate) trait SessionBackend: Debug + Send + Sync + 'static {
         &self,
         session: &Session<Self::Handle>,
     ) -> impl Future<Output = Result<Option<HashSet<String>>, StoreError>> + Send;
+
+    /// Waits for an election, and then moves a session out of the reach of the former leader. It is called again
+    /// whenever it returns. ZooKeeper does not need this, because its servers ignore a former leader.
+    fn follow_election(
+        &self,
+        _session: &Session<Self::Handle>,
+    ) -> impl Future<Output = Result<(), StoreError>> + Send {
+        pending()
+    }
 
     /// Waits until the server has ended a session.
     fn ended(&self, session: &Session<Self::Handle>) -> impl Future<Output = ()> + Send;
