@@ -71,7 +71,6 @@ pub use attribute::private as __private;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals {
-    #[cfg(feature = "redis")]
     pub use crate::backend::redis::reply::{Acquisition, NodeEpoch};
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub use crate::backend::sessions::blockers::Blockers;
@@ -79,13 +78,11 @@ pub mod internals {
     pub use crate::simulated::{seed_random_bits, set_wall_clock};
 
     /// Reads the reply of a script that acquires a lock.
-    #[cfg(feature = "redis")]
     pub fn read_acquisition(reply: &redis::Value) -> Result<Acquisition, crate::store::StoreError> {
         Acquisition::read(reply)
     }
 
     /// Reads the reply of a script that releases or confirms a lock.
-    #[cfg(feature = "redis")]
     pub fn read_owned(
         reply: &redis::Value,
     ) -> Result<crate::store::Owned, crate::store::StoreError> {
@@ -104,18 +101,15 @@ pub mod internals {
         pub use crate::lease::renewal::{Action, Event, LeaseState};
         pub use crate::lease::terms::{Terms, validity};
     }
-    #[cfg(feature = "redis")]
     pub mod quorum {
         pub use crate::backend::redis::redlock::quorum::{Action, Event, Round, quorum};
     }
-    #[cfg(feature = "redis")]
     pub mod scripts {
         pub use crate::backend::redis::leases::RENEW;
         pub use crate::backend::redis::queue::lua::{
             ACQUIRE, GROUP_ACQUIRE, GROUP_RELEASE, GROUP_RENEW, GROUP_UNLOCK, RELEASE, UNLOCK,
         };
     }
-    #[cfg(feature = "redis")]
     pub mod waiter {
         pub use crate::backend::waiter::{Message, Queued, WaitTerms, Waiter};
     }
