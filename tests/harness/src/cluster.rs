@@ -77,8 +77,10 @@ impl Cluster {
         }
         for master in 0..MASTERS {
             let share = |number: usize| usize::from(SLOTS) * number / MASTERS;
-            let (first, last) = (share(master), share(master + 1) - 1);
-            cluster.run(master, &format!("CLUSTER ADDSLOTSRANGE {first} {last}")).await;
+            // Redis 6 has no `ADDSLOTSRANGE`.
+            let slots: Vec<_> =
+                (share(master)..share(master + 1)).map(|slot| slot.to_string()).collect();
+            cluster.run(master, &format!("CLUSTER ADDSLOTS {}", slots.join(" "))).await;
         }
         for replica in MASTERS..cluster.nodes.len() {
             let master = cluster.ids[replica - MASTERS].clone();

@@ -175,9 +175,15 @@ impl Server {
     /// acknowledge its copy of the data a second before it receives further writes.
     pub(crate) async fn is_replicated(&self, replicas: usize) -> bool {
         let Ok(mut connection) = self.try_connection().await else { return false };
+        // A write that needs no key. Redis 6 has no functions, and later versions do not replicate scripts.
+        let functions = redis::cmd("FUNCTION").arg("LIST").exec_async(&mut connection).await;
+        let is_redis_6 =
+            functions.is_err_and(|error| error.to_string().contains("unknown command"));
+        let write: &[&str] =
+            if is_redis_6 { &["SCRIPT", "LOAD", "return"] } else { &["FUNCTION", "FLUSH"] };
         let mut written = redis::pipe();
         for _ in 0..2 {
-            written.cmd("FUNCTION").arg("FLUSH").ignore(); // a write that needs no key
+            written.cmd(write[0]).arg(&write[1..]).ignore();
             written.cmd("WAIT").arg(replicas).arg(1_000);
         }
         let acknowledged = written.query_async::<[usize; 2]>(&mut connection).await;
