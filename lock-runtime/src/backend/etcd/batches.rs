@@ -70,8 +70,8 @@ impl Transport for Batches {
     /// A batch has at most one claim for each lock. etcd evaluates all conditions before the first change, so two
     /// claims would both find the lock free.
     ///
-    /// Releases and claims travel apart. A full database refuses a transaction that creates a key, and the releases in
-    /// it would fail too.
+    /// Claims, deletions and moves to another lease all travel apart. A full database refuses a transaction that has a
+    /// put, and the deletions in it would fail too. A claim and a move could write the same key, which etcd forbids.
     fn joins(&self, batch: &[Operation], next: &Operation) -> bool {
         let Operation::Write(next, _) = next else { return true };
         let mut writes = batch.iter().filter_map(|operation| match operation {
@@ -80,6 +80,7 @@ impl Transport for Batches {
         });
         let is_compatible = |write: &Write| {
             write.creation.is_some() == next.creation.is_some()
+                && write.txn.has_put() == next.txn.has_put()
                 && write.txn.subject() != next.txn.subject()
         };
         let bytes: usize = writes.clone().map(|write| write.bytes).sum();

@@ -13,7 +13,7 @@
 
 use std::collections::HashSet;
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::try_join_all;
@@ -51,20 +51,22 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) id: i64,
-    /// The term in which the lease was created.
+    /// The last term that was seen before the lease was requested. The term in the reply could be too new: a leader may
+    /// create the lease and then hang, and the follower replies after the election.
     term: u64,
-    is_outdated: AtomicBool,
+    /// The term that the last refresh of this lease has seen.
+    seen_term: AtomicU64,
 }
 
 impl Lease {
     fn new(id: i64, term: u64) -> Arc<Self> {
-        Arc::new(Self { id, term, is_outdated: AtomicBool::new(false) })
+        Arc::new(Self { id, term, seen_term: AtomicU64::new(term) })
     }
 }
 
 impl Leases {
-    pub(super) fn new(marker: String, granted: &LeaseResponse) -> Self {
-        let current = Lease::new(granted.id, granted.term());
+    pub(super) fn new(marker: String, granted: &LeaseResponse, term: u64) -> Self {
+        let current = Lease::new(granted.id, term);
         Self {
             marker,
             ttl: granted.ttl,
@@ -114,9 +116,10 @@ impl Leases {
             keys.extend(client.keys_of(newest).await?.unwrap_or_default());
         }
 
+        let term = found.header.unwrap_or_default().term;
+        current.seen_term.store(term, Ordering::Relaxed);
         // Any change counts, because a restore from a backup resets the term.
-        let is_outdated = found.header.unwrap_or_default().term != current.term;
-        current.is_outdated.fetch_or(is_outdated, Ordering::Relaxed);
+        let is_outdated = term != current.term;
         if is_outdated || !others.is_empty() {
             self.move_needed.notify_one();
         }
@@ -124,6 +127,7 @@ impl Leases {
         Ok(Some(Refreshed {
             entries: keys.filter(|key| *key != self.marker).collect(),
             is_at_risk: is_outdated || marker.lease != current.id,
+            term,
         }))
     }
 
@@ -134,8 +138,9 @@ impl Leases {
         client: &Client,
         permits: &Semaphore,
     ) -> Result<(), StoreError> {
-        if self.current().is_outdated.load(Ordering::Relaxed) {
-            self.replace_current(client).await?;
+        let term = self.current().seen_term.load(Ordering::Relaxed);
+        if term != self.current().term {
+            self.replace_current(client, term).await?;
         }
         let target = self.current().id;
         let describe = |lease: &Arc<Lease>| (lease.id, Arc::strong_count(lease) > 1);
@@ -162,15 +167,15 @@ impl Leases {
         Ok(())
     }
 
-    async fn replace_current(&self, client: &Client) -> Result<(), StoreError> {
+    async fn replace_current(&self, client: &Client, term: u64) -> Result<(), StoreError> {
         // Refreshes include the new lease from before its creation. If the reply is late, it could otherwise expire
         // sooner than the refreshes of the old lease have promised to the holders.
         let id = random_lease_id()?;
-        lock(&self.state).others.push(Lease::new(id, 0));
+        lock(&self.state).others.push(Lease::new(id, term));
         let granted = client.grant(Lane::Renewal, id, self.ttl).await;
         let mut state = lock(&self.state);
         state.others.retain(|lease| lease.id != id);
-        let old = mem::replace(&mut state.current, Lease::new(id, granted?.term()));
+        let old = mem::replace(&mut state.current, Lease::new(granted?.id, term));
         state.others.push(old);
         Ok(())
     }
@@ -182,6 +187,7 @@ pub(super) struct Refreshed {
     pub(super) entries: HashSet<String>,
     /// Whether some keys still have a lease that a former leader knows.
     pub(super) is_at_risk: bool,
+    pub(super) term: u64,
 }
 
 /// Prolongs leases, and returns the keys of those that exist.

@@ -9,7 +9,7 @@
 //! etcd can watch keys, but not leases. So each session has a *marker*: an empty key that is deleted with the lease.
 
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -29,6 +29,7 @@ use crate::backend::sessions::names::encode_key;
 use crate::backend::sessions::session::{Session, SessionBackend};
 use crate::clock::lease::Clock;
 use crate::store::StoreError;
+use crate::sync::lock;
 use crate::token::Token;
 
 /// How many keys share a lease at most. etcd deletes them in one step when the lease ends, and other writes wait
@@ -55,6 +56,8 @@ pub(super) struct Etcd {
     pub(super) max_keys: usize,
     /// Has [`MAX_MOVES`] permits, for all sessions together.
     moves: Semaphore,
+    /// The term that the last refresh of any session has seen.
+    term: Mutex<Option<u64>>,
 }
 
 impl Etcd {
@@ -66,6 +69,7 @@ impl Etcd {
             keys: KeyNames::new(manager_id),
             max_keys,
             moves: Semaphore::new(MAX_MOVES),
+            term: Mutex::default(),
         }
     }
 
@@ -164,13 +168,16 @@ impl SessionBackend for Etcd {
         // Connects first, so that the time for it is not taken off the lease.
         self.client().await?;
         let sent = Clock::Machine.now();
+        let term_before = *lock(&self.term);
         let granted = self.grant(Lane::Renewal, ttl * 4 / 3).await?;
+        // Asking for the term first would cost the first lock a round trip.
+        let term = term_before.unwrap_or(granted.term());
         let marker = format!("{}/.leases/{:x}", self.prefix, granted.id);
         let put = &PutRequest::new(&marker, &[], granted.id);
         self.with_valid_login(|client| async move { client.put(Lane::Renewal, put.clone()).await })
             .await?;
         let lifetime = Duration::from_secs(granted.ttl.unsigned_abs());
-        Ok(Session::new(Leases::new(marker, &granted), lifetime, sent))
+        Ok(Session::new(Leases::new(marker, &granted, term), lifetime, sent))
     }
 
     async fn refresh(
@@ -179,16 +186,23 @@ impl SessionBackend for Etcd {
     ) -> Result<Option<HashSet<String>>, StoreError> {
         let leases = &session.handle;
         let client = self.pool.connection_within(session.patience()).await?;
-        let mut refreshed = leases.refresh(&client).await?;
+        let Some(refreshed) = leases.refresh(&client).await? else { return Ok(None) };
+        *lock(&self.term) = Some(refreshed.term);
         // A former leader revokes a lease no sooner than a lifetime after the last refresh that it saw, and the keys
-        // usually move long before that. If less than half of that time is left, they should move before the holders
-        // get more time. The wait is short, because a late renewal loses the lock for certain.
+        // usually move long before that. But after half a lifetime without a refresh, they should move before the
+        // holders get more time. The wait is short, because a late renewal loses the lock for certain.
         let is_urgent = !session.shortfall(session.lifetime / 2).is_zero();
-        if is_urgent && refreshed.as_ref().is_some_and(|refreshed| refreshed.is_at_risk) {
-            let _ = timeout(session.lifetime / 10, leases.move_ended.notified()).await;
-            refreshed = leases.refresh(&client).await?;
+        if is_urgent && refreshed.is_at_risk {
+            let after_move = async {
+                leases.move_ended.notified().await;
+                leases.refresh(&client).await
+            };
+            // If this fails, the first refresh has still prolonged the session.
+            if let Ok(Ok(again)) = timeout(session.lifetime / 10, after_move).await {
+                return Ok(again.map(|again| again.entries));
+            }
         }
-        Ok(refreshed.map(|refreshed| refreshed.entries))
+        Ok(Some(refreshed.entries))
     }
 
     /// Makes one attempt for each refresh that asks for it, so a failed move needs no timer of its own.

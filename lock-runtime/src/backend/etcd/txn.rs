@@ -57,6 +57,11 @@ impl TxnRequest {
         Self { compare: Vec::new(), success, failure }
     }
 
+    /// Whether the transaction writes a key if its condition holds.
+    pub(super) fn has_put(&self) -> bool {
+        self.success.iter().any(|operation| matches!(operation.request, Some(Request::Put(_))))
+    }
+
     /// The key or the directory that the condition is about.
     pub(super) fn subject(&self) -> Option<&[u8]> {
         self.compare.first().map(|compare| &*compare.key)
