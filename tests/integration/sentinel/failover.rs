@@ -68,7 +68,8 @@ async fn keeps_the_places_of_waiters_over_a_failover() {
     })
     .await;
     guard.release().await.unwrap();
-    let turns = turns.into_iter().map(async |turn| {
+    // Not an async closure, on which incremental builds with Rust 1.95 crash here.
+    let turns = turns.into_iter().map(|turn| async move {
         let (n, guard) = turn.await.unwrap();
         let fence = guard.fence().unwrap();
         guard.release().await.unwrap();
