@@ -182,8 +182,8 @@ impl Cluster {
             let first = u16::from_redis_value_ref(&range[0]).ok()?;
             let last = u16::from_redis_value_ref(&range[1]).ok()?;
             let node = |node: &redis::Value| {
-                let (_host, _port, id, ..): (String, u16, String, redis::Value) =
-                    FromRedisValue::from_redis_value_ref(node).ok()?;
+                // The host, the port and the id. Redis 7 adds a fourth field.
+                let id = String::from_redis_value_ref(node.as_sequence()?.get(2)?).ok()?;
                 self.ids.iter().position(|known| *known == id)
             };
             Some((first, last, range[2..].iter().map(node).collect::<Option<Vec<_>>>()?))
