@@ -46,6 +46,8 @@ async fn check(url: &str, load: impl AsyncFn() -> (u64, u64)) {
 
     let holder = LockManager::connect(url).await.unwrap();
     let guard = holder.lock("k").await.unwrap();
+    // The holder's manager connects its own thread in the background, and that must not count against the waiters.
+    sleep(ms(5_000)).await;
     let alone = load().await.1;
     let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
     let mut waiters = JoinSet::new();
@@ -65,7 +67,7 @@ async fn check(url: &str, load: impl AsyncFn() -> (u64, u64)) {
         "{WAITERS} waiters: {requests} requests per second, {connections} connections, all served in {:?}",
         released.elapsed()
     );
-    // A connection that was slow to reply may have been replaced.
+    // In etcd, the test's runtime and the manager's thread each have one connection for requests, and one for watches.
     assert!(requests <= 200 && connections <= 4);
 
     let held = stream::iter(0..LEASES)
