@@ -202,6 +202,14 @@ mod tests {
     }
 
     #[test]
+    fn takes_only_a_late_reply_off_the_delay_before_the_next_poll() {
+        let after = |round_trip| reply(1_500, Some(70), 3).after(MS * round_trip, MS * 1_000);
+        assert_eq!(after(999), reply(1_500, Some(70), 3));
+        assert_eq!(after(1_000), reply(500, Some(70), 3));
+        assert_eq!(after(2_000), reply(0, Some(70), 3));
+    }
+
+    #[test]
     fn polls_at_once_and_then_after_the_interval_with_jitter() {
         let interval = |seed| {
             let (mut waiter, start) = waiter(3_000, None, seed);
