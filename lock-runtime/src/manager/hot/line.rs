@@ -10,6 +10,7 @@
 //! moment, and the process would never reach the front. So the line then gets a *placeholder*: a request without a body
 //! or a deadline, which waits in the store for as long as the line has calls, and passes its grant to the first of
 //! them. A line begins without one, because the placeholder runs on another thread, which would slow down each run.
+//! The two public names for it say *proxy*.
 //!
 //! An application may keep a call's future without polling it. Two rules keep such a call from blocking the line:
 //!
@@ -80,7 +81,7 @@ pub enum Step<G> {
     /// Ask the store.
     Ask,
     /// Start a placeholder under this ticket. Then check in again.
-    StartPlaceholder(Ticket),
+    StartProxy(Ticket),
     /// Hold the lock under this grant.
     Take(G),
     /// Release this grant, which was passed to a call that is not polled. Then check in again.
@@ -121,7 +122,7 @@ impl<G> Line<G> {
         if self.placeholder == Placeholder::Needed {
             let placeholder = self.draw_ticket();
             self.placeholder = Placeholder::Asking(placeholder);
-            return Step::StartPlaceholder(placeholder);
+            return Step::StartProxy(placeholder);
         }
         self.note_asking(ticket, ttl, now);
         Step::Ask
@@ -176,7 +177,7 @@ impl<G> Line<G> {
     }
 
     /// Returns the placeholder if it has to leave the store's queue, because no call waits.
-    pub fn idle_placeholder(&self) -> Option<Ticket> {
+    pub fn idle_proxy(&self) -> Option<Ticket> {
         if let Placeholder::Asking(placeholder) = self.placeholder {
             self.calls.is_empty().then_some(placeholder)
         } else {
