@@ -27,11 +27,20 @@ async fn setup() -> (Etcd, LockManager, LockManager) {
     (etcd, locks, others)
 }
 
+/// Returns the ids of all leases.
+fn leases(etcd: &Etcd) -> Vec<String> {
+    etcd.ctl(&["lease", "list"]).lines().skip(1).map(str::to_owned).collect()
+}
+
+/// Returns a text that lists the keys of a lease.
+fn describe_lease(etcd: &Etcd, lease: &str) -> String {
+    etcd.ctl(&["lease", "timetolive", lease, "--keys"])
+}
+
 /// Revokes the lease of etcd that keeps a key.
 fn revoke_lease_of(etcd: &Etcd, key: &str) {
-    let leases = etcd.ctl(&["lease", "list"]);
-    for lease in leases.lines().skip(1) {
-        if etcd.ctl(&["lease", "timetolive", lease, "--keys"]).contains(key) {
+    for lease in &leases(etcd) {
+        if describe_lease(etcd, lease).contains(key) {
             etcd.ctl(&["lease", "revoke", lease]);
             return;
         }

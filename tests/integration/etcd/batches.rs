@@ -14,9 +14,7 @@ async fn take(locks: &LockManager, key: &str, count: usize) -> Vec<Result<LockGu
 
 /// Returns a text for each lease that lists its keys.
 pub(super) fn leases(etcd: &Etcd) -> Vec<String> {
-    let keys = |lease| etcd.ctl(&["lease", "timetolive", lease, "--keys"]);
-    let leases = etcd.ctl(&["lease", "list"]);
-    leases.lines().skip(1).map(keys).collect()
+    super::leases(etcd).iter().map(|lease| super::describe_lease(etcd, lease)).collect()
 }
 
 #[tokio::test]

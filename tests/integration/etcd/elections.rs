@@ -9,7 +9,7 @@ use harness::{Etcd, Mode, Proxy};
 use lock_runtime::LossCause;
 use tokio::time::{sleep, timeout};
 
-use super::{keys, setup};
+use super::{describe_lease, keys, leases, setup};
 use crate::support::{Capture, LONG_TTL, PATIENCE, connect, ms, take_turn, wait_until};
 
 /// Long enough for a lock to outlast the restart of its server on a busy machine.
@@ -21,12 +21,8 @@ async fn elect(etcd: &mut Etcd) {
     etcd.restart(0).await;
 }
 
-fn leases(etcd: &Etcd) -> Vec<String> {
-    etcd.ctl(&["lease", "list"]).lines().skip(1).map(str::to_owned).collect()
-}
-
 fn has_keys(etcd: &Etcd, lease: &str) -> bool {
-    etcd.ctl(&["lease", "timetolive", lease, "--keys"]).contains("lock-runtime/")
+    describe_lease(etcd, lease).contains("lock-runtime/")
 }
 
 async fn revoke_when_empty(etcd: &Etcd, leases: &[String]) {
@@ -123,6 +119,29 @@ async fn keeps_a_lock_that_cannot_move_while_the_database_is_full() {
 
     etcd.ctl(&["alarm", "disarm"]);
     revoke_when_empty(&etcd, &old).await;
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn limits_its_leases_while_moves_fail() {
+    let mut etcd = Etcd::start_alone(&[]).await;
+    let guard = connect(etcd.enable_logins()).await.lock("k").ttl(TTL).await.unwrap();
+    let as_root = |etcd: &Etcd, command: &str| {
+        etcd.ctl(&format!("--user=root:secret {command}").split(' ').collect::<Vec<_>>())
+    };
+    let count = |etcd: &Etcd| as_root(etcd, "lease list").lines().count() - 1;
+    as_root(&etcd, "role grant-permission app --prefix=true read lock-runtime/");
+
+    for leases in [2, 3] {
+        elect(&mut etcd).await;
+        wait_until("the session has a new lease", async || count(&etcd) == leases).await;
+    }
+    elect(&mut etcd).await;
+    guard.run(sleep(TTL)).await.unwrap();
+    assert_eq!(count(&etcd), 3);
+
+    as_root(&etcd, "role grant-permission app --prefix=true readwrite lock-runtime/");
+    wait_until("the move goes on", async || count(&etcd) == 4).await;
     guard.release().await.unwrap();
 }
 

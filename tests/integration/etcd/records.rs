@@ -19,8 +19,7 @@ async fn succeed(locks: &LockManager, key: String) {
 async fn shares_leases_and_lists_the_locks_around_records() {
     let (etcd, locks, _) = setup().await;
     stream::iter(0..1_001).for_each_concurrent(64, |key| succeed(&locks, key.to_string())).await;
-    let leases = etcd.ctl(&["lease", "list"]);
-    assert!(leases.starts_with("found 3 leases"), "one for locks, two for records: {leases}");
+    assert_eq!(super::leases(&etcd).len(), 3, "one for locks, two for records");
     let _held = locks.lock_all(["-", ".done", "0"]).await.unwrap();
     assert_eq!(locks.list("").await.unwrap().len(), 3);
     assert_eq!(locks.records("").await.unwrap().len(), 1_001, "more than one page");

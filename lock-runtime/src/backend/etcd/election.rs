@@ -25,6 +25,9 @@ use crate::backend::remote::sender::Lane;
 use crate::store::StoreError;
 use crate::sync::lock;
 
+/// With this many old leases, a session has to finish its move before it gets another lease.
+const MAX_OLD_LEASES: usize = 2;
+
 /// The leases of one session. It has more than one only after an election.
 #[derive(Debug)]
 pub(super) struct Leases {
@@ -111,6 +114,7 @@ impl Leases {
         let Some(marker) = found.kvs.first() else { return Ok(None) };
         let Some(listed) = listed else { return lease_is_gone() };
         keys.extend(listed);
+        // If a move has begun during this refresh, some keys may be on its new lease, and would be reported as lost.
         let newest = self.current().id;
         if newest != current.id {
             keys.extend(client.keys_of(newest).await?.unwrap_or_default());
@@ -140,8 +144,17 @@ impl Leases {
     ) -> Result<(), StoreError> {
         let term = self.current().seen_term.load(Ordering::Relaxed);
         if term != self.current().term {
+            // Each further lease costs every refresh a round trip, so they must not pile up while moves fail.
+            if lock(&self.state).others.len() >= MAX_OLD_LEASES {
+                self.empty_others(client, permits).await?;
+            }
             self.replace_current(client, term).await?;
         }
+        self.empty_others(client, permits).await
+    }
+
+    /// Moves the keys of all other leases to the current one, and forgets the leases that it finds empty.
+    async fn empty_others(&self, client: &Client, permits: &Semaphore) -> Result<(), StoreError> {
         let target = self.current().id;
         let describe = |lease: &Arc<Lease>| (lease.id, Arc::strong_count(lease) > 1);
         let others: Vec<(i64, bool)> = lock(&self.state).others.iter().map(describe).collect();

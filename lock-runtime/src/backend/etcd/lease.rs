@@ -170,7 +170,8 @@ impl SessionBackend for Etcd {
         let sent = Clock::Machine.now();
         let term_before = *lock(&self.term);
         let granted = self.grant(Lane::Renewal, ttl * 4 / 3).await?;
-        // Asking for the term first would cost the first lock a round trip.
+        // Before its first refresh, a manager knows no term, and takes the one in the reply. That term is too new only
+        // if the leader hangs during this very request, whereas asking first would cost every first lock a round trip.
         let term = term_before.unwrap_or(granted.term());
         let marker = format!("{}/.leases/{:x}", self.prefix, granted.id);
         let put = &PutRequest::new(&marker, &[], granted.id);
@@ -197,9 +198,11 @@ impl SessionBackend for Etcd {
                 leases.move_ended.notified().await;
                 leases.refresh(&client).await
             };
-            // If this fails, the first refresh has still prolonged the session.
-            if let Ok(Ok(again)) = timeout(session.lifetime / 10, after_move).await {
-                return Ok(again.map(|again| again.entries));
+            let again = timeout(session.lifetime / 10, after_move).await;
+            match again.unwrap_or_else(|_| Err(StoreError::no_reply())) {
+                Ok(again) => return Ok(again.map(|again| again.entries)),
+                // The first refresh has still prolonged the session.
+                Err(error) => tracing::debug!(%error, "the move of a session is not confirmed yet"),
             }
         }
         Ok(Some(refreshed.entries))
@@ -212,6 +215,8 @@ impl SessionBackend for Etcd {
         let move_keys =
             |client: Arc<Client>| async move { leases.move_keys(&client, &self.moves).await };
         let moved = self.with_valid_login(move_keys).await;
+        // A write is ordered after the creation of its lease. So unlike a refresh, it proves that the new lease has
+        // ended, and with it the keys that have moved.
         if moved.as_ref().is_err_and(is_lease_gone) {
             session.end();
         }
