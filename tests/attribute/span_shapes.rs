@@ -221,3 +221,18 @@ async fn keeps_an_unused_parameter_out_of_a_future_that_cannot_hold_it() {
     let events = in_span(&locks, skips_a_reference(7, "gift")).await;
     assert_eq!(events, ["acquired", "paid", "released"]);
 }
+
+#[redis_lock(key = "pay:7", ttl = "1h")]
+#[instrument(name = "pay")]
+fn ends_a_range(id: &u64) -> Pin<Box<dyn Future<Output = Paid> + '_>> {
+    Box::pin(async move {
+        assert!((&0..id).contains(&&3));
+        charge().await
+    })
+}
+
+#[tokio::test]
+async fn keeps_the_span_with_a_parameter_at_the_end_of_a_range() {
+    let events = in_span(&LockManager::in_memory(), ends_a_range(&7)).await;
+    assert_eq!(events, ["acquired", "paid", "released"]);
+}

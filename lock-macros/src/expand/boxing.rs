@@ -67,7 +67,8 @@ fn uses_variable(code: &Group, name: &Ident) -> bool {
         let before = mem::take(&mut operator);
         match token {
             TokenTree::Ident(ident) => {
-                ident.unraw() == *name && !before.ends_with('.') && !before.ends_with("::")
+                let is_member = before.ends_with('.') && !before.ends_with("..");
+                ident.unraw() == *name && !is_member && !before.ends_with("::")
             }
             TokenTree::Group(group) => uses_variable(&group, name),
             TokenTree::Punct(punct) => {
