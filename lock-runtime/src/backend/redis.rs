@@ -11,8 +11,8 @@
 //!
 //! - [`client`] has the connections to a server, and [`topology`] finds the server that keeps a key.
 //! - [`keys`] names the keys of a lock, and [`reply`] reads the replies of the scripts.
-//! - [`leases`] renews and releases on one server, [`fences`] has the inputs of the next fence, and [`inspect`] looks
-//!   locks up for operators.
+//! - [`leases`] renews on one server, and [`unanswered`] cleans up after an acquire without a reply.
+//! - [`fences`] has the inputs of the next fence, and [`inspect`] looks locks up for operators.
 //!
 //! One rule holds everywhere: a client holds a lock only while the key holds its token. Every renewal and release
 //! compares the token in the same atomic step, so a client whose lease has ended cannot touch the next holder's lock.
@@ -26,6 +26,7 @@ pub(crate) mod queue;
 pub(crate) mod redlock;
 pub(crate) mod reply;
 mod topology;
+mod unanswered;
 
 use std::sync::Arc;
 

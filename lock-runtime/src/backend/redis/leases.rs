@@ -1,12 +1,8 @@
-//! Renewing and releasing leases on one server, for both protocols.
-//!
-//! [`renew_all`] renews many leases in one round trip. [`release_after`] chooses the connection for a release, so that
-//! it does not overtake an acquire that is still on its way.
+//! Renewing leases on one server, for both protocols. [`renew_all`] renews many leases in one round trip.
 
 use std::time::Duration;
 
 use redis::Value;
-use tokio::time::timeout;
 
 use super::client::connection::Connection;
 use super::client::error::{ErrorReply as _, Reply, unexpected};
@@ -113,50 +109,4 @@ fn results_of(connection: &Connection, reply: Reply, leases: usize) -> Vec<Renew
     };
     let results = reply.and_then(|reply| connection.read(&reply, split));
     results.unwrap_or_else(|error| vec![Err(error); leases])
-}
-
-/// Releases a lock whose acquire may still be on its way, on the connection `unanswered`.
-///
-/// A server executes the commands of one connection in order, so a release there runs after the acquire, however late
-/// both are. On another connection it may run first, and the acquire then keeps the lock until its ttl is over. So
-/// another connection is only the fallback, for when the first one fails or is silent.
-pub(super) async fn release_after<C, R>(
-    unanswered: Option<Connection>,
-    connection: impl Fn() -> C,
-    release: impl Fn(Connection) -> R,
-) -> Result<Owned, StoreError>
-where
-    C: Future<Output = Result<Connection, StoreError>>,
-    R: Future<Output = Result<Owned, StoreError>>,
-{
-    let elsewhere = || async { release(connection().await?).await };
-    let Some(unanswered) = unanswered else { return elsewhere().await };
-    match (unanswered.is_usable(), unanswered.is_healthy()) {
-        (true, true) => {
-            if let Ok(owned) = release(unanswered).await {
-                return Ok(owned);
-            }
-        }
-        // The connection is silent. It may only be slow, with the acquire still to come, or dead, with the acquire long
-        // executed. Release on both to cover both cases. The silent one gets just enough time to send, because waiting
-        // for its reply would hold up the caller for a whole timeout.
-        (true, false) => {
-            let behind_acquire = timeout(unanswered.latency().timeout() / 4, release(unanswered));
-            return match tokio::join!(behind_acquire, elsewhere()) {
-                (Ok(Ok(Owned::Yes)), _) => Ok(Owned::Yes),
-                // The connection has ended after all, so a second release is needed, for the reason below.
-                (Ok(Err(_)), Ok(Owned::No)) => elsewhere().await,
-                (_, released) => released,
-            };
-        }
-        (false, _) => {}
-    }
-    // The connection has ended, perhaps with its runtime, but the acquire may still lie unread in the server's socket.
-    // A server that is behind reads its sockets in any order, so this release may come first and find nothing. It
-    // normally reads from all of them before it replies, so a second release comes after the acquire. An acquire that
-    // is later still, as can happen with `io-threads`, keeps the lock until its ttl is over.
-    match elsewhere().await? {
-        Owned::No => elsewhere().await,
-        owned => Ok(owned),
-    }
 }

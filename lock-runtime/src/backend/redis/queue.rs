@@ -59,6 +59,7 @@ use super::keys::{Keys, key_error};
 use super::reply::NodeEpoch;
 use super::topology::monitor::Monitor;
 use super::topology::router::Router;
+use super::unanswered::RepeatedReleases;
 use crate::background::Throttle;
 use crate::key::Key;
 use crate::store::{
@@ -80,6 +81,7 @@ pub(super) struct QueueStore {
     monitor: Monitor,
     failed_probes: Throttle,
     pending: Arc<PendingAcquires>,
+    repeated: RepeatedReleases<Release>,
     contention: Contention,
     shard_probe: ShardProbe,
     /// Whether a push message can prove a grant. Otherwise the waiter confirms it with a poll.
@@ -112,6 +114,7 @@ impl QueueStore {
             monitor: Monitor::default(),
             failed_probes: Throttle::default(),
             pending,
+            repeated: RepeatedReleases::new(),
             contention: Contention::new(),
             shard_probe: ShardProbe::default(),
             trusts_messages,
@@ -212,7 +215,8 @@ impl Store for QueueStore {
     fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {
         Box::pin(async {
             // No lock is at risk yet, and the first probe reports a failure that lasts.
-            tokio::join!(self.router.follow(), self.monitor.check(&self.router, drop));
+            let check = self.monitor.check(&self.router, drop);
+            tokio::join!(self.router.follow(), check, self.repeat_releases());
         })
     }
 

@@ -300,7 +300,7 @@ impl Store for Redlock {
         Box::pin(async {
             Replies::to(&self.nodes, |_, node| node.start()).detach();
             let attend = |(_, node): (_, Arc<Node>)| {
-                join(Arc::clone(&node).ping_while_silent(), node.repeat_missed_releases())
+                join(Arc::clone(&node).ping_while_silent(), node.repeat_releases())
             };
             join_all(self.nodes.iter().map(attend)).await;
         })

@@ -12,8 +12,8 @@ use super::{QueueStore, RELEASE, UNLOCK, group};
 use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::script::{Call, millis};
 use crate::backend::redis::keys::{self, Keys};
-use crate::backend::redis::leases::release_after;
 use crate::backend::redis::reply::owned;
+use crate::backend::redis::unanswered::release_after;
 use crate::backend::remote::sender::Lane;
 use crate::store::{Limit, Owned, Release, Standing, StoreError};
 
@@ -62,7 +62,14 @@ impl QueueStore {
             connection.read(&script.call(&connection, Lane::Release, call).await?.reply, owned)
         };
         let release_on = |connection| self.router.send(key, connection, request);
-        release_after(unanswered, || self.router.connection(key), release_on).await
+        let repeat_later = || self.repeated.add(&self.name, release.clone());
+        release_after(unanswered, || self.router.connection(key), release_on, repeat_later).await
+    }
+
+    /// Repeats the releases that may have overtaken their acquire. Runs on the manager's own thread, until it ends.
+    pub(super) async fn repeat_releases(&self) {
+        let send = |release: Release| async move { self.release_by_script(None, &release).await };
+        self.repeated.run(&self.name, send).await;
     }
 
     /// Returns the arguments of `lua/release.lua`, or of `lua/group/release.lua`.

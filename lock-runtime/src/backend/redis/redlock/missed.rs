@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::pending::ReleaseOrder;
-use crate::store::StoreError;
+use crate::store::{Owned, StoreError};
 use crate::sync::lock;
 
 /// How many releases are kept for one server. While the server is down, it misses every release, so the list can fill
@@ -43,7 +43,7 @@ impl MissedReleases {
     }
 
     /// Repeats the releases with `release`. Runs on the manager's own thread, until it ends.
-    pub(super) async fn repeat<F: Future<Output = Result<(), StoreError>>>(
+    pub(super) async fn repeat<F: Future<Output = Result<Owned, StoreError>>>(
         &self,
         release: impl Fn(Arc<ReleaseOrder>) -> F,
     ) {

@@ -27,8 +27,9 @@ use crate::backend::redis::client::{Pool, SingleFlight};
 use crate::backend::redis::fences::Floor;
 use crate::backend::redis::inspect::{self, Content};
 use crate::backend::redis::keys;
-use crate::backend::redis::leases::{self, RenewReply, release_after};
+use crate::backend::redis::leases::{self, RenewReply};
 use crate::backend::redis::reply::{Acquisition, owned};
+use crate::backend::redis::unanswered::{RepeatedReleases, release_after};
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::silence::Silence;
 use crate::background::Throttle;
@@ -144,6 +145,7 @@ pub(super) struct Node {
     /// The server process that replied last.
     last: Mutex<Option<LastServer>>,
     missed: MissedReleases,
+    repeated: RepeatedReleases<Arc<ReleaseOrder>>,
     pub(super) silence: Silence,
     failures: Throttle,
 }
@@ -163,6 +165,7 @@ impl Node {
             floor: Floor::new(fence_floor),
             last: Mutex::new(None),
             missed: MissedReleases::default(),
+            repeated: RepeatedReleases::new(),
             silence: Silence::default(),
             failures: Throttle::default(),
         }
@@ -352,23 +355,26 @@ impl Node {
         released.inspect_err(|error| self.warn(error))
     }
 
-    /// Repeats the releases that have failed on this server. Runs on the manager's own thread, until it ends.
-    pub(super) async fn repeat_missed_releases(self: Arc<Self>) {
+    /// Repeats the releases that have failed on this server, or may have overtaken their acquire. Runs on the manager's
+    /// own thread, until it ends.
+    pub(super) async fn repeat_releases(self: Arc<Self>) {
         let node = &self;
         let send = |order: Arc<ReleaseOrder>| async move {
             let released = async { release(node.pool.connection().await?, &order).await };
-            released.await.map(drop).inspect_err(|error| node.warn(error))
+            released.await.inspect_err(|error| node.warn(error))
         };
-        self.missed.repeat(send).await;
+        tokio::join!(self.missed.repeat(send), self.repeated.run(&self.name, send));
     }
 
     async fn send_release(
         &self,
-        order: &ReleaseOrder,
+        order: &Arc<ReleaseOrder>,
         unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, order);
-        let error = match release_after(unanswered, || self.pool.connection(), request).await {
+        let repeat_later = || self.repeated.add(&self.name, Arc::clone(order));
+        let released = release_after(unanswered, || self.pool.connection(), request, repeat_later);
+        let error = match released.await {
             Err(error) if error.is_disconnected() || error.is(&Cause::Stale) => error,
             released => return released,
         };
