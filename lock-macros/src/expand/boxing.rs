@@ -41,7 +41,8 @@ pub(super) fn box_future(block: &Group, func: &Func) -> TokenStream {
         !fits_into_future(param, block, func) && func.attrs.iter().any(|attr| records(attr, param))
     };
     if func.attrs.iter().any(may_wrap) && !func.params().iter().any(blocks_wrapping) {
-        // This `allow` is an error under a `forbid`, which is why it is not the form for all functions.
+        // This `allow` is an error under `forbid(clippy::implicit_return)`, so a function gets this form
+        // only if another attribute may wrap its future.
         quote_spanned!(site=> #[allow(clippy::implicit_return)] #future)
     } else {
         quote_spanned!(site=> return #future;)

@@ -30,8 +30,8 @@ pub(crate) struct Patience {
     failing_since: Cell<Option<Instant>>,
     /// The last server that has kept the caller waiting.
     server: RefCell<Option<Arc<dyn SlowServer>>>,
-    /// The largest [`allowance`] in this outage. The first quick reply after a failover lowers that of the server, which
-    /// would fail a caller that has waited under it, just when it could be served.
+    /// The largest [`allowance`] in this outage. The server's allowance can drop with the first quick reply after a
+    /// failover. If the caller's dropped too, its deadline could pass just when the store works again.
     allowance: Cell<Duration>,
 }
 

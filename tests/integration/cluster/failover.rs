@@ -131,7 +131,7 @@ async fn grows_fences_over_an_old_connection_to_a_master() {
     assert!(draw_fence(locks.lock("k").wait(PATIENCE)).await > fence);
 }
 
-/// One after the other, two forgotten connections would use up both tries of a listing.
+/// A listing has two tries. If it scanned the masters one after another, two dead connections would use up both.
 #[tokio::test]
 async fn scans_the_other_masters_while_one_is_silent() {
     let cluster = Cluster::start_with(|server| server.config("cluster-node-timeout 15000")).await;

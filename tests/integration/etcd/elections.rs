@@ -145,7 +145,7 @@ async fn limits_its_leases_while_moves_fail() {
     guard.release().await.unwrap();
 }
 
-/// By the time of this renewal, the lease is close to its end for a leader that has hung since the grant.
+/// The renewal comes so late that a leader that had hung since the grant would soon consider the lease expired.
 #[tokio::test]
 async fn moves_a_lock_before_it_confirms_a_renewal_after_a_long_silence() {
     let ttl = TTL * 2;

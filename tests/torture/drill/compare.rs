@@ -32,7 +32,8 @@ const WORKERS: usize = 2;
 const WARM_UP: Duration = Duration::from_secs(9);
 /// A fault that held locks and waiting calls should survive. If it were near their limits, chance would decide.
 const SHORT: Duration = Duration::from_secs(2);
-/// A stall that raises the limit for replies above the five seconds of an outage that calls tolerate.
+/// A stall that raises the time limit for replies to about seven seconds. That is longer than the five seconds for
+/// which calls tolerate an outage.
 const STALL: Duration = millis(3_500);
 /// A fault that outlasts the workers' ttl.
 const LONG: Duration = Duration::from_secs(16);

@@ -46,7 +46,8 @@ pub(super) struct Leases {
 struct State {
     /// The lease for new keys.
     current: Arc<Lease>,
-    /// The leases that are kept alive until they are empty, the oldest first.
+    /// The old leases, oldest first, which are kept alive until they are empty. While a new lease is being created, it
+    /// is listed here too, at the end.
     others: Vec<Arc<Lease>>,
 }
 
@@ -101,8 +102,9 @@ impl Leases {
             if others.is_empty() && self.current().id == current.id {
                 return Ok(None);
             }
-            // During a move, this proves nothing. The keys may have left the lease, or it may be so new that only a
-            // follower has created it yet. The next refresh or move shows whether the session has ended.
+            // During a move, a missing lease does not prove that the session has ended. Its keys may have moved to a
+            // newer lease, or a follower may have applied its creation before the leader. The next refresh or move
+            // shows whether the session has ended.
             self.move_needed.notify_one();
             Err(StoreError::unknown("a lease was not found while the session moved to a new one"))
         };
@@ -135,8 +137,8 @@ impl Leases {
         }))
     }
 
-    /// Replaces an outdated lease, and moves all keys to the current one. Each write takes one of the `permits`.
-    /// After a failure, the next call continues where this one has stopped.
+    /// Replaces an outdated lease, and moves all keys to the current one. Each key except the marker takes one of the
+    /// `permits` while it moves. After a failure, the next call continues where this one has stopped.
     pub(super) async fn move_keys(
         &self,
         client: &Client,
@@ -144,7 +146,8 @@ impl Leases {
     ) -> Result<(), StoreError> {
         let term = self.current().seen_term.load(Ordering::Relaxed);
         if term != self.current().term {
-            // Each further lease costs every refresh a round trip, so they must not pile up while moves fail.
+            // Each further lease costs every refresh a round trip, so they must not pile up while moves fail. The price
+            // is that these keys move twice, because the current lease is outdated too.
             if lock(&self.state).others.len() >= MAX_OLD_LEASES {
                 self.empty_others(client, permits).await?;
             }
@@ -181,8 +184,8 @@ impl Leases {
     }
 
     async fn replace_current(&self, client: &Client, term: u64) -> Result<(), StoreError> {
-        // Refreshes include the new lease from before its creation. If the reply is late, it could otherwise expire
-        // sooner than the refreshes of the old lease have promised to the holders.
+        // Register the new lease before requesting it, so that refreshes prolong it even while the reply is late.
+        // Otherwise, it could expire before the deadlines that holders got from refreshes of the old lease.
         let id = random_lease_id()?;
         lock(&self.state).others.push(Lease::new(id, term));
         let granted = client.grant(Lane::Renewal, id, self.ttl).await;

@@ -215,8 +215,8 @@ impl SessionBackend for Etcd {
         let move_keys =
             |client: Arc<Client>| async move { leases.move_keys(&client, &self.moves).await };
         let moved = self.with_valid_login(move_keys).await;
-        // A write is ordered after the creation of its lease. So unlike a refresh, it proves that the new lease has
-        // ended, and with it the keys that have moved.
+        // A refresh may miss a lease that was only just created, but etcd orders a write after that creation. So if a
+        // write does not find the new lease, the lease has really ended, and the keys that had moved to it are gone.
         if moved.as_ref().is_err_and(is_lease_gone) {
             session.end();
         }

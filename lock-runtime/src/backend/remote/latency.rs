@@ -112,8 +112,8 @@ impl Latency {
         self.allowance_in(self.period())
     }
 
-    /// Returns how long a renewal waits for its reply before it tries another connection. A slow server gets more than
-    /// the `usual` time, but half of the lease's reserve has to remain for that other connection.
+    /// Returns how long a renewal waits for its reply before it tries another connection. A slow server gets up to
+    /// twice the `usual` time. A longer wait would leave too little of the lease for a try on that other connection.
     pub(crate) fn renewal_patience(&self, usual: Duration) -> Duration {
         self.allowance().clamp(usual, usual.saturating_mul(2))
     }

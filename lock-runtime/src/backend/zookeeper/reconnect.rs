@@ -86,8 +86,9 @@ impl ReconnectingClient {
 
     /// Like [`connection`](Self::connection), but accepts a suspect one, because a renewal does no harm if it is late.
     ///
-    /// The limit of a slow server may be longer than a lease can wait. So the session looks for another server once a
-    /// reply is missing for the renewal's `patience`. That is at least a timeout, because each trial costs a commit.
+    /// On a slow server, a lease could end before a reply counts as overdue. So the session looks for another server
+    /// once a reply has been missing for about the renewal's `patience`. The patience is raised to at least one
+    /// timeout, because each trial session costs ZooKeeper a commit.
     pub(super) async fn connection_for_renewal(
         &self,
         patience: Duration,

@@ -10,7 +10,8 @@
 //! moment, and the process would never reach the front. So the line then gets a *placeholder*: a request without a body
 //! or a deadline, which waits in the store for as long as the line has calls, and passes its grant to the first of
 //! them. A line begins without one, because the placeholder runs on another thread, which would slow down each run.
-//! The two public names for it say *proxy*.
+//! [`Step::StartProxy`] and [`Line::idle_proxy`] call the placeholder a *proxy*, because the feature `internals` was
+//! released with those names.
 //!
 //! An application may keep a call's future without polling it. Two rules keep such a call from blocking the line:
 //!

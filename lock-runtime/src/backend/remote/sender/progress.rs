@@ -94,7 +94,8 @@ impl Progress {
     /// renewal; see [`Latency::renewal_patience`].
     pub(crate) fn suspect_after(&self, patience: Duration) {
         let first_send = lock(&self.state).gap.first_send;
-        // A little less, because the renewal before this one was sent a moment after its time began to count.
+        // The previous renewal was sent a moment after its retry timer started. When the retry gets here, slightly less
+        // than `patience` has passed since that send, so nine tenths have to be enough.
         if first_send.is_some_and(|sent| now() - sent >= patience / 10 * 9) {
             self.health.suspect();
         }
@@ -163,8 +164,8 @@ impl Progress {
             let health = self.health.get();
             due = match finding {
                 _ if health == Health::GivenUp => return Err(SendError::GivenUp),
-                // A limit that has fallen meanwhile does not cut this wait short. A quick reply on another connection
-                // has lowered it, so this one is about to be replaced, and the request can then be repeated.
+                // Keep the deadline even if a quick reply on another connection has lowered the limit meanwhile. This
+                // connection is then about to be replaced, and a caller that still waits can repeat its request.
                 _ if now() < in_time_until => in_time_until,
                 Finding::InTimeUntil(deadline) => {
                     in_time_until = deadline;
@@ -253,8 +254,8 @@ impl Progress {
             (SilenceStart::FirstSend, None) => state.gap.first_send.unwrap_or(now),
         });
         let timeout = self.latency.timeout();
-        // The raised limit spares a slow server new connections. Once there is one, as after a failover, it would only
-        // keep callers from using it.
+        // The limit is raised to avoid opening new connections to a slow server. If this connection has already been
+        // replaced, as after a failover, a longer wait would only keep callers from using its replacement.
         let limit = if self.health.is_replaced() { timeout } else { self.latency.limit() };
         let deadline = state.gap.extend(silent + limit, timeout, now, now - due);
         if deadline > now {
