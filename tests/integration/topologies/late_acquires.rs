@@ -1,42 +1,115 @@
-//! An acquire that the server executes after its connection has closed, and after the releases of its clean-up.
+//! An acquire that the server executes after its connection has closed, and after the release of its token.
 
 use harness::{Entry, Mode, Proxy, redlock_url};
+use lock_runtime::{LockManager, LockRequest};
 
 use crate::support::{
-    Group, LONG_TTL, PATIENCE, connect_with_timeout, drop_at, is_grant, wait_until, warm_up,
+    Group, LONG_TTL, PATIENCE, connect, connect_with_timeout, drop_at, is_grant, ms,
+    wait_for_waiters, wait_until, warm_up,
 };
 
-async fn check(servers: usize, url: fn(&[Proxy]) -> String) {
-    let mut group = Group::start(servers).await;
-    let entrances: Vec<_> = group.proxies.iter().map(|slow| Proxy::start(slow.addr())).collect();
-    let locks = connect_with_timeout(&url(&entrances), PATIENCE).await;
-    warm_up(&locks).await;
-    let log = group.servers[0].log();
+const KEY: &str = "orphan";
 
-    group.proxies.iter().for_each(|slow| slow.to_server(Mode::Hold));
-    let sent = group.proxies[0].until_sent("orphan");
-    let cut = async {
-        sent.await;
-        for (entrance, server) in entrances.iter().zip(&group.servers) {
-            entrance.redirect_to(server.addr());
-            entrance.cut();
+/// A manager that reaches each server through two proxies. The first closes the connection, and the second keeps its
+/// last request.
+struct Setup {
+    group: Group,
+    entrances: Vec<Proxy>,
+    locks: LockManager,
+}
+
+impl Setup {
+    async fn new(servers: usize) -> Self {
+        let group = Group::start(servers).await;
+        let entrances: Vec<_> =
+            group.proxies.iter().map(|slow| Proxy::start(slow.addr())).collect();
+        let url = match &entrances[..] {
+            [only] => only.url(),
+            all => redlock_url(all.iter().map(Proxy::addr)),
+        };
+        let locks = connect_with_timeout(&url, PATIENCE).await;
+        warm_up(&locks).await;
+        Self { group, entrances, locks }
+    }
+
+    fn lock(&self) -> LockRequest {
+        self.locks.lock(KEY).ttl(LONG_TTL)
+    }
+
+    /// Holds back the next request to the first `servers`. The future waits for it, and closes their connections.
+    fn strand_request(&self, servers: usize) -> impl Future<Output = ()> {
+        self.group.proxies[..servers].iter().for_each(|slow| slow.to_server(Mode::Hold));
+        let sent = self.group.proxies[0].until_sent(KEY);
+        async move {
+            sent.await;
+            for (entrance, server) in self.entrances.iter().zip(&self.group.servers[..servers]) {
+                entrance.redirect_to(server.addr());
+                entrance.cut();
+            }
         }
-    };
-    drop_at(locks.lock("orphan").ttl(LONG_TTL), cut).await;
-    let is_release = |entry: &Entry| entry.is("GET") && entry.has("orphan");
-    wait_until("two releases have found nothing", async || log.count(is_release) >= 2).await;
+    }
 
-    group.proxies[0].to_server(Mode::Pass);
-    log.wait_for(|entry| is_grant(entry, "orphan"), PATIENCE).await;
-    group.wait_until_empty(PATIENCE).await;
+    async fn assert_late_grant_is_freed(mut self) {
+        self.group.wait_until_held_on(KEY, 0).await;
+        let log = self.group.servers[0].log();
+        self.group.proxies[0].to_server(Mode::Pass);
+        log.wait_for(|entry| is_grant(entry, KEY), PATIENCE).await;
+        self.group.wait_until_empty(PATIENCE).await;
+    }
+}
+
+async fn check_dropped_call(servers: usize) {
+    let setup = Setup::new(servers).await;
+    let log = setup.group.servers[0].log();
+    drop_at(setup.lock(), setup.strand_request(servers)).await;
+    let is_release = |entry: &Entry| entry.is("GET") && entry.has(KEY);
+    wait_until("two releases have found nothing", async || log.count(is_release) >= 2).await;
+    setup.assert_late_grant_is_freed().await;
 }
 
 #[tokio::test]
 async fn frees_a_lock_that_is_granted_after_its_clean_up() {
-    check(1, |proxies| proxies[0].url()).await;
+    check_dropped_call(1).await;
 }
 
 #[tokio::test]
 async fn frees_a_vote_that_is_granted_after_its_clean_up() {
-    check(3, |proxies| redlock_url(proxies.iter().map(Proxy::addr))).await;
+    check_dropped_call(3).await;
+}
+
+#[tokio::test]
+async fn frees_a_vote_that_is_granted_after_a_won_round() {
+    let mut setup = Setup::new(3).await;
+    let (guard, ()) = tokio::join!(setup.lock(), setup.strand_request(1));
+    setup.group.wait_until_held_on(KEY, 3).await; // by a refill
+    guard.unwrap().release().await.unwrap();
+    setup.assert_late_grant_is_freed().await;
+}
+
+#[tokio::test]
+async fn frees_the_late_poll_of_a_waiter_only_after_its_turn() {
+    let mut setup = Setup::new(1).await;
+    let holder = connect(setup.group.servers[0].url()).await.lock(KEY).await.unwrap();
+    let waiter = tokio::spawn(setup.lock().wait_forever().into_future());
+    wait_for_waiters(&mut setup.group.redis[0], KEY, 1).await;
+    setup.strand_request(1).await;
+    holder.release().await.unwrap();
+
+    let guard = waiter.await.unwrap().unwrap();
+    tokio::time::sleep(ms(2_500)).await; // time for two repetitions, if they began too early
+    guard.release().await.unwrap();
+    setup.assert_late_grant_is_freed().await;
+}
+
+#[tokio::test]
+async fn frees_the_late_poll_of_a_waiter_that_gave_up() {
+    let mut setup = Setup::new(1).await;
+    let holder = connect(setup.group.servers[0].url()).await.lock(KEY).await.unwrap();
+    let waiter = tokio::spawn(setup.lock().wait(ms(8_000)).into_future());
+    wait_for_waiters(&mut setup.group.redis[0], KEY, 1).await;
+    setup.strand_request(1).await;
+
+    assert!(waiter.await.unwrap().unwrap_err().is_busy());
+    holder.release().await.unwrap();
+    setup.assert_late_grant_is_freed().await;
 }

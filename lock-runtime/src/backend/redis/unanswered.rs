@@ -4,34 +4,39 @@
 //! takes a lock that stays held for its whole ttl. So [`release_after`] sends the release on the connection of the
 //! acquire. If that connection has ended, no order can be enforced, and [`RepeatedReleases`] sends it again later.
 
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::stream::{self, StreamExt as _};
-use tokio::sync::{Mutex, mpsc};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::connection::Connection;
 use crate::background::Throttle;
 use crate::store::{Owned, StoreError};
+use crate::sync::lock;
+use crate::token::Token;
 
-/// When a release is repeated, counted from the end of [`release_after`]. The acquire usually runs soon or never.
+/// When a release is repeated, counted from its first reply. The acquire usually runs soon or never.
 const REPEAT_AFTER: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(8)];
-/// How many releases are repeated at a time, so that they do not hold up the other releases on the connection.
+/// How many repetitions are in flight at a time, so that they do not hold up the other releases on the connection.
 const AT_ONCE: usize = 256;
-/// How many more may wait for their turn.
-const MAX_QUEUED: usize = 10_000;
+/// How many tokens are marked, and how many releases are being repeated, at most.
+const CAPACITY: usize = 10_000;
 
 /// Releases a lock whose acquire may still be on its way, on the connection `unanswered`.
 ///
 /// A server executes the commands of one connection in order, so a release there runs after the acquire, however late
-/// both are. Another connection is only the fallback, for when the first one fails or is silent. `repeat_later` is
+/// both are. Another connection is only the fallback, for when the first one fails or is silent. `mark` is
 /// called if the acquire may still come after the release.
 pub(super) async fn release_after<C, R>(
     unanswered: Option<Connection>,
     connection: impl Fn() -> C,
     release: impl Fn(Connection) -> R,
-    repeat_later: impl FnOnce(),
+    mark: impl FnOnce(),
 ) -> Result<Owned, StoreError>
 where
     C: Future<Output = Result<Connection, StoreError>>,
@@ -61,31 +66,61 @@ where
     // The connection has ended, perhaps with its runtime, but the acquire may still lie unread in the server's socket.
     // A server that is behind reads its sockets in any order, so the release may have come first. Redis normally reads
     // from all of them before it replies, so a second release comes after the acquire, and frees the lock at once.
-    let released = if matches!(first, Ok(Owned::No)) { elsewhere().await } else { first };
-    // A proxy, or a server that reads with several threads, can delay the acquire beyond that.
-    if !matches!(released, Ok(Owned::Yes)) {
-        repeat_later();
+    // A proxy, or a server that reads with several threads, can delay the acquire beyond that, hence the mark.
+    mark();
+    match first? {
+        Owned::No => elsewhere().await,
+        owned => Ok(owned),
     }
-    released
 }
 
-/// The releases that may have overtaken their acquire. No caller waits for their repetitions, and neither does a
-/// shutdown, because most of those acquires have never reached the server.
+/// The releases that may have overtaken an acquire. No caller waits for their repetitions, and neither does a shutdown,
+/// because most of those acquires have never reached the server.
+///
+/// A token is first only [marked](Self::mark). It may still get the lock from another request, so its repetitions have
+/// to wait until it is released.
 #[derive(Debug)]
 pub(super) struct RepeatedReleases<T> {
-    sender: mpsc::Sender<(Instant, T)>,
-    receiver: Mutex<mpsc::Receiver<(Instant, T)>>,
+    marked: Mutex<BTreeSet<Token>>,
+    /// The releases that [`run`](Self::run) has not begun yet, each with a permit of `capacity`.
+    added: Mutex<Vec<(T, OwnedSemaphorePermit)>>,
+    wake: Notify,
+    capacity: Arc<Semaphore>,
     warnings: Throttle,
 }
 
 impl<T: Clone> RepeatedReleases<T> {
     pub(super) fn new() -> Self {
-        let (sender, receiver) = mpsc::channel(MAX_QUEUED);
-        Self { sender, receiver: Mutex::new(receiver), warnings: Throttle::default() }
+        Self {
+            marked: Mutex::default(),
+            added: Mutex::default(),
+            wake: Notify::new(),
+            capacity: Arc::new(Semaphore::new(CAPACITY)),
+            warnings: Throttle::default(),
+        }
     }
 
+    /// Records that the server may still execute an acquire of this token, at any time.
+    pub(super) fn mark(&self, token: Token) {
+        let mut marked = lock(&self.marked);
+        // A token whose lock is lost may never be released, so its mark could stay for ever.
+        if marked.len() >= CAPACITY {
+            marked.pop_first();
+        }
+        marked.insert(token);
+    }
+
+    /// Removes the mark of a token, and returns whether it had one.
+    pub(super) fn unmark(&self, token: Token) -> bool {
+        lock(&self.marked).remove(&token)
+    }
+
+    /// Schedules the repetitions of a release.
     pub(super) fn add(&self, store: &str, release: T) {
-        if self.sender.try_send((Instant::now(), release)).is_err() && self.warnings.allows() {
+        if let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned() {
+            lock(&self.added).push((release, permit));
+            self.wake.notify_one();
+        } else if self.warnings.allows() {
             tracing::warn!(
                 store,
                 "a lock may be left behind, because too many releases have to be repeated"
@@ -98,22 +133,30 @@ impl<T: Clone> RepeatedReleases<T> {
     where
         F: Future<Output = Result<Owned, StoreError>>,
     {
-        let send = &send;
-        let repeat = |(added, release): (Instant, T)| async move {
+        let (send, slots) = (&send, &Semaphore::new(AT_ONCE));
+        let repeat = |(release, permit): (T, OwnedSemaphorePermit)| async move {
+            let began = Instant::now();
             let mut last_error = None;
+            // Even a release that frees the lock does not end the loop. That lock may have come from a hand-over, and
+            // the acquire may still follow.
             for delay in REPEAT_AFTER {
-                sleep_until(added + delay).await;
-                match send(release.clone()).await {
-                    Ok(Owned::Yes) => return,
-                    released => last_error = released.err(),
-                }
+                sleep_until(began + delay).await;
+                let _slot = slots.acquire().await;
+                // Boxed, so that the thousands of releases that only sleep stay small.
+                last_error = Box::pin(send(release.clone())).await.err();
             }
+            drop(permit);
             if let Some(error) = last_error.filter(|_| self.warnings.allows()) {
                 tracing::warn!(store, %error, "a lock may be left behind, because a repeated release has failed");
             }
         };
-        let mut receiver = self.receiver.lock().await;
-        stream::poll_fn(|cx| receiver.poll_recv(cx)).for_each_concurrent(AT_ONCE, repeat).await;
+        let mut running = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                () = self.wake.notified() => running.extend(mem::take(&mut *lock(&self.added)).into_iter().map(repeat)),
+                Some(()) = running.next() => {}
+            }
+        }
     }
 }
 
@@ -123,34 +166,40 @@ mod tests {
 
     use super::*;
 
-    /// Returns each try of `count` releases, with its time.
-    async fn tries(
-        count: usize,
-        reply: impl Fn(usize) -> Result<Owned, StoreError>,
-    ) -> Vec<(usize, Duration)> {
+    /// Returns the time of each try of `count` releases.
+    async fn tries(count: usize, reply: Result<Owned, StoreError>) -> Vec<Duration> {
         let (releases, tries, start) =
             (RepeatedReleases::new(), RefCell::new(Vec::new()), Instant::now());
-        (0..count).for_each(|number| releases.add("store", number));
-        let send = async |number| {
-            tries.borrow_mut().push((number, start.elapsed()));
-            reply(number)
+        (0..count).for_each(|_| releases.add("store", ()));
+        let send = async |()| {
+            tries.borrow_mut().push(start.elapsed());
+            reply.clone()
         };
         timeout(Duration::from_secs(3_600), releases.run("store", send)).await.unwrap_err();
         tries.into_inner()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn repeats_a_release_until_it_frees_the_lock() {
-        let all = REPEAT_AFTER.map(|delay| (0, delay));
-        assert_eq!(tries(1, |_| Ok(Owned::Yes)).await, all[..1]);
-        assert_eq!(tries(1, |_| Ok(Owned::No)).await, all);
-        assert_eq!(tries(1, |_| Err(StoreError::no_reply())).await, all);
+    async fn repeats_a_release_after_any_reply() {
+        for reply in [Ok(Owned::Yes), Ok(Owned::No), Err(StoreError::no_reply())] {
+            assert_eq!(tries(1, reply).await, REPEAT_AFTER);
+        }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn repeats_a_bounded_number_of_releases_in_a_burst() {
-        let tries = tries(MAX_QUEUED * 2, |_| Ok(Owned::No)).await;
-        assert_eq!(tries.len(), MAX_QUEUED * REPEAT_AFTER.len());
-        assert_eq!(tries.last().unwrap().1, REPEAT_AFTER[2]);
+    async fn repeats_a_bounded_number_of_releases_on_time() {
+        let tries = tries(CAPACITY * 2, Ok(Owned::No)).await;
+        let counts = REPEAT_AFTER.map(|time| tries.iter().filter(|at| **at == time).count());
+        assert_eq!(counts, [CAPACITY; 3]);
+    }
+
+    #[test]
+    fn keeps_a_bounded_number_of_marks() {
+        let releases = RepeatedReleases::<()>::new();
+        let tokens: Vec<_> = (0..=CAPACITY).map(|_| Token::random().unwrap()).collect();
+        for token in &tokens {
+            releases.mark(*token);
+        }
+        assert_eq!(tokens.iter().filter(|token| releases.unmark(**token)).count(), CAPACITY);
     }
 }

@@ -130,6 +130,12 @@ impl QueueStore {
             if !matches!(reply, Acquisition::Granted { contended: false, .. }) {
                 self.contention.note(claim.key.as_str());
             }
+            // The manager does not release a token that was turned away, although an earlier poll may still run.
+            if matches!(reply, Acquisition::Busy { .. } | Acquisition::NotALock { .. })
+                && self.repeated.unmark(claim.token)
+            {
+                self.repeated.add(&self.name, claim.abandon());
+            }
             let queued = match reply {
                 Acquisition::Granted { fence, contended, .. } => {
                     // Even the last waiter counts as contended. Its release then runs the script, which also removes
@@ -177,7 +183,12 @@ impl QueueStore {
     ) -> Result<Polled, StoreError> {
         loop {
             match self.poll_once(claim, waiter, expects_grant).await {
-                Err(error) if claim.outlasts_failure(&error).await => {}
+                Err(error) if claim.outlasts_failure(&error).await => {
+                    // The next poll may take another connection, and the release would then not follow this one.
+                    if error.may_have_run() {
+                        self.repeated.mark(claim.token);
+                    }
+                }
                 polled => return polled,
             }
         }

@@ -62,8 +62,14 @@ impl QueueStore {
             connection.read(&script.call(&connection, Lane::Release, call).await?.reply, owned)
         };
         let release_on = |connection| self.router.send(key, connection, request);
-        let repeat_later = || self.repeated.add(&self.name, release.clone());
-        release_after(unanswered, || self.router.connection(key), release_on, repeat_later).await
+        let mark = || self.repeated.mark(release.token);
+        // After an error, the mark stays for the manager's next try.
+        let owned =
+            release_after(unanswered, || self.router.connection(key), release_on, mark).await?;
+        if self.repeated.unmark(release.token) {
+            self.repeated.add(&self.name, release.clone());
+        }
+        Ok(owned)
     }
 
     /// Repeats the releases that may have overtaken their acquire. Runs on the manager's own thread, until it ends.

@@ -145,7 +145,7 @@ pub(super) struct Node {
     /// The server process that replied last.
     last: Mutex<Option<LastServer>>,
     missed: MissedReleases,
-    repeated: RepeatedReleases<Arc<ReleaseOrder>>,
+    pub(super) repeated: RepeatedReleases<Arc<ReleaseOrder>>,
     pub(super) silence: Silence,
     failures: Throttle,
 }
@@ -287,7 +287,10 @@ impl Node {
             .inspect(|sent| attempt.note_sent(sent.at))
             .inspect_err(|error| self.warn(error))
             .and_then(|sent| connection.read(&sent.reply, Acquisition::read));
-        if !reply.as_ref().is_err_and(StoreError::may_have_run) {
+        if reply.as_ref().is_err_and(StoreError::may_have_run) {
+            // If the other servers win the round, it forgets this connection before the lock is released.
+            self.repeated.mark(attempt.token);
+        } else {
             attempt.replied(index);
         }
         Ok((reply?, connection))
@@ -349,6 +352,10 @@ impl Node {
         unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let released = self.send_release(&order, unanswered).await;
+        // A failed release is left to `missed`. A silent server would otherwise get each release three more times.
+        if self.repeated.unmark(order.release.token) && released.is_ok() {
+            self.repeated.add(&self.name, Arc::clone(&order));
+        }
         if released.as_ref().is_err_and(|error| !error.is_refused()) {
             self.missed.add(order);
         }
@@ -368,12 +375,12 @@ impl Node {
 
     async fn send_release(
         &self,
-        order: &Arc<ReleaseOrder>,
+        order: &ReleaseOrder,
         unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, order);
-        let repeat_later = || self.repeated.add(&self.name, Arc::clone(order));
-        let released = release_after(unanswered, || self.pool.connection(), request, repeat_later);
+        let mark = || self.repeated.mark(order.release.token);
+        let released = release_after(unanswered, || self.pool.connection(), request, mark);
         let error = match released.await {
             Err(error) if error.is_disconnected() || error.is(&Cause::Stale) => error,
             released => return released,

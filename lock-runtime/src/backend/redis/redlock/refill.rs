@@ -128,7 +128,12 @@ impl Refill {
             match node::refill(&connection, &self.key, self.token, left).await {
                 Ok(Owned::No) => continue,
                 Ok(_) => {}
-                Err(error) => node.warn(&error),
+                Err(error) => {
+                    node.warn(&error);
+                    if error.may_have_run() {
+                        node.repeated.mark(self.token);
+                    }
+                }
             }
             // The release may have reached the server first, on another connection. The vote would then stay for a ttl.
             if let Some(order) = self.release() {
