@@ -133,6 +133,17 @@ impl Latency {
         self.scale(self.timeout() * count)
     }
 
+    /// Records the reply to a request that left at `sent`. `delay` leaves out the time in which our runtime was behind.
+    /// If the reply is in time only for that reason, it may have been late, and must not lower the limit.
+    pub(super) fn record_reply(&self, sent: Instant, delay: Duration) {
+        // A healthy server has no limit to lower, so its replies need not read the clock.
+        let ends_slowness =
+            || self.shared.is_slow.load(Ordering::Relaxed) && now() - sent < self.timeout();
+        if delay >= self.timeout() || ends_slowness() {
+            self.record(delay);
+        }
+    }
+
     /// Records how long a reply has taken, and logs the beginning and the end of a slow period.
     pub(super) fn record(&self, delay: Duration) {
         let is_late = delay >= self.timeout();

@@ -77,11 +77,11 @@ pub(crate) async fn measure<T, E>(
     latency: &Latency,
     reply: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
-    let timer = ReplyTimer::new(latency);
+    let (sent, timer) = (Instant::now().into_std(), ReplyTimer::new(latency));
     let mut reply = std::pin::pin!(reply);
     tokio::select! {
         biased;
-        reply = &mut reply => reply.inspect(|_| latency.record(timer.end_wait())),
+        reply = &mut reply => reply.inspect(|_| latency.record_reply(sent, timer.end_wait())),
         () = timer.silent_for(latency.max_silence().into()) => reply.await,
     }
 }

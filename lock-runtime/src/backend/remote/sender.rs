@@ -314,7 +314,7 @@ impl<T: Transport> SenderInner<T> {
             let start = progress.record_send(at, T::REPLIES_IN_ORDER);
             let (replies, delay) = progress.await_batch(at, start, replies).await?;
             if replies.iter().any(|reply| transport.is_from_server(reply)) {
-                progress.latency.record(delay);
+                progress.latency.record_reply(at, delay);
             }
             progress.record_reply(start);
             Ok(replies)

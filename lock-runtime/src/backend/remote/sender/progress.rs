@@ -199,17 +199,22 @@ impl Progress {
         mut replies: F,
     ) -> Result<(F::Output, Duration), SendError> {
         let timeout = self.latency.timeout();
-        let (mut checked, mut due) = (sent, sent + timeout);
-        if let Ok(replies) = timeout_at(due.into(), &mut replies).await {
-            return Ok((replies, Duration::ZERO));
-        }
         // The delay is added up in short steps, and a step counts only if it has ended on time. Otherwise, a runtime
         // that was blocked would blame the server.
         let step = timeout / 10;
         let counted = |checked: Instant, due: Instant| {
             if now() - due <= step && !has_backlog() { now() - checked } else { Duration::ZERO }
         };
-        let mut delay = counted(checked, due);
+        let (mut checked, mut due, mut delay) = (sent, sent, Duration::ZERO);
+        while due < sent + timeout {
+            due = (checked + step).min(sent + timeout);
+            if let Ok(replies) = timeout_at(due.into(), &mut replies).await {
+                return Ok((replies, Duration::ZERO));
+            }
+            // A step that ends on time shows that the replies have been missing for all the time so far. With a single
+            // step, a short stall at its end would discard a whole timeout, and a slow server would go unnoticed.
+            (checked, delay) = (now(), delay.max(counted(sent, due)));
+        }
         loop {
             if let Finding::SilentSince(silent) = self.check(sent, start, due)
                 && now() - silent >= self.latency.max_silence() + self.latency.allowance()

@@ -420,3 +420,34 @@ async fn takes_no_unpolled_caller_for_a_slow_server() {
     parked.await.unwrap();
     assert_eq!(sender.progress().latency.limit(), TIMEOUT);
 }
+
+/// Sends one request, and blocks the runtime for `length`, beginning `after` the request.
+async fn send_with_stall(sender: &Sender<Echo>, after: Duration, length: Duration) {
+    let stall = async {
+        sleep(after).await;
+        tokio::time::advance(length).await;
+        sleep(TIMEOUT * 3).await;
+    };
+    let _ = tokio::join!(sender.send(Lane::Other, 0), stall);
+}
+
+#[tokio::test(start_paused = true)]
+async fn notices_a_slow_server_wherever_the_runtime_stalls() {
+    for after in (1..50).map(|step| TIMEOUT / 20 * step) {
+        let sender = sender(TIMEOUT * 5 / 2);
+        send_with_stall(&sender, after, TIMEOUT).await;
+        assert!(sender.progress().latency.limit() > TIMEOUT * 5 / 2, "stall after {after:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaves_the_limit_alone_if_a_stall_hides_the_delay() {
+    for earlier_delay in [Duration::ZERO, TIMEOUT * 2] {
+        let sender = sender(TIMEOUT * 2);
+        let latency = &sender.progress().latency;
+        latency.record(earlier_delay);
+        let before = latency.limit();
+        send_with_stall(&sender, TIMEOUT / 2, TIMEOUT * 3).await;
+        assert_eq!(latency.limit(), before);
+    }
+}
