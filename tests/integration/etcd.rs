@@ -4,6 +4,7 @@ mod batches;
 mod elections;
 mod logins;
 mod records;
+mod releases;
 mod setups;
 mod versions;
 

@@ -27,7 +27,7 @@ use crate::sync::lock;
 use crate::token::Token;
 
 /// The delay before the next attempt to delete an entry. It does not grow, because the entry blocks its lock.
-const DELETE_RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const DELETE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many overdue entries are deleted at a time. After an outage there may be thousands, which should not all stand
 /// in the connection's queue ahead of new acquires.
 const MAX_DELETIONS: usize = 256;

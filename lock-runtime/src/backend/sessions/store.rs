@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::inspect::{self, Inspector};
 use super::keep_alive;
-use super::registry::{Entry, Sessions};
+use super::registry::{DELETE_RETRY_DELAY, Entry, Sessions};
 use super::session::SessionBackend;
 use crate::clock::now;
 use crate::key::Key;
@@ -31,8 +31,8 @@ const BATCHING: Batching = Batching { size: 10_000, early: 10 };
 /// through the whole queue for each request, so thousands of waiters for one key would bring it to a halt.
 const MAX_WAITERS: usize = 64;
 
-/// How long [`LockBackend::keep_released`] usually takes at most, in timeouts: a connection and two requests.
-const KEEP_TIMEOUTS: u32 = 3;
+/// How long a release usually takes at most, in timeouts: a connection and two requests.
+const RELEASE_TIMEOUTS: u32 = 3;
 
 /// The steps of a lock that etcd and ZooKeeper carry out in different ways.
 pub(crate) trait LockBackend: SessionBackend + Sized {
@@ -106,11 +106,19 @@ impl<B: LockBackend> SessionStore<B> {
         }
         // An entry is registered before it is created, so an unknown token has nothing to release.
         let Some(entry) = self.sessions.entry(&release.token) else { return Ok(false) };
-        let Some(keep) = release.keep() else { return self.sessions.delete(&entry).await };
-        let (backend, until) = (&self.sessions.backend, now() + keep);
+        let backend = &self.sessions.backend;
+        let time_to_release = || backend.latency().limit() * RELEASE_TIMEOUTS;
+        let Some(keep) = release.keep() else {
+            // The manager repeats a failed release. If the background deleted the entry first, that second try could
+            // not tell whether the lock was held to the end.
+            let postpone =
+                |_: &StoreError| entry.delete_at(now() + time_to_release().max(DELETE_RETRY_DELAY));
+            return self.sessions.delete(&entry).await.inspect_err(postpone);
+        };
+        let until = now() + keep;
         // The deletion is scheduled first, so that it happens even if this future is dropped. It leaves the request
         // its time: a deletion that overtook it would make the release report a lost lock.
-        let at_the_latest = until + backend.latency().limit() * KEEP_TIMEOUTS;
+        let at_the_latest = until + time_to_release();
         entry.delete_at(at_the_latest);
         let existed = backend.keep_released(&entry, keep).await;
         entry.delete_at(until);
