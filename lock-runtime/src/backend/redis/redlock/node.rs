@@ -352,14 +352,19 @@ impl Node {
         unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let released = self.send_release(&order, unanswered).await;
-        // A failed release is left to `missed`. A silent server would otherwise get each release three more times.
-        if self.repeated.unmark(order.release.token) && released.is_ok() {
-            self.repeated.add(&self.name, Arc::clone(&order));
-        }
-        if released.as_ref().is_err_and(|error| !error.is_refused()) {
-            self.missed.add(order);
+        match &released {
+            Ok(_) => self.repeat_if_marked(order),
+            Err(error) if !error.is_refused() => self.missed.add(order),
+            Err(_) => {}
         }
         released.inspect_err(|error| self.warn(error))
+    }
+
+    /// Schedules the repetitions of a release that the server has confirmed, if an acquire may still follow it.
+    fn repeat_if_marked(&self, order: Arc<ReleaseOrder>) {
+        if self.repeated.unmark(order.release.token) {
+            self.repeated.add(&self.name, order);
+        }
     }
 
     /// Repeats the releases that have failed on this server, or may have overtaken their acquire. Runs on the manager's
@@ -368,7 +373,10 @@ impl Node {
         let node = &self;
         let send = |order: Arc<ReleaseOrder>| async move {
             let released = async { release(node.pool.connection().await?, &order).await };
-            released.await.inspect_err(|error| node.warn(error))
+            released
+                .await
+                .inspect(|_| node.repeat_if_marked(order))
+                .inspect_err(|error| node.warn(error))
         };
         tokio::join!(self.missed.repeat(send), self.repeated.run(&self.name, send));
     }
