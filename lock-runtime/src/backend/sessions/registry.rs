@@ -27,7 +27,7 @@ use crate::sync::lock;
 use crate::token::Token;
 
 /// The delay before the next attempt to delete an entry. It does not grow, because the entry blocks its lock.
-pub(super) const DELETE_RETRY_DELAY: Duration = Duration::from_secs(1);
+const DELETE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many overdue entries are deleted at a time. After an outage there may be thousands, which should not all stand
 /// in the connection's queue ahead of new acquires.
 const MAX_DELETIONS: usize = 256;
@@ -146,6 +146,15 @@ impl<B: SessionBackend> Sessions<B> {
 
     /// Deletes an entry, and returns whether it existed. After a failure, it is deleted in the background.
     pub(crate) async fn delete(&self, entry: &Entry<B>) -> Result<bool, StoreError> {
+        self.delete_or_retry_after(entry, Duration::ZERO).await
+    }
+
+    /// Like [`delete`](Self::delete), but after a failure, the background leaves the entry alone for at least `delay`.
+    pub(super) async fn delete_or_retry_after(
+        &self,
+        entry: &Entry<B>,
+        delay: Duration,
+    ) -> Result<bool, StoreError> {
         // A deletion that overtook the creation would find nothing, and the entry would appear afterwards.
         let stage = entry.creation.withdraw_or_wait(self.backend.latency().limit()).await;
         let deleted = if stage == CreationStage::Absent {
@@ -159,7 +168,7 @@ impl<B: SessionBackend> Sessions<B> {
         if deleted.is_ok() && stage != CreationStage::InFlight {
             lock(&self.entries).remove(&entry.token);
         } else {
-            entry.delete_at(now() + DELETE_RETRY_DELAY);
+            entry.delete_at(now() + delay.max(DELETE_RETRY_DELAY));
         }
         match deleted {
             // As a success, this would let a shutdown end before the entry appears.

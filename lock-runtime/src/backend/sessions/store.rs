@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::inspect::{self, Inspector};
 use super::keep_alive;
-use super::registry::{DELETE_RETRY_DELAY, Entry, Sessions};
+use super::registry::{Entry, Sessions};
 use super::session::SessionBackend;
 use crate::clock::now;
 use crate::key::Key;
@@ -107,18 +107,16 @@ impl<B: LockBackend> SessionStore<B> {
         // An entry is registered before it is created, so an unknown token has nothing to release.
         let Some(entry) = self.sessions.entry(&release.token) else { return Ok(false) };
         let backend = &self.sessions.backend;
-        let time_to_release = || backend.latency().limit() * RELEASE_TIMEOUTS;
+        let time_to_release = backend.latency().limit() * RELEASE_TIMEOUTS;
         let Some(keep) = release.keep() else {
             // The manager repeats a failed release. If the background deleted the entry first, that second try could
             // not tell whether the lock was held to the end.
-            let postpone =
-                |_: &StoreError| entry.delete_at(now() + time_to_release().max(DELETE_RETRY_DELAY));
-            return self.sessions.delete(&entry).await.inspect_err(postpone);
+            return self.sessions.delete_or_retry_after(&entry, time_to_release).await;
         };
         let until = now() + keep;
         // The deletion is scheduled first, so that it happens even if this future is dropped. It leaves the request
         // its time: a deletion that overtook it would make the release report a lost lock.
-        let at_the_latest = until + time_to_release();
+        let at_the_latest = until + time_to_release;
         entry.delete_at(at_the_latest);
         let existed = backend.keep_released(&entry, keep).await;
         entry.delete_at(until);
