@@ -14,40 +14,42 @@ use tokio::time::{sleep, timeout};
 use crate::support::{LONG_TTL, PATIENCE, connect, ms, take_turn, wait_until};
 
 /// On a slow disk, a handshake is quick and only writes are late, so a new connection seems better than the open one.
-async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk) {
-    const TTL: Duration = ms(20_000);
+async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk, ttl: Duration) {
     let locks = LockManager::connect(&url).await.unwrap();
-    let held = locks.lock("held").ttl(TTL).wait(PATIENCE).await.unwrap();
+    let held = locks.lock("held").ttl(ttl).wait(PATIENCE).await.unwrap();
     disk.delay_flushes(ms(1_100));
-    let calls = (0..12).map(async |number| {
-        sleep(ms(1_000) * number).await;
-        drop(locks.lock(format!("k{number}")).ttl(TTL).wait(PATIENCE).await.unwrap());
+    // One call a second keeps the disk busy while the held lock is renewed.
+    let calls = (0..ttl.as_secs() * 3 / 5).map(async |number| {
+        sleep(Duration::from_secs(number)).await;
+        drop(locks.lock(format!("k{number}")).ttl(ttl).wait(PATIENCE).await.unwrap());
     });
     let another = async { LockManager::connect(&url).await.unwrap() };
     tokio::join!(held.run(sleep(held.remaining())), join_all(calls), another).0.unwrap();
     disk.delay_flushes(Duration::ZERO);
-    take_turn(locks.lock("k0").ttl(TTL).wait(PATIENCE)).await;
+    take_turn(locks.lock("k0").ttl(ttl).wait(PATIENCE)).await;
 }
 
 #[tokio::test]
 async fn serves_calls_on_a_slow_disk_of_postgres() {
     let disk = Disk::new();
     let server = Postgres::start_on(&disk, &[]).await;
-    serves_calls_on_a_slow_disk(server.url(), &disk).await;
+    serves_calls_on_a_slow_disk(server.url(), &disk, ms(20_000)).await;
 }
 
+/// In etcd, even a read waits for several flushes, which can take seven seconds here. A lock is certain to survive
+/// only a fifth of its ttl without a reply, so this store needs a longer ttl.
 #[tokio::test]
 async fn serves_calls_on_a_slow_disk_of_etcd() {
     let disks = [Disk::new()];
     let server = Etcd::start_on(&disks, &[]).await;
-    serves_calls_on_a_slow_disk(server.url(), &disks[0]).await;
+    serves_calls_on_a_slow_disk(server.url(), &disks[0], ms(40_000)).await;
 }
 
 #[tokio::test]
 async fn serves_calls_on_a_slow_disk_of_zookeeper() {
     let disks = [Disk::new()];
     let server = ZooKeeper::start_on(&disks, "").await;
-    serves_calls_on_a_slow_disk(server.url(), &disks[0]).await;
+    serves_calls_on_a_slow_disk(server.url(), &disks[0], ms(20_000)).await;
 }
 
 /// A waiter whose replies come late through `proxy` is served before a later one that is `near` the server.
