@@ -118,9 +118,9 @@ pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockE
         listener: Listener::new(for_notifications),
         renewer: Renewer::default(),
         is_named: Arc::clone(&connector.is_named),
+        unanswered: Unanswered::new(connector.name()),
         pool: Pool::new(connector),
         sweeper: Sweeper::new(),
-        unanswered: Unanswered::default(),
         probed: Mutex::default(),
         failed_probes: Throttle::default(),
     }))
@@ -174,7 +174,7 @@ impl Store for PostgresStore {
                 connect,
                 self.listener.run(pool),
                 self.sweeper.run(pool, &self.name),
-                self.unanswered.run(pool, &self.name)
+                self.unanswered.run(pool)
             );
         })
     }

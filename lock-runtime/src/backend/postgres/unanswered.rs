@@ -11,12 +11,9 @@
 //! The core cannot do this: it stops at the first release that succeeds, and knows nothing about connections.
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_postgres::types::Type;
 use tokio_util::task::TaskTracker;
@@ -28,8 +25,8 @@ use super::release::release_on;
 use super::statement::{Statement, millis};
 use crate::backend::remote::in_flight::InFlight;
 use crate::backend::remote::pool::Pool;
+use crate::backend::remote::repeater::Repeater;
 use crate::backend::remote::sender::Lane;
-use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::store::{Claim, Owned, Release, StoreError};
 use crate::sync::lock;
@@ -47,19 +44,25 @@ const REPETITIONS: u32 = 9;
 const AWAITED_REPETITIONS: u32 = 5;
 
 /// The unanswered acquires of one manager, and the releases that it repeats for them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Unanswered {
     /// The connection on which the acquire of a token was sent, until the token is released. `None` if its acquires may
     /// be on several connections.
     connections: Mutex<BTreeMap<Token, Option<Connection>>>,
-    to_repeat: Mutex<Vec<(Release, Option<TaskTrackerToken>)>>,
+    repeater: Repeater<(Release, Option<TaskTrackerToken>)>,
     /// Counts the repeated releases that a shutdown waits for.
     awaited: TaskTracker,
-    /// Notified when there is a release to repeat.
-    wake: Notify,
 }
 
 impl Unanswered {
+    pub(super) fn new(store: &str) -> Self {
+        Self {
+            connections: Mutex::default(),
+            repeater: Repeater::new(store),
+            awaited: TaskTracker::new(),
+        }
+    }
+
     /// Returns a guard that records the acquire as unanswered if it is dropped before [`InFlight::replied`].
     pub(super) fn track(&self, claim: &Claim, connection: &Connection) -> InFlight<impl FnOnce()> {
         InFlight::new(move || {
@@ -112,28 +115,13 @@ impl Unanswered {
     }
 
     fn repeat(&self, release: Release, is_awaited: bool) {
-        lock(&self.to_repeat).push((release, is_awaited.then(|| self.awaited.token())));
-        self.wake.notify_one();
+        self.repeater.add((release, is_awaited.then(|| self.awaited.token())));
     }
 
     /// Repeats releases. Runs on the manager's own thread, until it ends.
-    pub(super) async fn run(&self, pool: &Pool<Connector>, store: &str) {
-        let failures = Throttle::default();
-        let warn = |error: StoreError| {
-            if failures.allows() {
-                tracing::warn!(store, %error, "a lock may be left behind, because a repeated release has failed");
-            }
-        };
-        let mut running = FuturesUnordered::new();
-        loop {
-            tokio::select! {
-                () = self.wake.notified() => {
-                    let releases = mem::take(&mut *lock(&self.to_repeat));
-                    running.extend(releases.into_iter().map(|release| release_repeatedly(pool, release, &warn)));
-                }
-                Some(()) = running.next() => {}
-            }
-        }
+    pub(super) async fn run(&self, pool: &Pool<Connector>) {
+        let warn = |error: StoreError| self.repeater.warn_of_failure(&error);
+        self.repeater.run(|release| release_repeatedly(pool, release, warn)).await;
     }
 }
 

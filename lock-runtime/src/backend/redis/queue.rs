@@ -109,12 +109,12 @@ impl QueueStore {
         // cluster, nodes forward messages to each other, so a message may come from a master that has been replaced.
         let trusts_messages = is_asynchronous && !router.is_cluster();
         Self {
+            repeated: RepeatedReleases::new(&name),
             name,
             router,
             monitor: Monitor::default(),
             failed_probes: Throttle::default(),
             pending,
-            repeated: RepeatedReleases::new(),
             contention: Contention::new(),
             shard_probe: ShardProbe::default(),
             trusts_messages,

@@ -5,16 +5,14 @@
 //! acquire. If that connection has ended, no order can be enforced, and [`RepeatedReleases`] sends it again later.
 
 use std::collections::BTreeSet;
-use std::mem;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::connection::Connection;
-use crate::background::Throttle;
+use crate::backend::remote::repeater::{CAPACITY, Repeater};
 use crate::store::{Owned, StoreError};
 use crate::sync::lock;
 use crate::token::Token;
@@ -24,19 +22,17 @@ const REPEAT_AFTER: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(8)];
 /// How many repetitions are in flight at a time, so that they do not hold up the other releases on the connection.
 const AT_ONCE: usize = 256;
-/// How many tokens are marked, and how many releases are being repeated, at most.
-const CAPACITY: usize = 10_000;
 
 /// Releases a lock whose acquire may still be on its way, on the connection `unanswered`.
 ///
 /// A server executes the commands of one connection in order, so a release there runs after the acquire, however late
-/// both are. Another connection is only the fallback, for when the first one fails or is silent. `mark` is
+/// both are. Another connection is only the fallback, for when the first one fails or is silent. `note_unsettled` is
 /// called if the acquire may still come after the release.
 pub(super) async fn release_after<C, R>(
     unanswered: Option<Connection>,
     connection: impl Fn() -> C,
     release: impl Fn(Connection) -> R,
-    mark: impl FnOnce(),
+    note_unsettled: impl FnOnce(),
 ) -> Result<Owned, StoreError>
 where
     C: Future<Output = Result<Connection, StoreError>>,
@@ -66,8 +62,8 @@ where
     // The connection has ended, perhaps with its runtime, but the acquire may still lie unread in the server's socket.
     // A server that is behind reads its sockets in any order, so the release may have come first. Redis normally reads
     // from all of them before it replies, so a second release comes after the acquire, and frees the lock at once.
-    // A proxy, or a server that reads with several threads, can delay the acquire beyond that, hence the mark.
-    mark();
+    // A proxy, or a server that reads with several threads, can delay the acquire beyond that, hence the repetitions.
+    note_unsettled();
     match first? {
         Owned::No => elsewhere().await,
         owned => Ok(owned),
@@ -77,86 +73,58 @@ where
 /// The releases that may have overtaken an acquire. No caller waits for their repetitions, and neither does a shutdown,
 /// because most of those acquires have never reached the server.
 ///
-/// A token is first only [marked](Self::mark). It may still get the lock from another request, so its repetitions have
-/// to wait until it is released.
+/// A token with such an acquire is *unsettled*. It may still get the lock from another request, and an early repetition
+/// would free that lock under its holder. So the repetitions begin only when the token is no longer used.
 #[derive(Debug)]
 pub(super) struct RepeatedReleases<T> {
-    marked: Mutex<BTreeSet<Token>>,
-    /// The releases that [`run`](Self::run) has not begun yet, each with a permit of `capacity`.
-    added: Mutex<Vec<(T, OwnedSemaphorePermit)>>,
-    wake: Notify,
-    capacity: Arc<Semaphore>,
-    warnings: Throttle,
+    unsettled: Mutex<BTreeSet<Token>>,
+    repeater: Repeater<T>,
 }
 
 impl<T: Clone> RepeatedReleases<T> {
-    pub(super) fn new() -> Self {
-        Self {
-            marked: Mutex::default(),
-            added: Mutex::default(),
-            wake: Notify::new(),
-            capacity: Arc::new(Semaphore::new(CAPACITY)),
-            warnings: Throttle::default(),
-        }
+    pub(super) fn new(store: &str) -> Self {
+        Self { unsettled: Mutex::default(), repeater: Repeater::new(store) }
     }
 
     /// Records that the server may still execute an acquire of this token, at any time.
-    pub(super) fn mark(&self, token: Token) {
-        let mut marked = lock(&self.marked);
-        // A token whose lock is lost may never be released, so its mark could stay for ever.
-        if marked.len() >= CAPACITY {
-            marked.pop_first();
+    pub(super) fn note_unsettled(&self, token: Token) {
+        let mut unsettled = lock(&self.unsettled);
+        unsettled.insert(token);
+        // A token whose lock is lost may never be released, so it could stay here for ever.
+        if unsettled.len() > CAPACITY {
+            unsettled.pop_first();
+            drop(unsettled);
+            self.repeater.warn_of_overflow();
         }
-        marked.insert(token);
     }
 
-    /// Removes the mark of a token, and returns whether it had one.
-    pub(super) fn unmark(&self, token: Token) -> bool {
-        lock(&self.marked).remove(&token)
-    }
-
-    /// Schedules the repetitions of a release.
-    pub(super) fn add(&self, store: &str, release: T) {
-        if let Ok(permit) = Arc::clone(&self.capacity).try_acquire_owned() {
-            lock(&self.added).push((release, permit));
-            self.wake.notify_one();
-        } else if self.warnings.allows() {
-            tracing::warn!(
-                store,
-                "a lock may be left behind, because too many releases have to be repeated"
-            );
+    /// Schedules the repetitions of `release` if the token is unsettled. The token must no longer be in use.
+    pub(super) fn add_if_unsettled(&self, token: Token, release: impl FnOnce() -> T) {
+        if lock(&self.unsettled).remove(&token) {
+            self.repeater.add(release());
         }
     }
 
     /// Repeats the releases with `send`. Runs on the manager's own thread, until it ends.
-    pub(super) async fn run<F>(&self, store: &str, send: impl Fn(T) -> F)
+    pub(super) async fn run<F>(&self, send: impl Fn(T) -> F)
     where
         F: Future<Output = Result<Owned, StoreError>>,
     {
         let (send, slots) = (&send, &Semaphore::new(AT_ONCE));
-        let repeat = |(release, permit): (T, OwnedSemaphorePermit)| async move {
+        let repeat = |release: T| async move {
             let began = Instant::now();
-            let mut last_error = None;
             // Even a release that frees the lock does not end the loop. That lock may have come from a hand-over, and
             // the acquire may still follow.
             for delay in REPEAT_AFTER {
                 sleep_until(began + delay).await;
                 let _slot = slots.acquire().await;
                 // Boxed, so that the thousands of releases that only sleep stay small.
-                last_error = Box::pin(send(release.clone())).await.err();
-            }
-            drop(permit);
-            if let Some(error) = last_error.filter(|_| self.warnings.allows()) {
-                tracing::warn!(store, %error, "a lock may be left behind, because a repeated release has failed");
+                if let Err(error) = Box::pin(send(release.clone())).await {
+                    self.repeater.warn_of_failure(&error);
+                }
             }
         };
-        let mut running = FuturesUnordered::new();
-        loop {
-            tokio::select! {
-                () = self.wake.notified() => running.extend(mem::take(&mut *lock(&self.added)).into_iter().map(repeat)),
-                Some(()) = running.next() => {}
-            }
-        }
+        self.repeater.run(repeat).await;
     }
 }
 
@@ -169,13 +137,13 @@ mod tests {
     /// Returns the time of each try of `count` releases.
     async fn tries(count: usize, reply: Result<Owned, StoreError>) -> Vec<Duration> {
         let (releases, tries, start) =
-            (RepeatedReleases::new(), RefCell::new(Vec::new()), Instant::now());
-        (0..count).for_each(|_| releases.add("store", ()));
+            (RepeatedReleases::new("store"), RefCell::new(Vec::new()), Instant::now());
+        (0..count).for_each(|_| releases.repeater.add(()));
         let send = async |()| {
             tries.borrow_mut().push(start.elapsed());
             reply.clone()
         };
-        timeout(Duration::from_secs(3_600), releases.run("store", send)).await.unwrap_err();
+        timeout(Duration::from_secs(3_600), releases.run(send)).await.unwrap_err();
         tries.into_inner()
     }
 
@@ -194,12 +162,16 @@ mod tests {
     }
 
     #[test]
-    fn keeps_a_bounded_number_of_marks() {
-        let releases = RepeatedReleases::<()>::new();
+    fn keeps_a_bounded_number_of_unsettled_tokens() {
+        let releases = RepeatedReleases::<()>::new("store");
         let tokens: Vec<_> = (0..=CAPACITY).map(|_| Token::random().unwrap()).collect();
         for token in &tokens {
-            releases.mark(*token);
+            releases.note_unsettled(*token);
         }
-        assert_eq!(tokens.iter().filter(|token| releases.unmark(**token)).count(), CAPACITY);
+        let mut added = 0;
+        for token in tokens {
+            releases.add_if_unsettled(token, || added += 1);
+        }
+        assert_eq!(added, CAPACITY);
     }
 }

@@ -131,10 +131,8 @@ impl QueueStore {
                 self.contention.note(claim.key.as_str());
             }
             // The manager does not release a token that was turned away, although an earlier poll may still run.
-            if matches!(reply, Acquisition::Busy { .. } | Acquisition::NotALock { .. })
-                && self.repeated.unmark(claim.token)
-            {
-                self.repeated.add(&self.name, claim.abandon());
+            if matches!(reply, Acquisition::Busy { .. } | Acquisition::NotALock { .. }) {
+                self.repeated.add_if_unsettled(claim.token, || claim.abandon());
             }
             let queued = match reply {
                 Acquisition::Granted { fence, contended, .. } => {
@@ -186,7 +184,7 @@ impl QueueStore {
                 Err(error) if claim.outlasts_failure(&error).await => {
                     // The next poll may take another connection, and the release would then not follow this one.
                     if error.may_have_run() {
-                        self.repeated.mark(claim.token);
+                        self.repeated.note_unsettled(claim.token);
                     }
                 }
                 polled => return polled,

@@ -159,13 +159,13 @@ impl Node {
             config.new_latency(&name),
         ));
         Self {
+            repeated: RepeatedReleases::new(&name),
             name,
             pool,
             identities: PerConnection::default(),
             floor: Floor::new(fence_floor),
             last: Mutex::new(None),
             missed: MissedReleases::default(),
-            repeated: RepeatedReleases::new(),
             silence: Silence::default(),
             failures: Throttle::default(),
         }
@@ -289,7 +289,7 @@ impl Node {
             .and_then(|sent| connection.read(&sent.reply, Acquisition::read));
         if reply.as_ref().is_err_and(StoreError::may_have_run) {
             // If the other servers win the round, it forgets this connection before the lock is released.
-            self.repeated.mark(attempt.token);
+            self.repeated.note_unsettled(attempt.token);
         } else {
             attempt.replied(index);
         }
@@ -353,18 +353,11 @@ impl Node {
     ) -> Result<Owned, StoreError> {
         let released = self.send_release(&order, unanswered).await;
         match &released {
-            Ok(_) => self.repeat_if_marked(order),
+            Ok(_) => self.repeated.add_if_unsettled(order.release.token, || order),
             Err(error) if !error.is_refused() => self.missed.add(order),
             Err(_) => {}
         }
         released.inspect_err(|error| self.warn(error))
-    }
-
-    /// Schedules the repetitions of a release that the server has confirmed, if an acquire may still follow it.
-    fn repeat_if_marked(&self, order: Arc<ReleaseOrder>) {
-        if self.repeated.unmark(order.release.token) {
-            self.repeated.add(&self.name, order);
-        }
     }
 
     /// Repeats the releases that have failed on this server, or may have overtaken their acquire. Runs on the manager's
@@ -375,10 +368,10 @@ impl Node {
             let released = async { release(node.pool.connection().await?, &order).await };
             released
                 .await
-                .inspect(|_| node.repeat_if_marked(order))
+                .inspect(|_| node.repeated.add_if_unsettled(order.release.token, || order))
                 .inspect_err(|error| node.warn(error))
         };
-        tokio::join!(self.missed.repeat(send), self.repeated.run(&self.name, send));
+        tokio::join!(self.missed.repeat(send), self.repeated.run(send));
     }
 
     async fn send_release(
@@ -387,8 +380,8 @@ impl Node {
         unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, order);
-        let mark = || self.repeated.mark(order.release.token);
-        let released = release_after(unanswered, || self.pool.connection(), request, mark);
+        let note = || self.repeated.note_unsettled(order.release.token);
+        let released = release_after(unanswered, || self.pool.connection(), request, note);
         let error = match released.await {
             Err(error) if error.is_disconnected() || error.is(&Cause::Stale) => error,
             released => return released,

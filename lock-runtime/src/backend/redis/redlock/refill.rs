@@ -131,7 +131,8 @@ impl Refill {
                 Err(error) => {
                     node.warn(&error);
                     if error.may_have_run() {
-                        node.repeated.mark(self.token);
+                        // If the refill runs after the release, its vote stays until a repetition removes it.
+                        node.repeated.note_unsettled(self.token);
                     }
                 }
             }
