@@ -62,6 +62,13 @@ enum EntryState {
     DeleteAt(Instant),
 }
 
+impl EntryState {
+    fn due(&self) -> Instant {
+        let (Self::WaitingUntil(at) | Self::HeldUntil(at) | Self::DeleteAt(at)) = *self;
+        at
+    }
+}
+
 /// Guards the entry of a claim in progress. If this is dropped without a grant, the entry is deleted in the background.
 pub(crate) struct PendingEntry<'a, B: SessionBackend> {
     sessions: &'a Sessions<B>,
@@ -149,7 +156,8 @@ impl<B: SessionBackend> Sessions<B> {
         self.delete_or_retry_after(entry, Duration::ZERO).await
     }
 
-    /// Like [`delete`](Self::delete), but after a failure, the background leaves the entry alone for at least `delay`.
+    /// Like [`delete`](Self::delete), but after a failure, the background leaves the entry alone for `delay`, unless
+    /// its time is up before that.
     pub(super) async fn delete_or_retry_after(
         &self,
         entry: &Entry<B>,
@@ -168,7 +176,7 @@ impl<B: SessionBackend> Sessions<B> {
         if deleted.is_ok() && stage != CreationStage::InFlight {
             lock(&self.entries).remove(&entry.token);
         } else {
-            entry.delete_at(now() + delay.max(DELETE_RETRY_DELAY));
+            entry.delete_at(entry.due_within(delay).max(now() + DELETE_RETRY_DELAY));
         }
         match deleted {
             // As a success, this would let a shutdown end before the entry appears.
@@ -241,6 +249,12 @@ impl<B: SessionBackend> Entry<B> {
         *lock(&self.state) = EntryState::DeleteAt(at);
     }
 
+    /// Returns when `delay` is over or the entry's time is up, whichever comes first. A release that postponed the
+    /// deletion beyond that would keep the lock for longer than its ttl.
+    pub(super) fn due_within(&self, delay: Duration) -> Instant {
+        lock(&self.state).due().min(now() + delay)
+    }
+
     fn note_poll(&self) {
         if let EntryState::WaitingUntil(until) = &mut *lock(&self.state) {
             *until = now() + self.reservation.ttl;
@@ -255,8 +269,7 @@ impl<B: SessionBackend> Entry<B> {
     /// claim could be granted between the check and the deletion, and its body would run beside the next holder.
     fn give_up_if_overdue(&self, now: Instant) -> bool {
         let mut state = lock(&self.state);
-        let (EntryState::WaitingUntil(at) | EntryState::HeldUntil(at) | EntryState::DeleteAt(at)) =
-            *state;
+        let at = state.due();
         if at <= now {
             *state = EntryState::DeleteAt(at);
         }

@@ -116,10 +116,11 @@ impl<B: LockBackend> SessionStore<B> {
         let until = now() + keep;
         // The deletion is scheduled first, so that it happens even if this future is dropped. It leaves the request
         // its time: a deletion that overtook it would make the release report a lost lock.
-        let at_the_latest = until + time_to_release;
+        let at_the_latest = entry.due_within(keep + time_to_release).max(until);
         entry.delete_at(at_the_latest);
         let existed = backend.keep_released(&entry, keep).await;
-        entry.delete_at(until);
+        let time_to_repeat = if existed.is_ok() { Duration::ZERO } else { time_to_release };
+        entry.delete_at(entry.due_within(time_to_repeat).max(until));
         match existed {
             Ok(false) if now() >= at_the_latest => {
                 Err(StoreError::unknown("the release took longer than the lock was kept"))
