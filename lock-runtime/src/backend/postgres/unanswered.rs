@@ -42,6 +42,8 @@ const REPETITIONS: u32 = 9;
 /// A shutdown waits for the repetitions while the acquire may be running, but for no more than this many. They take
 /// about eight seconds, and so outlast a slow commit.
 const AWAITED_REPETITIONS: u32 = 5;
+/// The limit for releases that are being repeated. Each stays for 128 s, so this is enough for a thousand a second.
+const CAPACITY: usize = 128_000;
 
 /// The unanswered acquires of one manager, and the releases that it repeats for them.
 #[derive(Debug)]
@@ -58,7 +60,7 @@ impl Unanswered {
     pub(super) fn new(store: &str) -> Self {
         Self {
             connections: Mutex::default(),
-            repeater: Repeater::new(store),
+            repeater: Repeater::new(store, CAPACITY),
             awaited: TaskTracker::new(),
         }
     }

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::connection::Connection;
-use crate::backend::remote::repeater::{CAPACITY, Repeater};
+use crate::backend::remote::repeater::Repeater;
 use crate::store::{Owned, StoreError};
 use crate::sync::lock;
 use crate::token::Token;
@@ -22,6 +22,9 @@ const REPEAT_AFTER: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(8)];
 /// How many repetitions are in flight at a time, so that they do not hold up the other releases on the connection.
 const AT_ONCE: usize = 256;
+/// The limit for unsettled tokens, and for releases that are being repeated. It is enough for about a thousand
+/// unanswered acquires a second.
+const CAPACITY: usize = 10_000;
 
 /// Releases a lock whose acquire may still be on its way, on the connection `unanswered`.
 ///
@@ -83,7 +86,7 @@ pub(super) struct RepeatedReleases<T> {
 
 impl<T: Clone> RepeatedReleases<T> {
     pub(super) fn new(store: &str) -> Self {
-        Self { unsettled: Mutex::default(), repeater: Repeater::new(store) }
+        Self { unsettled: Mutex::default(), repeater: Repeater::new(store, CAPACITY) }
     }
 
     /// Records that the server may still execute an acquire of this token, at any time.
@@ -119,8 +122,11 @@ impl<T: Clone> RepeatedReleases<T> {
                 sleep_until(began + delay).await;
                 let _slot = slots.acquire().await;
                 // Boxed, so that the thousands of releases that only sleep stay small.
-                if let Err(error) = Box::pin(send(release.clone())).await {
+                let Err(error) = Box::pin(send(release.clone())).await else { continue };
+                if REPEAT_AFTER.last() == Some(&delay) {
                     self.repeater.warn_of_failure(&error);
+                } else {
+                    tracing::debug!(%error, "a repeated release has failed, and will be sent again");
                 }
             }
         };

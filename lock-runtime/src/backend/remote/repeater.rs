@@ -10,10 +10,6 @@ use crate::background::Throttle;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// How many releases are being repeated at most. Without a bound, a long outage would fill the memory, and flood the
-/// server when it returns. A release that does not fit matters only if its acquire runs late, and that lock expires.
-pub(crate) const CAPACITY: usize = 10_000;
-
 /// The releases that one store repeats. When and how often it sends each of them is up to the store.
 #[derive(Debug)]
 pub(crate) struct Repeater<T> {
@@ -27,13 +23,14 @@ pub(crate) struct Repeater<T> {
 }
 
 impl<T> Repeater<T> {
-    /// `store` is the name for the log.
-    pub(crate) fn new(store: &str) -> Self {
+    /// `store` is the name for the log. `capacity` limits how many releases are being repeated, because a long outage
+    /// would otherwise fill the memory. If a release does not fit, its lock may stay taken until it expires.
+    pub(crate) fn new(store: &str, capacity: usize) -> Self {
         Self {
             store: store.to_owned(),
             added: Mutex::default(),
             wake: Notify::new(),
-            capacity: Arc::new(Semaphore::new(CAPACITY)),
+            capacity: Arc::new(Semaphore::new(capacity)),
             overflows: Throttle::default(),
             failures: Throttle::default(),
         }
