@@ -167,7 +167,8 @@ fn operation(frame: &[u8]) -> &'static str {
         5 => "setData",
         8 => "getChildren",
         11 => "ping",
-        // A release shares a transaction with the pruning of a directory that happens to be due.
+        // A release may share a transaction with the pruning of a directory. So a transaction that begins with a
+        // deletion counts as a deletion.
         14 if frame[8..12] == 2_i32.to_be_bytes() => "delete",
         14 => "multi",
         15 => "create2",

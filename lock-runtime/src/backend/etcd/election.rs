@@ -146,8 +146,9 @@ impl Leases {
     ) -> Result<(), StoreError> {
         let term = self.current().seen_term.load(Ordering::Relaxed);
         if term != self.current().term {
-            // Each further lease costs every refresh a round trip, so they must not pile up while moves fail. The price
-            // is that these keys move twice, because the current lease is outdated too.
+            // Each further lease costs every refresh a round trip, so they must not pile up while moves fail. At the
+            // limit, empty the old leases first. Their keys then move twice: to the current lease, which is outdated
+            // too, and on to its replacement.
             if lock(&self.state).others.len() >= MAX_OLD_LEASES {
                 self.empty_others(client, permits).await?;
             }

@@ -17,7 +17,8 @@ use crate::store::{Owned, StoreError};
 use crate::sync::lock;
 use crate::token::Token;
 
-/// When a release is repeated, counted from its first reply. The acquire usually runs soon or never.
+/// The times at which a release is repeated, counted from [`RepeatedReleases::add_if_unsettled`]. The acquire usually
+/// runs soon or never.
 const REPEAT_AFTER: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(8)];
 /// How many repetitions are in flight at a time, so that they do not hold up the other releases on the connection.

@@ -133,8 +133,9 @@ impl Latency {
         self.scale(self.timeout() * count)
     }
 
-    /// Records the reply to a request that left at `sent`. `delay` leaves out the time in which our runtime was behind.
-    /// If the reply is in time only for that reason, it may have been late, and must not lower the limit.
+    /// Records the reply to a request that left at `sent`. `delay` leaves out the time in which our runtime was
+    /// stalled, so it can make a slow server look quick. A reply therefore lowers the limit only if less than one
+    /// timeout has passed since `sent`.
     pub(super) fn record_reply(&self, sent: Instant, delay: Duration) {
         // A healthy server has no limit to lower, so its replies need not read the clock.
         let ends_slowness =

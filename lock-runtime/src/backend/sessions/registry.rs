@@ -156,8 +156,8 @@ impl<B: SessionBackend> Sessions<B> {
         self.delete_or_retry_after(entry, Duration::ZERO).await
     }
 
-    /// Like [`delete`](Self::delete), but after a failure, the background leaves the entry alone for `delay`, unless
-    /// its time is up before that.
+    /// Like [`delete`](Self::delete), but after a failure, the background task retries after `delay` or at the entry's
+    /// deadline, whichever comes first. It always waits for at least [`DELETE_RETRY_DELAY`].
     pub(super) async fn delete_or_retry_after(
         &self,
         entry: &Entry<B>,

@@ -182,7 +182,7 @@ impl QueueStore {
         loop {
             match self.poll_once(claim, waiter, expects_grant).await {
                 Err(error) if claim.outlasts_failure(&error).await => {
-                    // The next poll may take another connection, and the release would then not follow this one.
+                    // The release may use another connection, so the server could execute this failed poll after it.
                     if error.may_have_run() {
                         self.repeated.note_unsettled(claim.token);
                     }

@@ -288,7 +288,8 @@ impl Node {
             .inspect_err(|error| self.warn(error))
             .and_then(|sent| connection.read(&sent.reply, Acquisition::read));
         if reply.as_ref().is_err_and(StoreError::may_have_run) {
-            // If the other servers win the round, it forgets this connection before the lock is released.
+            // If the round reaches a majority without this vote, it forgets this connection. The release may then use
+            // another one, and overtake this acquire.
             self.repeated.note_unsettled(attempt.token);
         } else {
             attempt.replied(index);

@@ -211,8 +211,9 @@ impl Progress {
             if let Ok(replies) = timeout_at(due.into(), &mut replies).await {
                 return Ok((replies, Duration::ZERO));
             }
-            // A step that ends on time shows that the replies have been missing for all the time so far. With a single
-            // step, a short stall at its end would discard a whole timeout, and a slow server would go unnoticed.
+            // A step that ends on time shows that the replies have been missing for all the time so far. If the first
+            // timeout were one long step, a short stall of our runtime at its end would leave `delay` at zero, and a
+            // slow server would go unnoticed.
             (checked, delay) = (now(), delay.max(counted(sent, due)));
         }
         loop {
