@@ -22,9 +22,13 @@ use crate::token::Token;
 const REPEAT_AFTER: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(8)];
 /// How many repetitions are in flight at a time, so that they do not hold up the other releases on the connection.
-const AT_ONCE: usize = 256;
-/// The limit for unsettled tokens, and for releases that are being repeated. It is enough for about a thousand
-/// unanswered acquires a second.
+const SLOTS: usize = 100;
+/// For how long a repetition keeps its slot if it frees nothing, which is the usual outcome. When a connection breaks
+/// during a burst, thousands of repetitions fall due just as the calls try again. Sent all at once, they would take so
+/// much CPU time from those calls that grants could arrive after their leases have run out.
+const SLOT_TIME: Duration = Duration::from_secs(1);
+/// The limit for unsettled tokens, and for releases that are being repeated. A connection has up to 2,048 requests in
+/// flight, so this is enough for several connections that break during a burst.
 const CAPACITY: usize = 10_000;
 
 /// Releases a lock whose acquire may still be on its way, on the connection `unanswered`.
@@ -114,7 +118,7 @@ impl<T: Clone> RepeatedReleases<T> {
     where
         F: Future<Output = Result<Owned, StoreError>>,
     {
-        let (send, slots) = (&send, &Semaphore::new(AT_ONCE));
+        let (send, slots) = (&send, &Semaphore::new(SLOTS));
         let repeat = |release: T| async move {
             let began = Instant::now();
             // Even a release that frees the lock does not end the loop. That lock may have come from a hand-over, and
@@ -122,13 +126,21 @@ impl<T: Clone> RepeatedReleases<T> {
             for delay in REPEAT_AFTER {
                 sleep_until(began + delay).await;
                 let _slot = slots.acquire().await;
+                let sent = Instant::now();
                 // Boxed, so that the thousands of releases that only sleep stay small.
-                let Err(error) = Box::pin(send(release.clone())).await else { continue };
-                if REPEAT_AFTER.last() == Some(&delay) {
-                    self.repeater.warn_of_failure(&error);
-                } else {
-                    tracing::debug!(%error, "a repeated release has failed, and will be sent again");
+                match Box::pin(send(release.clone())).await {
+                    // If one acquire was late, the others probably were too, and their locks should be freed soon.
+                    Ok(Owned::Yes | Owned::Contended) => continue,
+                    Ok(Owned::No) => {}
+                    // An earlier failure is no reason for a warning, because the next repetition makes up for it.
+                    Err(error) if REPEAT_AFTER.last() == Some(&delay) => {
+                        self.repeater.warn_of_failure(&error);
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, "a repeated release has failed, and will be sent again");
+                    }
                 }
+                sleep_until(sent + SLOT_TIME).await;
             }
         };
         self.repeater.run(repeat).await;
@@ -162,8 +174,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn spreads_out_the_repetitions_that_free_nothing() {
+        for reply in [Ok(Owned::No), Err(StoreError::no_reply())] {
+            let tries = tries(1_000, reply).await;
+            let busiest_second = tries.chunk_by(|a, b| a.as_secs() == b.as_secs()).map(<[_]>::len);
+            assert_eq!((tries.len(), busiest_second.max()), (3_000, Some(100)));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn repeats_a_bounded_number_of_releases_on_time() {
-        let tries = tries(CAPACITY * 2, Ok(Owned::No)).await;
+        let tries = tries(CAPACITY * 2, Ok(Owned::Yes)).await;
         let counts = REPEAT_AFTER.map(|time| tries.iter().filter(|at| **at == time).count());
         assert_eq!(counts, [CAPACITY; 3]);
     }
