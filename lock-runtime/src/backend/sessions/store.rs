@@ -115,10 +115,12 @@ impl<B: LockBackend> SessionStore<B> {
         };
         let until = now() + keep;
         // The deletion is scheduled first, so that it happens even if this future is dropped. It leaves the request
-        // its time: a deletion that overtook it would make the release report a lost lock.
+        // its time: a deletion that overtook it would make the release report a lost lock. The lease may end before
+        // the `min_hold` does, so without `max`, the lock could be freed too early.
         let at_the_latest = entry.due_within(keep + time_to_release).max(until);
         entry.delete_at(at_the_latest);
         let existed = backend.keep_released(&entry, keep).await;
+        // After a failure, the entry stays for the manager's second try, as above.
         let time_to_repeat = if existed.is_ok() { Duration::ZERO } else { time_to_release };
         entry.delete_at(entry.due_within(time_to_repeat).max(until));
         match existed {

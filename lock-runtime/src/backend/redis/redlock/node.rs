@@ -355,6 +355,8 @@ impl Node {
         let released = self.send_release(&order, unanswered).await;
         match &released {
             Ok(_) => self.repeated.add_if_unsettled(order.release.token, || order),
+            // The server may be down for longer than the repetitions last. So `missed` keeps trying until it is back,
+            // and the repetitions begin only then.
             Err(error) if !error.is_refused() => self.missed.add(order),
             Err(_) => {}
         }
