@@ -18,8 +18,8 @@ async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk, ttl: Duration) {
     let locks = LockManager::connect(&url).await.unwrap();
     let held = locks.lock("held").ttl(ttl).wait(PATIENCE).await.unwrap();
     disk.delay_flushes(ms(1_100));
-    // One call a second keeps the disk busy while the held lock is renewed.
-    let calls = (0..ttl.as_secs() * 3 / 5).map(async |number| {
+    // One call a second keeps the disk busy for the whole hold, and so also during its renewal.
+    let calls = (0..held.remaining().as_secs()).map(async |number| {
         sleep(Duration::from_secs(number)).await;
         drop(locks.lock(format!("k{number}")).ttl(ttl).wait(PATIENCE).await.unwrap());
     });
