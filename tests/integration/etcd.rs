@@ -4,7 +4,6 @@ mod batches;
 mod elections;
 mod logins;
 mod records;
-mod releases;
 mod setups;
 mod versions;
 

@@ -5,6 +5,7 @@ mod groups;
 mod keys;
 mod load;
 mod mistakes;
+mod releases;
 mod server;
 mod stale;
 

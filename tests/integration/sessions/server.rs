@@ -1,6 +1,7 @@
 //! One server of either store, for tests that apply to both.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use harness::{Etcd, Proxy, ZooKeeper};
 use lock_runtime::LockManager;
@@ -18,8 +19,15 @@ impl Server {
     }
 
     pub(super) async fn connect_by_proxy(&self) -> (Proxy, LockManager) {
+        self.connect_by_proxy_with_timeout(ms(2_500)).await
+    }
+
+    pub(super) async fn connect_by_proxy_with_timeout(
+        &self,
+        timeout: Duration,
+    ) -> (Proxy, LockManager) {
         let proxy = Proxy::start(self.addr());
-        let builder = LockManager::builder().timeout(ms(2_500));
+        let builder = LockManager::builder().timeout(timeout);
         let locks = builder.connect(self.url(proxy.addr())).await.unwrap();
         (proxy, locks)
     }
