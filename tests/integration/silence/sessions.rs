@@ -1,8 +1,8 @@
 //! The member of etcd or ZooKeeper that a manager has chosen is silent.
 
-use harness::{Etcd, Mode, ZooKeeper};
+use harness::{Etcd, Mode, Proxy, ZooKeeper};
 use lock_runtime::LockManager;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{call, two_ways_to};
 use crate::support::{LONG_TTL, PATIENCE, ms};
@@ -67,4 +67,23 @@ async fn moves_all_sessions_away_from_a_silent_zookeeper() {
     let chosen = proxies.iter().max_by_key(|proxy| proxy.sent_by_clients()).unwrap();
     chosen.both_ways(Mode::Hold);
     timeout(PATIENCE, call(&locks, "long")).await.expect("the long session has moved too").unwrap();
+}
+
+/// The first trial session begins after one timeout, and each further one three timeouts later.
+#[tokio::test]
+async fn opens_few_connections_to_a_stalled_zookeeper() {
+    let zookeeper = ZooKeeper::start(1).await;
+    let proxy = Proxy::start(zookeeper.addr(0));
+    let locks = LockManager::connect(format!("zookeeper://{}", proxy.addr())).await.unwrap();
+    let guard = locks.lock("k").ttl(LONG_TTL).wait(PATIENCE).await.unwrap();
+    let before = proxy.connections();
+
+    proxy.both_ways(Mode::Hold);
+    sleep(ms(8_000)).await;
+
+    let opened = proxy.connections() - before;
+    assert!((1..=3).contains(&opened), "{opened} connections");
+    proxy.both_ways(Mode::Pass);
+    locks.lock("next").ttl(LONG_TTL).wait(PATIENCE).await.unwrap().release().await.unwrap();
+    guard.release().await.unwrap();
 }

@@ -10,6 +10,7 @@
 
 use std::fmt;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -167,22 +168,38 @@ impl Connector {
         let attempts = self.hosts_from(0).zip(0..).map(|(host, offset)| {
             Box::pin(async move {
                 sleep(RESUME_STAGGER * offset).await;
-                loop {
-                    let began = now();
-                    // The handshake must not count as a reply of the silent server on the session's own connection.
-                    let silence = Arc::default();
-                    let opened =
-                        Socket::open(&self.hosts[host], ticket, logins, &silence, &self.latency);
-                    let limit = self.latency.limit() + *lock(&self.last_connect_time);
-                    if let Ok(Ok(_) | Err(Error::AuthFailed)) = timeout(limit, opened).await {
-                        // After a slow commit, the overdue reply may be just as slow, or even wait for the same flush.
-                        return sleep(now() - began).await;
-                    }
+                while !self.try_session(host, ticket, logins).await {
                     sleep(RECONNECT_BACKOFF.jittered(0)).await;
                 }
             })
         });
         select_all(attempts).await;
+    }
+
+    /// Asks one server for a trial session, and returns whether it has replied in time.
+    async fn try_session(&self, host: usize, ticket: &Ticket, logins: &[String]) -> bool {
+        let began = now();
+        // The handshake must not count as a reply of the silent server on the session's own connection.
+        let silence = Arc::default();
+        let mut opened =
+            pin!(Socket::open(&self.hosts[host], ticket, logins, &silence, &self.latency));
+        let limit = self.latency.limit() + *lock(&self.last_connect_time);
+        match timeout(limit, &mut opened).await {
+            Ok(Ok(_) | Err(Error::AuthFailed)) => {
+                // After a slow commit, the overdue reply may be just as slow, or even wait for the same flush.
+                sleep(now() - began).await;
+                true
+            }
+            Ok(Err(_)) => false,
+            Err(_) => {
+                // This trial has failed, but its late reply will show when another one is worth making. With a new one
+                // after each timeout, a stalled server would wake up to a pile of connections, each of which costs it
+                // a commit. The wait is limited, because the handshake may have been lost.
+                let rest = (self.latency.timeout() * ROUND_TRIPS).saturating_sub(limit);
+                let _ = timeout(rest, opened).await;
+                false
+            }
+        }
     }
 
     /// Returns the indices of the hosts in the order in which to try them.
