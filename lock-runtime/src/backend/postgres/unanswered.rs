@@ -14,15 +14,15 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::sleep;
-use tokio_postgres::types::Type;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::connection::Connection;
 use super::connector::Connector;
 use super::release::release_on;
-use super::statement::{Statement, millis};
+use super::statement::{Statement, duration, read};
 use crate::backend::remote::in_flight::InFlight;
 use crate::backend::remote::pool::Pool;
 use crate::backend::remote::repeater::Repeater;
@@ -123,7 +123,8 @@ impl Unanswered {
     /// Repeats releases. Runs on the manager's own thread, until it ends.
     pub(super) async fn run(&self, pool: &Pool<Connector>) {
         let warn = |error: StoreError| self.repeater.warn_of_failure(&error);
-        self.repeater.run(|release| release_repeatedly(pool, release, warn)).await;
+        let running = &RunningStatements::default();
+        self.repeater.run(|release| release_repeatedly(pool, running, release, warn)).await;
     }
 }
 
@@ -141,6 +142,7 @@ impl Drop for RepeatOnDrop<'_> {
 
 async fn release_repeatedly(
     pool: &Pool<Connector>,
+    running: &RunningStatements,
     (release, mut awaited): (Release, Option<TaskTrackerToken>),
     warn: impl Fn(StoreError),
 ) {
@@ -151,7 +153,7 @@ async fn release_repeatedly(
         let is_settled = async {
             let connection = pool.connection().await?;
             let may_run =
-                awaited.is_some() && runs_older_statement(&connection, began.elapsed()).await;
+                awaited.is_some() && running.any_before(began, oldest_statement(&connection)).await;
             Ok(release_on(&connection, &release).await? == Owned::Yes || !may_run)
         };
         if is_settled.await.map_err(&warn) == Ok(true) || repetition + 1 >= AWAITED_REPETITIONS {
@@ -160,12 +162,73 @@ async fn release_repeatedly(
     }
 }
 
-/// Whether the server may still be running a statement of this process that is older than `age`. Most unanswered
-/// acquires never reached the server, and must not delay a shutdown.
-async fn runs_older_statement(connection: &Connection, age: Duration) -> bool {
-    const RUNNING: &str = "SELECT FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND strpos(query, $1) > 0 \
-                           AND xact_start < clock_timestamp() - $2 * interval '1 ms'";
-    let statement =
-        Statement::new(RUNNING).bind_text(&process_label()).bind(Type::INT8, millis(age));
-    !connection.query(Lane::Other, statement).await.is_ok_and(|rows| rows.is_empty())
+/// Asks the server which statements of this process it is still running. Most unanswered acquires never reached the
+/// server, and must not delay a shutdown.
+///
+/// Releases that are due together share one query. If each made its own, those of a burst would keep the connection
+/// busy for seconds.
+#[derive(Default)]
+struct RunningStatements(AsyncMutex<Option<LastQuery>>);
+
+struct LastQuery {
+    sent: Instant,
+    oldest: OldestAge,
+}
+
+/// For how long the oldest statement has been running; `None` if there is none.
+type OldestAge = Result<Option<Duration>, StoreError>;
+
+impl RunningStatements {
+    /// Whether the server may still be running a statement that began before `instant`. The `oldest` query is sent
+    /// only if no other caller's reply will do.
+    async fn any_before(&self, instant: Instant, oldest: impl Future<Output = OldestAge>) -> bool {
+        let asked = Instant::now();
+        let mut last = self.0.lock().await;
+        // The reply to a query from before this call could miss a statement that has reached the server since.
+        let query = match last.take().filter(|query| query.sent >= asked) {
+            Some(query) => query,
+            None => LastQuery { sent: Instant::now(), oldest: oldest.await },
+        };
+        let LastQuery { sent, oldest } = last.insert(query);
+        // A failed query shows nothing, so the statement may be running.
+        oldest.as_ref().map_or(true, |age| age.is_some_and(|age| age > *sent - instant))
+    }
+}
+
+async fn oldest_statement(connection: &Connection) -> OldestAge {
+    const OLDEST: &str = "SELECT ceil(extract(epoch FROM clock_timestamp() - xact_start) * 1000)::int8 AS age \
+                          FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND strpos(query, $1) > 0 \
+                          AND xact_start IS NOT NULL ORDER BY xact_start LIMIT 1";
+    let statement = Statement::new(OLDEST).bind_text(&process_label());
+    let rows = connection.query(Lane::Other, statement).await?;
+    rows.first().map(|row| read(row, "age").map(duration)).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn shares_a_query_among_releases_that_are_due_together() {
+        let (running, queries, began) =
+            (RunningStatements::default(), Cell::new(0), Instant::now());
+        let hour = Some(Duration::from_secs(3_600));
+        for (oldest, may_run) in
+            [(Ok(hour), true), (Ok(None), false), (Err(StoreError::no_reply()), true)]
+        {
+            let query = async || {
+                queries.set(queries.get() + 1);
+                sleep(Duration::from_millis(1)).await;
+                oldest.clone()
+            };
+            let answers = join_all((0..20).map(|_| running.any_before(began, query()))).await;
+            assert_eq!(answers, [may_run; 20]);
+            // The first caller's query was sent before the others asked.
+            assert!(queries.take() <= 2);
+        }
+    }
 }
