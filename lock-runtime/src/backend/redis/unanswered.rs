@@ -123,19 +123,21 @@ impl<T: Clone> RepeatedReleases<T> {
             let began = Instant::now();
             // Even a release that frees the lock does not end the loop. That lock may have come from a hand-over, and
             // the acquire may still follow.
-            for delay in REPEAT_AFTER {
-                sleep_until(began + delay).await;
+            let mut next = REPEAT_AFTER.first();
+            while let Some(delay) = next {
+                sleep_until(began + *delay).await;
                 let _slot = slots.acquire().await;
                 let sent = Instant::now();
+                // After a long wait for the slot, this request stands for all repetitions that are due by now. Sending
+                // each of them would triple the backlog.
+                next = REPEAT_AFTER.iter().find(|later| began + **later > sent);
                 // Boxed, so that the thousands of releases that only sleep stay small.
                 match Box::pin(send(release.clone())).await {
                     // If one acquire was late, the others probably were too, and their locks should be freed soon.
                     Ok(Owned::Yes | Owned::Contended) => continue,
                     Ok(Owned::No) => {}
                     // An earlier failure is no reason for a warning, because the next repetition makes up for it.
-                    Err(error) if REPEAT_AFTER.last() == Some(&delay) => {
-                        self.repeater.warn_of_failure(&error);
-                    }
+                    Err(error) if next.is_none() => self.repeater.warn_of_failure(&error),
                     Err(error) => {
                         tracing::debug!(%error, "a repeated release has failed, and will be sent again");
                     }
@@ -178,7 +180,9 @@ mod tests {
         for reply in [Ok(Owned::No), Err(StoreError::no_reply())] {
             let tries = tries(1_000, reply).await;
             let busiest_second = tries.chunk_by(|a, b| a.as_secs() == b.as_secs()).map(<[_]>::len);
-            assert_eq!((tries.len(), busiest_second.max()), (3_000, Some(100)));
+            assert_eq!(busiest_second.max(), Some(100));
+            // Each release is sent exactly once after its last repetition is due.
+            assert_eq!(tries.iter().filter(|at| **at >= REPEAT_AFTER[2]).count(), 1_000);
         }
     }
 
