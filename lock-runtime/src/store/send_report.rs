@@ -33,6 +33,12 @@ impl SendReport {
         withdrawn > 0 && withdrawn == self.submitted.load(Ordering::Relaxed)
     }
 
+    /// Whether any request was given to a sender.
+    #[cfg(feature = "redis")]
+    pub(crate) fn is_used(&self) -> bool {
+        self.submitted.load(Ordering::Relaxed) > 0
+    }
+
     /// Returns the flag of the claim's connection. A store without a sender has none.
     pub(crate) fn backpressure(&self) -> Option<&Backpressure> {
         self.backpressure.get()

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 
 use super::{WAITERS, client, count, setup, until, url_through};
 use crate::support::{
-    AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, connect, ms, outlast_ttl, succeed_holder, take_turn,
+    AT_ONCE, Capture, LONG_TTL, PATIENCE, RENEWED_TTL, connect, connect_with_timeout, ms,
+    outlast_ttl, succeed_holder, take_turn, wait_until,
 };
 
 /// With the isolation level `serializable`, statements fail that are in each other's way.
@@ -162,6 +163,29 @@ async fn releases_a_lock_whose_grant_was_lost() {
 }
 
 /// The pooler reports an error, as it does for a statement that was refused.
+/// One request goes directly, and one batch of up to 256 follows it. The others wait in the queue.
+#[tokio::test]
+async fn cleans_up_only_the_sent_acquires_after_a_cut() {
+    let Some(events) = Capture::in_own_process().await else { return };
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let url = format!("postgres://postgres@{}/postgres", proxy.addr());
+    let locks = connect_with_timeout(&url, PATIENCE).await;
+    proxy.to_server(Mode::Hold);
+    let lock = |number| locks.lock(format!("k{number}")).wait_forever().into_future();
+    let calls: Vec<_> = (0..600).map(lock).map(tokio::spawn).collect();
+    wait_until("all calls have begun", async || locks.stats().waiting == 600).await;
+
+    proxy.cut();
+    proxy.to_server(Mode::Pass);
+
+    for call in calls {
+        drop(call.await.unwrap().unwrap());
+    }
+    let abandoned = events.containing("abandoned").len();
+    assert!((1..=257).contains(&abandoned), "{abandoned} acquires were cleaned up");
+}
+
 #[tokio::test]
 async fn releases_a_lock_whose_grant_a_pooler_has_lost() {
     let (server, locks) = setup().await;

@@ -1,10 +1,11 @@
 //! An acquire that the server executes after its connection has closed, and after the release of its token.
 
+use futures_util::future::join_all;
 use harness::{Entry, Mode, Proxy, redlock_url};
 use lock_runtime::{LockManager, LockRequest};
 
 use crate::support::{
-    Group, LONG_TTL, PATIENCE, connect, connect_with_timeout, drop_at, is_grant, ms,
+    Group, LONG_TTL, PATIENCE, connect, connect_with_timeout, drop_at, is_grant, is_script, ms,
     wait_for_waiters, wait_until, warm_up,
 };
 
@@ -75,6 +76,42 @@ async fn frees_a_lock_that_is_granted_after_its_clean_up() {
 #[tokio::test]
 async fn frees_a_vote_that_is_granted_after_its_clean_up() {
     check_dropped_call(3).await;
+}
+
+/// Cuts the connections while the acquire of `KEY` waits behind a full window of 2,048 requests. Returns how many
+/// releases of that key the first server has had by the time that the call holds its lock.
+async fn releases_of_an_unsent_acquire(servers: usize) -> usize {
+    let setup = Setup::new(servers).await;
+    let log = setup.group.servers[0].log();
+    setup.entrances.iter().for_each(|entrance| entrance.to_server(Mode::Hold));
+    let fillers = (0..2_100).map(|number| setup.locks.lock(format!("k{number}")).ttl(LONG_TTL));
+    let calls: Vec<_> = fillers
+        .chain([setup.lock()])
+        .map(|call| tokio::spawn(call.wait_forever().into_future()))
+        .collect();
+    wait_until("all calls have begun", async || setup.locks.stats().waiting == 2_101).await;
+
+    for entrance in &setup.entrances {
+        entrance.cut();
+        entrance.to_server(Mode::Pass);
+    }
+
+    let _guards: Vec<_> =
+        join_all(calls).await.into_iter().map(|call| call.unwrap().unwrap()).collect();
+    log.settle().await;
+    let ttl = LONG_TTL.as_millis().to_string(); // which only an acquire has
+    log.count(|entry| is_script(entry) && entry.has(KEY) && !entry.has(&ttl))
+}
+
+#[tokio::test]
+async fn sends_no_release_for_an_acquire_that_was_never_sent() {
+    assert_eq!(releases_of_an_unsent_acquire(1).await, 0);
+}
+
+/// The core does not know the requests to each server, so it releases the token of a lost round once.
+#[tokio::test]
+async fn repeats_no_release_for_a_vote_that_was_never_requested() {
+    assert_eq!(releases_of_an_unsent_acquire(3).await, 1);
 }
 
 #[tokio::test]

@@ -157,6 +157,10 @@ impl Transport for Batcher {
         !matches!(reply, Err(StatementError::Other(error)) if error.may_have_run())
     }
 
+    fn is_broken(&self) -> bool {
+        self.session.client.is_closed()
+    }
+
     fn health_changed(&self, health: Health) {
         self.session.health_changed(health);
     }

@@ -94,6 +94,11 @@ pub(crate) trait Transport: Send + Sync + 'static {
     /// Whether the server has sent this reply. A connection that breaks after a long silence must not count as slow.
     fn is_from_server(&self, reply: &Self::Reply) -> bool;
 
+    /// Whether the connection has broken for good. The requests in the queue then fail without being sent.
+    fn is_broken(&self) -> bool {
+        false
+    }
+
     /// Called when the connection has become suspect, has recovered, or was given up.
     fn health_changed(&self, health: Health);
 
@@ -217,6 +222,9 @@ impl<T: Transport> Sender<T> {
                 let reply = reply.map_err(|error| queued.fail(error))?;
                 // The request has left the queue, so the drop need not lock it and search.
                 queued.entry = None;
+                if matches!(reply, Ok(Err(SendError::Broken))) {
+                    lane.note_withdrawn();
+                }
                 reply.unwrap_or(Err(SendError::Closed))
             }
         }

@@ -176,7 +176,11 @@ impl ConnectionState {
             self.sockets.reset_on_close(true);
             return false;
         }
-        !self.broken.load(Ordering::Acquire)
+        !self.is_broken()
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        self.broken.load(Ordering::Acquire)
     }
 
     /// Waits until the connection is broken or stale, or falls silent.

@@ -105,6 +105,10 @@ impl Transport for Wire {
         reply.is_ok()
     }
 
+    fn is_broken(&self) -> bool {
+        self.state.is_broken()
+    }
+
     /// Even a connection that is given up stays open until it is dropped, so that a release can follow its acquire.
     fn health_changed(&self, health: Health) {
         self.state.sockets.reset_on_close(health != Health::Healthy || !self.state.is_usable());

@@ -282,12 +282,13 @@ impl Node {
         let floor = if attempt.is_fenced { self.floor.get().to_string() } else { String::new() };
         let args = [attempt.token.as_bytes(), ttl.as_bytes(), floor.as_bytes()];
         let call = Call { keys: &attempt.keys.without_queue(), args: &args };
-        let reply = ACQUIRE.call(&connection, Lane::Acquire(&attempt.send_report), call).await;
+        let report = &attempt.send_reports[index];
+        let reply = ACQUIRE.call(&connection, Lane::Acquire(report), call).await;
         let reply = reply
             .inspect(|sent| attempt.note_sent(sent.at))
             .inspect_err(|error| self.warn(error))
             .and_then(|sent| connection.read(&sent.reply, Acquisition::read));
-        if reply.as_ref().is_err_and(StoreError::may_have_run) {
+        if reply.as_ref().is_err_and(StoreError::may_have_run) && !report.is_all_withdrawn() {
             // If the round reaches a majority without this vote, it forgets this connection. The release may then use
             // another one, and overtake this acquire.
             self.repeated.note_unsettled(attempt.token);

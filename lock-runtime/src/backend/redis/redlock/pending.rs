@@ -42,7 +42,7 @@ impl PendingAttempts {
             ttl: claim.ttl,
             is_fenced: claim.fenced,
             voters: Voters::default(),
-            send_report: SendReport::default(),
+            send_reports: (0..nodes).map(|_| SendReport::default()).collect(),
             requests: Mutex::new(requests),
         });
         lock(&self.0).insert(claim.token, Arc::clone(&attempt));
@@ -70,8 +70,7 @@ impl PendingAttempts {
     /// Ends an attempt if all its requests were dropped before they were sent, and returns whether they were.
     pub(super) fn end_unsent(&self, token: Token) -> bool {
         let mut all = lock(&self.0);
-        let is_unsent =
-            all.get(&token).is_some_and(|attempt| attempt.send_report.is_all_withdrawn());
+        let is_unsent = all.get(&token).is_some_and(|attempt| attempt.is_unsent());
         is_unsent && all.remove(&token).is_some()
     }
 
@@ -89,8 +88,8 @@ pub(super) struct Attempt {
     pub(super) ttl: Duration,
     pub(super) is_fenced: bool,
     pub(super) voters: Voters,
-    /// Counts the requests in place of the claim's own counter, which they cannot borrow because they may outlive it.
-    pub(super) send_report: SendReport,
+    /// One for each server. The requests cannot borrow the claim's own report, because they may outlive it.
+    pub(super) send_reports: Box<[SendReport]>,
     requests: Mutex<Requests>,
 }
 
@@ -114,6 +113,12 @@ impl Attempt {
             requests.unanswered[node] = Some(connection.clone());
         }
         is_wanted
+    }
+
+    /// Whether the attempt has made requests, and none of them has left its queue.
+    fn is_unsent(&self) -> bool {
+        let mut used = self.send_reports.iter().filter(|report| report.is_used()).peekable();
+        used.peek().is_some() && used.all(SendReport::is_all_withdrawn)
     }
 
     /// Records when a request that has its reply was sent.

@@ -26,6 +26,9 @@ pub(crate) enum SendError {
     /// disconnect.
     #[error("{}", timed_out("no reply"))]
     GivenUp,
+    /// The connection broke while the request was in the queue, so it was never sent. This counts as a disconnect too.
+    #[error("the connection broke before the request was sent")]
+    Broken,
     /// The sender's task has ended.
     #[error("the runtime of the connection has ended")]
     Closed,
@@ -53,11 +56,12 @@ impl SendError {
 impl From<SendError> for StoreError {
     fn from(error: SendError) -> Self {
         use SendError::{
-            Closed, Dropped, GivenUp, NoReply, NotSent, Overdue, QueueFull, QueuedTooLong, Stale,
+            Broken, Closed, Dropped, GivenUp, NoReply, NotSent, Overdue, QueueFull, QueuedTooLong,
+            Stale,
         };
         let variant = match error {
             NoReply | Overdue(_) => Self::Unknown,
-            Stale | Dropped | GivenUp | Closed => Self::Disconnected,
+            Stale | Dropped | GivenUp | Broken | Closed => Self::Disconnected,
             NotSent | QueuedTooLong(_) | QueueFull(_) => Self::NotExecuted,
         };
         Self::new(variant, error.to_string())

@@ -71,7 +71,17 @@ impl<T: Transport> SenderTask<T> {
                     && let Some((batch, callers)) = state.queue.take(track, size, joins)
                 {
                     state.in_flight[track as usize] += 1;
-                    batches.push(finish(self.0.send_batch(batch, at), track, at, callers));
+                    // Sent, the batch would fail too, but with an unknown outcome. Each of its acquires would then need
+                    // a release and its repetitions, which multiplies the load when a connection breaks in a burst.
+                    let pending: PendingBatch<T> = if transport.is_broken() {
+                        Box::pin(async move {
+                            drop(batch); // not here, under the mutex, because requests have destructors
+                            Err(SendError::Broken)
+                        })
+                    } else {
+                        self.0.send_batch(batch, at)
+                    };
+                    batches.push(finish(pending, track, at, callers));
                 }
             }
             self.0.update_backpressure(&state);

@@ -22,6 +22,7 @@ struct Echo<const IN_FLIGHT: usize = 1> {
     batches: Mutex<Vec<Vec<usize>>>,
     finished: Mutex<Vec<usize>>,
     ends: Arc<Mutex<usize>>,
+    is_broken: Mutex<bool>,
 }
 
 impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
@@ -41,6 +42,10 @@ impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
 
     fn is_from_server(&self, _: &usize) -> bool {
         true
+    }
+
+    fn is_broken(&self) -> bool {
+        *lock(&self.is_broken)
     }
 
     fn health_changed(&self, _: Health) {}
@@ -199,6 +204,21 @@ async fn finishes_a_dropped_request_only_if_it_was_sent() {
     sender.send(Lane::Other, 3).await.unwrap();
     assert_eq!(*lock(&sender.inner.transport.finished), [1, 3]);
     assert!(!sent.is_all_withdrawn() && queued.is_all_withdrawn());
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_no_queued_request_on_a_broken_connection() {
+    let (sender, reports) = (sender(SLOW), [(); 10].map(|()| SendReport::default()));
+    let calls = join_all(reports.iter().map(|report| sender.send(Lane::Acquire(report), 0)));
+    let cut = async {
+        sleep(SLOW / 2).await;
+        *lock(&sender.inner.transport.is_broken) = true;
+    };
+    let (outcomes, ()) = tokio::join!(calls, cut);
+    // One request has gone directly, and three in the first batch.
+    assert_eq!(batches(&sender).concat().len(), 4);
+    assert!(outcomes[4..].iter().all(|outcome| matches!(outcome, Err(SendError::Broken))));
+    assert!(reports.iter().map(SendReport::is_all_withdrawn).eq((0..10).map(|number| number >= 4)));
 }
 
 #[tokio::test(start_paused = true)]
