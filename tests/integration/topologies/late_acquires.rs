@@ -1,8 +1,13 @@
-//! An acquire that the server executes after its connection has closed, and after the release of its token.
+//! Requests that are in flight or queued when their connection ends. The server may execute an acquire even after the
+//! release of its token.
 
+use std::pin::pin;
+
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use harness::{Entry, Mode, Proxy, redlock_url};
+use harness::{Entry, Mode, Proxy, Server, redlock_url, run};
 use lock_runtime::{LockManager, LockRequest};
+use tokio::task::JoinSet;
 
 use crate::support::{
     Group, LONG_TTL, PATIENCE, connect, connect_with_timeout, drop_at, is_grant, is_script, ms,
@@ -112,6 +117,29 @@ async fn sends_no_release_for_an_acquire_that_was_never_sent() {
 #[tokio::test]
 async fn repeats_no_release_for_a_vote_that_was_never_requested() {
     assert_eq!(releases_of_an_unsent_acquire(3).await, 1);
+}
+
+/// `READONLY` retires a connection that is still open. A release that failed unsent there would count as a disconnect,
+/// and its second try could not tell whether the lock was lost.
+#[tokio::test]
+async fn reports_a_loss_to_a_release_that_was_queued_at_a_demotion() {
+    let mut setup = Setup::new(1).await;
+    let next_master = Server::start().await;
+    let guard = setup.lock().await.unwrap();
+    setup.entrances[0].to_server(Mode::Hold);
+    let lock = |number| setup.locks.lock(format!("k{number}")).wait_forever().into_future();
+    let _full_window: JoinSet<_> = (0..2_100).map(lock).collect();
+    wait_until("all calls have begun", async || setup.locks.stats().waiting == 2_100).await;
+    let mut release = pin!(guard.release());
+    assert!(release.as_mut().now_or_never().is_none());
+
+    let demote = format!("REPLICAOF 127.0.0.1 {}", next_master.port());
+    run(&mut setup.group.redis[0], &demote).await;
+    setup.entrances[0].redirect_to(next_master.addr());
+    setup.entrances[0].to_server(Mode::Pass);
+
+    let error = release.await.unwrap_err();
+    assert!(error.is_lost(), "{error}");
 }
 
 #[tokio::test]

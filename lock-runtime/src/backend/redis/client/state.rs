@@ -33,6 +33,8 @@ pub(super) struct ConnectionState {
     /// Empty if the `redis` crate has opened the [socket](super::socket).
     pub(super) sockets: Sockets,
     broken: AtomicBool,
+    /// Whether the socket has failed. `broken` is also set for an open one, such as that to a demoted master.
+    closed: AtomicBool,
     /// Whether a reply did not fit its request.
     out_of_step: AtomicBool,
     disconnected: Notify,
@@ -87,6 +89,7 @@ impl ConnectionState {
             is_resp3,
             sockets: Sockets::default(),
             broken: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
             out_of_step: AtomicBool::new(false),
             disconnected: Notify::new(),
             last_reply: Mutex::new(Instant::now()),
@@ -141,6 +144,7 @@ impl ConnectionState {
     /// Records what an error says about the connection, and classifies it.
     pub(super) fn record_error(&self, error: &RedisError) -> StoreError {
         if error::breaks_connection(error) {
+            self.closed.fetch_or(error.is_io_error(), Ordering::Release);
             self.disconnect();
         }
         let error = after_sending(error);
@@ -176,11 +180,11 @@ impl ConnectionState {
             self.sockets.reset_on_close(true);
             return false;
         }
-        !self.is_broken()
+        !self.broken.load(Ordering::Acquire)
     }
 
-    pub(super) fn is_broken(&self) -> bool {
-        self.broken.load(Ordering::Acquire)
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
     }
 
     /// Waits until the connection is broken or stale, or falls silent.

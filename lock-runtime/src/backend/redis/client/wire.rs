@@ -105,8 +105,10 @@ impl Transport for Wire {
         reply.is_ok()
     }
 
+    /// A connection that is unusable but open still sends its queue, because a reply such as `READONLY` gives each
+    /// request a known outcome.
     fn is_broken(&self) -> bool {
-        self.state.is_broken()
+        self.state.is_closed()
     }
 
     /// Even a connection that is given up stays open until it is dropped, so that a release can follow its acquire.
