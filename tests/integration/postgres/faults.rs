@@ -162,7 +162,6 @@ async fn releases_a_lock_whose_grant_was_lost() {
     take_turn(far.lock("k").wait(PATIENCE)).await;
 }
 
-/// The pooler reports an error, as it does for a statement that was refused.
 /// One request goes directly, and one batch of up to 256 follows it. The others wait in the queue.
 #[tokio::test]
 async fn cleans_up_only_the_sent_acquires_after_a_cut() {
@@ -186,6 +185,7 @@ async fn cleans_up_only_the_sent_acquires_after_a_cut() {
     assert!((1..=257).contains(&abandoned), "{abandoned} acquires were cleaned up");
 }
 
+/// The pooler reports an error, as it does for a statement that was refused.
 #[tokio::test]
 async fn releases_a_lock_whose_grant_a_pooler_has_lost() {
     let (server, locks) = setup().await;

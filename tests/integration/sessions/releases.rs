@@ -15,8 +15,8 @@ on_both!(
     frees_a_lock_after_its_ttl_if_the_second_try_hangs,
 );
 
-/// A release during `min_hold` takes another path. The second value is long enough that it is not over before the
-/// release, even on a busy machine.
+/// A release during `min_hold` takes another path. Two seconds are long enough that `min_hold` still lasts when
+/// the release begins, even on a busy machine.
 const MIN_HOLDS: [Duration; 2] = [Duration::ZERO, ms(2_000)];
 
 /// Takes the lock `k`, and returns its release, whose first try has failed. Until that is polled again, only the

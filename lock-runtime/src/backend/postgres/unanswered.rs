@@ -179,12 +179,12 @@ struct LastQuery {
 type OldestAge = Result<Option<Duration>, StoreError>;
 
 impl RunningStatements {
-    /// Whether the server may still be running a statement that began before `instant`. The `oldest` query is sent
-    /// only if no other caller's reply will do.
+    /// Whether the server may still be running a statement that began before `instant`. Awaits `oldest` only if no
+    /// other caller has sent that query since this call began.
     async fn any_before(&self, instant: Instant, oldest: impl Future<Output = OldestAge>) -> bool {
         let asked = Instant::now();
         let mut last = self.0.lock().await;
-        // The reply to a query from before this call could miss a statement that has reached the server since.
+        // A query that was sent before this call could have missed a statement that arrived later.
         let query = match last.take().filter(|query| query.sent >= asked) {
             Some(query) => query,
             None => LastQuery { sent: Instant::now(), oldest: oldest.await },

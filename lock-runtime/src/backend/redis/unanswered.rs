@@ -21,7 +21,8 @@ use crate::token::Token;
 /// runs soon or never.
 const REPEAT_AFTER: [Duration; 3] =
     [Duration::from_millis(500), Duration::from_secs(2), Duration::from_secs(8)];
-/// How many repetitions are in flight at a time, so that they do not hold up the other releases on the connection.
+/// Each repetition needs a slot, so that they do not hold up the other releases on the connection. With [`SLOT_TIME`],
+/// this also limits those that free nothing to 100 a second.
 const SLOTS: usize = 100;
 /// For how long a repetition keeps its slot if it frees nothing, which is the usual outcome. When a connection breaks
 /// during a burst, thousands of repetitions fall due just as the calls try again. Sent all at once, they would take so
@@ -128,7 +129,7 @@ impl<T: Clone> RepeatedReleases<T> {
                 sleep_until(began + *delay).await;
                 let _slot = slots.acquire().await;
                 let sent = Instant::now();
-                // After a long wait for the slot, this request stands for all repetitions that are due by now. Sending
+                // After a long wait for the slot, skip the other repetitions that are already due. Sending
                 // each of them would triple the backlog.
                 next = REPEAT_AFTER.iter().find(|later| began + **later > sent);
                 // Boxed, so that the thousands of releases that only sleep stay small.

@@ -115,8 +115,8 @@ impl<B: LockBackend> SessionStore<B> {
         };
         let until = now() + keep;
         // The deletion is scheduled first, so that it happens even if this future is dropped. It leaves the request
-        // its time: a deletion that overtook it would make the release report a lost lock. The lease may end before
-        // the `min_hold` does, so without `max`, the lock could be freed too early.
+        // its time: a deletion that overtook it would make the release report a lost lock. The entry also has to stay
+        // until `min_hold` is over, even if its lease ends earlier.
         let at_the_latest = entry.due_within(keep + time_to_release).max(until);
         entry.delete_at(at_the_latest);
         let existed = backend.keep_released(&entry, keep).await;

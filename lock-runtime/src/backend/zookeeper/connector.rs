@@ -192,9 +192,9 @@ impl Connector {
             }
             Ok(Err(_)) => false,
             Err(_) => {
-                // This trial has failed, but its late reply will show when another one is worth making. With a new one
-                // after each timeout, a stalled server would wake up to a pile of connections, each of which costs it
-                // a commit. The wait is limited, because the handshake may have been lost.
+                // Wait for the late reply before another trial begins. Otherwise, a stalled server would wake up to a
+                // pile of connections, each of which costs it a commit. Like any late reply, this one raises the
+                // server's limit. The wait is bounded, because the handshake may have been lost.
                 let rest = (self.latency.timeout() * ROUND_TRIPS).saturating_sub(limit);
                 let _ = timeout(rest, opened).await;
                 false

@@ -115,7 +115,7 @@ impl Attempt {
         is_wanted
     }
 
-    /// Whether the attempt has made requests, and none of them has left its queue.
+    /// Whether the attempt has made requests, and all of them were withdrawn unsent.
     fn is_unsent(&self) -> bool {
         let mut used = self.send_reports.iter().filter(|report| report.is_used()).peekable();
         used.peek().is_some() && used.all(SendReport::is_all_withdrawn)

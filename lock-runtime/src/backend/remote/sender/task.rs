@@ -71,8 +71,8 @@ impl<T: Transport> SenderTask<T> {
                     && let Some((batch, callers)) = state.queue.take(track, size, joins)
                 {
                     state.in_flight[track as usize] += 1;
-                    // Sent, the batch would fail too, but with an unknown outcome. Each of its acquires would then need
-                    // a release and its repetitions, which multiplies the load when a connection breaks in a burst.
+                    // If the batch were sent, it would fail too, but with an unknown outcome. Each of its acquires would
+                    // then need a release and its repetitions, which multiplies the load after a cut during a burst.
                     let pending: PendingBatch<T> = if transport.is_broken() {
                         Box::pin(async move {
                             drop(batch); // not here, under the mutex, because requests have destructors
