@@ -128,10 +128,10 @@ impl<T: Clone> RepeatedReleases<T> {
             while let Some(delay) = next {
                 sleep_until(began + *delay).await;
                 let _slot = slots.acquire().await;
-                let sent = Instant::now();
+                let sent_at = Instant::now();
                 // After a long wait for the slot, skip the other repetitions that are already due. Sending
                 // each of them would triple the backlog.
-                next = REPEAT_AFTER.iter().find(|later| began + **later > sent);
+                next = REPEAT_AFTER.iter().find(|later| began + **later > sent_at);
                 // Boxed, so that the thousands of releases that only sleep stay small.
                 match Box::pin(send(release.clone())).await {
                     // If one acquire was late, the others probably were too, and their locks should be freed soon.
@@ -143,7 +143,7 @@ impl<T: Clone> RepeatedReleases<T> {
                         tracing::debug!(%error, "a repeated release has failed, and will be sent again");
                     }
                 }
-                sleep_until(sent + SLOT_TIME).await;
+                sleep_until(sent_at + SLOT_TIME).await;
             }
         };
         self.repeater.run(repeat).await;
