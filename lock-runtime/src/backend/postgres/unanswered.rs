@@ -187,7 +187,12 @@ impl RunningStatements {
         // A query that was sent before this call could have missed a statement that arrived later.
         let query = match last.take().filter(|query| query.sent >= asked) {
             Some(query) => query,
-            None => LastQuery { sent: Instant::now(), oldest: oldest.await },
+            None => LastQuery {
+                sent: Instant::now(),
+                oldest: oldest.await.inspect_err(|error| {
+                    tracing::debug!(%error, "the running statements cannot be listed, so a shutdown may take longer");
+                }),
+            },
         };
         let LastQuery { sent, oldest } = last.insert(query);
         // A failed query shows nothing, so the statement may be running.
