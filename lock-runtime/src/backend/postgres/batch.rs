@@ -157,7 +157,7 @@ impl Transport for Batcher {
         !matches!(reply, Err(StatementError::Other(error)) if error.may_have_run())
     }
 
-    fn is_broken(&self) -> bool {
+    fn is_closed(&self) -> bool {
         self.session.client.is_closed()
     }
 

@@ -12,7 +12,7 @@
 //!   record yet.
 //! - **A request that is dropped in the queue is never sent.** The exceptions are a release, without which the lock
 //!   would stay held until its ttl is over, and a small record. A request that was sent runs to its end, even if its
-//!   caller has gone. Once the connection [has broken](Transport::is_broken), all queued requests fail unsent.
+//!   caller has gone. Once the connection [is closed](Transport::is_closed), all queued requests fail unsent.
 //! - **A request times out only when the whole connection is silent**; see [`progress`]. While other replies arrive,
 //!   the server is only busy, and the request may wait for
 //!   [`OVERLOAD_TIMEOUTS`](crate::store::retry::OVERLOAD_TIMEOUTS) timeouts. Where replies come in any order, that
@@ -94,8 +94,8 @@ pub(crate) trait Transport: Send + Sync + 'static {
     /// Whether the server has sent this reply. A connection that breaks after a long silence must not count as slow.
     fn is_from_server(&self, reply: &Self::Reply) -> bool;
 
-    /// Whether the connection has broken for good. The requests in the queue then fail without being sent.
-    fn is_broken(&self) -> bool {
+    /// Whether the socket is closed. The requests in the queue then fail without being sent.
+    fn is_closed(&self) -> bool {
         false
     }
 

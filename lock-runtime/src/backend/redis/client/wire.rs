@@ -107,7 +107,7 @@ impl Transport for Wire {
 
     /// A connection that is unusable but open still sends its queue, because a reply such as `READONLY` gives each
     /// request a known outcome.
-    fn is_broken(&self) -> bool {
+    fn is_closed(&self) -> bool {
         self.state.is_closed()
     }
 

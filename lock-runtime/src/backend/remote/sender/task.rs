@@ -73,7 +73,7 @@ impl<T: Transport> SenderTask<T> {
                     state.in_flight[track as usize] += 1;
                     // If the batch were sent, it would fail too, but with an unknown outcome. Each of its acquires would
                     // then need a release and its repetitions, which multiplies the load after a cut during a burst.
-                    let pending: PendingBatch<T> = if transport.is_broken() {
+                    let pending: PendingBatch<T> = if transport.is_closed() {
                         Box::pin(async move {
                             drop(batch); // not here, under the mutex, because requests have destructors
                             Err(SendError::Broken)

@@ -22,7 +22,7 @@ struct Echo<const IN_FLIGHT: usize = 1> {
     batches: Mutex<Vec<Vec<usize>>>,
     finished: Mutex<Vec<usize>>,
     ends: Arc<Mutex<usize>>,
-    is_broken: Mutex<bool>,
+    is_closed: Mutex<bool>,
 }
 
 impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
@@ -44,8 +44,8 @@ impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
         true
     }
 
-    fn is_broken(&self) -> bool {
-        *lock(&self.is_broken)
+    fn is_closed(&self) -> bool {
+        *lock(&self.is_closed)
     }
 
     fn health_changed(&self, _: Health) {}
@@ -212,7 +212,7 @@ async fn sends_no_queued_request_on_a_broken_connection() {
     let calls = join_all(reports.iter().map(|report| sender.send(Lane::Acquire(report), 0)));
     let cut = async {
         sleep(SLOW / 2).await;
-        *lock(&sender.inner.transport.is_broken) = true;
+        *lock(&sender.inner.transport.is_closed) = true;
     };
     let (outcomes, ()) = tokio::join!(calls, cut);
     // One request has gone directly, and three in the first batch.
