@@ -194,6 +194,13 @@ mod tests {
         assert_eq!(counts, [CAPACITY; 3]);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn repeats_a_bounded_number_of_releases_that_free_nothing() {
+        let tries = tries(CAPACITY * 2, Ok(Owned::No)).await;
+        let last_tries = tries.iter().filter(|at| **at >= REPEAT_AFTER[2]);
+        assert_eq!(last_tries.count(), CAPACITY);
+    }
+
     #[test]
     fn keeps_a_bounded_number_of_unsettled_tokens() {
         let releases = RepeatedReleases::<()>::new("store");
