@@ -4,17 +4,17 @@
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
 use harness::{Entry, Mode, Proxy, Server, redlock_url, run};
-use lock_runtime::{LockManager, LockRequest};
+use lock_runtime::{LockError, LockGuard, LockManager, LockRequest};
 use tokio::task::JoinSet;
 
 use crate::support::{
-    Group, LONG_TTL, PATIENCE, connect, connect_with_timeout, drop_at, is_grant, is_script, ms,
-    wait_for_waiters, wait_until, warm_up,
+    Group, LONG_TTL, PATIENCE, connect, connect_with_timeout, drop_at, is_grant, is_native_release,
+    is_script, ms, wait_for_waiters, wait_until, warm_up,
 };
 
 const KEY: &str = "orphan";
+const FILLERS: u64 = 2_100;
 
 /// A manager that reaches each server through two proxies. The first closes the connection, and the second keeps its
 /// last request.
@@ -55,6 +55,16 @@ impl Setup {
         }
     }
 
+    /// Holds back all requests, and starts more calls than fit into the window of 2,048 requests in flight. Any further
+    /// request then waits in the manager's queue.
+    async fn fill_window(&self) -> JoinSet<Result<LockGuard, LockError>> {
+        self.entrances.iter().for_each(|entrance| entrance.to_server(Mode::Hold));
+        let lock = |number| self.locks.lock(format!("k{number}")).ttl(LONG_TTL).wait_forever();
+        let calls = (0..FILLERS).map(|number| lock(number).into_future()).collect();
+        wait_until("all calls have begun", async || self.locks.stats().waiting == FILLERS).await;
+        calls
+    }
+
     async fn assert_late_grant_is_freed(mut self) {
         self.group.wait_until_held_on(KEY, 0).await;
         let log = self.group.servers[0].log();
@@ -83,29 +93,25 @@ async fn frees_a_vote_that_is_granted_after_its_clean_up() {
     check_dropped_call(3).await;
 }
 
-/// Cuts the connections while the acquire of `KEY` waits behind a full window of 2,048 requests. Returns how many
-/// releases of that key the first server has had by the time that the call holds its lock.
+/// Cuts the connections while the acquire of `KEY` waits behind a full window. Returns how many releases of that key
+/// the first server has had by the time that the call holds its lock.
 async fn releases_of_an_unsent_acquire(servers: usize) -> usize {
     let setup = Setup::new(servers).await;
     let log = setup.group.servers[0].log();
-    setup.entrances.iter().for_each(|entrance| entrance.to_server(Mode::Hold));
-    let fillers = (0..2_100).map(|number| setup.locks.lock(format!("k{number}")).ttl(LONG_TTL));
-    let calls: Vec<_> = fillers
-        .chain([setup.lock()])
-        .map(|call| tokio::spawn(call.wait_forever().into_future()))
-        .collect();
-    wait_until("all calls have begun", async || setup.locks.stats().waiting == 2_101).await;
+    let mut calls = setup.fill_window().await;
+    calls.spawn(setup.lock().wait_forever().into_future());
+    wait_until("the last call has begun", async || setup.locks.stats().waiting > FILLERS).await;
 
     for entrance in &setup.entrances {
         entrance.cut();
         entrance.to_server(Mode::Pass);
     }
 
-    let _guards: Vec<_> =
-        join_all(calls).await.into_iter().map(|call| call.unwrap().unwrap()).collect();
+    let _guards: Vec<_> = calls.join_all().await.into_iter().map(Result::unwrap).collect();
     log.settle().await;
     let ttl = LONG_TTL.as_millis().to_string(); // which only an acquire has
-    log.count(|entry| is_script(entry) && entry.has(KEY) && !entry.has(&ttl))
+    let may_release = |entry: &Entry| is_script(entry) || is_native_release(entry);
+    log.count(|entry| may_release(entry) && entry.has(KEY) && !entry.has(&ttl))
 }
 
 #[tokio::test]
@@ -126,10 +132,7 @@ async fn reports_a_loss_to_a_release_that_was_queued_at_a_demotion() {
     let mut setup = Setup::new(1).await;
     let next_master = Server::start().await;
     let guard = setup.lock().await.unwrap();
-    setup.entrances[0].to_server(Mode::Hold);
-    let lock = |number| setup.locks.lock(format!("k{number}")).wait_forever().into_future();
-    let _full_window: JoinSet<_> = (0..2_100).map(lock).collect();
-    wait_until("all calls have begun", async || setup.locks.stats().waiting == 2_100).await;
+    let _calls = setup.fill_window().await;
     let mut release = pin!(guard.release());
     assert!(release.as_mut().now_or_never().is_none());
 
