@@ -10,6 +10,7 @@ use std::{env, panic};
 
 use fastrand::Rng;
 use lock_runtime::{LockError, LockManager};
+use tokio::sync::RwLock;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
@@ -66,6 +67,11 @@ pub(crate) struct Client {
     pub(crate) locks: LockManager,
     pub(crate) log: Log,
     pub(crate) options: Options,
+    /// Keeps bursts and long blocking bodies apart: a burst locks this for writing, and such a body for reading.
+    ///
+    /// One blocked worker can keep the whole runtime from reading replies. If that lasts for a ttl, the calls of a
+    /// burst have to fail, because their leases have run out by the time that they see their grants.
+    pub(crate) executor: RwLock<()>,
     operations: AtomicU32,
 }
 
@@ -85,7 +91,8 @@ pub(crate) async fn run(options: Options) {
     let log = Log::create(&options.dir, &format!("client-{}-{}", options.client, options.restarts));
     let locks = connect(&options).await;
     let random = Rng::with_seed(options.seed);
-    let client = Arc::new(Client { locks, log, options, operations: AtomicU32::new(0) });
+    let (executor, operations) = (RwLock::new(()), AtomicU32::new(0));
+    let client = Arc::new(Client { locks, log, options, executor, operations });
     let tasks =
         if client.options.drill { load::spawn(&client, random) } else { spawn(&client, random) };
     tasks.join_all().await;

@@ -190,9 +190,17 @@ impl Operation {
 
     /// Holds the lock for the length of the operation.
     async fn hold(&self, hold: &Hold<'_>) {
+        let is_long = self.length > millis(SHORT);
+        // During a burst, a long body yields instead of blocking; see `Client::executor`.
+        let permission = (self.blocks && is_long).then(|| self.client.executor.try_read());
+        let blocks = self.blocks && !matches!(permission, Some(Err(_)));
         let begin = Instant::now();
         while let Some(left) = self.length.checked_sub(begin.elapsed()) {
-            self.sleep(left.min(STEP)).await;
+            if blocks {
+                thread::sleep(left.min(STEP));
+            } else {
+                tokio::time::sleep(left.min(STEP)).await;
+            }
             hold.record_deadline();
         }
         if self.panics {
@@ -212,14 +220,6 @@ impl Operation {
                 _ = lease.lost() => return,
                 () = tokio::time::sleep(STEP) => hold.record_deadline(),
             }
-        }
-    }
-
-    async fn sleep(&self, duration: Duration) {
-        if self.blocks {
-            thread::sleep(duration);
-        } else {
-            tokio::time::sleep(duration).await;
         }
     }
 }
