@@ -9,7 +9,7 @@ use crate::contenders::{BY_HAND, Contender, OURS, Retry, is_ours};
 use crate::results::Results;
 use crate::rounds::{Row, Section, Statistic};
 use crate::scenarios::{Scenario, anchor};
-use crate::stats::{number, quantile};
+use crate::stats::{median, number, quantile};
 use crate::tables::{paragraph, write_table};
 
 /// Values within this factor of each other count as level.
@@ -108,7 +108,8 @@ pub(crate) fn write(text: &mut String, results: &Results, page: &str) -> Result<
              best other library. \"Level\" means that the difference is below 5 %, or within the \
              noise between rounds. A hot key is a key that many callers want at once, and a turn \
              is one locked call on it. Each value is a median, except for the longest waits on a \
-             hot key.",
+             hot key. For rates and for the time of a call, the factor is computed within each \
+             round, so it may differ from what you get by dividing the two values shown.",
         );
     }
     write_advisory_lock(text, results);
@@ -223,13 +224,18 @@ fn cell(section: &Section, metric: usize, row: &Row) -> String {
 impl Verdict {
     /// Returns `None` if one of the values is zero or missing, which says more about the run than about the lock.
     fn new(section: &Section, metric: usize, ours: &Row, other: &Row) -> Option<Self> {
-        let ratio = section.value(ours, metric) / section.value(other, metric);
+        let ratios = ours.ratios(other, metric);
+        // A machine's speed drifts between rounds, so take the median of the rounds' ratios, as the detailed tables do.
+        let ratio = if section.metrics[metric].ratio {
+            median(&ratios)
+        } else {
+            section.value(ours, metric) / section.value(other, metric)
+        };
         if !ratio.is_normal() {
             return None;
         }
         let advantage = if section.metrics[metric].more_is_better { ratio } else { ratio.recip() };
         // Single trials are not pairs: the first trial of one row has nothing to do with the first of another.
-        let ratios = ours.ratios(other, metric);
         let is_noise = section.metrics[metric].statistic != Statistic::Trials
             && ratios.len() >= ROUNDS_FOR_QUARTILES
             && (quantile(&ratios, 250)..=quantile(&ratios, 750)).contains(&1.0);
@@ -280,6 +286,12 @@ mod tests {
             }
         }
         Verdict::new(&section, 0, &section.rows[0], &section.rows[1])
+    }
+
+    #[test]
+    fn compares_rates_within_each_round() {
+        let verdict = verdict(Metric::rate("rate"), &[2.0, 3.0, 8.0], &[1.0, 3.0, 4.0]);
+        assert_eq!(verdict, Some(Verdict::Better(2.0)));
     }
 
     #[test]
