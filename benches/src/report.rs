@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::machine::Ticks;
 use crate::results::Results;
@@ -88,11 +88,14 @@ fn tables_page(results: &Results) -> Result<String> {
 fn write_conditions(text: &mut String, results: &Results) -> Result<()> {
     let minutes = results.parts.iter().map(|part| part.seconds).sum::<f64>() / 60.0;
     let steal = results.parts.iter().map(|part| part.ticks).sum::<Ticks>().steal_percent();
+    let version = results.packages.iter().find_map(|package| package.strip_prefix("lock-runtime "));
+    let version = version.context("the results do not name the version of lock-runtime")?;
     paragraph(
         text,
         &format!(
-            "Clients and servers shared one machine: {}. Its host withheld {steal:.1} % of the CPU \
-             time (steal time). To repeat the measurements, which take {minutes:.0} min:",
+            "The figures are for version {version}. Clients and servers shared one machine: {}. Its \
+             host withheld {steal:.1} % of the CPU time (steal time). To repeat the measurements, \
+             which take {minutes:.0} min:",
             results.machine
         ),
     );
