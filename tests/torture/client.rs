@@ -67,10 +67,10 @@ pub(crate) struct Client {
     pub(crate) locks: LockManager,
     pub(crate) log: Log,
     pub(crate) options: Options,
-    /// Keeps bursts and long blocking bodies apart: a burst locks this for writing, and such a body for reading.
+    /// Keeps bursts and long blocking bodies apart: a burst takes the write lock, and such a body takes a read lock.
     ///
     /// One blocked worker can keep the whole runtime from reading replies. If that lasts for a ttl, the calls of a
-    /// burst have to fail, because their leases have run out by the time that they see their grants.
+    /// burst inevitably fail, because their leases have run out by the time that they see their grants.
     pub(crate) executor: RwLock<()>,
     operations: AtomicU32,
 }
