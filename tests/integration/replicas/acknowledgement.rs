@@ -238,7 +238,8 @@ async fn reports_missing_replicas_at_start() {
         unhurried().replicas(2).connect(master.url()).await,
         "only 1 of the 2 replicas that `replicas` requires",
     );
-    let cluster = Cluster::start().await;
+    // On a busy machine, a replica could take over, and the last three nodes would no longer be the replicas.
+    let cluster = Cluster::start_with(|node| node.config("cluster-replica-no-failover yes")).await;
     assert_fails(unhurried().replicas(2).connect(cluster.url()).await, "1 of the 2 replicas");
     let locks = unhurried().replicas(1).connect(cluster.url()).await.unwrap();
     // Only replicas of the lock's own server count.
