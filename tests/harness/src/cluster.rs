@@ -16,6 +16,8 @@ const REPLY_LIMIT: Duration = Duration::from_millis(250);
 const FAILOVER_LIMIT: Duration = Duration::from_secs(6);
 const SLOTS: u16 = 16_384;
 const MASTERS: usize = 3;
+/// The setting that keeps a replica from taking over by itself.
+const NO_FAILOVER: &str = "cluster-replica-no-failover";
 
 /// Three masters, each with one replica.
 #[derive(Debug)]
@@ -82,7 +84,11 @@ impl Cluster {
                 (share(master)..share(master + 1)).map(|slot| slot.to_string()).collect();
             cluster.run(master, &format!("CLUSTER ADDSLOTS {}", slots.join(" "))).await;
         }
+        // Tests find a node by its initial role. On a busy machine, a replica could take over during the setup.
+        let (_, configured): (String, String) =
+            cluster.query(MASTERS, &format!("CONFIG GET {NO_FAILOVER}")).await;
         for replica in MASTERS..cluster.nodes.len() {
+            cluster.run(replica, &format!("CONFIG SET {NO_FAILOVER} yes")).await;
             let master = cluster.ids[replica - MASTERS].clone();
             settle("the replica accepts its master", async || {
                 let replicate = format!("CLUSTER REPLICATE {master}");
@@ -91,6 +97,9 @@ impl Cluster {
             .await;
         }
         cluster.wait_until_healthy().await;
+        for replica in MASTERS..cluster.nodes.len() {
+            cluster.run(replica, &format!("CONFIG SET {NO_FAILOVER} {configured}")).await;
+        }
         cluster
     }
 
