@@ -41,7 +41,7 @@ pub(crate) async fn serve(client: Arc<Client>) {
 }
 
 async fn run(client: &Client) {
-    let _no_long_blocks = client.executor.write().await;
+    let _no_long_blocks = client.burst_gate.write().await;
     let (began, mut calls) = (now(), JoinSet::<Result<(), LockError>>::new());
     for number in 0..CALLS {
         let request = client.locks.lock(format!("burst:{}:{number}", began.as_nanos())).ttl(TTL);

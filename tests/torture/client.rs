@@ -71,7 +71,7 @@ pub(crate) struct Client {
     ///
     /// One blocked worker can keep the whole runtime from reading replies. If that lasts for a ttl, the calls of a
     /// burst inevitably fail, because their leases have run out by the time that they see their grants.
-    pub(crate) executor: RwLock<()>,
+    pub(crate) burst_gate: RwLock<()>,
     operations: AtomicU32,
 }
 
@@ -91,8 +91,8 @@ pub(crate) async fn run(options: Options) {
     let log = Log::create(&options.dir, &format!("client-{}-{}", options.client, options.restarts));
     let locks = connect(&options).await;
     let random = Rng::with_seed(options.seed);
-    let (executor, operations) = (RwLock::new(()), AtomicU32::new(0));
-    let client = Arc::new(Client { locks, log, options, executor, operations });
+    let (burst_gate, operations) = (RwLock::new(()), AtomicU32::new(0));
+    let client = Arc::new(Client { locks, log, options, burst_gate, operations });
     let tasks =
         if client.options.drill { load::spawn(&client, random) } else { spawn(&client, random) };
     tasks.join_all().await;

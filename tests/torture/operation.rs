@@ -191,8 +191,9 @@ impl Operation {
     /// Holds the lock for the length of the operation.
     async fn hold(&self, hold: &Hold<'_>) {
         let is_long = self.length > millis(SHORT);
-        // During a burst, a long body yields instead of blocking; see `Client::executor`.
-        let permission = (self.blocks && is_long).then(|| self.client.executor.try_read());
+        // During a burst, a long body yields instead of blocking; see `Client::burst_gate`. The read lock has to live
+        // until the body ends, or a burst could begin while it blocks.
+        let permission = (self.blocks && is_long).then(|| self.client.burst_gate.try_read());
         let blocks = self.blocks && !matches!(permission, Some(Err(_)));
         let begin = Instant::now();
         while let Some(left) = self.length.checked_sub(begin.elapsed()) {
