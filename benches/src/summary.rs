@@ -235,7 +235,7 @@ impl Verdict {
             return None;
         }
         let advantage = if section.metrics[metric].more_is_better { ratio } else { ratio.recip() };
-        // Single trials are not pairs: the first trial of one row has nothing to do with the first of another.
+        // Only rounds are pairs. For single trials, the order is chance, so the spread of `ratios` says nothing.
         let is_noise = section.metrics[metric].statistic != Statistic::Trials
             && ratios.len() >= ROUNDS_FOR_QUARTILES
             && (quantile(&ratios, 250)..=quantile(&ratios, 750)).contains(&1.0);
