@@ -84,7 +84,9 @@ impl Cluster {
                 (share(master)..share(master + 1)).map(|slot| slot.to_string()).collect();
             cluster.run(master, &format!("CLUSTER ADDSLOTS {}", slots.join(" "))).await;
         }
-        // Tests find a node by its initial role. On a busy machine, a replica could take over during the setup.
+        // Tests find a node by its initial role, so forbid failovers during the setup: on a busy machine, a replica
+        // could take over. Restore the configured value afterwards, because a fixed `no` would overrule a test that
+        // forbids failovers for good.
         let (_, configured): (String, String) =
             cluster.query(MASTERS, &format!("CONFIG GET {NO_FAILOVER}")).await;
         for replica in MASTERS..cluster.nodes.len() {

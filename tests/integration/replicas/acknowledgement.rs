@@ -238,7 +238,7 @@ async fn reports_missing_replicas_at_start() {
         unhurried().replicas(2).connect(master.url()).await,
         "only 1 of the 2 replicas that `replicas` requires",
     );
-    // On a busy machine, a replica could take over, and the last three nodes would no longer be the replicas.
+    // Without this, a replica could take over later in the test, which would then pause a master in its place.
     let cluster = Cluster::start_with(|node| node.config("cluster-replica-no-failover yes")).await;
     assert_fails(unhurried().replicas(2).connect(cluster.url()).await, "1 of the 2 replicas");
     let locks = unhurried().replicas(1).connect(cluster.url()).await.unwrap();
