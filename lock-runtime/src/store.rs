@@ -442,8 +442,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     #[doc(hidden)]
     fn close_connections(&self) {}
 
-    /// Returns how many releases the store still repeats by itself, which a shutdown waits for. It is hidden because a
-    /// custom store returns an error instead, and lets the manager repeat the release.
+    /// Returns how many releases the store still repeats by itself, which a shutdown waits for. Only a shutdown calls
+    /// this, so the store may speed those releases up. It is hidden because a custom store returns an error instead, and
+    /// lets the manager repeat the release.
     #[doc(hidden)]
     fn pending_releases(&self) -> usize {
         0

@@ -279,7 +279,7 @@ impl Store for PostgresStore {
     }
 
     fn pending_releases(&self) -> usize {
-        self.unanswered.pending()
+        self.unanswered.hurry_for_shutdown()
     }
 
     fn has_named_connections(&self) -> bool {

@@ -11,11 +11,13 @@
 //! The core cannot do this: it stops at the first release that succeeds, and knows nothing about connections.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -54,6 +56,8 @@ pub(super) struct Unanswered {
     repeater: Repeater<(Release, Option<TaskTrackerToken>)>,
     /// Counts the repeated releases that a shutdown waits for.
     awaited: TaskTracker,
+    /// Cancelled when a shutdown begins to wait for them.
+    shutdown: CancellationToken,
 }
 
 impl Unanswered {
@@ -62,6 +66,7 @@ impl Unanswered {
             connections: Mutex::default(),
             repeater: Repeater::new(store, CAPACITY),
             awaited: TaskTracker::new(),
+            shutdown: CancellationToken::new(),
         }
     }
 
@@ -111,8 +116,10 @@ impl Unanswered {
         released
     }
 
-    /// Returns how many repeated releases may still have a lock to free.
-    pub(super) fn pending(&self) -> usize {
+    /// Returns how many repeated releases may still have a lock to free. From now on, those that fail are retried
+    /// after the shortest delay. The holders have ended or been stopped by then, so these retries delay no renewal.
+    pub(super) fn hurry_for_shutdown(&self) -> usize {
+        self.shutdown.cancel();
         self.awaited.len()
     }
 
@@ -122,9 +129,58 @@ impl Unanswered {
 
     /// Repeats releases. Runs on the manager's own thread, until it ends.
     pub(super) async fn run(&self, pool: &Pool<Connector>) {
-        let warn = |error: StoreError| self.repeater.warn_of_failure(&error);
         let running = &RunningStatements::default();
-        self.repeater.run(|release| release_repeatedly(pool, running, release, warn)).await;
+        let repeat = |(release, awaited): (Release, Option<TaskTrackerToken>)| async move {
+            let (release, began) = (&release, Instant::now());
+            let send = |is_awaited: bool| async move {
+                let connection = pool.connection().await?;
+                let may_run =
+                    is_awaited && running.any_before(began, oldest_statement(&connection)).await;
+                Ok(release_on(&connection, release).await? == Owned::Yes || !may_run)
+            };
+            self.release_repeatedly(awaited, send).await;
+        };
+        self.repeater.run(repeat).await;
+    }
+
+    /// Calls `send` for each repetition of one release. `send` takes whether a shutdown would wait for this release,
+    /// and returns `true` once there is no reason to wait.
+    async fn release_repeatedly<F: Future<Output = Result<bool, StoreError>>>(
+        &self,
+        mut awaited: Option<TaskTrackerToken>,
+        send: impl Fn(bool) -> F,
+    ) {
+        let mut has_failed = false;
+        // Even a success does not end the loop, because the acquire may still come after it.
+        for repetition in 0..REPETITIONS {
+            let mut delay = pin!(sleep(REPEAT_RELEASE.delay(repetition)));
+            let mut is_due = false;
+            while !is_due {
+                // After an outage, the next repetition can be seconds away, and a shutdown would wait for it although
+                // the server is back. These extra tries do not count as repetitions. Otherwise, the repetitions could
+                // run out before a late acquire runs.
+                is_due = tokio::select! {
+                    biased;
+                    () = &mut delay => true,
+                    () = self.until_retry_for_shutdown(), if has_failed && awaited.is_some() => false,
+                };
+                let is_settled = send(awaited.is_some()).await;
+                has_failed = is_settled.is_err();
+                match is_settled {
+                    Ok(true) => awaited = None,
+                    Ok(false) => {}
+                    Err(error) => self.repeater.warn_of_failure(&error),
+                }
+            }
+            if repetition + 1 >= AWAITED_REPETITIONS {
+                awaited = None;
+            }
+        }
+    }
+
+    async fn until_retry_for_shutdown(&self) {
+        self.shutdown.cancelled().await;
+        sleep(REPEAT_RELEASE.delay(0)).await;
     }
 }
 
@@ -137,28 +193,6 @@ struct RepeatOnDrop<'a> {
 impl Drop for RepeatOnDrop<'_> {
     fn drop(&mut self) {
         self.unanswered.repeat(self.release.clone(), !self.has_freed);
-    }
-}
-
-async fn release_repeatedly(
-    pool: &Pool<Connector>,
-    running: &RunningStatements,
-    (release, mut awaited): (Release, Option<TaskTrackerToken>),
-    warn: impl Fn(StoreError),
-) {
-    let began = Instant::now();
-    for repetition in 0..REPETITIONS {
-        sleep(REPEAT_RELEASE.delay(repetition)).await;
-        // Even a success does not end the loop, because the acquire may still come after it.
-        let is_settled = async {
-            let connection = pool.connection().await?;
-            let may_run =
-                awaited.is_some() && running.any_before(began, oldest_statement(&connection)).await;
-            Ok(release_on(&connection, &release).await? == Owned::Yes || !may_run)
-        };
-        if is_settled.await.map_err(&warn) == Ok(true) || repetition + 1 >= AWAITED_REPETITIONS {
-            awaited = None;
-        }
     }
 }
 
@@ -211,11 +245,49 @@ async fn oldest_statement(connection: &Connection) -> OldestAge {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::cell::{Cell, RefCell};
+    use std::future::ready;
 
     use futures_util::future::join_all;
 
     use super::*;
+
+    /// Repeats one release on a server that is down until `outage_ms`. Returns the times of the tries that a shutdown
+    /// would wait for, and the time of the last try.
+    async fn tries(outage_ms: u128, shutdown_ms: u64, settles: bool) -> (Vec<u128>, u128) {
+        let (unanswered, began) = (Unanswered::new("test"), tokio::time::Instant::now());
+        let (awaited, last) = (RefCell::new(Vec::new()), Cell::new(0));
+        let send = |is_awaited: bool| {
+            let at = began.elapsed().as_millis();
+            awaited.borrow_mut().extend(is_awaited.then_some(at));
+            last.set(at);
+            ready(if at < outage_ms { Err(StoreError::no_connection()) } else { Ok(settles) })
+        };
+        let shut_down = async {
+            sleep(Duration::from_millis(shutdown_ms)).await;
+            unanswered.hurry_for_shutdown();
+        };
+        tokio::join!(
+            unanswered.release_repeatedly(Some(unanswered.awaited.token()), send),
+            shut_down
+        );
+        (awaited.take(), last.get())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn retries_only_failed_releases_sooner_for_a_shutdown() {
+        for (case, outage_ms, shutdown_ms, settles, expected) in [
+            ("no shutdown", 4_000, 200_000, true, &[7_750][..]),
+            ("no failure", 0, 0, false, &[7_750]),
+            ("the server is back", 4_000, 4_100, true, &[4_350]),
+            ("the server comes back", 4_500, 4_100, true, &[4_350, 4_600]),
+            ("the acquire is still running", 4_000, 4_100, false, &[4_350, 7_750]),
+            ("the server stays down", u128::MAX, 7_100, true, &[7_350, 7_600, 7_750]),
+        ] {
+            let expected = [&[250, 750, 1_750, 3_750], expected].concat();
+            assert_eq!(tries(outage_ms, shutdown_ms, settles).await, (expected, 127_750), "{case}");
+        }
+    }
 
     #[tokio::test]
     async fn shares_a_query_among_releases_that_are_due_together() {
