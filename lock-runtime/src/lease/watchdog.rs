@@ -33,8 +33,9 @@ use super::renewal::{Action, Event};
 use super::schedule::{Due, Schedule};
 use crate::background::{catch_panic, log_panic, restart_after_panic};
 use crate::clock::lease::Clock;
+use crate::error::LossCause;
 use crate::store::patience::Patience;
-use crate::store::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store};
+use crate::store::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store, StoreError};
 use crate::sync::lock;
 
 /// How often the store is probed while locks are held. Without probes, a holder would learn only at its next renewal
@@ -269,9 +270,19 @@ impl Worker {
                 Event::RenewalFailed
             }
         };
-        if let Action::Stop(cause) = lease.finish_renewal(event, self.clock.now()) {
+        let action = lease.finish_renewal(event, self.clock.now());
+        if let Action::Stop(cause) = action {
             lease.stop_holder(cause);
-        } else if event == (Event::Renewed { sent }) && !margin.is_zero() {
+        }
+        if event != Event::RenewalFailed && lease.loss() == Some(LossCause::Expired) {
+            // A late reply causes no error. Without this report, a stalled server could cost all locks, while the log
+            // and the metrics show no failed renewal.
+            let error = StoreError::unknown("the reply came after the lease had run out");
+            lease.report_failed_renewal(&error, self.store.name());
+        } else if action == Action::Nothing
+            && event == (Event::Renewed { sent })
+            && !margin.is_zero()
+        {
             lease.report_renewal(margin);
         }
         self.reschedule(lease);
