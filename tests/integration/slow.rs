@@ -1,6 +1,7 @@
 //! Servers that are slow in ways that depend on the store. The package `stores` tests late replies on all of them.
 
 mod etcd;
+mod late_renewal;
 mod postgres;
 mod redis;
 

@@ -274,16 +274,13 @@ impl Worker {
         if let Action::Stop(cause) = action {
             lease.stop_holder(cause);
         }
-        if event != Event::RenewalFailed && lease.loss() == Some(LossCause::Expired) {
+        if action == Action::Nothing && event == (Event::Renewed { sent }) && !margin.is_zero() {
+            lease.report_renewal(margin);
+        } else if event != Event::RenewalFailed && lease.loss() == Some(LossCause::Expired) {
             // A late reply causes no error. Without this report, a stalled server could cost all locks, while the log
             // and the metrics show no failed renewal.
             let error = StoreError::unknown("the reply came after the lease had run out");
             lease.report_failed_renewal(&error, self.store.name());
-        } else if action == Action::Nothing
-            && event == (Event::Renewed { sent })
-            && !margin.is_zero()
-        {
-            lease.report_renewal(margin);
         }
         self.reschedule(lease);
         self.release_orphans();

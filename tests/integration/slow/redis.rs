@@ -33,25 +33,6 @@ async fn logs_a_slow_server_and_its_recovery_once() {
     assert!(warning.fields.contains_key("delay"));
 }
 
-/// With so long a timeout, no request fails, so only the late reply can lead to the warning.
-#[tokio::test]
-async fn logs_a_renewal_whose_reply_comes_after_the_loss() {
-    let Some(events) = Capture::in_own_process().await else { return };
-    let server = Server::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(PATIENCE).connect(proxy.url()).await.unwrap();
-    let held = locks.lock("k").ttl(ms(6_000)).await.unwrap();
-    proxy.to_client(Mode::Hold);
-    assert!(held.run(sleep(PATIENCE)).await.unwrap_err().is_lost());
-
-    proxy.to_client(Mode::Pass);
-
-    let warnings = || events.containing("renewal failed, will be retried");
-    wait_until("the renewal is logged", async || !warnings().is_empty()).await;
-    let [warning] = &warnings()[..] else { panic!("{events:?}") };
-    assert!(warning.fields["error"].contains("after the lease had run out"), "{warning:?}");
-}
-
 #[tokio::test]
 async fn keeps_the_position_of_a_waiter_that_polls() {
     let server = Server::start().await;
