@@ -442,13 +442,17 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     #[doc(hidden)]
     fn close_connections(&self) {}
 
-    /// Returns how many releases the store still repeats by itself, which a shutdown waits for. Only a shutdown calls
-    /// this, so the store may speed those releases up. It is hidden because a custom store returns an error instead, and
-    /// lets the manager repeat the release.
+    /// Returns how many releases the store still repeats by itself, which a shutdown waits for. It is hidden because a
+    /// custom store returns an error instead, and lets the manager repeat the release.
     #[doc(hidden)]
     fn pending_releases(&self) -> usize {
         0
     }
+
+    /// Tells the store that a shutdown is waiting for its [pending releases](Self::pending_releases). All holders have
+    /// ended or been stopped before this call, so the store can retry more often without delaying a renewal.
+    #[doc(hidden)]
+    fn hurry_pending_releases(&self) {}
 
     /// Whether the server lists this client's connections under the name of its process. Tokens record this. It is
     /// hidden because only the built-in stores give their connections that name.

@@ -279,7 +279,11 @@ impl Store for PostgresStore {
     }
 
     fn pending_releases(&self) -> usize {
-        self.unanswered.hurry_for_shutdown()
+        self.unanswered.pending()
+    }
+
+    fn hurry_pending_releases(&self) {
+        self.unanswered.hurry_for_shutdown();
     }
 
     fn has_named_connections(&self) -> bool {

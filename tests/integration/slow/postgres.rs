@@ -70,6 +70,30 @@ async fn frees_a_late_grant_at_a_shutdown() {
     assert_eq!(count(&owner, "SELECT count(*) FROM lock_runtime.lease").await, 0);
 }
 
+/// The release of the unanswered acquire is repeated 3.75 s into the outage, and next at 7.75 s. The shutdown begins and
+/// ends between the two, so it has to retry that release itself.
+#[tokio::test]
+async fn shuts_down_between_two_repetitions_after_an_outage() {
+    let Some(events) = Capture::in_own_process().await else { return };
+    let server = Postgres::start().await;
+    let (proxy, near) = (Proxy::start(server.addr()), connect(server.url()).await);
+    let locks = connect(format!("postgres://postgres@{}/postgres", proxy.addr())).await;
+    proxy.to_client(Mode::Hold);
+    let call = tokio::spawn(locks.lock("k").ttl(LONG_TTL).into_future());
+    wait_until("the lock is granted", async || near.holder("k").await.unwrap().is_some()).await;
+    proxy.refuse();
+    proxy.cut();
+    assert!(call.await.unwrap().unwrap_err().is_unavailable());
+    sleep(ms(4_100)).await;
+    proxy.to_client(Mode::Pass);
+    proxy.accept();
+
+    locks.shutdown_within(ms(3_300)).await;
+
+    assert!(events.containing("shut down with").is_empty(), "{events:?}");
+    assert!(near.holder("k").await.unwrap().is_none());
+}
+
 /// The flush of a new connection is quick here, so only the wait for a late reply shows that the server is slow.
 #[tokio::test]
 async fn serves_a_call_whose_commit_is_always_slow() {

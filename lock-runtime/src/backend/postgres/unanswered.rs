@@ -11,11 +11,11 @@
 //! The core cannot do this: it stops at the first release that succeeds, and knows nothing about connections.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
+use std::future::pending;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, Semaphore};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -46,6 +46,11 @@ const REPETITIONS: u32 = 9;
 const AWAITED_REPETITIONS: u32 = 5;
 /// The limit for releases that are being repeated. Each stays for 128 s, so this is enough for a thousand a second.
 const CAPACITY: usize = 128_000;
+/// How soon a shutdown retries a failed repetition. There is no jitter, because releases that are due together share
+/// one query of [`RunningStatements`].
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Without this limit, the retries for a whole burst would all hit a server that has only just come back.
+const MAX_RETRIES_IN_FLIGHT: usize = 256;
 
 /// The unanswered acquires of one manager, and the releases that it repeats for them.
 #[derive(Debug)]
@@ -58,6 +63,7 @@ pub(super) struct Unanswered {
     awaited: TaskTracker,
     /// Cancelled when a shutdown begins to wait for them.
     shutdown: CancellationToken,
+    retry_slots: Semaphore,
 }
 
 impl Unanswered {
@@ -67,6 +73,7 @@ impl Unanswered {
             repeater: Repeater::new(store, CAPACITY),
             awaited: TaskTracker::new(),
             shutdown: CancellationToken::new(),
+            retry_slots: Semaphore::new(MAX_RETRIES_IN_FLIGHT),
         }
     }
 
@@ -116,11 +123,14 @@ impl Unanswered {
         released
     }
 
-    /// Returns how many repeated releases may still have a lock to free. From now on, those that fail are retried
-    /// after the shortest delay. The holders have ended or been stopped by then, so these retries delay no renewal.
-    pub(super) fn hurry_for_shutdown(&self) -> usize {
-        self.shutdown.cancel();
+    /// Returns how many repeated releases may still have a lock to free.
+    pub(super) fn pending(&self) -> usize {
         self.awaited.len()
+    }
+
+    /// From now on, retries a failed repetition without waiting for the next one.
+    pub(super) fn hurry_for_shutdown(&self) {
+        self.shutdown.cancel();
     }
 
     fn repeat(&self, release: Release, is_awaited: bool) {
@@ -153,24 +163,25 @@ impl Unanswered {
         let mut has_failed = false;
         // Even a success does not end the loop, because the acquire may still come after it.
         for repetition in 0..REPETITIONS {
-            let mut delay = pin!(sleep(REPEAT_RELEASE.delay(repetition)));
-            let mut is_due = false;
-            while !is_due {
-                // After an outage, the next repetition can be seconds away, and a shutdown would wait for it although
-                // the server is back. These extra tries do not count as repetitions. Otherwise, the repetitions could
-                // run out before a late acquire runs.
-                is_due = tokio::select! {
-                    biased;
-                    () = &mut delay => true,
-                    () = self.until_retry_for_shutdown(), if has_failed && awaited.is_some() => false,
-                };
-                let is_settled = send(awaited.is_some()).await;
-                has_failed = is_settled.is_err();
-                match is_settled {
-                    Ok(true) => awaited = None,
-                    Ok(false) => {}
-                    Err(error) => self.repeater.warn_of_failure(&error),
+            let retry = async {
+                if has_failed && awaited.is_some() && self.retry_in_shutdown(&send).await {
+                    awaited = None;
                 }
+                pending().await
+            };
+            // Retries only fill the time until the next repetition. If they counted as repetitions, an outage could
+            // use those up before a late acquire runs.
+            tokio::select! {
+                biased;
+                () = sleep(REPEAT_RELEASE.delay(repetition)) => {}
+                () = retry => {}
+            }
+            let is_settled = send(awaited.is_some()).await;
+            has_failed = is_settled.is_err();
+            match is_settled {
+                Ok(true) => awaited = None,
+                Ok(false) => {}
+                Err(error) => self.repeater.warn_of_failure(&error),
             }
             if repetition + 1 >= AWAITED_REPETITIONS {
                 awaited = None;
@@ -178,9 +189,21 @@ impl Unanswered {
         }
     }
 
-    async fn until_retry_for_shutdown(&self) {
+    /// Waits for a shutdown, retries `send` until it succeeds, and returns its result. After an outage, the next
+    /// repetition can be seconds away, and the shutdown would otherwise wait for it although the server is back.
+    async fn retry_in_shutdown<F: Future<Output = Result<bool, StoreError>>>(
+        &self,
+        send: impl Fn(bool) -> F,
+    ) -> bool {
         self.shutdown.cancelled().await;
-        sleep(REPEAT_RELEASE.delay(0)).await;
+        loop {
+            sleep(RETRY_DELAY).await;
+            let _slot = self.retry_slots.acquire().await;
+            match send(true).await {
+                Ok(is_settled) => return is_settled,
+                Err(error) => self.repeater.warn_of_failure(&error),
+            }
+        }
     }
 }
 
@@ -287,6 +310,28 @@ mod tests {
             let expected = [&[250, 750, 1_750, 3_750], expected].concat();
             assert_eq!(tries(outage_ms, shutdown_ms, settles).await, (expected, 127_750), "{case}");
         }
+    }
+
+    /// Each try fails after ten seconds. The third repetition fails at 31.75 s, so the fourth is due at 33.75 s.
+    #[tokio::test(start_paused = true)]
+    async fn limits_retries_and_lets_none_delay_a_repetition() {
+        let (unanswered, tries) = (Unanswered::new("test"), Cell::new(0));
+        let send = |_| async {
+            tries.set(tries.get() + 1);
+            sleep(Duration::from_secs(10)).await;
+            Err(StoreError::no_reply())
+        };
+        let release = |_| unanswered.release_repeatedly(Some(unanswered.awaited.token()), send);
+        let shut_down = async {
+            sleep(Duration::from_secs(32)).await;
+            assert_eq!(tries.take(), 3_000);
+            unanswered.hurry_for_shutdown();
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(tries.take(), MAX_RETRIES_IN_FLIGHT);
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(tries.take(), 1_000);
+        };
+        tokio::join!(join_all((0..1_000).map(release)), shut_down);
     }
 
     #[tokio::test]
