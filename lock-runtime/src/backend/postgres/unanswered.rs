@@ -167,7 +167,7 @@ impl Unanswered {
                 if has_failed && awaited.is_some() && self.retry_in_shutdown(&send).await {
                     awaited = None;
                 }
-                pending().await
+                pending::<()>().await;
             };
             // Retries only fill the time until the next repetition. If they counted as repetitions, an outage could
             // use those up before a late acquire runs.
