@@ -5,10 +5,11 @@ mod late_renewal;
 mod postgres;
 mod redis;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use harness::{Disk, Etcd, Mode, Postgres, Proxy, ZooKeeper};
+use harness::{Disk, Etcd, Mode, Postgres, Proxy, Server, ZooKeeper};
 use lock_runtime::LockManager;
 use tokio::time::{sleep, timeout};
 
@@ -70,6 +71,37 @@ async fn keeps_its_position(slow: &LockManager, proxy: &Proxy, near: &LockManage
     held.release().await.unwrap();
     let fences: Vec<_> = join_all(waiters).await.into_iter().map(Result::unwrap).collect();
     assert!(fences.is_sorted(), "the first waiter was passed");
+}
+
+/// A new call gives up after five timeouts of silence, and a waiter after seven. This silence lasts for six.
+async fn keeps_a_waiter_through_a_silence(url_prefix: &str, server: SocketAddr) {
+    let (proxy, near) = (Proxy::start(server), connect(format!("{url_prefix}{server}")).await);
+    let builder = LockManager::builder().timeout(ms(2_000));
+    let locks = builder.connect(format!("{url_prefix}{}", proxy.addr())).await.unwrap();
+    let held = near.lock("queue").ttl(LONG_TTL).await.unwrap();
+    let waiter = tokio::spawn(locks.lock("queue").wait_forever().into_future());
+    wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
+    // The call counts as a waiter only once it has had a reply, which its next poll proves.
+    proxy.until_sent("queue").await;
+
+    proxy.both_ways(Mode::Hold);
+    sleep(ms(12_000)).await;
+    proxy.both_ways(Mode::Pass);
+
+    held.release().await.unwrap();
+    drop(waiter.await.unwrap().unwrap());
+}
+
+#[tokio::test]
+async fn keeps_a_waiter_through_a_silence_of_redis() {
+    let server = Server::start().await;
+    keeps_a_waiter_through_a_silence("redis://", server.addr()).await;
+}
+
+#[tokio::test]
+async fn keeps_a_waiter_through_a_silence_of_postgres() {
+    let server = Postgres::start().await;
+    keeps_a_waiter_through_a_silence("postgres://postgres@", server.addr()).await;
 }
 
 /// This session keeps its silent connection for half a minute, and a waiter polls only every 20 seconds.

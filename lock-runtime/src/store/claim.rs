@@ -135,7 +135,7 @@ impl Claim {
     /// minute would give up at its first error.
     pub fn note_reply(&self) {
         *lock(&self.reachability) = Reachability { has_replied: true, failing_since: None };
-        patience::note_reply();
+        patience::note_queued();
     }
 
     /// Whether the store has replied while the claim waited. The claim may then have a position in a queue.

@@ -15,12 +15,19 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::retry::OUTAGE_TIMEOUTS;
+
 tokio::task_local! {
     static PATIENCE: Patience;
 }
 
 /// Longer than any connection is kept without a reply.
 const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How many timeouts beyond the outage limit a waiter waits for the reply to a poll. A failover often begins only after
+/// five seconds of silence, so with the default limit, a whole queue would fail just before the store is back. Waiters
+/// cannot pile up meanwhile, because no call joins a queue without a reply.
+const WAITER_GRACE_TIMEOUTS: u32 = 2;
 
 /// The limits of one caller.
 pub(crate) struct Patience {
@@ -33,6 +40,8 @@ pub(crate) struct Patience {
     /// The largest [`allowance`] in this outage. The server's allowance can drop with the first quick reply after a
     /// failover. If the caller's dropped too, its deadline could pass just when the store works again.
     allowance: Cell<Duration>,
+    /// How much longer the caller waits for a reply because it is in a queue; see [`WAITER_GRACE_TIMEOUTS`].
+    grace: Cell<Duration>,
 }
 
 /// A server whose reply times are measured.
@@ -44,8 +53,8 @@ pub(crate) trait SlowServer: Send + Sync {
 impl Patience {
     /// Waits until the end of a `wait`, if it has one, but not through an outage longer than `max_outage`.
     pub(crate) fn new(until: Option<Instant>, max_outage: Duration) -> Self {
-        let (failing_since, server, allowance) = Default::default();
-        Self { until, max_outage, failing_since, server, allowance }
+        let (failing_since, server, allowance, grace) = Default::default();
+        Self { until, max_outage, failing_since, server, allowance, grace }
     }
 
     /// Waits for as long as the connection is kept.
@@ -71,7 +80,8 @@ impl Patience {
 /// for the server's limit.
 pub(crate) fn deadline(since: Instant) -> Option<Instant> {
     let deadline = PATIENCE.try_with(|patience| {
-        let end = patience.failing_since.get().unwrap_or(since) + allowance() + patience.max_outage;
+        let began = patience.failing_since.get().unwrap_or(since + patience.grace.get());
+        let end = began + allowance() + patience.max_outage;
         patience.until.map_or(end, |until| until.min(end))
     });
     deadline.ok()
@@ -106,5 +116,14 @@ pub(crate) fn note_reply() {
     let _ = PATIENCE.try_with(|patience| {
         patience.failing_since.set(None);
         patience.allowance.set(Duration::ZERO);
+        patience.grace.set(Duration::ZERO);
+    });
+}
+
+/// Like [`note_reply`], for a reply that leaves the caller waiting in a queue.
+pub(crate) fn note_queued() {
+    note_reply();
+    let _ = PATIENCE.try_with(|patience| {
+        patience.grace.set(patience.max_outage / OUTAGE_TIMEOUTS * WAITER_GRACE_TIMEOUTS);
     });
 }
