@@ -449,8 +449,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         0
     }
 
-    /// Tells the store that a shutdown is waiting for its [pending releases](Self::pending_releases). All holders have
-    /// ended or been stopped before this call, so the store can retry more often without delaying a renewal.
+    /// Speeds up the [pending releases](Self::pending_releases), because a shutdown is waiting for them. At that stage
+    /// of a shutdown, leases are no longer renewed, so extra retries cannot delay a renewal. It is hidden for the same
+    /// reason as `pending_releases`.
     #[doc(hidden)]
     fn hurry_pending_releases(&self) {}
 

@@ -73,7 +73,8 @@ async fn keeps_its_position(slow: &LockManager, proxy: &Proxy, near: &LockManage
     assert!(fences.is_sorted(), "the first waiter was passed");
 }
 
-/// A new call gives up after five timeouts of silence, and a waiter after seven. This silence lasts for six.
+/// A new call gives up five timeouts after its unanswered request, and a waiter seven timeouts after its unanswered
+/// poll. This silence lasts for six timeouts.
 async fn keeps_a_waiter_through_a_silence(url_prefix: &str, server: SocketAddr) {
     let (proxy, near) = (Proxy::start(server), connect(format!("{url_prefix}{server}")).await);
     let builder = LockManager::builder().timeout(ms(2_000));
@@ -81,7 +82,8 @@ async fn keeps_a_waiter_through_a_silence(url_prefix: &str, server: SocketAddr) 
     let held = near.lock("queue").ttl(LONG_TTL).await.unwrap();
     let waiter = tokio::spawn(locks.lock("queue").wait_forever().into_future());
     wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
-    // The call counts as a waiter only once it has had a reply, which its next poll proves.
+    // The server has queued the call, but the longer limit applies only once the client has received that reply. The
+    // next poll shows that it has.
     proxy.until_sent("queue").await;
 
     proxy.both_ways(Mode::Hold);

@@ -5,7 +5,7 @@
 //!
 //! | the caller | waits |
 //! | --- | --- |
-//! | a call with a `wait`, a job or `connect` | until its deadline, or until the store has not replied for the whole outage limit |
+//! | a call with a `wait`, a job or `connect` | until its deadline, or until the store has not replied for the whole outage limit; a queued call gets [extra time](WAITER_GRACE_TIMEOUTS) |
 //! | a renewal, a probe or a ping | until its connection is given up; the watchdog stops the holder when the lease ends |
 //! | any other | for the server's limit, which is usually the timeout, so it needs no `Patience` |
 //!
@@ -24,9 +24,12 @@ tokio::task_local! {
 /// Longer than any connection is kept without a reply.
 const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How many timeouts beyond the outage limit a waiter waits for the reply to a poll. A failover often begins only after
-/// five seconds of silence, so with the default limit, a whole queue would fail just before the store is back. Waiters
-/// cannot pile up meanwhile, because no call joins a queue without a reply.
+/// The extra time, in timeouts, that a queued call waits for the reply to a poll.
+///
+/// With `down-after-milliseconds 5000`, as in the tutorial of Redis Sentinel, a failover begins just when the default
+/// outage limit ends. Without the extra time, the whole queue would fail shortly before the store is back. Calls cannot
+/// pile up, because a call gets this time only after the store has replied to it. Once a poll has failed, the usual
+/// limit applies.
 const WAITER_GRACE_TIMEOUTS: u32 = 2;
 
 /// The limits of one caller.

@@ -8,7 +8,11 @@
 //! - If it is not, its backend or a pooler may still execute the acquire at any later time. No order can be enforced,
 //!   so the release is repeated in the background for about two minutes.
 //!
-//! The core cannot do this: it stops at the first release that succeeds, and knows nothing about connections.
+//! A *repetition* follows a fixed schedule. A *retry* is an extra attempt during a shutdown, after a repetition has
+//! failed.
+//!
+//! The core cannot repeat these releases: it stops at the first release that succeeds, and knows nothing about
+//! connections.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -49,7 +53,8 @@ const CAPACITY: usize = 128_000;
 /// How soon a shutdown retries a failed repetition. There is no jitter, because releases that are due together share
 /// one query of [`RunningStatements`].
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Without this limit, the retries for a whole burst would all hit a server that has only just come back.
+/// The limit for concurrent retries. Without it, all failed releases would hit the server together just as it comes
+/// back.
 const MAX_RETRIES_IN_FLIGHT: usize = 256;
 
 /// The unanswered acquires of one manager, and the releases that it repeats for them.
@@ -189,8 +194,8 @@ impl Unanswered {
         }
     }
 
-    /// Waits for a shutdown, retries `send` until it succeeds, and returns its result. After an outage, the next
-    /// repetition can be seconds away, and the shutdown would otherwise wait for it although the server is back.
+    /// Waits until a shutdown begins, then retries `send` and returns its first `Ok` value. Without these retries, the
+    /// shutdown could wait seconds for the next repetition although the server is back.
     async fn retry_in_shutdown<F: Future<Output = Result<bool, StoreError>>>(
         &self,
         send: impl Fn(bool) -> F,
@@ -313,6 +318,7 @@ mod tests {
     }
 
     /// Each try fails after ten seconds. The third repetition fails at 31.75 s, so the fourth is due at 33.75 s.
+    /// The shutdown begins in between. Only some of the releases get a retry, and all are still repeated on time.
     #[tokio::test(start_paused = true)]
     async fn limits_retries_and_lets_none_delay_a_repetition() {
         let (unanswered, tries) = (Unanswered::new("test"), Cell::new(0));
