@@ -258,9 +258,11 @@ impl OpenNote<'_> {
 
     fn write_outcome(&self) -> Option<impl Future<Output = ()> + use<>> {
         let Job { locks, key, once, .. } = self.job;
-        let note = self.begun?.end(self.outcome)?;
-        // The lifetime depends on the wall clock, and a simulated one can be read only in the task of the job.
-        let (locks, key, lifetime) = (locks.clone(), key.clone(), note.lifetime(*once));
+        let begun = self.begun?;
+        let note = begun.end(self.outcome)?;
+        // The lifetime comes from `begun`, because `end` clears a next time that has passed during the run. The note
+        // would then expire together with the record, and an instance that is still queued could repeat the run.
+        let (locks, key, lifetime) = (locks.clone(), key.clone(), begun.lifetime(*once));
         let job_lock = Arc::clone(&self.job_lock);
         Some(async move {
             // If the store no longer keeps the lock, the note belongs to the next holder.

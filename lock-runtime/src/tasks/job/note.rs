@@ -82,12 +82,12 @@ impl Note {
         Ok(record.and_then(|record| Self::parse(record.value?.as_bytes())))
     }
 
-    /// Returns how long the store has to keep the note: until the next run is due, plus `once`. With `once` alone, the
-    /// note of a weekly job would expire between runs.
+    /// Returns how long the store has to keep the note: the time from this run to the next, plus `once`. With `once`
+    /// alone, the note of a weekly job would expire between runs.
     pub(super) fn lifetime(self, once: Duration) -> Duration {
-        let until_next = self.next.and_then(|next| next.duration_since(wall::now()).ok());
+        let period = self.next.and_then(|next| next.duration_since(self.due).ok());
         // In whole hours, because etcd needs a lease for each length.
-        let hours = until_next.unwrap_or_default().as_secs().div_ceil(3_600);
+        let hours = period.unwrap_or_default().as_secs().div_ceil(3_600);
         once.saturating_add(Duration::from_secs(hours * 3_600)).min(MAX_ONCE)
     }
 

@@ -15,6 +15,23 @@ async fn keeps_a_success_whose_record_has_expired() {
     service.assert_failures(&[]);
 }
 
+/// The run ends in second 130, after the next time. The second instance is queued for it, and gets its turn only when
+/// the record has expired.
+#[tokio::test(start_paused = true)]
+async fn keeps_the_success_of_a_run_that_outlasts_its_period() {
+    let service = Service::at(50);
+    service.start(service.job().once(SECOND * 10), 70);
+    sleep_until(61).await;
+    let other = tokio::spawn(service.store.manager().lock("sync").wait_forever().into_future());
+    sleep_until(62).await;
+    service.start(service.job(), 1);
+    sleep_until(150).await;
+    service.store.assert_not_done("sync:1800000060");
+    other.await.unwrap().unwrap().release().await.unwrap();
+    sleep_until(170).await;
+    assert_eq!(service.runs(), [(60, 60)]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn begins_no_run_after_a_later_one() {
     let service = Service::at(50);
