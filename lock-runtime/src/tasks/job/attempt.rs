@@ -260,8 +260,8 @@ impl OpenNote<'_> {
         let Job { locks, key, once, .. } = self.job;
         let begun = self.begun?;
         let note = begun.end(self.outcome)?;
-        // The lifetime comes from `begun`, because `end` clears a next time that has passed during the run. The note
-        // would then expire together with the record, and an instance that is still queued could repeat the run.
+        // `end` clears `next` if that time has passed during the run, so the lifetime comes from `begun`. Otherwise,
+        // writing the outcome would shorten the life of the note.
         let (locks, key, lifetime) = (locks.clone(), key.clone(), begun.lifetime(*once));
         let job_lock = Arc::clone(&self.job_lock);
         Some(async move {

@@ -86,8 +86,9 @@ impl Note {
     /// alone, the note of a weekly job would expire between runs.
     pub(super) fn lifetime(self, once: Duration) -> Duration {
         let period = self.next.and_then(|next| next.duration_since(self.due).ok());
-        // In whole hours, because etcd needs a lease for each length.
-        let hours = period.unwrap_or_default().as_secs().div_ceil(3_600);
+        // In whole hours, because etcd needs a lease for each length. At least one, or the note of a last run would
+        // expire with its record, and an instance with a longer `once` could repeat that run.
+        let hours = period.unwrap_or_default().as_secs().div_ceil(3_600).max(1);
         once.saturating_add(Duration::from_secs(hours * 3_600)).min(MAX_ONCE)
     }
 

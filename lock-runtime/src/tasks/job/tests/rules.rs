@@ -15,8 +15,20 @@ async fn keeps_a_success_whose_record_has_expired() {
     service.assert_failures(&[]);
 }
 
-/// The run ends in second 130, after the next time. The second instance is queued for it, and gets its turn only when
-/// the record has expired.
+#[tokio::test(start_paused = true)]
+async fn keeps_the_success_of_a_run_without_a_next_time() {
+    let service = Service::at(50);
+    let job = service.job().once(SECOND * 10);
+    spawn(job.at([time(60)], async |_| Ok::<_, &str>(())));
+    sleep_until(80).await;
+    service.store.assert_not_done("sync:1800000060");
+    service.start(service.job().catch_up(MINUTE), 1);
+    sleep_until(125).await;
+    assert_eq!(service.runs(), [(120, 120)]);
+}
+
+/// The run of second 60 ends in second 130, after the next run is due. The second instance has a longer `once`. It is
+/// queued for the run of second 60, and gets its turn only when the record has expired.
 #[tokio::test(start_paused = true)]
 async fn keeps_the_success_of_a_run_that_outlasts_its_period() {
     let service = Service::at(50);
