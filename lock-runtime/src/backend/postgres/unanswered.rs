@@ -172,11 +172,13 @@ impl Unanswered {
                 if has_failed && awaited.is_some() && self.retry_in_shutdown(&send).await {
                     awaited = None;
                 }
+                // If this future ended, the next repetition would be sent early.
                 pending::<()>().await;
             };
             // Retries only fill the time until the next repetition. If they counted as repetitions, an outage could
             // use those up before a late acquire runs.
             tokio::select! {
+                // Without this, a retry could start when the repetition is due, and would be dropped at once.
                 biased;
                 () = sleep(REPEAT_RELEASE.delay(repetition)) => {}
                 () = retry => {}
