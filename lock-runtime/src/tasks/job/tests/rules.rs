@@ -44,6 +44,25 @@ async fn keeps_the_success_of_a_run_that_outlasts_its_period() {
     assert_eq!(service.runs(), [(60, 60)]);
 }
 
+/// The period is two hours, and the run takes a minute longer. Its note has to last for another period, and not only for
+/// the one hour that every note gets.
+#[tokio::test(start_paused = true)]
+async fn keeps_the_success_of_a_run_that_outlasts_a_long_period() {
+    let service = Service::at(50);
+    spawn(service.job().once(SECOND * 10).at([time(60), time(121 * 60)], async |_| {
+        sleep(MINUTE * 121).await;
+        Ok::<_, &str>(())
+    }));
+    sleep_until(220 * 60).await;
+    service.store.assert_not_done("sync:1800000060");
+    let late = service.job().catch_up(MINUTE * 300).at([time(60)], async |run| {
+        service.begin(&run);
+        Ok::<_, &str>(())
+    });
+    late.await.unwrap();
+    assert_eq!(service.runs(), []);
+}
+
 #[tokio::test(start_paused = true)]
 async fn begins_no_run_after_a_later_one() {
     let service = Service::at(50);
