@@ -22,7 +22,8 @@ torture() { # from the build of the tests; an optimized one would take minutes f
     bash tests/run.sh --no-run --test run && "$target/debug/torture" --seconds 60
 }
 
-verdict="faults, |^ +Summary .* (failed|timed out)"
+# A test that times out does not count as having seen the fault, because a slow machine can cause that too.
+verdict="faults, |^ +Summary .* [0-9]+ failed"
 missed=()
 for patch in tests/broken/*.patch; do
     name=$(basename "$patch" .patch)
@@ -43,7 +44,7 @@ for patch in tests/broken/*.patch; do
         missed+=("$name")
     elif ! grep -qE "$verdict" "$log"; then
         cat "$log"
-        exit 1 # the build failed, or no test has that name
+        exit 1 # the build failed, the test timed out, or no test has that name
     fi
     echo "$name: $(grep -E "$verdict" "$log" | tail -1)"
     patch --quiet --strip 1 --reverse <"$patch"
