@@ -4,7 +4,7 @@
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
-use harness::{Entry, Mode, Proxy, Server, redlock_url, run};
+use harness::{CommandLog, Entry, Mode, Proxy, Server, redlock_url, run};
 use lock_runtime::{LockError, LockGuard, LockManager, LockRequest};
 use tokio::task::JoinSet;
 
@@ -65,6 +65,17 @@ impl Setup {
         calls
     }
 
+    /// Sends look-ups until one appears in `log`. They are not awaited, because the other servers may be silent.
+    async fn wait_until_reconnected(&self, log: &CommandLog) {
+        let mut look_ups = JoinSet::new();
+        wait_until("the manager has reconnected", async || {
+            let locks = self.locks.clone();
+            look_ups.spawn(async move { locks.holder("probe").await });
+            !log.commands_on("probe").is_empty()
+        })
+        .await;
+    }
+
     async fn assert_late_grant_is_freed(mut self) {
         self.group.wait_until_held_on(KEY, 0).await;
         let log = self.group.servers[0].log();
@@ -93,36 +104,42 @@ async fn frees_a_vote_that_is_granted_after_its_clean_up() {
     check_dropped_call(3).await;
 }
 
-/// Cuts the connections while the acquire of `KEY` waits behind a full window. Returns how many releases of that key
+/// Cuts the connections while the acquire of `KEY` waits behind a full window. Checks how many releases of that key
 /// the first server has had by the time that the call holds its lock.
-async fn releases_of_an_unsent_acquire(servers: usize) -> usize {
+async fn check_unsent_acquire(servers: usize, expected_releases: usize) {
     let setup = Setup::new(servers).await;
     let log = setup.group.servers[0].log();
     let mut calls = setup.fill_window().await;
     calls.spawn(setup.lock().wait_forever().into_future());
     wait_until("the last call has begun", async || setup.locks.stats().waiting > FILLERS).await;
 
-    for entrance in &setup.entrances {
+    let cut = |entrance: &Proxy| {
         entrance.cut();
         entrance.to_server(Mode::Pass);
-    }
+    };
+    // The first server has to fail before the others. Otherwise, the round could be lost while the acquire is still
+    // queued for that server. Its outcome is unknown at that moment, so the release would be repeated.
+    cut(&setup.entrances[0]);
+    setup.wait_until_reconnected(&log).await;
+    setup.entrances[1..].iter().for_each(cut);
 
     let _guards: Vec<_> = calls.join_all().await.into_iter().map(Result::unwrap).collect();
     log.settle().await;
     let ttl = LONG_TTL.as_millis().to_string(); // which only an acquire has
     let may_release = |entry: &Entry| is_script(entry) || is_native_release(entry);
-    log.count(|entry| may_release(entry) && entry.has(KEY) && !entry.has(&ttl))
+    let releases = log.count(|entry| may_release(entry) && entry.has(KEY) && !entry.has(&ttl));
+    assert_eq!(releases, expected_releases, "{:?}", log.commands_on(KEY));
 }
 
 #[tokio::test]
 async fn sends_no_release_for_an_acquire_that_was_never_sent() {
-    assert_eq!(releases_of_an_unsent_acquire(1).await, 0);
+    check_unsent_acquire(1, 0).await;
 }
 
 /// The core does not know the requests to each server, so it releases the token of a lost round once.
 #[tokio::test]
 async fn repeats_no_release_for_a_vote_that_was_never_requested() {
-    assert_eq!(releases_of_an_unsent_acquire(3).await, 1);
+    check_unsent_acquire(3, 1).await;
 }
 
 /// `READONLY` retires a connection that is still open. A release that failed unsent there would count as a disconnect,
