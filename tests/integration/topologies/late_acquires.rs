@@ -117,8 +117,8 @@ async fn check_unsent_acquire(servers: usize, expected_releases: usize) {
         entrance.cut();
         entrance.to_server(Mode::Pass);
     };
-    // The first server has to fail before the others. Otherwise, the round could be lost while the acquire is still
-    // queued for that server. Its outcome is unknown at that moment, so the release would be repeated.
+    // Cut the first server's connection before the others. Otherwise, Redlock could lose the round while the acquire is
+    // still queued for that server. The manager would not yet know that it is never sent, and would repeat the release.
     cut(&setup.entrances[0]);
     setup.wait_until_reconnected(&log).await;
     setup.entrances[1..].iter().for_each(cut);

@@ -259,8 +259,8 @@ impl OpenNote<'_> {
     fn write_outcome(&self) -> Option<impl Future<Output = ()> + use<>> {
         let Job { locks, key, once, .. } = self.job;
         let begun = self.begun?;
-        // This is outside the future, which may run on the watchdog: `end` reads the wall clock, and a simulated clock
-        // can be read only in the job's task.
+        // Call `end` here, and not in the returned future, which `drop` hands to the watchdog. `end` reads the wall
+        // clock, and a simulated clock can be read only in the job's task.
         let note = begun.end(self.outcome)?;
         // `end` clears `next` if that time has passed during the run, so the lifetime comes from `begun`. Otherwise,
         // writing the outcome would shorten the life of the note.

@@ -44,8 +44,8 @@ async fn keeps_the_success_of_a_run_that_outlasts_its_period() {
     assert_eq!(service.runs(), [(60, 60)]);
 }
 
-/// The period is two hours, and the run takes a minute longer. Its note has to last for another period, and not only
-/// for the one hour that every note gets.
+/// The period is two hours, and the run ends at minute 122. Its note has to last for another period. With only the
+/// minimum of one hour, it would expire before the late instance starts at minute 220.
 #[tokio::test(start_paused = true)]
 async fn keeps_the_success_of_a_run_that_outlasts_a_long_period() {
     let service = Service::at(50);
