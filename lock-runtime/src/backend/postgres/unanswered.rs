@@ -178,7 +178,7 @@ impl Unanswered {
             // Retries only fill the time until the next repetition. If they counted as repetitions, an outage could
             // use those up before a late acquire runs.
             tokio::select! {
-                // If both are due, the repetition wins. Otherwise, a retry could be started and then dropped at once.
+                // If both are due, the repetition wins. Without this, a retry could start and be dropped at once.
                 biased;
                 () = sleep(REPEAT_RELEASE.delay(repetition)) => {}
                 () = retry => {}
