@@ -2,11 +2,13 @@
 //! release of its token.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use harness::{CommandLog, Entry, Mode, Proxy, Server, redlock_url, run};
 use lock_runtime::{LockError, LockGuard, LockManager, LockRequest};
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use crate::support::{
     Group, LONG_TTL, PATIENCE, connect, connect_with_timeout, drop_at, is_grant, is_native_release,
@@ -15,6 +17,8 @@ use crate::support::{
 
 const KEY: &str = "orphan";
 const FILLERS: u64 = 2_100;
+/// Long enough for the first two repetitions of a release.
+const TWO_REPETITIONS: Duration = Duration::from_millis(2_500);
 
 /// A manager that reaches each server through two proxies. The first closes the connection, and the second keeps its
 /// last request.
@@ -65,6 +69,21 @@ impl Setup {
         calls
     }
 
+    /// Like `fill_window`, but only for the first server, and with look-ups. Those leave no releases to repeat, so a
+    /// repetition for `KEY` would not have to wait for its turn.
+    async fn fill_first_window_with_look_ups(&self) -> JoinSet<()> {
+        self.entrances[0].to_server(Mode::Hold);
+        // The first request leaves alone. The second leaves together with all others that fit.
+        let is_full = self.entrances[0].until_sent("filler:1:");
+        let look_up = |number| {
+            let locks = self.locks.clone();
+            async move { drop(locks.holder(format!("filler:{number}:")).await) }
+        };
+        let look_ups = (0..FILLERS).map(look_up).collect();
+        is_full.await;
+        look_ups
+    }
+
     /// Sends look-ups until one appears in `log`. They are not awaited, because the other servers may be silent.
     async fn wait_until_reconnected(&self, log: &CommandLog) {
         let mut look_ups = JoinSet::new();
@@ -83,6 +102,12 @@ impl Setup {
         log.wait_for(|entry| is_grant(entry, KEY), PATIENCE).await;
         self.group.wait_until_empty(PATIENCE).await;
     }
+}
+
+/// Breaks the open connections, and lets new ones through.
+fn cut(entrance: &Proxy) {
+    entrance.cut();
+    entrance.to_server(Mode::Pass);
 }
 
 async fn check_dropped_call(servers: usize) {
@@ -113,12 +138,8 @@ async fn check_unsent_acquire(servers: usize, expected_releases: usize) {
     calls.spawn(setup.lock().wait_forever().into_future());
     wait_until("the last call has begun", async || setup.locks.stats().waiting > FILLERS).await;
 
-    let cut = |entrance: &Proxy| {
-        entrance.cut();
-        entrance.to_server(Mode::Pass);
-    };
     // Cut the first server's connection before the others. Otherwise, Redlock could lose the round while the acquire is
-    // still queued for that server. The manager would not yet know that it is never sent, and would repeat the release.
+    // still queued for that server. That order takes more releases, and `check_vote_queued_at_release` covers it.
     cut(&setup.entrances[0]);
     setup.wait_until_reconnected(&log).await;
     setup.entrances[1..].iter().for_each(cut);
@@ -140,6 +161,60 @@ async fn sends_no_release_for_an_acquire_that_was_never_sent() {
 #[tokio::test]
 async fn repeats_no_release_for_a_vote_that_was_never_requested() {
     check_unsent_acquire(3, 1).await;
+}
+
+/// Lets two servers decide a round while the acquire for the first one is queued. That server's connection is cut only
+/// after the release has begun.
+async fn check_vote_queued_at_release(is_won: bool) {
+    let mut setup = Setup::new(3).await;
+    let log = setup.group.servers[0].log();
+    let _look_ups = setup.fill_first_window_with_look_ups().await;
+    if is_won {
+        setup.lock().await.unwrap().release().await.unwrap();
+    } else {
+        for redis in &mut setup.group.redis[1..] {
+            run(redis, &format!("SET {KEY} other PX 100000")).await;
+        }
+        setup.lock().await.unwrap_err();
+    }
+    cut(&setup.entrances[0]);
+
+    // Two releases replace the one that was queued behind the acquire, and a third follows the acquire's error.
+    let releases = || log.count(|entry| entry.is("GET") && entry.has(KEY));
+    wait_until("three releases have found nothing", async || releases() >= 3).await;
+    sleep(TWO_REPETITIONS).await;
+    log.settle().await;
+    assert_eq!(releases(), 3, "{:?}", log.commands_on(KEY));
+}
+
+#[tokio::test]
+async fn repeats_no_release_for_an_unsent_vote_of_a_won_round() {
+    check_vote_queued_at_release(true).await;
+}
+
+#[tokio::test]
+async fn repeats_no_release_for_an_unsent_vote_of_a_lost_round() {
+    check_vote_queued_at_release(false).await;
+}
+
+#[tokio::test]
+async fn repeats_no_release_for_a_poll_that_was_never_sent() {
+    let mut setup = Setup::new(1).await;
+    let holder = connect(setup.group.servers[0].url()).await.lock(KEY).await.unwrap();
+    // The waiter is not spawned, so that it cannot send a poll while the window is being filled.
+    let mut waiter = pin!(setup.lock().wait_forever().into_future());
+    drop_at(waiter.as_mut(), wait_for_waiters(&mut setup.group.redis[0], KEY, 1)).await;
+    setup.locks.holder(KEY).await.unwrap(); // after this reply, no earlier poll is in flight
+    let _look_ups = setup.fill_first_window_with_look_ups().await;
+    timeout(ms(2_000), waiter.as_mut()).await.unwrap_err(); // it polls about once a second
+    cut(&setup.entrances[0]);
+    holder.release().await.unwrap();
+    waiter.await.unwrap().release().await.unwrap();
+
+    let log = setup.group.servers[0].log();
+    sleep(TWO_REPETITIONS).await;
+    log.settle().await;
+    assert!(log.commands_on(KEY).is_empty(), "{:?}", log.commands_on(KEY));
 }
 
 /// `READONLY` retires a connection that is still open. A release that failed unsent there would count as a disconnect,
@@ -181,7 +256,7 @@ async fn frees_the_late_poll_of_a_waiter_only_after_its_turn() {
     holder.release().await.unwrap();
 
     let guard = waiter.await.unwrap().unwrap();
-    tokio::time::sleep(ms(2_500)).await; // time for two repetitions, if they began too early
+    sleep(TWO_REPETITIONS).await; // they would free the lock if they began too early
     guard.release().await.unwrap();
     setup.assert_late_grant_is_freed().await;
 }

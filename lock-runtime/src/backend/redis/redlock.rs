@@ -246,10 +246,10 @@ impl Redlock {
         let channel = notify::channel(&release.key);
         let order = Arc::new(ReleaseOrder { release, channel });
         self.releases.note_release(&order);
-        let mut connections = self.pending.release(&order, self.nodes.len());
+        let mut requests = self.pending.release(&order, self.nodes.len());
         Replies::to(&self.nodes, |index, node| {
             let order = Arc::clone(&order);
-            let unanswered = connections[index].take();
+            let unanswered = requests[index].take();
             async move { node.release(order, unanswered).await.map(|owned| vec![Ok(owned)]) }
         })
     }

@@ -226,9 +226,8 @@ impl<'a> Acquire<'a> {
         let order = self.release_order();
         let mut releases = FanOut::default();
         let mut granted = 0;
-        let connections = self.pending.release(&order, self.votes.len());
-        for (((_, node), vote), unanswered) in
-            self.nodes.iter().zip(&mut self.votes).zip(connections)
+        let requests = self.pending.release(&order, self.votes.len());
+        for (((_, node), vote), unanswered) in self.nodes.iter().zip(&mut self.votes).zip(requests)
         {
             let is_granted = matches!(vote, Vote::Granted(_) | Vote::Unconfirmed(_));
             if is_late && matches!(vote, Vote::Unknown) {

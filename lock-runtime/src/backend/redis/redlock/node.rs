@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::eligibility::{Identity, LastServer, Voters};
 use super::error;
 use super::missed::MissedReleases;
-use super::pending::{Attempt, ReleaseOrder};
+use super::pending::{Attempt, ReleaseOrder, VoteRequest};
 use super::quorum::quorum;
 use crate::backend::redis::client::checks::{self, Role};
 use crate::backend::redis::client::config::Config;
@@ -346,12 +346,12 @@ impl Node {
         Ok(inspect::keys(&self.pool.connection().await?, &prefix, is_lock).await?.locks)
     }
 
-    /// Releases the lock on this server. `unanswered` is the connection on which the request for the vote got no reply,
-    /// if there is one: see [`release_after`].
+    /// Releases the lock on this server. `unanswered` is the request for its vote, if that has had no reply: see
+    /// [`release_after`].
     pub(super) async fn release(
         self: Arc<Self>,
         order: Arc<ReleaseOrder>,
-        unanswered: Option<Connection>,
+        unanswered: Option<VoteRequest>,
     ) -> Result<Owned, StoreError> {
         let released = self.send_release(&order, unanswered).await;
         match &released {
@@ -381,11 +381,18 @@ impl Node {
     async fn send_release(
         &self,
         order: &ReleaseOrder,
-        unanswered: Option<Connection>,
+        unanswered: Option<VoteRequest>,
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, order);
-        let note = || self.repeated.note_unsettled(order.release.token);
-        let released = release_after(unanswered, || self.pool.connection(), request, note);
+        let connection = unanswered.as_ref().map(VoteRequest::connection);
+        // The other servers can decide a round while the request to this one is still queued. If its connection then
+        // breaks, the request is never sent. Repeating its release would only delay the repetitions that are needed.
+        let note = || {
+            if unanswered.is_some_and(|request| !request.is_withdrawn()) {
+                self.repeated.note_unsettled(order.release.token);
+            }
+        };
+        let released = release_after(connection, || self.pool.connection(), request, note);
         let error = match released.await {
             Err(error) if error.is_disconnected() || error.is(&Cause::Stale) => error,
             released => return released,

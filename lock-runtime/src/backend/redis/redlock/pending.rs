@@ -32,6 +32,34 @@ pub(super) struct ReleaseOrder {
     pub(super) channel: String,
 }
 
+/// A request that may leave a vote on its server, and that a release therefore has to follow.
+#[derive(Debug, Clone)]
+pub(super) enum VoteRequest {
+    /// The request of an attempt to the server with the index `node`. It may still be in the connection's queue.
+    Acquire {
+        connection: Connection,
+        attempt: Arc<Attempt>,
+        node: usize,
+    },
+    Refill(Connection),
+}
+
+impl VoteRequest {
+    pub(super) fn connection(&self) -> Connection {
+        let (Self::Acquire { connection, .. } | Self::Refill(connection)) = self;
+        connection.clone()
+    }
+
+    /// Whether it is certain by now that the request will never be sent.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        match self {
+            Self::Acquire { attempt, node, .. } => attempt.send_reports[*node].is_all_withdrawn(),
+            // A refill travels in the lane of releases, which reports no withdrawals.
+            Self::Refill(_) => false,
+        }
+    }
+}
+
 impl PendingAttempts {
     /// Registers the attempt of a claim, before its first request.
     pub(super) fn begin(&self, claim: &Claim, nodes: usize) -> Arc<Attempt> {
@@ -49,22 +77,23 @@ impl PendingAttempts {
         attempt
     }
 
-    /// Ends an attempt by a release, after which it sends no more requests. Returns, for each server, the connection of
-    /// a request that has no reply yet.
+    /// Ends an attempt by a release, after which it sends no more requests. Returns the request to each server, if it
+    /// has no reply yet.
     pub(super) fn release(
         &self,
         order: &Arc<ReleaseOrder>,
         nodes: usize,
-    ) -> Vec<Option<Connection>> {
-        let attempt = lock(&self.0).remove(&order.release.token);
-        attempt.map_or_else(
-            || vec![None; nodes],
-            |attempt| {
-                let mut requests = lock(&attempt.requests);
-                requests.released = Some(Arc::clone(order));
-                requests.unanswered.iter_mut().map(Option::take).collect()
-            },
-        )
+    ) -> Vec<Option<VoteRequest>> {
+        let Some(attempt) = lock(&self.0).remove(&order.release.token) else {
+            return vec![None; nodes];
+        };
+        let mut requests = lock(&attempt.requests);
+        requests.released = Some(Arc::clone(order));
+        let take_request = |node: usize| {
+            let connection = requests.unanswered[node].take()?;
+            Some(VoteRequest::Acquire { connection, attempt: Arc::clone(&attempt), node })
+        };
+        (0..nodes).map(take_request).collect()
     }
 
     /// Ends an attempt if all its requests were dropped before they were sent, and returns whether they were.

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::node::{self, Nodes};
-use super::pending::ReleaseOrder;
+use super::pending::{ReleaseOrder, VoteRequest};
 use crate::backoff::Backoff;
 use crate::key::Key;
 use crate::store::Owned;
@@ -138,7 +138,8 @@ impl Refill {
             }
             // The release may have reached the server first, on another connection. The vote would then stay for a ttl.
             if let Some(order) = self.release() {
-                let _ = Arc::clone(node).release(order, Some(connection)).await;
+                let _ =
+                    Arc::clone(node).release(order, Some(VoteRequest::Refill(connection))).await;
             }
             return;
         }
