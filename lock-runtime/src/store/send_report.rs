@@ -41,7 +41,7 @@ impl SendReport {
 
     /// Returns how many requests have been sent, or may still be sent.
     #[cfg(feature = "redis")]
-    pub(crate) fn sent(&self) -> u64 {
+    pub(crate) fn sent_or_queued(&self) -> u64 {
         let withdrawn = self.withdrawn.load(Ordering::Relaxed);
         self.submitted.load(Ordering::Relaxed).saturating_sub(withdrawn)
     }

@@ -69,11 +69,11 @@ impl Setup {
         calls
     }
 
-    /// Like `fill_window`, but only for the first server, and with look-ups. Those leave no releases to repeat, so a
-    /// repetition for `KEY` would not have to wait for its turn.
+    /// Fills the first server's window with look-ups. Acquires would leave releases to repeat, and the rate limit could
+    /// then delay an unwanted repetition for `KEY` until the test has passed.
     async fn fill_first_window_with_look_ups(&self) -> JoinSet<()> {
         self.entrances[0].to_server(Mode::Hold);
-        // The first request leaves alone. The second leaves together with all others that fit.
+        // `filler:0:` is sent by itself, and `filler:1:` with all others that fit. So the window is full by then.
         let is_full = self.entrances[0].until_sent("filler:1:");
         let look_up = |number| {
             let locks = self.locks.clone();
@@ -139,7 +139,7 @@ async fn check_unsent_acquire(servers: usize, expected_releases: usize) {
     wait_until("the last call has begun", async || setup.locks.stats().waiting > FILLERS).await;
 
     // Cut the first server's connection before the others. Otherwise, Redlock could lose the round while the acquire is
-    // still queued for that server. That order takes more releases, and `check_vote_queued_at_release` covers it.
+    // still queued for that server, and would send more releases. `check_vote_queued_at_release` covers that case.
     cut(&setup.entrances[0]);
     setup.wait_until_reconnected(&log).await;
     setup.entrances[1..].iter().for_each(cut);
@@ -179,7 +179,8 @@ async fn check_vote_queued_at_release(is_won: bool) {
     }
     cut(&setup.entrances[0]);
 
-    // Two releases replace the one that was queued behind the acquire, and a third follows the acquire's error.
+    // The cut fails the first release, so `release_after` sends it twice on a new connection. `release_late_votes`
+    // sends a third when the acquire fails. Any further release would be a repetition.
     let releases = || log.count(|entry| entry.is("GET") && entry.has(KEY));
     wait_until("three releases have found nothing", async || releases() >= 3).await;
     sleep(TWO_REPETITIONS).await;
@@ -256,7 +257,7 @@ async fn frees_the_late_poll_of_a_waiter_only_after_its_turn() {
     holder.release().await.unwrap();
 
     let guard = waiter.await.unwrap().unwrap();
-    sleep(TWO_REPETITIONS).await; // they would free the lock if they began too early
+    sleep(TWO_REPETITIONS).await; // a repetition that began too early would free the lock here
     guard.release().await.unwrap();
     setup.assert_late_grant_is_freed().await;
 }

@@ -180,12 +180,12 @@ impl QueueStore {
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
         loop {
-            let sent_before = claim.send_report.sent();
+            let sent_before = claim.send_report.sent_or_queued();
             match self.poll_once(claim, waiter, expects_grant).await {
                 Err(error) if claim.outlasts_failure(&error).await => {
                     // The release may use another connection, so the server could execute this failed poll after it.
-                    // The error alone does not show that: a poll that was still queued also fails with a disconnect.
-                    if error.may_have_run() && claim.send_report.sent() > sent_before {
+                    // Check that it was sent, because a disconnect also fails polls that never left the client.
+                    if error.may_have_run() && claim.send_report.sent_or_queued() > sent_before {
                         self.repeated.note_unsettled(claim.token);
                     }
                 }

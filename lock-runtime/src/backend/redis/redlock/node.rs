@@ -346,7 +346,7 @@ impl Node {
         Ok(inspect::keys(&self.pool.connection().await?, &prefix, is_lock).await?.locks)
     }
 
-    /// Releases the lock on this server. `unanswered` is the request for its vote, if that has had no reply: see
+    /// Releases the lock on this server. `unanswered` is an acquire or a refill that the release must not overtake: see
     /// [`release_after`].
     pub(super) async fn release(
         self: Arc<Self>,

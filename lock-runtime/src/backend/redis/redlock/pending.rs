@@ -2,8 +2,8 @@
 //!
 //! A round ends with a majority, so its requests to slower servers outlive it. Such a request could take the lock on
 //! its server after the release has been there, and that vote would stay for a whole ttl. A release therefore looks the
-//! attempt up here. That stops the requests that have not been sent, and yields the connections of those that have, so
-//! that the release can follow them in order.
+//! attempt up here. That stops new requests, and yields those without a reply, so that the release can follow them on
+//! their connections.
 //!
 //! The queue protocol has a registry of its own, with one connection for each token, and with its push messages.
 
@@ -32,10 +32,10 @@ pub(super) struct ReleaseOrder {
     pub(super) channel: String,
 }
 
-/// A request that may leave a vote on its server, and that a release therefore has to follow.
+/// A request that may leave a vote on its server. The release must run after it, or the vote stays for a whole ttl.
 #[derive(Debug, Clone)]
 pub(super) enum VoteRequest {
-    /// The request of an attempt to the server with the index `node`. It may still be in the connection's queue.
+    /// An acquire for the server at index `node`. It may still be in the connection's queue.
     Acquire {
         connection: Connection,
         attempt: Arc<Attempt>,
@@ -77,8 +77,8 @@ impl PendingAttempts {
         attempt
     }
 
-    /// Ends an attempt by a release, after which it sends no more requests. Returns the request to each server, if it
-    /// has no reply yet.
+    /// Marks an attempt as released, so that it makes no more requests. Returns one entry per server: the request that
+    /// has no reply yet, or `None`.
     pub(super) fn release(
         &self,
         order: &Arc<ReleaseOrder>,
