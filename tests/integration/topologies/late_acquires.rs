@@ -69,6 +69,16 @@ impl Setup {
         calls
     }
 
+    /// The warm-up of Redlock waits only for a majority, so the first server may still owe a reply. That reply would
+    /// make room in a full window. Here the second server is held back, so that the majority needs the first.
+    async fn wait_for_first_server(&self) {
+        self.entrances[1].to_server(Mode::Hold);
+        for _ in 0..2 {
+            self.locks.lock("barrier").await.unwrap().release().await.unwrap();
+        }
+        self.entrances[1].to_server(Mode::Pass);
+    }
+
     /// Fills the first server's window with look-ups. Acquires would leave releases to repeat, and the rate limit could
     /// then delay an unwanted repetition for `KEY` until the test has passed.
     async fn fill_first_window_with_look_ups(&self) -> JoinSet<()> {
@@ -167,6 +177,7 @@ async fn repeats_no_release_for_a_vote_that_was_never_requested() {
 /// after the release has begun.
 async fn check_vote_queued_at_release(is_won: bool) {
     let mut setup = Setup::new(3).await;
+    setup.wait_for_first_server().await;
     let log = setup.group.servers[0].log();
     let _look_ups = setup.fill_first_window_with_look_ups().await;
     if is_won {
@@ -196,6 +207,26 @@ async fn repeats_no_release_for_an_unsent_vote_of_a_won_round() {
 #[tokio::test]
 async fn repeats_no_release_for_an_unsent_vote_of_a_lost_round() {
     check_vote_queued_at_release(false).await;
+}
+
+/// The cut fails both the acquire and the release behind it. Only one of them may start repetitions.
+#[tokio::test]
+async fn repeats_the_release_of_a_sent_vote_at_most_three_times() {
+    let setup = Setup::new(3).await;
+    setup.wait_for_first_server().await;
+    let log = setup.group.servers[0].log();
+    setup.entrances[0].to_server(Mode::Hold);
+    let sent = setup.entrances[0].until_sent(KEY);
+    setup.lock().await.unwrap().release().await.unwrap();
+    sent.await;
+    cut(&setup.entrances[0]);
+
+    // The first three releases are those of `check_vote_queued_at_release`.
+    let repetitions = || log.count(|entry| entry.is("GET") && entry.has(KEY)).saturating_sub(3);
+    wait_until("the repetitions have begun", async || repetitions() > 0).await;
+    sleep(TWO_REPETITIONS).await;
+    log.settle().await;
+    assert!(repetitions() <= 3, "{:?}", log.commands_on(KEY));
 }
 
 #[tokio::test]

@@ -291,7 +291,9 @@ impl Node {
         if reply.as_ref().is_err_and(StoreError::may_have_run) && !report.is_all_withdrawn() {
             // If the round reaches a majority without this vote, it forgets this connection. The release may then use
             // another one, and overtake this acquire.
-            self.repeated.note_unsettled(attempt.token);
+            if attempt.take_need_for_repetitions(index) {
+                self.repeated.note_unsettled(attempt.token);
+            }
         } else {
             attempt.replied(index);
         }
@@ -385,10 +387,9 @@ impl Node {
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, order);
         let connection = unanswered.as_ref().map(VoteRequest::connection);
-        // The other servers can decide a round while the request to this one is still queued. If its connection then
-        // breaks, the request is never sent. Repeating its release would only delay the repetitions that are needed.
+        // Ask only after the connection has failed. Until then, a request in its queue may still be sent.
         let note = || {
-            if unanswered.is_some_and(|request| !request.is_withdrawn()) {
+            if unanswered.is_some_and(|request| request.take_need_for_repetitions()) {
                 self.repeated.note_unsettled(order.release.token);
             }
         };

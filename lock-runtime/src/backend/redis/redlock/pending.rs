@@ -7,7 +7,7 @@
 //!
 //! The queue protocol has a registry of its own, with one connection for each token, and with its push messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -50,11 +50,11 @@ impl VoteRequest {
         connection.clone()
     }
 
-    /// Whether it is certain by now that the request will never be sent.
-    pub(super) fn is_withdrawn(&self) -> bool {
+    /// Returns whether the caller has to arrange repetitions: see [`Attempt::take_need_for_repetitions`].
+    pub(super) fn take_need_for_repetitions(&self) -> bool {
         match self {
-            Self::Acquire { attempt, node, .. } => attempt.send_reports[*node].is_all_withdrawn(),
-            // A refill travels in the lane of releases, which reports no withdrawals.
+            Self::Acquire { attempt, node, .. } => attempt.take_need_for_repetitions(*node),
+            // A refill has ended before its release begins, and has arranged them itself if it failed.
             Self::Refill(_) => false,
         }
     }
@@ -63,7 +63,12 @@ impl VoteRequest {
 impl PendingAttempts {
     /// Registers the attempt of a claim, before its first request.
     pub(super) fn begin(&self, claim: &Claim, nodes: usize) -> Arc<Attempt> {
-        let requests = Requests { sent: None, unanswered: vec![None; nodes], released: None };
+        let requests = Requests {
+            sent: None,
+            unanswered: vec![None; nodes],
+            repeated: BTreeSet::new(),
+            released: None,
+        };
         let attempt = Arc::new(Attempt {
             keys: Keys::of(&claim.key),
             token: claim.token,
@@ -128,6 +133,8 @@ struct Requests {
     sent: Option<Instant>,
     /// For each server, the connection of the request, while its reply is missing.
     unanswered: Vec<Option<Connection>>,
+    /// The servers for which repetitions of the release have been arranged.
+    repeated: BTreeSet<usize>,
     /// How the lock was released, once it was.
     released: Option<Arc<ReleaseOrder>>,
 }
@@ -148,6 +155,14 @@ impl Attempt {
     fn is_unsent(&self) -> bool {
         let mut used = self.send_reports.iter().filter(|report| report.is_used()).peekable();
         used.peek().is_some() && used.all(SendReport::is_all_withdrawn)
+    }
+
+    /// Returns whether the caller has to arrange repetitions of the release, because a server has not replied.
+    ///
+    /// A request that was never sent needs none. For any other, only the first caller gets `true`: a broken connection
+    /// fails both the acquire and the release behind it, and each would start its own series of repetitions.
+    pub(super) fn take_need_for_repetitions(&self, node: usize) -> bool {
+        !self.send_reports[node].is_all_withdrawn() && lock(&self.requests).repeated.insert(node)
     }
 
     /// Records when a request that has its reply was sent.
