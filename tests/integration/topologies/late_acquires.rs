@@ -69,8 +69,8 @@ impl Setup {
         calls
     }
 
-    /// The warm-up of Redlock waits only for a majority, so the first server may still owe a reply. That reply would
-    /// make room in a full window. Here the second server is held back, so that the majority needs the first.
+    /// Waits until the first server has answered the warm-up, which needs only a majority. A late reply would let a
+    /// queued request out. The second server is held back here, so that each majority needs the first.
     async fn wait_for_first_server(&self) {
         self.entrances[1].to_server(Mode::Hold);
         for _ in 0..2 {
@@ -221,7 +221,7 @@ async fn repeats_the_release_of_a_sent_vote_at_most_three_times() {
     sent.await;
     cut(&setup.entrances[0]);
 
-    // The first three releases are those of `check_vote_queued_at_release`.
+    // `release_after` sends two releases at once, and `release_late_votes` a third. Those are not repetitions.
     let repetitions = || log.count(|entry| entry.is("GET") && entry.has(KEY)).saturating_sub(3);
     wait_until("the repetitions have begun", async || repetitions() > 0).await;
     sleep(TWO_REPETITIONS).await;

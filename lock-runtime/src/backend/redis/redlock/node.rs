@@ -387,7 +387,7 @@ impl Node {
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, order);
         let connection = unanswered.as_ref().map(VoteRequest::connection);
-        // Ask only after the connection has failed. Until then, a request in its queue may still be sent.
+        // Whether the request was sent is known only after its connection has failed, so the check is in the closure.
         let note = || {
             if unanswered.is_some_and(|request| request.take_need_for_repetitions()) {
                 self.repeated.note_unsettled(order.release.token);

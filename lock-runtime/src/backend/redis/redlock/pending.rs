@@ -54,7 +54,7 @@ impl VoteRequest {
     pub(super) fn take_need_for_repetitions(&self) -> bool {
         match self {
             Self::Acquire { attempt, node, .. } => attempt.take_need_for_repetitions(*node),
-            // A refill has ended before its release begins, and has arranged them itself if it failed.
+            // `Refill::fill` has already marked the token as unsettled if the refill may still run.
             Self::Refill(_) => false,
         }
     }
@@ -157,9 +157,9 @@ impl Attempt {
         used.peek().is_some() && used.all(SendReport::is_all_withdrawn)
     }
 
-    /// Returns whether the caller has to arrange repetitions of the release, because a server has not replied.
+    /// Call this when the request to a server has had no reply. On `true`, the caller has to arrange repetitions.
     ///
-    /// A request that was never sent needs none. For any other, only the first caller gets `true`: a broken connection
+    /// A request that was never sent needs none. If it was sent, only the first caller gets `true`: a broken connection
     /// fails both the acquire and the release behind it, and each would start its own series of repetitions.
     pub(super) fn take_need_for_repetitions(&self, node: usize) -> bool {
         !self.send_reports[node].is_all_withdrawn() && lock(&self.requests).repeated.insert(node)
