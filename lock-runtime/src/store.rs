@@ -242,6 +242,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         true
     }
 
+    /// Whether a token still needs a release after its renewal has returned [`Owned::No`]. It is hidden because
+    /// only Redlock needs it.
+    #[doc(hidden)]
+    fn keeps_part_of_lost_lock(&self) -> bool {
+        false
+    }
+
     /// Returns about how many of a manager's requests may wait for one lock in the store, for stores that a long
     /// queue slows down. Further requests wait in the process, in order.
     fn max_waiters(&self) -> usize {

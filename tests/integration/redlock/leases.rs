@@ -1,11 +1,12 @@
 //! Leases that some servers lose.
 
 use futures_util::future::join_all;
+use harness::{Proxy, redlock_url};
 use lock_runtime::LossCause;
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::support::{Group, PATIENCE, RENEWED_TTL, outlast_ttl, warmed};
+use crate::support::{Group, PATIENCE, RENEWED_TTL, connect, ms, outlast_ttl, warmed};
 
 #[tokio::test]
 async fn loses_a_lease_that_a_majority_has_lost() {
@@ -18,6 +19,31 @@ async fn loses_a_lease_that_a_majority_has_lost() {
     }
     assert_eq!(guard.lost().await, LossCause::Taken, "the loss is reported before the lease ends");
     group.wait_until_empty(PATIENCE).await;
+}
+
+/// A body that blocks its thread works on after the loss, and its last vote is all that keeps the next client out.
+#[tokio::test]
+async fn keeps_the_last_vote_of_a_lost_lease_until_its_guard_is_dropped() {
+    let mut group = Group::start(3).await;
+    let locks = group.connect().await;
+    let others = connect(redlock_url(group.proxies.iter().map(Proxy::addr))).await;
+    let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
+    group.wait_until_held_on("k", 3).await;
+    // The first server stands for one that has restarted and may not vote yet, and the second for one that missed the
+    // grant.
+    group.proxies[0].refuse();
+    group.proxies[0].cut();
+    for redis in &mut group.redis[..2] {
+        redis.del("k").await.unwrap();
+    }
+    assert_eq!(guard.lost().await, LossCause::Taken);
+    others.lock("k").ttl(RENEWED_TTL).wait(ms(300)).await.expect_err("two holders");
+
+    // The vote is deleted, and not left to expire.
+    let log = group.servers[2].log();
+    drop(guard);
+    log.wait_for(|entry| entry.is("DEL") && entry.has("k"), PATIENCE).await;
+    others.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap().release().await.unwrap();
 }
 
 #[tokio::test]

@@ -66,8 +66,8 @@ use super::leases::RenewReply;
 use crate::backend::remote::current_runtime;
 use crate::key::Key;
 use crate::store::{
-    Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Renewed, Report, Standing,
-    Store, StoreError,
+    Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Renewed, Report, Store,
+    StoreError,
 };
 use crate::sync::lock;
 
@@ -229,13 +229,6 @@ impl Redlock {
             if let Ok(Owned::Yes) = result {
                 refills[index].record_held();
             }
-            if let Ok(Owned::No) = result {
-                // A holder does not release a lock that it has lost. A minority may still hold it, and those votes
-                // would stand in the way of the next holder.
-                let Renewal { key, token, .. } = &leases[index];
-                let release = Release::new(key.clone(), *token, Standing::Abandoned);
-                self.release_everywhere(release).detach();
-            }
             report(index, result);
         };
         self.count(replies, leases.len(), "renewed", &report).await;
@@ -286,6 +279,12 @@ impl Store for Redlock {
 
     fn has_queue(&self) -> bool {
         false
+    }
+
+    /// A minority may still hold the token. Releasing those votes as soon as a renewal finds the loss could give
+    /// another client a majority while the body is still at work, so that is left to the guard.
+    fn keeps_part_of_lost_lock(&self) -> bool {
+        true
     }
 
     fn key_error(&self, key: &Key) -> Option<String> {
