@@ -444,6 +444,13 @@ mod valid {
     }
 
     #[test]
+    fn accepts_key_granted_again_after_its_expiry() {
+        let history = [granted(0, A, 1, 930), ended(1, A), seen_free(1_060)];
+        let first = watched("t", 20..=1_000, &history);
+        assert_no_violations(&watched("t", 1_200..=1_300, &first));
+    }
+
+    #[test]
     fn accepts_key_seen_again_after_standstill() {
         assert_no_violations(&[seen(20, "t"), seen(1_620, "t"), granted(1_630, A, 1, 2_530)]);
     }
