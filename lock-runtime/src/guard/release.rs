@@ -182,8 +182,9 @@ impl Drop for LockGuard {
         }
         let ended = self.lease.end();
         self.manager.watchdog().forget(&self.lease);
-        // After `Taken`, the key no longer holds the token, so most stores have nothing to release. After any other
-        // loss it may, because the local deadline is earlier than the store's expiry. A record is written in any case.
+        // After `Taken`, there is nothing to release, except with Redlock, where a minority may still hold the token.
+        // After any other loss, the key may still hold the token, because the local deadline is earlier than the
+        // store's expiry. A record is written in any case.
         if ended != Err(LossCause::Taken)
             || self.manager.store().keeps_part_of_lost_lock()
             || self.lease.owed_record().is_some()

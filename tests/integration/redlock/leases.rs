@@ -21,7 +21,7 @@ async fn loses_a_lease_that_a_majority_has_lost() {
     group.wait_until_empty(PATIENCE).await;
 }
 
-/// A body that blocks its thread works on after the loss, and its last vote is all that keeps the next client out.
+/// A body that blocks its thread keeps running after the loss. Only the last vote then keeps the next client out.
 #[tokio::test]
 async fn keeps_the_last_vote_of_a_lost_lease_until_its_guard_is_dropped() {
     let mut group = Group::start(3).await;

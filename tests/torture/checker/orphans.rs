@@ -36,8 +36,8 @@ pub(super) fn check(history: &[Entry], holds: &[Hold], ttl: Duration) -> Vec<Vio
                 sightings.clear();
             }
             Event::Over => over = true,
-            // A waiter that has missed its turn keeps its token, and may get the lock again. Without this, the time in
-            // which the lock was free would count as part of one long sighting.
+            // A free key ends the sighting. A waiter that missed its turn may get the lock again with the same token,
+            // and the time between the two grants must not count as orphaned.
             Event::Seen { key, holder: None, .. } => _ = sightings.remove(&key),
             Event::Seen { key, holder: Some(ref holder), .. } if over => {
                 orphan(format!(

@@ -281,8 +281,8 @@ impl Store for Redlock {
         false
     }
 
-    /// A minority may still hold the token. Releasing those votes as soon as a renewal finds the loss could give
-    /// another client a majority while the body is still at work, so that is left to the guard.
+    /// A minority of the servers may still hold the token of a lost lease. The guard releases those votes. If the
+    /// renewal released them, another client could get a majority while the body is still running.
     fn keeps_part_of_lost_lock(&self) -> bool {
         true
     }
