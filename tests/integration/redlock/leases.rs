@@ -1,12 +1,12 @@
 //! Leases that some servers lose.
 
 use futures_util::future::join_all;
-use harness::{Proxy, redlock_url};
 use lock_runtime::LossCause;
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::support::{Group, PATIENCE, RENEWED_TTL, connect, ms, outlast_ttl, warmed};
+use super::through_proxies;
+use crate::support::{Group, PATIENCE, RENEWED_TTL, ms, outlast_ttl, warmed};
 
 #[tokio::test]
 async fn loses_a_lease_that_a_majority_has_lost() {
@@ -18,6 +18,13 @@ async fn loses_a_lease_that_a_majority_has_lost() {
         redis.pexpire("f89", 1).await.unwrap();
     }
     assert_eq!(guard.lost().await, LossCause::Taken, "the loss is reported before the lease ends");
+
+    // Wait for `DEL`, because the two remaining votes would expire even without a release.
+    let logs = [group.servers[3].log(), group.servers[4].log()];
+    drop(guard);
+    for log in logs {
+        log.wait_for(|entry| entry.is("DEL") && entry.has("f89"), PATIENCE).await;
+    }
     group.wait_until_empty(PATIENCE).await;
 }
 
@@ -26,7 +33,7 @@ async fn loses_a_lease_that_a_majority_has_lost() {
 async fn keeps_the_last_vote_of_a_lost_lease_until_its_guard_is_dropped() {
     let mut group = Group::start(3).await;
     let locks = group.connect().await;
-    let others = connect(redlock_url(group.proxies.iter().map(Proxy::addr))).await;
+    let others = through_proxies(&group).await;
     let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     group.wait_until_held_on("k", 3).await;
     // The first server stands for one that has restarted and may not vote yet, and the second for one that missed the

@@ -73,6 +73,7 @@ impl Setup {
     /// queued request out. The second server is held back here, so that each majority needs the first.
     async fn wait_for_first_server(&self) {
         self.entrances[1].to_server(Mode::Hold);
+        // A late reply to the warm-up can trigger a release during the first iteration. The second waits behind it.
         for _ in 0..2 {
             self.locks.lock("barrier").await.unwrap().release().await.unwrap();
         }
@@ -120,11 +121,16 @@ fn cut(entrance: &Proxy) {
     entrance.to_server(Mode::Pass);
 }
 
+/// Matches a release's `GET` of `KEY`, because a release that finds nothing runs no `DEL`. Acquires and renewals can
+/// match too, so use this only while none of them reaches the server.
+fn is_release(entry: &Entry) -> bool {
+    entry.is("GET") && entry.has(KEY)
+}
+
 async fn check_dropped_call(servers: usize) {
     let setup = Setup::new(servers).await;
     let log = setup.group.servers[0].log();
     drop_at(setup.lock(), setup.strand_request(servers)).await;
-    let is_release = |entry: &Entry| entry.is("GET") && entry.has(KEY);
     wait_until("two releases have found nothing", async || log.count(is_release) >= 2).await;
     setup.assert_late_grant_is_freed().await;
 }
@@ -192,7 +198,7 @@ async fn check_vote_queued_at_release(is_won: bool) {
 
     // The cut fails the first release, so `release_after` sends it twice on a new connection. `release_late_votes`
     // sends a third when the acquire fails. Any further release would be a repetition.
-    let releases = || log.count(|entry| entry.is("GET") && entry.has(KEY));
+    let releases = || log.count(is_release);
     wait_until("three releases have found nothing", async || releases() >= 3).await;
     sleep(TWO_REPETITIONS).await;
     log.settle().await;
@@ -222,7 +228,7 @@ async fn repeats_the_release_of_a_sent_vote_at_most_three_times() {
     cut(&setup.entrances[0]);
 
     // `release_after` sends two releases at once, and `release_late_votes` a third. Those are not repetitions.
-    let repetitions = || log.count(|entry| entry.is("GET") && entry.has(KEY)).saturating_sub(3);
+    let repetitions = || log.count(is_release).saturating_sub(3);
     wait_until("the repetitions have begun", async || repetitions() > 0).await;
     sleep(TWO_REPETITIONS).await;
     log.settle().await;

@@ -186,3 +186,24 @@ impl Attempt {
         lock(&self.requests).released.clone()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::backpressure::Backpressure;
+
+    #[test]
+    fn reports_need_for_repetitions_once_per_sent_vote() {
+        let second = Duration::from_secs(1);
+        let claim = Claim::new("k".into(), Token::random().unwrap(), second, None, second);
+        let attempt = PendingAttempts::default().begin(&claim, 3);
+        for report in &attempt.send_reports {
+            report.note_submitted(&Backpressure::default());
+        }
+        attempt.send_reports[2].note_withdrawn();
+
+        let take_needs = || [0, 1, 2].map(|node| attempt.take_need_for_repetitions(node));
+        assert_eq!(take_needs(), [true, true, false]);
+        assert_eq!(take_needs(), [false; 3]);
+    }
+}
