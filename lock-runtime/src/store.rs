@@ -242,8 +242,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         true
     }
 
-    /// Whether a token still needs a release after its renewal has returned [`Owned::No`]. This method is hidden
-    /// because only Redlock needs it.
+    /// Whether a token still needs a release after its renewal has returned [`Owned::No`]. That is only true for
+    /// Redlock, so the method is hidden. In the other stores, the release would cost a request and find nothing.
     #[doc(hidden)]
     fn keeps_part_of_lost_lock(&self) -> bool {
         false
