@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::convert::identity;
 
 use futures_util::future::join_all;
-use lock_runtime::{LockError, LockRequest, LossCause};
+use lock_runtime::{LockError, LockManager, LockRequest, LossCause};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::load::wait_until_gone;
@@ -95,11 +95,26 @@ pub async fn admits_a_reader_when_the_writer_gives_up(store: &dyn Fixture) {
 
 /// Tasks with all kinds of limits compete, with and without a wait, and leave nothing in the store.
 pub async fn gives_no_holder_more_company_than_allowed(store: &dyn Fixture) {
-    let ((locks, others), inside) = (pair(store).await, RefCell::new(Vec::new()));
+    let (locks, others) = pair(store).await;
+    compete([&locks, &others], "company:mixed", &[1, 2, 3, 3, u32::MAX, u32::MAX]).await;
+    // On Redis, a plain holder's hand-over writes a time into the queue's hash. That hash stays for up to a minute if
+    // the last release does not look at the queue. So make a writer wait behind the last holder.
+    let last = locks.lock("company:mixed").shared().wait(SOON).await.unwrap();
+    assert_busy(others.lock("company:mixed").wait(ms(1_000))).await;
+    last.release().await.unwrap();
+
+    // Those calls could also have removed other leftovers. Without plain holders, the check needs no such calls.
+    compete([&locks, &others], "company:members", &[2, 3, 3, u32::MAX, u32::MAX]).await;
+    wait_until_gone(store, &locks, "company:").await;
+}
+
+/// Lets eight tasks take turns with each of `limits`, where `u32::MAX` means `shared`. Checks that none is exceeded.
+async fn compete(managers: [&LockManager; 2], key: &str, limits: &[u32]) {
+    let inside = RefCell::new(Vec::new());
     let task = async |task: usize| {
         for turn in 0..8 {
-            let limit = [1, 2, 3, 3, u32::MAX, u32::MAX][(task + turn) % 6];
-            let request = [&locks, &others][task % 2].lock("company");
+            let limit = limits[(task + turn) % limits.len()];
+            let request = managers[task % 2].lock(key);
             let request = if limit == u32::MAX { request.shared() } else { request.permits(limit) };
             let waits = turn % 4 > 0;
             let guard = match if waits { request.wait(SOON * 3) } else { request }.await {
@@ -115,7 +130,6 @@ pub async fn gives_no_holder_more_company_than_allowed(store: &dyn Fixture) {
         }
     };
     join_all((0..8).map(task)).await;
-    wait_until_gone(store, &locks, "company").await;
 }
 
 /// One member is renewed, and another expires. A renewal then notices that its member was revoked.

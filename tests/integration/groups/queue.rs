@@ -34,6 +34,30 @@ async fn admits_all_readers_after_a_writer_in_batches() {
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 
+/// The newcomer's release does not look at the queue, so the hash that the hand-over wrote has to expire by itself.
+#[tokio::test]
+async fn leaves_only_an_expiring_hash_if_the_last_member_never_queued() {
+    let (_server, locks, mut redis) = setup().await;
+    let writer = locks.lock("k").await.unwrap();
+    let waiter = enqueue(&locks, reader(&locks)).await;
+    writer.release().await.unwrap();
+    let first = waiter.await.unwrap();
+    let newcomer = reader(&locks).await.unwrap();
+    first.release().await.unwrap();
+    newcomer.release().await.unwrap();
+
+    assert_eq!(count_keys(&mut redis).await, 1);
+    assert_eq!(redis.hkeys("{k}:waiting").await.unwrap(), ["since"]);
+    let expires_in = redis.pttl("{k}:waiting").await.unwrap().raw();
+    assert!((1..=60_000).contains(&expires_in), "{expires_in}");
+
+    // If a writer has waited behind the next member, that member's release deletes the hash.
+    let last = reader(&locks).await.unwrap();
+    assert!(locks.lock("k").wait(ms(1_000)).await.unwrap_err().is_busy());
+    last.release().await.unwrap();
+    assert_eq!(count_keys(&mut redis).await, 0);
+}
+
 #[tokio::test]
 async fn writer_that_leaves_wakes_the_reader_behind_it() {
     for is_dropped in [true, false] {
