@@ -146,11 +146,24 @@ impl<'a> Facts<'a> {
     /// Whether the clock of this instance, or of any, is wrong for more than a glitch during this time.
     fn has_wrong_clock(&self, id: Option<Id>, time: &Range<Duration>) -> bool {
         self.faults.iter().any(|(target, fault, during)| {
-            // A job believes a jump, and also the jump back, only after ten to twenty seconds.
-            let during = during.start..during.end + SECOND * 21;
             let is_wrong = matches!(fault, Fault::Clock { is_glitch: false, .. });
-            is_wrong && (id.is_none() || id == *target) && overlap(&during, time)
+            is_wrong
+                && (id.is_none() || id == *target)
+                && overlap(&(during.start..self.clock_settles_at(*target, during.end)), time)
         })
+    }
+
+    /// Returns the latest time at which a job resumes after its clock has jumped back at `corrected`. The job pauses
+    /// for ten to twenty seconds. If the clock jumps again during that pause, the pause can start over.
+    fn clock_settles_at(&self, id: Option<Id>, corrected: Duration) -> Duration {
+        let pause = corrected..corrected + SECOND * 21;
+        let next_jump = self.faults.iter().find(|(target, fault, during)| {
+            *target == id
+                && matches!(fault, Fault::Clock { .. })
+                && overlap(during, &pause)
+                && corrected < during.end
+        });
+        next_jump.map_or(pause.end, |(_, _, during)| self.clock_settles_at(id, during.end))
     }
 
     /// Returns the scheduled Unix times within this part of the story.
