@@ -3,12 +3,13 @@
 //! The note is the value of a record under the key `<job>#begun`, as JSON with times in nanoseconds since 1970:
 //!
 //! ```text
-//! {"due":1900000020000000000,"next":1900000080000000000,"owed":1900000020000000000,"crashes":0,"outcome":"failed"}
+//! {"due":1900000020000000000,"next":1900000080000000000,"owed":1900000020000000000,
+//!  "tries":1,"crashes":0,"outcome":"failed"}
 //! ```
 //!
 //! Only the holder of the job's lock writes it. No exclusion depends on it, and each success also has its record. So a
 //! job works without a note, as beside processes of 0.1.2, which write none. Processes of 0.1.3 know all fields but
-//! `outcome`.
+//! `tries` and `outcome`.
 
 use std::str;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -29,6 +30,9 @@ pub(super) struct Note {
     /// The first scheduled time since the last success, which may be still to come. Without it, each restart would make
     /// a job that keeps failing look punctual.
     pub(super) owed: Option<SystemTime>,
+    /// How many tries of the run have begun. Without it, a second failure would write the same note as the first, and
+    /// an instance that polls the note could miss that failure.
+    pub(super) tries: u32,
     /// How many tries of the run have neither failed nor been stopped. A process cannot note its own crash, so it counts
     /// its try before the work. A success stays counted, which makes 0.1.3 wait for its record if that is late.
     pub(super) crashes: u32,
@@ -56,6 +60,7 @@ impl Note {
             // A run that is made up by hand knows no next time, and must not erase the one that is stored.
             next: next.or(last_try.and_then(|note| note.next)),
             owed: Some(stored.and_then(|note| note.owed).map_or(due, |owed| owed.min(due))),
+            tries: last_try.map_or(0, |note| note.tries).saturating_add(1),
             crashes: last_try.map_or(0, |note| note.crashes).saturating_add(1),
             outcome: Outcome::Unknown,
         }
@@ -119,7 +124,7 @@ impl Note {
             |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let [next, owed] = [self.next, self.owed]
             .map(|time| time.map_or("null".to_owned(), |time| nanos(time).to_string()));
-        let (due, crashes) = (nanos(self.due), self.crashes);
+        let (due, tries, crashes) = (nanos(self.due), self.tries, self.crashes);
         let outcome = match self.outcome {
             Outcome::Succeeded => "succeeded",
             Outcome::Failed => "failed",
@@ -127,7 +132,7 @@ impl Note {
             Outcome::Unknown => "unknown",
         };
         format!(
-            r#"{{"due":{due},"next":{next},"owed":{owed},"crashes":{crashes},"outcome":"{outcome}"}}"#
+            r#"{{"due":{due},"next":{next},"owed":{owed},"tries":{tries},"crashes":{crashes},"outcome":"{outcome}"}}"#
         )
     }
 
@@ -147,7 +152,8 @@ impl Note {
             None if crashes == 0 => Outcome::Stopped,
             _ => Outcome::Unknown,
         };
-        Some(Self { due, next: time("next"), owed, crashes, outcome })
+        let tries = field("tries").and_then(|count| count.parse().ok()).unwrap_or(0);
+        Some(Self { due, next: time("next"), owed, tries, crashes, outcome })
     }
 }
 
@@ -167,15 +173,15 @@ mod tests {
             (
                 None,
                 Outcome::Succeeded,
-                r#"{"due":1900000020000000005,"next":null,"owed":null,"crashes":2,"outcome":"succeeded"}"#,
+                r#"{"due":1900000020000000005,"next":null,"owed":null,"tries":3,"crashes":2,"outcome":"succeeded"}"#,
             ),
             (
                 Some(due),
                 Outcome::Failed,
-                r#"{"due":1900000020000000005,"next":1900000020000000005,"owed":1900000020000000005,"crashes":2,"outcome":"failed"}"#,
+                r#"{"due":1900000020000000005,"next":1900000020000000005,"owed":1900000020000000005,"tries":3,"crashes":2,"outcome":"failed"}"#,
             ),
         ] {
-            let note = Note { due, next, owed: next, crashes: 2, outcome };
+            let note = Note { due, next, owed: next, tries: 3, crashes: 2, outcome };
             assert_eq!(note.json(), json);
             assert_eq!(Note::parse(json.as_bytes()), Some(note));
             assert_eq!(Note::parse(json.replace('}', r#","more":1}"#).as_bytes()), Some(note));
@@ -193,7 +199,8 @@ mod tests {
             (r#""owed":9,"crashes":0,"outcome":"of a later version""#, Outcome::Unknown),
         ] {
             let json = format!(r#"{{"due":5,"next":9,{fields}}}"#);
-            assert_eq!(Note::parse(json.as_bytes()).unwrap().outcome, outcome, "{json}");
+            let note = Note::parse(json.as_bytes()).unwrap();
+            assert_eq!((note.outcome, note.tries), (outcome, 0), "{json}");
         }
     }
 

@@ -254,8 +254,11 @@ impl Plan {
         self.state = State::Look { earlier: earlier.saturating_add(1) };
         self.has_looked = true;
         let run = self.current.as_mut()?;
-        let outcome = note.filter(|note| note.is_of(run.due)).map(|note| note.outcome);
-        run.was_up |= outcome != Some(Outcome::Failed);
+        let last_try = note.filter(|note| note.is_of(run.due));
+        let outcome = last_try.map(|note| note.outcome);
+        let tries = last_try.map(|note| note.tries);
+        run.first_seen_tries = run.first_seen_tries.or(tries);
+        run.was_up |= outcome != Some(Outcome::Failed) || tries != run.first_seen_tries;
         run.has_seen_outage = was_outage;
         self.begun = outcome.map(|_| run.due);
         let verdict = decide(self.policy, *run, note, has_record, now);

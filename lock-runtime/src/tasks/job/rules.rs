@@ -32,9 +32,12 @@ pub(super) struct Candidate {
     /// Whether the instance has queued at the time of the run, or after a verdict that allowed it. It keeps that right
     /// however long the queue takes.
     pub(super) is_queued: bool,
-    /// Whether the instance saw the run fall due, or read the store while the note showed no failure of that run.
-    /// Unlike a comparison of timestamps, this does not depend on the clocks of two machines.
+    /// Whether the instance was up at the run's last failure. It was if it saw the run fall due, read the store while
+    /// that showed no failure of the run, or saw the number of tries change. Unlike a comparison of timestamps, this
+    /// does not depend on the clocks of two machines.
     pub(super) was_up: bool,
+    /// The number of tries when the instance first read this run's note. A change reveals a try between two looks.
+    pub(super) first_seen_tries: Option<u32>,
     /// Whether an attempt of this instance has ended with failed work, or with a [refusal](Verdict::Refuse).
     pub(super) has_failed_here: bool,
     pub(super) has_seen_outage: bool,
@@ -98,6 +101,7 @@ impl Candidate {
             is_own: true,
             is_queued: false,
             was_up: false,
+            first_seen_tries: None,
             has_failed_here: false,
             has_seen_outage: false,
         }
