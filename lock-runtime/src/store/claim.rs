@@ -143,8 +143,8 @@ impl Claim {
         lock(&self.reachability).has_replied
     }
 
-    /// Records that a request has failed, and returns when the outage began. That is now, unless an earlier start is on
-    /// record: from a previous failure, or from a timeout, for which the sender records when the silence began.
+    /// Records that a request has failed, and returns when the outage began. That is now, unless an earlier request
+    /// has failed too, or the server [was silent](patience::note_failure) before.
     pub(crate) fn note_failure(&self) -> Instant {
         *lock(&self.reachability).failing_since.get_or_insert_with(|| patience::note_failure(now()))
     }

@@ -28,8 +28,8 @@ const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
 ///
 /// With `down-after-milliseconds 5000`, as in the tutorial of Redis Sentinel, a failover begins just when the default
 /// outage limit ends. Without the extra time, the whole queue would fail shortly before the store is back. Calls cannot
-/// pile up, because a call gets this time only after the store has replied to it. Once a poll has failed, the usual
-/// limit applies.
+/// pile up, because a call gets this time only after the store has replied to it. If the poll fails sooner, the
+/// rest of the extra time is dropped.
 const WAITER_GRACE_TIMEOUTS: u32 = 2;
 
 /// The limits of one caller.
@@ -38,6 +38,9 @@ pub(crate) struct Patience {
     max_outage: Duration,
     /// When the caller's requests began to fail. Without it, each retry could wait for the whole outage limit again.
     failing_since: Cell<Option<Instant>>,
+    /// When the server fell silent, if no request of the caller has succeeded since. This is no failure yet, because
+    /// the reply may only be late.
+    silent_since: Cell<Option<Instant>>,
     /// The last server that has kept the caller waiting.
     server: RefCell<Option<Arc<dyn SlowServer>>>,
     /// The largest [`allowance`] in this outage. The server's allowance can drop with the first quick reply after a
@@ -56,8 +59,8 @@ pub(crate) trait SlowServer: Send + Sync {
 impl Patience {
     /// Waits until the end of a `wait`, if it has one, but not through an outage longer than `max_outage`.
     pub(crate) fn new(until: Option<Instant>, max_outage: Duration) -> Self {
-        let (failing_since, server, allowance, grace) = Default::default();
-        Self { until, max_outage, failing_since, server, allowance, grace }
+        let (failing_since, silent_since, server, allowance, grace) = Default::default();
+        Self { until, max_outage, failing_since, silent_since, server, allowance, grace }
     }
 
     /// Waits for as long as the connection is kept.
@@ -104,10 +107,27 @@ pub(crate) fn allowance() -> Duration {
     PATIENCE.try_with(Patience::update_allowance).unwrap_or_default()
 }
 
+/// Records that the server has not replied to the caller `since` then.
+pub(crate) fn note_silence(since: Instant) {
+    let _ = PATIENCE.try_with(|patience| {
+        patience.silent_since.set(patience.silent_since.get().or(Some(since)));
+    });
+}
+
+/// Records that a request of the caller has succeeded. Otherwise, a reply that was only late would count as the start
+/// of the next outage, however much later that comes.
+pub(crate) fn end_silence() {
+    let _ = PATIENCE.try_with(|patience| patience.silent_since.set(None));
+}
+
 /// Records that the caller's requests have failed `since` then, and returns when their outage began.
+///
+/// A silence before the failure belongs to the outage, and counts as it does in [`deadline`]. Otherwise, a caller that
+/// has waited for most of its limit would wait for the whole limit again when the silent connection breaks.
 pub(crate) fn note_failure(since: Instant) -> Instant {
     let began = PATIENCE.try_with(|patience| {
-        let began = patience.failing_since.get().map_or(since, |earlier| earlier.min(since));
+        let silence = patience.silent_since.get().map(|silent| silent + patience.grace.get());
+        let began = patience.failing_since.get().into_iter().chain(silence).fold(since, Ord::min);
         patience.failing_since.set(Some(began));
         began
     });
@@ -118,6 +138,7 @@ pub(crate) fn note_failure(since: Instant) -> Instant {
 pub(crate) fn note_reply() {
     let _ = PATIENCE.try_with(|patience| {
         patience.failing_since.set(None);
+        patience.silent_since.set(None);
         patience.allowance.set(Duration::ZERO);
         patience.grace.set(Duration::ZERO);
     });

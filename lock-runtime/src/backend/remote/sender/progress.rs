@@ -161,6 +161,9 @@ impl Progress {
         let mut in_time_until = due;
         loop {
             let finding = self.check(since, start, due);
+            if let Finding::SilentSince(silent) = finding {
+                patience::note_silence(silent);
+            }
             let health = self.health.get();
             due = match finding {
                 _ if health == Health::GivenUp => return Err(SendError::GivenUp),

@@ -7,14 +7,18 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::*;
+use crate::store::Claim;
 use crate::store::patience::Patience;
 use crate::store::send_report::SendReport;
+use crate::token::Token;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW: Duration = Duration::from_millis(400);
 const SILENT: Duration = Duration::from_secs(3600);
 /// The request at which [`Echo`] panics.
 const PANIC: usize = usize::MAX;
+/// The request whose reply stands for an error, such as a broken connection.
+const FAILS: usize = usize::MAX - 1;
 
 #[derive(Default)]
 struct Echo<const IN_FLIGHT: usize = 1> {
@@ -40,8 +44,8 @@ impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
         batch
     }
 
-    fn is_from_server(&self, _: &usize) -> bool {
-        true
+    fn is_from_server(&self, reply: &usize) -> bool {
+        *reply != FAILS
     }
 
     fn is_closed(&self) -> bool {
@@ -420,6 +424,43 @@ async fn keeps_the_limits_of_waiting_callers_when_another_connection_is_quick() 
         latency.record(Duration::ZERO);
     };
     assert_eq!(tokio::join!(join_all(waited), quick_reply).0, [TIMEOUT * 6, TIMEOUT * 8]);
+}
+
+/// Lets a queued call send `request`, and then fail. Returns when its outage began, counted from that request.
+async fn start_of_outage(sender: &Sender<Echo>, request: usize) -> Duration {
+    let claim = Claim::new("k".into(), Token::random().unwrap(), SILENT, None, TIMEOUT * 5);
+    let began = now();
+    let call = async {
+        claim.note_reply();
+        let _ = sender.send(Lane::Poll, request).await;
+        claim.note_failure() - began
+    };
+    Patience::new(None, claim.max_outage).scope(call).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn counts_the_silence_before_a_failed_poll_except_for_the_extra_time() {
+    for (fails_after, start) in [(SLOW, SLOW), (SLOW * 4, SLOW * 4), (TIMEOUT * 6, TIMEOUT * 2)] {
+        let sender = sender(fails_after);
+        assert_eq!(start_of_outage(&sender, FAILS).await, start);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn counts_the_silence_before_a_connection_is_given_up() {
+    let sender = sender(SILENT);
+    let give_up = async {
+        sleep(TIMEOUT * 6).await;
+        sender.progress().health.give_up();
+    };
+    // The first poll goes directly, and the second waits in the queue.
+    let starts = tokio::join!(start_of_outage(&sender, 1), start_of_outage(&sender, 2), give_up);
+    assert_eq!(starts, (TIMEOUT * 2, TIMEOUT * 2, ()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn counts_no_silence_that_has_ended_with_a_reply() {
+    assert_eq!(start_of_outage(&sender(TIMEOUT * 6), 1).await, TIMEOUT * 6);
 }
 
 #[tokio::test(start_paused = true)]
