@@ -77,7 +77,7 @@ pub struct Claim {
 struct Reachability {
     /// Whether the store has replied while the claim waited.
     has_replied: bool,
-    /// When requests began to fail after the last reply.
+    /// When the current outage began; see [`Claim::note_failure`].
     failing_since: Option<Instant>,
 }
 
@@ -131,8 +131,8 @@ impl Claim {
     /// Records that the store has replied, and the claim goes on waiting. A store calls this after each such reply.
     ///
     /// If the claim fails later, the manager then releases its token, which may have a position in a queue. It also
-    /// measures the outage from that failure, not from the start of the call. Otherwise, a call that has waited for a
-    /// minute would give up at its first error.
+    /// measures the outage from that failure, or from a long silence just before it, and not from the start of the
+    /// call. Otherwise, a call that has waited for a minute would give up at its first error.
     pub fn note_reply(&self) {
         *lock(&self.reachability) = Reachability { has_replied: true, failing_since: None };
         patience::note_queued();
@@ -143,8 +143,8 @@ impl Claim {
         lock(&self.reachability).has_replied
     }
 
-    /// Records that a request has failed, and returns when the outage began. That is now, unless an earlier request
-    /// has failed too, or the server [was silent](patience::note_failure) before.
+    /// Records that a request has failed, and returns when the outage began: at the first failure since the last reply,
+    /// or earlier if [a long silence](patience::note_failure) came before that failure.
     pub(crate) fn note_failure(&self) -> Instant {
         *lock(&self.reachability).failing_since.get_or_insert_with(|| patience::note_failure(now()))
     }

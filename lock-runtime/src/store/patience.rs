@@ -28,18 +28,20 @@ const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
 ///
 /// With `down-after-milliseconds 5000`, as in the tutorial of Redis Sentinel, a failover begins just when the default
 /// outage limit ends. Without the extra time, the whole queue would fail shortly before the store is back. Calls cannot
-/// pile up, because a call gets this time only after the store has replied to it. If the poll fails sooner, the
-/// rest of the extra time is dropped.
+/// pile up, because a call gets this time only after the store has replied to it.
+///
+/// If the poll fails during the extra time, the outage limit counts from that failure.
 const WAITER_GRACE_TIMEOUTS: u32 = 2;
 
 /// The limits of one caller.
 pub(crate) struct Patience {
     until: Option<Instant>,
     max_outage: Duration,
-    /// When the caller's requests began to fail. Without it, each retry could wait for the whole outage limit again.
+    /// When the current outage began; set by [`note_failure`]. Without it, each retry could wait for the whole outage
+    /// limit again.
     failing_since: Cell<Option<Instant>>,
-    /// When the server fell silent, if no request of the caller has succeeded since. This is no failure yet, because
-    /// the reply may only be late.
+    /// When the server fell silent, if it has not replied to the caller since. This is no outage yet, because the
+    /// reply may only be late.
     silent_since: Cell<Option<Instant>>,
     /// The last server that has kept the caller waiting.
     server: RefCell<Option<Arc<dyn SlowServer>>>,
@@ -107,23 +109,26 @@ pub(crate) fn allowance() -> Duration {
     PATIENCE.try_with(Patience::update_allowance).unwrap_or_default()
 }
 
-/// Records that the server has not replied to the caller `since` then.
+/// Records when the server fell silent, unless a silence is already on record.
 pub(crate) fn note_silence(since: Instant) {
     let _ = PATIENCE.try_with(|patience| {
         patience.silent_since.set(patience.silent_since.get().or(Some(since)));
     });
 }
 
-/// Records that a request of the caller has succeeded. Otherwise, a reply that was only late would count as the start
+/// Forgets the silence, because the server has replied. Otherwise, a reply that was only late would count as the start
 /// of the next outage, however much later that comes.
+///
+/// Unlike [`note_reply`], this does not end an outage, because the attempt may need further requests, and still fail.
 pub(crate) fn end_silence() {
     let _ = PATIENCE.try_with(|patience| patience.silent_since.set(None));
 }
 
 /// Records that the caller's requests have failed `since` then, and returns when their outage began.
 ///
-/// A silence before the failure belongs to the outage, and counts as it does in [`deadline`]. Otherwise, a caller that
-/// has waited for most of its limit would wait for the whole limit again when the silent connection breaks.
+/// If the server was silent before the failure, the outage began with that silence, or for a queued call, at the end of
+/// its [extra time](WAITER_GRACE_TIMEOUTS). It never begins later than `since`. If the silence did not count, a caller
+/// that has waited for most of its limit would wait for the whole limit again when the connection breaks.
 pub(crate) fn note_failure(since: Instant) -> Instant {
     let began = PATIENCE.try_with(|patience| {
         let silence = patience.silent_since.get().map(|silent| silent + patience.grace.get());

@@ -9,8 +9,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{LONG_TTL, PATIENCE, TIMEOUT, connect, ms, wait_until};
 
-/// A waiter gives up seven timeouts after its unanswered poll, which is two timeouts after this connection breaks.
-async fn fails_a_waiter_at_the_usual_time(url_prefix: &str, server: SocketAddr) {
+/// A waiter gives up seven timeouts after its unanswered poll: two of extra time, and five of the outage limit.
+/// Breaking the connection after five timeouts must not restart that count.
+async fn keeps_the_outage_limit(url_prefix: &str, server: SocketAddr) {
     let (proxy, near) = (Proxy::start(server), connect(format!("{url_prefix}{server}")).await);
     let builder = LockManager::builder().connect_timeout(LONG_TTL);
     let locks = builder.connect(format!("{url_prefix}{}", proxy.addr())).await.unwrap();
@@ -25,7 +26,8 @@ async fn fails_a_waiter_at_the_usual_time(url_prefix: &str, server: SocketAddr) 
     let silent_since = Instant::now();
     proxy.to_server(Mode::Hold);
     let poll = proxy.until_sent("queue");
-    ahead.abort(); // otherwise, a waiter on etcd or ZooKeeper would poll only after 20 seconds
+    // Removing the call ahead makes the waiter poll now. On etcd and ZooKeeper, its next poll is 20 seconds away.
+    ahead.abort();
     poll.await;
     sleep(TIMEOUT * 5).await;
     proxy.refuse();
@@ -33,30 +35,30 @@ async fn fails_a_waiter_at_the_usual_time(url_prefix: &str, server: SocketAddr) 
     let broken_since = Instant::now();
 
     assert!(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap_err().is_unavailable());
-    assert!(silent_since.elapsed() > TIMEOUT * 6, "the waiter has lost its extra time");
-    assert!(broken_since.elapsed() < TIMEOUT * 9 / 2, "the outage limit has started again");
+    assert!(silent_since.elapsed() > TIMEOUT * 6, "it gave up early, without its extra time");
+    assert!(broken_since.elapsed() < TIMEOUT * 9 / 2, "it gave up late: the limit has restarted");
 }
 
 #[tokio::test]
-async fn fails_a_waiter_on_redis_at_the_usual_time() {
+async fn keeps_the_outage_limit_after_a_break_on_redis() {
     let server = Server::start().await;
-    fails_a_waiter_at_the_usual_time("redis://", server.addr()).await;
+    keeps_the_outage_limit("redis://", server.addr()).await;
 }
 
 #[tokio::test]
-async fn fails_a_waiter_on_postgres_at_the_usual_time() {
+async fn keeps_the_outage_limit_after_a_break_on_postgres() {
     let server = Postgres::start().await;
-    fails_a_waiter_at_the_usual_time("postgres://postgres@", server.addr()).await;
+    keeps_the_outage_limit("postgres://postgres@", server.addr()).await;
 }
 
 #[tokio::test]
-async fn fails_a_waiter_on_etcd_at_the_usual_time() {
+async fn keeps_the_outage_limit_after_a_break_on_etcd() {
     let server = Etcd::start_alone(&[]).await;
-    fails_a_waiter_at_the_usual_time("etcd://", server.addr(0)).await;
+    keeps_the_outage_limit("etcd://", server.addr(0)).await;
 }
 
 #[tokio::test]
-async fn fails_a_waiter_on_zookeeper_at_the_usual_time() {
+async fn keeps_the_outage_limit_after_a_break_on_zookeeper() {
     let server = ZooKeeper::start_with(1, "").await;
-    fails_a_waiter_at_the_usual_time("zookeeper://", server.addr(0)).await;
+    keeps_the_outage_limit("zookeeper://", server.addr(0)).await;
 }

@@ -91,7 +91,8 @@ pub(crate) trait Transport: Send + Sync + 'static {
         progress: &Progress,
     ) -> impl Future<Output = Vec<Self::Reply>> + Send;
 
-    /// Whether the server has sent this reply. A connection that breaks after a long silence must not count as slow.
+    /// Whether the server has sent this reply. A connection that breaks after a long silence must not count as slow,
+    /// and its callers must not take the error for the end of that silence.
     fn is_from_server(&self, reply: &Self::Reply) -> bool;
 
     /// Whether the socket is closed. The requests in the queue then fail without being sent.

@@ -426,7 +426,8 @@ async fn keeps_the_limits_of_waiting_callers_when_another_connection_is_quick() 
     assert_eq!(tokio::join!(join_all(waited), quick_reply).0, [TIMEOUT * 6, TIMEOUT * 8]);
 }
 
-/// Lets a queued call send `request`, and then fail. Returns when its outage began, counted from that request.
+/// Sends `request` as a waiter's poll, and then records a failure. Returns the time from the send to the start of the
+/// outage.
 async fn start_of_outage(sender: &Sender<Echo>, request: usize) -> Duration {
     let claim = Claim::new("k".into(), Token::random().unwrap(), SILENT, None, TIMEOUT * 5);
     let began = now();
@@ -439,7 +440,8 @@ async fn start_of_outage(sender: &Sender<Echo>, request: usize) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn counts_the_silence_before_a_failed_poll_except_for_the_extra_time() {
+async fn starts_an_outage_at_the_failure_or_after_the_extra_time() {
+    // The poll fails before it is overdue, during the extra time of two timeouts, and after that time.
     for (fails_after, start) in [(SLOW, SLOW), (SLOW * 4, SLOW * 4), (TIMEOUT * 6, TIMEOUT * 2)] {
         let sender = sender(fails_after);
         assert_eq!(start_of_outage(&sender, FAILS).await, start);
@@ -453,7 +455,7 @@ async fn counts_the_silence_before_a_connection_is_given_up() {
         sleep(TIMEOUT * 6).await;
         sender.progress().health.give_up();
     };
-    // The first poll goes directly, and the second waits in the queue.
+    // The first poll goes directly, and the second waits in the send queue.
     let starts = tokio::join!(start_of_outage(&sender, 1), start_of_outage(&sender, 2), give_up);
     assert_eq!(starts, (TIMEOUT * 2, TIMEOUT * 2, ()));
 }
