@@ -1,8 +1,8 @@
 //! Servers that are slow in ways that depend on the store. The package `stores` tests late replies on all of them.
 
-mod broken_silence;
 mod etcd;
 mod late_renewal;
+mod outage_limit;
 mod postgres;
 mod redis;
 

@@ -144,7 +144,7 @@ impl Claim {
     }
 
     /// Records that a request has failed, and returns when the outage began: at the first failure since the last reply,
-    /// or earlier if [a long silence](patience::note_failure) came before that failure.
+    /// or earlier if [a long silence](patience::note_silence) came before that failure.
     pub(crate) fn note_failure(&self) -> Instant {
         *lock(&self.reachability).failing_since.get_or_insert_with(|| patience::note_failure(now()))
     }

@@ -40,9 +40,8 @@ pub(crate) struct Patience {
     /// When the current outage began; set by [`note_failure`]. Without it, each retry could wait for the whole outage
     /// limit again.
     failing_since: Cell<Option<Instant>>,
-    /// When the server fell silent, if it has not replied to the caller since. This is no outage yet, because the
-    /// reply may only be late.
-    silent_since: Cell<Option<Instant>>,
+    /// When a queued call's extra time ends, or has ended, in the present silence; see [`note_silence`].
+    grace_end: Cell<Option<Instant>>,
     /// The last server that has kept the caller waiting.
     server: RefCell<Option<Arc<dyn SlowServer>>>,
     /// The largest [`allowance`] in this outage. The server's allowance can drop with the first quick reply after a
@@ -61,8 +60,8 @@ pub(crate) trait SlowServer: Send + Sync {
 impl Patience {
     /// Waits until the end of a `wait`, if it has one, but not through an outage longer than `max_outage`.
     pub(crate) fn new(until: Option<Instant>, max_outage: Duration) -> Self {
-        let (failing_since, silent_since, server, allowance, grace) = Default::default();
-        Self { until, max_outage, failing_since, silent_since, server, allowance, grace }
+        let (failing_since, grace_end, server, allowance, grace) = Default::default();
+        Self { until, max_outage, failing_since, grace_end, server, allowance, grace }
     }
 
     /// Waits for as long as the connection is kept.
@@ -109,30 +108,26 @@ pub(crate) fn allowance() -> Duration {
     PATIENCE.try_with(Patience::update_allowance).unwrap_or_default()
 }
 
-/// Records when the server fell silent, unless a silence is already on record.
+/// Records when the server fell silent. This is no outage yet, because the reply may only be late.
+///
+/// But if a queued call's poll then fails, its outage counts from the end of its [extra time](WAITER_GRACE_TIMEOUTS) at
+/// the latest. Otherwise, a call that has waited for most of its limit would wait for the whole limit again when the
+/// connection breaks, or when the server replies with an error. Other calls count from their start anyway.
 pub(crate) fn note_silence(since: Instant) {
     let _ = PATIENCE.try_with(|patience| {
-        patience.silent_since.set(patience.silent_since.get().or(Some(since)));
+        let grace = patience.grace.get();
+        if !grace.is_zero() && patience.grace_end.get().is_none() {
+            patience.grace_end.set(Some(since + grace));
+        }
     });
 }
 
-/// Forgets the silence, because the server has replied. Otherwise, a reply that was only late would count as the start
-/// of the next outage, however much later that comes.
-///
-/// Unlike [`note_reply`], this does not end an outage, because the attempt may need further requests, and still fail.
-pub(crate) fn end_silence() {
-    let _ = PATIENCE.try_with(|patience| patience.silent_since.set(None));
-}
-
-/// Records that the caller's requests have failed `since` then, and returns when their outage began.
-///
-/// If the server was silent before the failure, the outage began with that silence, or for a queued call, at the end of
-/// its [extra time](WAITER_GRACE_TIMEOUTS). It never begins later than `since`. If the silence did not count, a caller
-/// that has waited for most of its limit would wait for the whole limit again when the connection breaks.
+/// Records that the caller's requests have failed `since` then, and returns when their outage began. That can be
+/// earlier, after another failure or [a silence](note_silence).
 pub(crate) fn note_failure(since: Instant) -> Instant {
     let began = PATIENCE.try_with(|patience| {
-        let silence = patience.silent_since.get().map(|silent| silent + patience.grace.get());
-        let began = patience.failing_since.get().into_iter().chain(silence).fold(since, Ord::min);
+        let earlier = [patience.failing_since.get(), patience.grace_end.get()];
+        let began = earlier.into_iter().flatten().fold(since, Ord::min);
         patience.failing_since.set(Some(began));
         began
     });
@@ -143,7 +138,7 @@ pub(crate) fn note_failure(since: Instant) -> Instant {
 pub(crate) fn note_reply() {
     let _ = PATIENCE.try_with(|patience| {
         patience.failing_since.set(None);
-        patience.silent_since.set(None);
+        patience.grace_end.set(None);
         patience.allowance.set(Duration::ZERO);
         patience.grace.set(Duration::ZERO);
     });

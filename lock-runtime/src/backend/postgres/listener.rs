@@ -179,6 +179,10 @@ impl Listener {
     /// Wakes all waiters, because notifications may have been lost. They poll, and change to the shorter interval.
     fn stop_listening(&self, state: ListenerState) {
         self.state.send_replace(state);
+        self.wake_all();
+    }
+
+    fn wake_all(&self) {
         for waiter in lock(&self.waiters).values() {
             waiter.notify_one();
         }
@@ -217,10 +221,16 @@ impl Listener {
             self.state.send_replace(ListenerState::Listening);
             // This connection sends nothing more, so it would never find out by itself that its server is silent. After
             // a failover, the waiters would then get no notification again.
-            return tokio::select! {
-                ended = delivering => ended,
-                () = host.moved() => Err(StoreError::no_reply()),
-            };
+            loop {
+                let next_silence = host.renewed();
+                tokio::select! {
+                    ended = &mut delivering => return ended,
+                    () = host.moved() => return Err(StoreError::no_reply()),
+                    // The server may only be slow, so this connection stays. But a waiter far back in a queue polls
+                    // only every five seconds, and would notice an outage that much later than the others.
+                    () = next_silence.suspected() => self.wake_all(),
+                }
+            }
         }
         tracing::warn!(
             store = self.connector.name(),

@@ -48,8 +48,8 @@ use self::task::SenderTask;
 use super::health::{Health, HealthCell};
 use super::latency::Latency;
 use crate::clock::now;
+use crate::store::BoxFuture;
 use crate::store::backpressure::Backpressure;
-use crate::store::{BoxFuture, patience};
 use crate::sync::lock;
 
 /// How many requests may wait in one lane; this bounds the memory under overload. Each lane counts for itself, so that
@@ -91,8 +91,7 @@ pub(crate) trait Transport: Send + Sync + 'static {
         progress: &Progress,
     ) -> impl Future<Output = Vec<Self::Reply>> + Send;
 
-    /// Whether the server has sent this reply. A connection that breaks after a long silence must not count as slow,
-    /// and its callers must not take the error for the end of that silence.
+    /// Whether the server has sent this reply. A connection that breaks after a long silence must not count as slow.
     fn is_from_server(&self, reply: &Self::Reply) -> bool;
 
     /// Whether the socket is closed. The requests in the queue then fail without being sent.
@@ -200,10 +199,10 @@ impl<T: Transport> Sender<T> {
     /// to its end.
     pub(crate) async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
         let is_local = Handle::try_current().is_ok_and(|current| current.id() == self.runtime);
-        let sent = match &mut self.inner.admit(lane, request, is_local)? {
+        match &mut self.inner.admit(lane, request, is_local)? {
             Admitted::Direct(direct) => {
                 let reply = direct.replies().await?.pop();
-                Sent { at: direct.at, reply: reply.ok_or(SendError::NoReply)? }
+                Ok(Sent { at: direct.at, reply: reply.ok_or(SendError::NoReply)? })
             }
             Admitted::Queued(queued, reply) => {
                 let at = now();
@@ -226,13 +225,9 @@ impl<T: Transport> Sender<T> {
                 if matches!(reply, Ok(Err(SendError::Broken))) {
                     lane.note_withdrawn();
                 }
-                reply.unwrap_or(Err(SendError::Closed))?
+                reply.unwrap_or(Err(SendError::Closed))
             }
-        };
-        if self.inner.transport.is_from_server(&sent.reply) {
-            patience::end_silence();
         }
-        Ok(sent)
     }
 }
 

@@ -17,8 +17,6 @@ const SLOW: Duration = Duration::from_millis(400);
 const SILENT: Duration = Duration::from_secs(3600);
 /// The request at which [`Echo`] panics.
 const PANIC: usize = usize::MAX;
-/// The request whose reply stands for an error, such as a broken connection.
-const FAILS: usize = usize::MAX - 1;
 
 #[derive(Default)]
 struct Echo<const IN_FLIGHT: usize = 1> {
@@ -44,8 +42,8 @@ impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
         batch
     }
 
-    fn is_from_server(&self, reply: &usize) -> bool {
-        *reply != FAILS
+    fn is_from_server(&self, _: &usize) -> bool {
+        true
     }
 
     fn is_closed(&self) -> bool {
@@ -426,14 +424,17 @@ async fn keeps_the_limits_of_waiting_callers_when_another_connection_is_quick() 
     assert_eq!(tokio::join!(join_all(waited), quick_reply).0, [TIMEOUT * 6, TIMEOUT * 8]);
 }
 
-/// Sends `request` as a waiter's poll, and then records a failure. Returns the time from the send to the start of the
-/// outage.
-async fn start_of_outage(sender: &Sender<Echo>, request: usize) -> Duration {
+/// Sends a waiter's poll, and then records a failure. Returns the time from the send to the start of the outage.
+/// `is_served` says whether the poll itself succeeds, so that the failure is that of a later request.
+async fn start_of_outage(sender: &Sender<Echo>, is_served: bool) -> Duration {
     let claim = Claim::new("k".into(), Token::random().unwrap(), SILENT, None, TIMEOUT * 5);
     let began = now();
     let call = async {
         claim.note_reply();
-        let _ = sender.send(Lane::Poll, request).await;
+        let _ = sender.send(Lane::Poll, 1).await;
+        if is_served {
+            claim.note_reply();
+        }
         claim.note_failure() - began
     };
     Patience::new(None, claim.max_outage).scope(call).await
@@ -443,8 +444,7 @@ async fn start_of_outage(sender: &Sender<Echo>, request: usize) -> Duration {
 async fn starts_an_outage_at_the_failure_or_after_the_extra_time() {
     // The poll fails before it is overdue, during the extra time of two timeouts, and after that time.
     for (fails_after, start) in [(SLOW, SLOW), (SLOW * 4, SLOW * 4), (TIMEOUT * 6, TIMEOUT * 2)] {
-        let sender = sender(fails_after);
-        assert_eq!(start_of_outage(&sender, FAILS).await, start);
+        assert_eq!(start_of_outage(&sender(fails_after), false).await, start);
     }
 }
 
@@ -456,13 +456,13 @@ async fn counts_the_silence_before_a_connection_is_given_up() {
         sender.progress().health.give_up();
     };
     // The first poll goes directly, and the second waits in the send queue.
-    let starts = tokio::join!(start_of_outage(&sender, 1), start_of_outage(&sender, 2), give_up);
-    assert_eq!(starts, (TIMEOUT * 2, TIMEOUT * 2, ()));
+    let poll = || start_of_outage(&sender, false);
+    assert_eq!(tokio::join!(poll(), poll(), give_up), (TIMEOUT * 2, TIMEOUT * 2, ()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn counts_no_silence_that_has_ended_with_a_reply() {
-    assert_eq!(start_of_outage(&sender(TIMEOUT * 6), 1).await, TIMEOUT * 6);
+async fn counts_no_silence_before_a_poll_that_was_served() {
+    assert_eq!(start_of_outage(&sender(TIMEOUT * 6), true).await, TIMEOUT * 6);
 }
 
 #[tokio::test(start_paused = true)]
