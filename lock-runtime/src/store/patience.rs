@@ -112,7 +112,9 @@ pub(crate) fn allowance() -> Duration {
 ///
 /// But if a queued call's poll then fails, its outage counts from the end of its [extra time](WAITER_GRACE_TIMEOUTS) at
 /// the latest. Otherwise, a call that has waited for most of its limit would wait for the whole limit again when the
-/// connection breaks, or when the server replies with an error. Other calls count from their start anyway.
+/// connection breaks, or when the server replies with an error.
+///
+/// A call that is not queued needs no such record, because its outage counts from the start of the call.
 pub(crate) fn note_silence(since: Instant) {
     let _ = PATIENCE.try_with(|patience| {
         let grace = patience.grace.get();
@@ -122,8 +124,8 @@ pub(crate) fn note_silence(since: Instant) {
     });
 }
 
-/// Records that the caller's requests have failed `since` then, and returns when their outage began. That can be
-/// earlier, after another failure or [a silence](note_silence).
+/// Records that the caller's requests have failed `since` then, and returns when their outage began. If another failure
+/// or [a silence](note_silence) came first, the outage began before `since`.
 pub(crate) fn note_failure(since: Instant) -> Instant {
     let began = PATIENCE.try_with(|patience| {
         let earlier = [patience.failing_since.get(), patience.grace_end.get()];

@@ -36,8 +36,8 @@ async fn keeps_the_outage_limit(
     sleep(ms(1_000)).await; // for the waiter to receive the reply, and to set its watch
 
     let silent_since = Instant::now();
-    proxy.to_server(Mode::Hold);
     let poll = proxy.until_sent("queue");
+    proxy.to_server(Mode::Hold);
     // Removing the call ahead makes the waiter poll now. On etcd and ZooKeeper, its next poll is 20 seconds away.
     ahead.abort();
     poll.await;
@@ -106,7 +106,7 @@ async fn keeps_the_limit_after_a_late_error_from_postgres() {
 
 /// This waiter polls only every five seconds. If it learned of the silence only then, it would fail after ten.
 #[tokio::test]
-async fn tells_a_waiter_far_back_that_postgres_is_silent() {
+async fn wakes_a_waiter_far_back_when_postgres_falls_silent() {
     const AHEAD: usize = 100;
     let server = Postgres::start().await;
     let (proxy, near) = (Proxy::start(server.addr()), connect(server.url()).await);
@@ -121,7 +121,7 @@ async fn tells_a_waiter_far_back_that_postgres_is_silent() {
     let waiter = tokio::spawn(locks.lock("far-back").ttl(LONG_TTL).wait_forever().into_future());
     listening.await;
     proxy.until_sent("far-back").await;
-    // Replies come in order, so the poll has its reply by then.
+    // Replies come in order, so once a later lookup has its reply, the poll has one too.
     wait_until("a lookup succeeds", async || locks.holder("other").await.is_ok()).await;
 
     proxy.refuse();
@@ -130,5 +130,30 @@ async fn tells_a_waiter_far_back_that_postgres_is_silent() {
     locks.holder("other").await.unwrap_err();
 
     assert!(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap_err().is_unavailable());
-    assert!(silent_since.elapsed() < TIMEOUT * 9, "it has not noticed the failed lookup");
+    assert!(silent_since.elapsed() < TIMEOUT * 9, "it noticed the silence only at its own poll");
+}
+
+/// While a transaction locks the lease's row, no poll reports a position. Its reply still has to end a silence.
+#[tokio::test]
+async fn forgets_an_earlier_silence_while_a_row_is_locked() {
+    let server = Postgres::start().await;
+    let (proxy, near) = (Proxy::start(server.addr()), connect(server.url()).await);
+    let (locks, owner) = (connect_through(&proxy, POSTGRES).await, client(&server.url()).await);
+    let held = near.lock("queue").ttl(LONG_TTL).await.unwrap();
+    let waiter = tokio::spawn(locks.lock("queue").ttl(LONG_TTL).wait_forever().into_future());
+    wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
+    proxy.until_sent("queue").await; // a poll, so the call has received its position
+    owner.batch_execute("BEGIN; SELECT FROM lock_runtime.lease FOR UPDATE").await.unwrap();
+
+    proxy.to_server(Mode::Hold);
+    sleep(TIMEOUT * 3).await;
+    proxy.to_server(Mode::Pass);
+    sleep(TIMEOUT * 6).await; // if that silence still counted, the outage limit would be over now
+    break_connections(&proxy).await;
+    sleep(TIMEOUT).await;
+    proxy.accept();
+
+    owner.batch_execute("COMMIT").await.unwrap();
+    held.release().await.unwrap();
+    drop(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap());
 }

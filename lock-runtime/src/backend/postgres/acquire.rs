@@ -77,7 +77,14 @@ pub(super) async fn take(
             }
             "queued" => claim.note_reply(),
             // `Connection::call` has already retried for a timeout, so this loop does not spin.
-            "locked" if waiter.may_queue(Instant::now()) => continue,
+            "locked" if waiter.may_queue(Instant::now()) => {
+                // The row may stay locked for long, and an earlier silence or error must not count as an outage for
+                // all that time. A claim that has never been queued must not be marked as waiting.
+                if claim.has_waited() {
+                    claim.note_reply();
+                }
+                continue;
+            }
             // The server could not look at the group, which may have room, so "busy" could be untrue.
             "locked" if limit != Limit::ONE && !claim.has_waited() => {
                 return Err(StatementError::Conflict.into());

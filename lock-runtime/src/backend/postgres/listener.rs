@@ -74,7 +74,7 @@ pub(super) struct Subscription<'a> {
 }
 
 impl Subscription<'_> {
-    /// Waits for a notification to this waiter, or until notifications no longer arrive.
+    /// Waits for a notification to this waiter, until notifications no longer arrive, or until a reply is overdue.
     ///
     /// # Cancel safety
     ///
