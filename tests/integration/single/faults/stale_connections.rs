@@ -82,8 +82,8 @@ async fn keeps_the_first_lease_after_a_black_hole() {
     let locks = LockManager::builder().timeout(LONG).connect(proxy.url()).await.unwrap();
     let guard = locks.lock("first").ttl(EXPIRING_TTL).await.unwrap();
     proxy.redirect_to(hole.local_addr().unwrap());
-    let mut redis = server.connection().await;
-    run(&mut redis, "CLIENT KILL TYPE normal").await;
+    // Not `CLIENT KILL TYPE normal`, which would spare the watchdog's connection while its handshake is subscribed.
+    proxy.cut();
     assert_eq!(guard.lost().await, LossCause::Expired);
 
     proxy.redirect_to(server.addr());
