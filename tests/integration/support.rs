@@ -32,8 +32,8 @@ pub(crate) use setup::{
     patient, permissions, plain_permissions, setup, setup_with_proxy, warm_up, warmed,
 };
 pub(crate) use steps::{
-    assert_expires, assert_fails, draw_fence, outlast_ttl, succeed_holder, take_turn, wait_until,
-    wait_until_watched,
+    assert_expires, assert_fails, draw_fence, kill_clients, outlast_ttl, succeed_holder, take_turn,
+    wait_until, wait_until_watched,
 };
 pub(crate) use time::{
     AT_ONCE, EXPIRING_TTL, LONG, LONG_TTL, RENEWED_TTL, SHORTLY, TIMEOUT, millis, ms, next_renewal,

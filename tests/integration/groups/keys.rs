@@ -6,8 +6,8 @@ use tokio::time::timeout;
 
 use super::{MEMBERS, enqueue, members, reader};
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect_restricted, count_keys, ms,
-    next_renewal, permissions, pttl, setup, wait_until_watched,
+    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect_restricted, count_keys, kill_clients,
+    ms, next_renewal, permissions, pttl, setup, wait_until_watched,
 };
 
 #[tokio::test]
@@ -130,7 +130,7 @@ async fn renews_members_together_with_plain_holders() {
     wait_until_watched(&server).await;
     run(&mut redis, "DEL a c").await;
     // A new connection renews all leases at once.
-    run(&mut server.connection().await, "CLIENT KILL TYPE normal").await;
+    kill_clients(&mut server.connection().await).await;
     for lost in [&guards[0], &guards[2]] {
         timeout(PATIENCE, lost.lost()).await.unwrap();
     }

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use harness::{Mode, Proxy, redlock_url, run};
+use harness::{Mode, Proxy, redlock_url};
 use lock_runtime::LockManager;
 
 use super::assert_stays_fast;
 use crate::support::{
-    AT_ONCE, Group, PATIENCE, RENEWED_TTL, assert_expires, assert_fails, ms, next_renewal,
-    take_turn, wait_until, warmed,
+    AT_ONCE, Group, PATIENCE, RENEWED_TTL, assert_expires, assert_fails, kill_clients, ms,
+    next_renewal, take_turn, wait_until, warmed,
 };
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn replaces_killed_connections_without_an_error() {
     let rounds = async {
         for round in 0..8 {
             for redis in &mut group.redis {
-                run(redis, "CLIENT KILL TYPE normal").await;
+                kill_clients(redis).await;
             }
             take_turn(locks.lock(format!("k{round}")).fenced()).await;
             // The first renewal opens connections, which are killed before the second one.

@@ -11,9 +11,9 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
 use crate::support::{
-    FENCE_KEY, LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, clients, draw_fence, ms,
-    outlast_ttl, shorten, take_turn, wait_for_waiters, wait_until, wait_until_renewed,
-    wait_until_renewed_early,
+    FENCE_KEY, LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, clients, draw_fence,
+    kill_clients, ms, outlast_ttl, shorten, take_turn, wait_for_waiters, wait_until,
+    wait_until_renewed, wait_until_renewed_early,
 };
 
 #[tokio::test]
@@ -132,7 +132,7 @@ async fn follows_a_majority_of_sentinels_that_were_set_up_anew() {
     take_turn(locks.lock("k")).await;
     let master = sentinels.master().await;
     set_up_anew(&sentinels, master).await;
-    run(&mut master.connection().await, "CLIENT KILL TYPE normal SKIPME yes").await;
+    kill_clients(&mut master.connection().await).await;
     assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     let is_granted = async || locks.lock("k").await.is_ok();
     eventually("the lock is granted", PATIENCE * 2, is_granted).await;

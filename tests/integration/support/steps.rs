@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use harness::{Server, eventually};
 use lock_runtime::{Fence, LockError, LockGuard, LockRequest, LossCause};
+use redis::aio::MultiplexedConnection;
 use tokio::time::{sleep, timeout};
 
 use super::{PATIENCE, RENEWED_TTL, clients};
@@ -14,15 +15,28 @@ pub(crate) async fn wait_until(what: &str, condition: impl AsyncFnMut() -> bool)
 }
 
 /// Waits until the watchdog of the only manager has connected. Only a later loss of that connection makes it renew all
-/// leases at once.
+/// leases at once. The manager must have no waiters, because their connection stays subscribed.
 pub(crate) async fn wait_until_watched(server: &Server) {
     let mut redis = server.connection().await;
     wait_until("the watchdog has connected", async || {
         let mut own = clients(&mut redis).await;
-        own.retain(|client| client.contains("lock-runtime"));
+        // A connection that is still subscribed has not finished its handshake.
+        own.retain(|client| client.contains("lock-runtime") && client.contains(" sub=0 "));
         own.len() >= 2
     })
     .await;
+}
+
+/// Makes the server close the connections of all clients except `redis`. Replicas stay connected.
+///
+/// `CLIENT KILL TYPE normal` alone would miss a new connection, because it spares subscribers, and the handshake
+/// subscribes for a moment. The transaction keeps a connection from changing its type between the two commands.
+pub(crate) async fn kill_clients(redis: &mut MultiplexedConnection) {
+    let mut kills = redis::pipe();
+    for client_type in ["normal", "pubsub"] {
+        kills.cmd("CLIENT").arg(&["KILL", "TYPE", client_type]);
+    }
+    kills.atomic().exec_async(redis).await.unwrap();
 }
 
 /// Takes a lock and releases it.

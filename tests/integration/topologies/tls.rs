@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::cluster::start_with_tls;
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, outlast_ttl, patient, shorten,
-    take_turn, wait_for_waiters, wait_until, wait_until_renewed, wait_until_renewed_early,
+    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, kill_clients, ms, outlast_ttl, patient,
+    shorten, take_turn, wait_for_waiters, wait_until, wait_until_renewed, wait_until_renewed_early,
 };
 
 /// Starts a server that requires a password of its clients, but no certificate.
@@ -37,7 +37,7 @@ async fn exercise(locks: &LockManager, server: &Server) {
     redis::cmd("SELECT").arg(2).exec_async(&mut redis).await.unwrap();
     assert!(redis.exists("k").await.unwrap());
     assert!(locks.lock("k").await.unwrap_err().is_busy());
-    run(&mut redis, "CLIENT KILL TYPE normal").await;
+    kill_clients(&mut redis).await;
     outlast_ttl(&guard).await;
     assert!(locks.lock("k").await.unwrap_err().is_busy());
     guard.release().await.unwrap();
@@ -242,7 +242,7 @@ async fn accepts_a_changed_certificate() {
         set.unwrap();
     }
     wait_until_renewed(&mut redis, "k", 0).await;
-    run(&mut redis, "CLIENT KILL TYPE normal").await;
+    kill_clients(&mut redis).await;
     wait_until_renewed(&mut redis, "k", 0).await;
     guard.release().await.unwrap();
 }

@@ -5,7 +5,7 @@ use harness::{Entry, Server, eventually, run};
 use lock_runtime::{LockError, LockManager};
 use redis::{AsyncTypedCommands, Client};
 
-use crate::support::{LONG, RENEWED_TTL, SHORTLY};
+use crate::support::{LONG, RENEWED_TTL, SHORTLY, kill_clients};
 
 /// Acquires a lock, finds it and its renewal in the database `db`, and releases it.
 async fn locks_in(locks: &LockManager, server: &Server, key: &str, db: u32) {
@@ -66,7 +66,7 @@ async fn reconnects_to_the_same_database() {
     let locks = LockManager::connect(format!("{}/3", server.url())).await.unwrap();
     for key in ["first", "second"] {
         let guard = locks.lock(key).ttl(RENEWED_TTL).await.unwrap();
-        run(&mut server.connection().await, "CLIENT KILL TYPE normal").await;
+        kill_clients(&mut server.connection().await).await;
         let log = server.log();
         let renewal = |entry: &Entry| entry.is("PEXPIRE") && entry.has(key);
         let renewal = guard.run(log.wait_for(renewal, LONG)).await.unwrap();

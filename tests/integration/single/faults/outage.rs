@@ -10,8 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_stopped_at_deadline,
-    clients, connect_with_timeout, is_renewal, ms, next_renewal, pttl, setup, setup_with_proxy,
-    wait_for_waiters,
+    clients, connect_with_timeout, is_renewal, kill_clients, ms, next_renewal, pttl, setup,
+    setup_with_proxy, wait_for_waiters,
 };
 
 #[redis_lock(key = "order:<id>", ttl = "5s", manager = locks)]
@@ -49,7 +49,7 @@ async fn runs_no_body_with_a_wrong_password() {
     let locks = LockManager::connect(server.url()).await.unwrap();
     let mut redis = server.connection().await;
     run(&mut redis, "CONFIG SET requirepass other").await;
-    run(&mut redis, "CLIENT KILL TYPE normal").await;
+    kill_clients(&mut redis).await;
     let error = refused(&locks).await;
     assert!(!format!("{error} {error:?}").contains("secret"));
 }
@@ -174,7 +174,7 @@ async fn replaces_killed_connections_without_an_error() {
         // The first renewal opens a connection, which is killed before the second one.
         for (round, awaits_renewal) in [false, true, false, true].into_iter().enumerate() {
             let mut redis = server.connection().await;
-            run(&mut redis, "CLIENT KILL TYPE normal").await;
+            kill_clients(&mut redis).await;
             locks.lock(format!("k{round}")).fenced().await.unwrap().release().await.unwrap();
             if awaits_renewal {
                 next_renewal(&lease).await;
@@ -207,7 +207,7 @@ async fn releases_after_its_connection_was_killed() {
         let locks = LockManager::connect(format!("{}/{query}", server.url())).await.unwrap();
         let mut redis = server.connection().await;
         let guard = locks.lock("k").fenced().await.unwrap();
-        run(&mut redis, "CLIENT KILL TYPE normal").await;
+        kill_clients(&mut redis).await;
         let released = guard.release().await;
         assert!(released.is_ok(), "{query}: {released:?}");
     }

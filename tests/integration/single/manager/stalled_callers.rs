@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::support::{
-    LONG, SHORTLY, connect_with_timeout, ms, occupy, poll_once, setup_with_proxy,
+    LONG, SHORTLY, connect_with_timeout, kill_clients, ms, occupy, poll_once, setup_with_proxy,
 };
 
 /// The first request that waits subscribes to the messages of its connection.
@@ -32,7 +32,7 @@ async fn waits_without_the_first_waiter_of_a_connection() {
 async fn reconnects_without_the_first_caller() {
     let server = Server::start().await;
     let locks = connect_with_timeout(&server.url(), LONG).await;
-    run(&mut server.connection().await, "CLIENT KILL TYPE normal SKIPME yes").await;
+    kill_clients(&mut server.connection().await).await;
     let mut first = pin!(locks.lock("a").wait(LONG).into_future());
     poll_once(first.as_mut()).await;
     let second = timeout(SHORTLY, locks.lock("b").wait(LONG)).await.expect("it connects");
