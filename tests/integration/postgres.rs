@@ -70,6 +70,13 @@ pub(crate) async fn count(client: &Client, query: &str) -> i64 {
     client.query_one(query, &[]).await.unwrap().get(0)
 }
 
+/// Makes the server refuse or accept writes. Open connections, including `owner`, get the setting a moment later.
+pub(crate) async fn set_read_only(owner: &Client, is_read_only: bool) {
+    let set = format!("ALTER SYSTEM SET default_transaction_read_only = {is_read_only}");
+    owner.batch_execute(&set).await.unwrap();
+    owner.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+}
+
 /// Waits until a query returns this number.
 async fn until(client: &Client, query: &str, expected: i64) {
     wait_until(query, async || count(client, query).await == expected).await;

@@ -6,15 +6,14 @@ mod outage_limit;
 mod postgres;
 mod redis;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use harness::{Disk, Etcd, Mode, Postgres, Proxy, Server, ZooKeeper};
+use harness::{Disk, Etcd, Mode, Postgres, Proxy, ZooKeeper};
 use lock_runtime::LockManager;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{LONG_TTL, PATIENCE, connect, ms, take_turn, wait_until};
+use crate::support::{PATIENCE, ms, take_turn, wait_until};
 
 /// On a slow disk, a handshake is quick and only writes are late, so a new connection seems better than the open one.
 async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk, ttl: Duration) {
@@ -72,56 +71,6 @@ async fn keeps_its_position(slow: &LockManager, proxy: &Proxy, near: &LockManage
     held.release().await.unwrap();
     let fences: Vec<_> = join_all(waiters).await.into_iter().map(Result::unwrap).collect();
     assert!(fences.is_sorted(), "the first waiter was passed");
-}
-
-/// A new call gives up five timeouts after its unanswered request, and a waiter seven timeouts after its unanswered
-/// poll. This silence lasts for six timeouts.
-async fn keeps_a_waiter_through_a_silence(url_prefix: &str, server: SocketAddr) {
-    let (proxy, near) = (Proxy::start(server), connect(format!("{url_prefix}{server}")).await);
-    let builder = LockManager::builder().timeout(ms(2_000));
-    let locks = builder.connect(format!("{url_prefix}{}", proxy.addr())).await.unwrap();
-    let held = near.lock("queue").ttl(LONG_TTL).await.unwrap();
-    let waiter = tokio::spawn(locks.lock("queue").wait_forever().into_future());
-    wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
-    // The server has queued the call, but the longer limit applies only once the client has received that reply. The
-    // next poll shows that it has.
-    proxy.until_sent("queue").await;
-
-    proxy.both_ways(Mode::Hold);
-    sleep(ms(12_000)).await;
-    proxy.both_ways(Mode::Pass);
-
-    held.release().await.unwrap();
-    drop(waiter.await.unwrap().unwrap());
-}
-
-#[tokio::test]
-async fn keeps_a_waiter_through_a_silence_of_redis() {
-    let server = Server::start().await;
-    keeps_a_waiter_through_a_silence("redis://", server.addr()).await;
-}
-
-#[tokio::test]
-async fn keeps_a_waiter_through_a_silence_of_postgres() {
-    let server = Postgres::start().await;
-    keeps_a_waiter_through_a_silence("postgres://postgres@", server.addr()).await;
-}
-
-/// This session keeps its silent connection for half a minute, and a waiter polls only every 20 seconds.
-#[tokio::test]
-async fn fails_a_waiter_soon_when_zookeeper_falls_silent() {
-    let server = ZooKeeper::start_with(1, "").await;
-    let (proxy, near) = (Proxy::start(server.addr(0)), connect(server.url()).await);
-    let builder = LockManager::builder().connect_timeout(LONG_TTL);
-    let locks = builder.connect(format!("zookeeper://{}", proxy.addr())).await.unwrap();
-    let _held = near.lock("queue").await.unwrap();
-    let waiter = tokio::spawn(locks.lock("queue").ttl(LONG_TTL).wait_forever().into_future());
-    wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
-    sleep(ms(500)).await; // for its watch, because a request without a reply would end the wait too
-
-    proxy.both_ways(Mode::Lose);
-
-    assert!(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap_err().is_unavailable());
 }
 
 /// The late reply raises the limit to 14 seconds. The session's first refresh is due ten seconds after it.

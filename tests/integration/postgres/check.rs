@@ -2,7 +2,7 @@
 
 use lock_runtime::LockManager;
 
-use super::{LEASES, client, count, setup};
+use super::{LEASES, client, count, set_read_only, setup};
 use crate::support::wait_until;
 
 #[tokio::test]
@@ -16,8 +16,7 @@ async fn leaves_no_row_and_fails_while_the_database_is_read_only() {
     let on_standby = LockManager::builder().connect_lazy(standby.url()).unwrap();
     assert!(on_standby.check().await.unwrap_err().is_unavailable());
 
-    owner.batch_execute("ALTER SYSTEM SET default_transaction_read_only = on").await.unwrap();
-    owner.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    set_read_only(&owner, true).await;
     wait_until("the check fails", async || {
         locks.check().await.is_err_and(|error| error.to_string().contains("read-only"))
     })

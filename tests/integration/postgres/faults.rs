@@ -9,7 +9,7 @@ use lock_runtime::{LockManager, LossCause};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{WAITERS, client, count, setup, until, url_through};
+use super::{WAITERS, client, count, set_read_only, setup, until, url_through};
 use crate::support::{
     AT_ONCE, Capture, LONG_TTL, PATIENCE, RENEWED_TTL, connect, connect_with_timeout, ms,
     outlast_ttl, succeed_holder, take_turn, wait_until,
@@ -237,16 +237,10 @@ async fn holder_stops_when_the_database_becomes_read_only() {
     let (server, locks) = setup().await;
     let owner = client(&server.url()).await;
     let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
-    let read_only = async |value: &str| {
-        let set = format!("ALTER SYSTEM SET default_transaction_read_only = {value}");
-        owner.batch_execute("SET default_transaction_read_only = off").await.unwrap();
-        owner.batch_execute(&set).await.unwrap();
-        owner.batch_execute("SELECT pg_reload_conf()").await.unwrap();
-    };
-    read_only("on").await;
+    set_read_only(&owner, true).await;
     assert_eq!(guard.lost().await, LossCause::Expired);
     let error = locks.lock("k").await.unwrap_err();
     assert!(error.is_unavailable() && error.to_string().contains("read-only"), "{error}");
-    read_only("off").await;
+    set_read_only(&owner, false).await;
     take_turn(locks.lock("k").wait(PATIENCE)).await;
 }

@@ -7,7 +7,7 @@ use harness::{Etcd, Mode, Postgres, Proxy, Server, ZooKeeper, run};
 use lock_runtime::LockManager;
 use tokio::time::{sleep, timeout};
 
-use crate::postgres::client;
+use crate::postgres::{client, set_read_only};
 use crate::support::{LONG_TTL, PATIENCE, TIMEOUT, connect, ms, wait_until};
 
 const POSTGRES: &str = "postgres://postgres@";
@@ -16,6 +16,55 @@ const POSTGRES: &str = "postgres://postgres@";
 async fn connect_through(proxy: &Proxy, url_prefix: &str) -> LockManager {
     let builder = LockManager::builder().connect_timeout(LONG_TTL);
     builder.connect(format!("{url_prefix}{}", proxy.addr())).await.unwrap()
+}
+
+/// A new call gives up five timeouts after its unanswered request, and a waiter seven timeouts after its unanswered
+/// poll. This silence lasts for six timeouts.
+async fn keeps_a_waiter_through_a_silence(url_prefix: &str, server: SocketAddr) {
+    let (proxy, near) = (Proxy::start(server), connect(format!("{url_prefix}{server}")).await);
+    let builder = LockManager::builder().timeout(ms(2_000));
+    let locks = builder.connect(format!("{url_prefix}{}", proxy.addr())).await.unwrap();
+    let held = near.lock("queue").ttl(LONG_TTL).await.unwrap();
+    let waiter = tokio::spawn(locks.lock("queue").wait_forever().into_future());
+    wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
+    // The server has queued the call, but the longer limit applies only once the client has received that reply. The
+    // next poll shows that it has.
+    proxy.until_sent("queue").await;
+
+    proxy.both_ways(Mode::Hold);
+    sleep(ms(12_000)).await;
+    proxy.both_ways(Mode::Pass);
+
+    held.release().await.unwrap();
+    drop(waiter.await.unwrap().unwrap());
+}
+
+#[tokio::test]
+async fn keeps_a_waiter_through_a_silence_of_redis() {
+    let server = Server::start().await;
+    keeps_a_waiter_through_a_silence("redis://", server.addr()).await;
+}
+
+#[tokio::test]
+async fn keeps_a_waiter_through_a_silence_of_postgres() {
+    let server = Postgres::start().await;
+    keeps_a_waiter_through_a_silence(POSTGRES, server.addr()).await;
+}
+
+/// This session keeps its silent connection for half a minute, and a waiter polls only every 20 seconds.
+#[tokio::test]
+async fn fails_a_waiter_soon_when_zookeeper_falls_silent() {
+    let server = ZooKeeper::start_with(1, "").await;
+    let (proxy, near) = (Proxy::start(server.addr(0)), connect(server.url()).await);
+    let locks = connect_through(&proxy, "zookeeper://").await;
+    let _held = near.lock("queue").await.unwrap();
+    let waiter = tokio::spawn(locks.lock("queue").ttl(LONG_TTL).wait_forever().into_future());
+    wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
+    sleep(ms(500)).await; // for its watch, because a request without a reply would end the wait too
+
+    proxy.both_ways(Mode::Lose);
+
+    assert!(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap_err().is_unavailable());
 }
 
 /// A waiter gives up seven timeouts after its unanswered poll: two of extra time, and five of the outage limit. After
@@ -94,8 +143,7 @@ async fn keeps_the_limit_after_a_late_error_from_postgres() {
     let server = Postgres::start().await;
     let owner = client(&server.url()).await;
     let refuse_writes = async |proxy: &Proxy| {
-        owner.batch_execute("ALTER SYSTEM SET default_transaction_read_only = on").await.unwrap();
-        owner.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        set_read_only(&owner, true).await;
         let is_read_only =
             async || owner.batch_execute("CREATE TEMP TABLE t (); DROP TABLE t").await.is_err();
         wait_until("the setting applies", is_read_only).await;
