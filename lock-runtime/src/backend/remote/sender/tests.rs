@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::store::Claim;
-use crate::store::patience::Patience;
+use crate::store::patience::{self, Patience};
 use crate::store::send_report::SendReport;
 use crate::token::Token;
 
@@ -463,6 +463,16 @@ async fn counts_the_silence_before_a_connection_is_given_up() {
 #[tokio::test(start_paused = true)]
 async fn counts_no_silence_before_a_poll_that_was_served() {
     assert_eq!(start_of_outage(&sender(TIMEOUT * 6), true).await, TIMEOUT * 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn counts_no_silence_before_a_lookup_that_was_served() {
+    let sender = sender(TIMEOUT * 3);
+    let call = async {
+        sender.send(Lane::Other, 1).await.unwrap();
+        assert_eq!(patience::note_failure(now()), now());
+    };
+    Patience::new(None, TIMEOUT * 5).scope(call).await;
 }
 
 #[tokio::test(start_paused = true)]
