@@ -96,7 +96,7 @@ fn url_as(server: &Postgres, user: &str) -> String {
     format!("postgres://{user}@{}/postgres", server.addr())
 }
 
-fn url_through(proxy: &Proxy) -> String {
+pub(crate) fn url_through(proxy: &Proxy) -> String {
     format!("postgres://postgres@{}/postgres", proxy.addr())
 }
 

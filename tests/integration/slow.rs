@@ -2,6 +2,7 @@
 
 mod etcd;
 mod late_renewal;
+mod locked_rows;
 mod outage_limit;
 mod postgres;
 mod redis;

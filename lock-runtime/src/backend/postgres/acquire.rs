@@ -78,11 +78,13 @@ pub(super) async fn take(
             "queued" => claim.note_reply(),
             // `Connection::call` has already retried for a timeout, so this loop does not spin.
             "locked" if waiter.may_queue(Instant::now()) => {
-                // The row may stay locked for long, and an earlier silence or error must not count as an outage for
-                // all that time. A claim that has never been queued must not be marked as waiting.
-                if claim.has_waited() {
-                    claim.note_reply();
+                // The row may stay locked for a long time, which must not count as an outage. Both `Again` and
+                // `note_reply` record that the server has replied. But `note_reply` also marks the claim as queued, so
+                // a claim without a position would get a waiter's extra time, and a needless release.
+                if !claim.has_waited() {
+                    return Ok(Acquired::Again);
                 }
+                claim.note_reply();
                 continue;
             }
             // The server could not look at the group, which may have room, so "busy" could be untrue.

@@ -138,8 +138,12 @@ impl Connection {
 
     /// Sends a call, and returns its row.
     ///
-    /// Retries end one timeout after the first try that found the row locked. The caller then gets the last result,
-    /// which may be a row with the outcome `locked`.
+    /// While another transaction is in the way, the call is retried for the server's [limit](Latency::limit). That is
+    /// one timeout, or more on a slow server, where the other transaction's commit is slow too. The caller then gets the
+    /// last result, which may be a row with the outcome `locked`.
+    ///
+    /// An acquire gets `locked` after one timeout even on a slow server. Its caller repeats it until the `wait` ends, so
+    /// retrying for longer here would only overrun that wait.
     pub(super) async fn call(
         &self,
         lane: Lane<'_>,
@@ -155,8 +159,11 @@ impl Connection {
             let rules = BatchRules { may_wait, max_batch, is_repeated: tries > 1 };
             let sent = self.sender.send(lane, Request::Call(call.clone(), rules)).await;
             let Sent { at, reply } = sent.map_err(StoreError::from)?;
-            let has_time =
-                blocked_since.is_none_or(|since| now() - since < self.progress().latency.limit());
+            let has_time = blocked_since.is_none_or(|since| {
+                let latency = &self.progress().latency;
+                let caller_repeats = matches!(call, Call::Acquire(_)) && reply.is_ok();
+                now() - since < if caller_repeats { latency.timeout() } else { latency.limit() }
+            });
             match reply {
                 Ok(mut rows) => {
                     let row = rows.pop().ok_or_else(|| self.distrust("no row"))?;

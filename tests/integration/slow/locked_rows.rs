@@ -1,0 +1,82 @@
+//! Calls whose row in PostgreSQL is locked by another transaction, before or after the server is slow or down.
+
+use std::time::Instant;
+
+use harness::{Mode, Postgres, Proxy};
+use lock_runtime::{LockGuard, LockManager};
+use tokio::time::{sleep, timeout};
+use tokio_postgres::Client;
+
+use crate::postgres::{client, url_through};
+use crate::support::{LONG_TTL, PATIENCE, TIMEOUT, ms, take_turn};
+
+/// Takes the lock `k`, and locks its row in a transaction that stays open on the returned connection.
+async fn lock_row(server: &Postgres, locks: &LockManager) -> (LockGuard, Client) {
+    let held = locks.lock("k").ttl(LONG_TTL).wait(PATIENCE).await.unwrap();
+    let other = client(&server.url()).await;
+    other.batch_execute("BEGIN; SELECT FROM lock_runtime.lease FOR UPDATE").await.unwrap();
+    (held, other)
+}
+
+/// Raises the limit for a reply to eight timeouts. After two stalls, it stays there although replies are quick again.
+async fn stall_twice(proxy: &Proxy, locks: &LockManager) {
+    for key in ["first", "second"] {
+        proxy.to_server(Mode::Hold);
+        let resume = async {
+            sleep(TIMEOUT * 4).await;
+            proxy.to_server(Mode::Pass);
+        };
+        tokio::join!(take_turn(locks.lock(key).wait_forever()), resume);
+    }
+}
+
+#[tokio::test]
+async fn reports_a_locked_row_as_busy_soon_after_stalls() {
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let _locked = lock_row(&server, &locks).await;
+    stall_twice(&proxy, &locks).await;
+
+    let began = Instant::now();
+    let error = locks.lock("k").wait(ms(100)).await.unwrap_err();
+
+    assert!(error.is_busy(), "{error}");
+    assert!(began.elapsed() < TIMEOUT * 5, "the call took {:?}", began.elapsed());
+}
+
+/// The open transaction stands for another client's slow commit.
+#[tokio::test]
+async fn retries_a_release_for_longer_after_stalls() {
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let (held, other) = lock_row(&server, &locks).await;
+    stall_twice(&proxy, &locks).await;
+
+    let release = tokio::spawn(held.release());
+    sleep(TIMEOUT * 3).await;
+    other.batch_execute("COMMIT").await.unwrap();
+
+    release.await.unwrap().unwrap();
+}
+
+/// The call cannot join the queue while the row is locked. The server replies all that time, so it is not down.
+#[tokio::test]
+async fn outlasts_a_short_outage_after_waiting_for_a_row() {
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let (held, other) = lock_row(&server, &locks).await;
+    let call = tokio::spawn(locks.lock("k").wait_forever().into_future());
+    sleep(TIMEOUT * 6).await; // longer than the outage limit
+
+    proxy.refuse();
+    proxy.cut();
+    sleep(TIMEOUT).await;
+    proxy.accept();
+
+    other.batch_execute("COMMIT").await.unwrap();
+    drop(held);
+    drop(timeout(PATIENCE, call).await.unwrap().unwrap().unwrap());
+}
