@@ -1,4 +1,4 @@
-//! Calls whose row in PostgreSQL is locked by another transaction, before or after the server is slow or down.
+//! Calls that find their PostgreSQL row locked by another transaction, after a slow period or before a short outage.
 
 use std::time::Instant;
 
@@ -18,7 +18,8 @@ async fn lock_row(server: &Postgres, locks: &LockManager) -> (LockGuard, Client)
     (held, other)
 }
 
-/// Raises the limit for a reply to eight timeouts. After two stalls, it stays there although replies are quick again.
+/// Raises the limit for a reply to about eight timeouts. After one stall, the next quick reply would reset the limit.
+/// After two, it stays raised for ten timeouts.
 async fn stall_twice(proxy: &Proxy, locks: &LockManager) {
     for key in ["first", "second"] {
         proxy.to_server(Mode::Hold);
@@ -41,6 +42,27 @@ async fn reports_a_locked_row_as_busy_soon_after_stalls() {
     let began = Instant::now();
     let error = locks.lock("k").wait(ms(100)).await.unwrap_err();
 
+    assert!(error.is_busy(), "{error}");
+    assert!(began.elapsed() < TIMEOUT * 5, "the call took {:?}", began.elapsed());
+}
+
+/// Before it reports `Busy`, the call awaits the release of its unanswered attempt, which finds the row locked too.
+#[tokio::test]
+async fn ends_a_wait_in_time_although_its_cleanup_is_blocked() {
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let _locked = lock_row(&server, &locks).await;
+    stall_twice(&proxy, &locks).await;
+
+    let (began, request) = (Instant::now(), proxy.until_sent("acquire_all"));
+    proxy.to_client(Mode::Hold);
+    let call = tokio::spawn(locks.lock("k").wait(TIMEOUT).into_future());
+    request.await;
+    proxy.cut();
+    proxy.to_client(Mode::Pass);
+
+    let error = call.await.unwrap().unwrap_err();
     assert!(error.is_busy(), "{error}");
     assert!(began.elapsed() < TIMEOUT * 5, "the call took {:?}", began.elapsed());
 }

@@ -78,9 +78,10 @@ pub(super) async fn take(
             "queued" => claim.note_reply(),
             // `Connection::call` has already retried for a timeout, so this loop does not spin.
             "locked" if waiter.may_queue(Instant::now()) => {
-                // The row may stay locked for a long time, which must not count as an outage. Both `Again` and
-                // `note_reply` record that the server has replied. But `note_reply` also marks the claim as queued, so
-                // a claim without a position would get a waiter's extra time, and a needless release.
+                // The server is replying, so the time on a locked row must not count as an outage. A queued claim
+                // records the reply and keeps its token, because a new token would cost it its position. Any other
+                // claim returns `Again`: `note_reply` would mark it as queued, which gives it a waiter's extra time,
+                // and a needless release if it fails.
                 if !claim.has_waited() {
                     return Ok(Acquired::Again);
                 }

@@ -105,6 +105,12 @@ impl Call {
         matches!(self, Self::Acquire(_))
     }
 
+    /// Whether the call belongs to an attempt to take a lock: the acquire itself, or the release that cleans up after it.
+    pub(super) fn is_part_of_attempt(&self) -> bool {
+        self.is_acquire()
+            || matches!(self, Self::Release(Release { standing: Standing::Abandoned, .. }))
+    }
+
     /// Whether the call needs a statement of its own. A forced release uses the token of another client, which may
     /// be releasing at the same moment. Within one batch, their replies could not be told apart.
     pub(super) fn must_run_alone(&self) -> bool {

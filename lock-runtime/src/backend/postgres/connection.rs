@@ -138,12 +138,13 @@ impl Connection {
 
     /// Sends a call, and returns its row.
     ///
-    /// While another transaction is in the way, the call is retried for the server's [limit](Latency::limit). That is
-    /// one timeout, or more on a slow server, where the other transaction's commit is slow too. The caller then gets the
-    /// last result, which may be a row with the outcome `locked`.
+    /// If another transaction blocks the call, retries continue until [`Latency::limit`] has passed since the first
+    /// blocked try. That is one timeout, or more on a slow server, where the other transaction's commit is slow too. The
+    /// caller then gets the last result, which may be a row with the outcome `locked`.
     ///
-    /// An acquire gets `locked` after one timeout even on a slow server. Its caller repeats it until the `wait` ends, so
-    /// retrying for longer here would only overrun that wait.
+    /// For an acquire and its cleanup, the outcome `locked` is returned after one timeout even on a slow server.
+    /// Retrying for longer here would overrun the `wait`, and their callers repeat them as needed. A conflict still gets
+    /// the full limit, because it would count as a failure of the store.
     pub(super) async fn call(
         &self,
         lane: Lane<'_>,
@@ -161,8 +162,8 @@ impl Connection {
             let Sent { at, reply } = sent.map_err(StoreError::from)?;
             let has_time = blocked_since.is_none_or(|since| {
                 let latency = &self.progress().latency;
-                let caller_repeats = matches!(call, Call::Acquire(_)) && reply.is_ok();
-                now() - since < if caller_repeats { latency.timeout() } else { latency.limit() }
+                let ends_early = call.is_part_of_attempt() && reply.is_ok();
+                now() - since < if ends_early { latency.timeout() } else { latency.limit() }
             });
             match reply {
                 Ok(mut rows) => {
