@@ -40,8 +40,8 @@ pub(crate) struct Patience {
     /// When the current outage began; set by [`note_failure`]. Without it, each retry could wait for the whole outage
     /// limit again.
     failing_since: Cell<Option<Instant>>,
-    /// When a queued call's extra time ends, or has ended, in the present silence. [`note_silence`] sets it, and a poll
-    /// that is served clears it.
+    /// The end of a queued call's extra time in the current silence; it may be in the past. Set by [`note_silence`], and
+    /// cleared by [`note_reply`].
     grace_end: Cell<Option<Instant>>,
     /// The last server that has kept the caller waiting.
     server: RefCell<Option<Arc<dyn SlowServer>>>,
@@ -115,8 +115,9 @@ pub(crate) fn allowance() -> Duration {
 /// the latest. Otherwise, a call that has waited for most of its limit would wait for the whole limit again when the
 /// connection breaks, or when the server replies with an error.
 ///
-/// A call that is not queued needs no such record, because its outage counts from the start of the call. The record
-/// would also do harm: a lookup does not clear it, so one late lookup would shorten the limit of a later request.
+/// For a call that is not queued, this does nothing: its outage counts from the start of the call, or from the store's
+/// last `Again`. Setting `grace_end` would be wrong, because the reply to a lookup does not clear it. After one slow
+/// lookup, the next failure would count as an outage that began during that lookup.
 pub(crate) fn note_silence(since: Instant) {
     let _ = PATIENCE.try_with(|patience| {
         let grace = patience.grace.get();

@@ -60,7 +60,8 @@ async fn fails_a_waiter_soon_when_zookeeper_falls_silent() {
     let _held = near.lock("queue").await.unwrap();
     let waiter = tokio::spawn(locks.lock("queue").ttl(LONG_TTL).wait_forever().into_future());
     wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
-    sleep(ms(500)).await; // for its watch, because a request without a reply would end the wait too
+    // Let the waiter set its watch. Otherwise, that request would get no reply, and the test would pass for that reason.
+    sleep(ms(500)).await;
 
     proxy.both_ways(Mode::Lose);
 

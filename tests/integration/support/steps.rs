@@ -15,7 +15,8 @@ pub(crate) async fn wait_until(what: &str, condition: impl AsyncFnMut() -> bool)
 }
 
 /// Waits until the watchdog of the only manager has connected. Only a later loss of that connection makes it renew all
-/// leases at once. The manager must have no waiters, because their connection stays subscribed.
+/// leases at once. The manager must have no waiters: their connection stays subscribed, and this function would mistake
+/// that for an unfinished handshake.
 pub(crate) async fn wait_until_watched(server: &Server) {
     let mut redis = server.connection().await;
     wait_until("the watchdog has connected", async || {
@@ -27,10 +28,10 @@ pub(crate) async fn wait_until_watched(server: &Server) {
     .await;
 }
 
-/// Makes the server close the connections of all clients except `redis`. Replicas stay connected.
+/// Closes all client connections except the one passed in. Replicas stay connected.
 ///
-/// `CLIENT KILL TYPE normal` alone would miss a new connection, because it spares subscribers, and the handshake
-/// subscribes for a moment. The transaction keeps a connection from changing its type between the two commands.
+/// `CLIENT KILL TYPE normal` spares subscribers, so it can miss a new connection, whose handshake subscribes for a
+/// moment. The transaction keeps a connection from changing its type between the two commands.
 pub(crate) async fn kill_clients(redis: &mut MultiplexedConnection) {
     let mut kills = redis::pipe();
     for client_type in ["normal", "pubsub"] {
