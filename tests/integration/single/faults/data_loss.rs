@@ -10,7 +10,8 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    LONG, RENEWED_TTL, SHORTLY, connect_with_timeout, ms, occupy, pttl, setup, wait_until_watched,
+    LONG, RENEWED_TTL, SHORTLY, clients, connect_with_timeout, ms, occupy, pttl, setup,
+    wait_until_watched,
 };
 
 /// Checks that the reply to a renewal reports the loss, and not the deadline of the lease.
@@ -64,9 +65,11 @@ async fn loses_locks_that_were_not_persisted_in_a_crash() {
 
 #[tokio::test]
 async fn reports_a_loss_at_once_when_the_server_is_back() {
-    let (mut server, locks, _) = setup().await;
+    let (mut server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").ttl(LONG).await.unwrap();
-    wait_until_watched(&server).await;
+    let both = "the connection for renewals is there, too";
+    eventually(both, SHORTLY, async || clients(&mut redis).await.len() == 2).await;
+    wait_until_watched(&server).await; // the count above includes a connection that is still in its handshake
     server.restart().await;
     assert_loss_is_reported(&guard).await;
 }

@@ -37,7 +37,10 @@ async fn stops_a_holder_after_a_restart_with_resp2() {
     for endpoint in with_resp2(&server) {
         let locks = LockManager::connect(endpoint).await.unwrap();
         let guard = locks.lock("k").ttl(LONG).await.unwrap();
-        wait_until_watched(&server).await;
+        let mut redis = server.connection().await;
+        let both = async || clients(&mut redis).await.len() == 2;
+        eventually("the connection for renewals is there, too", SHORTLY, both).await;
+        wait_until_watched(&server).await; // the count above includes a connection that is still in its handshake
         server.restart().await;
         assert_eq!(timeout(SHORTLY, guard.lost()).await, Ok(LossCause::Taken));
     }
@@ -80,6 +83,7 @@ async fn keeps_the_first_lease_after_a_black_hole() {
     let locks = LockManager::builder().timeout(LONG).connect(proxy.url()).await.unwrap();
     let guard = locks.lock("first").ttl(EXPIRING_TTL).await.unwrap();
     proxy.redirect_to(hole.local_addr().unwrap());
+    // Not `CLIENT KILL TYPE normal`, which would spare the watchdog's connection while its handshake is subscribed.
     proxy.cut();
     assert_eq!(guard.lost().await, LossCause::Expired);
 
