@@ -10,6 +10,14 @@ use tokio_postgres::Client;
 use crate::postgres::{client, url_through};
 use crate::support::{LONG_TTL, PATIENCE, TIMEOUT, ms, take_turn};
 
+/// Starts a server, and connects a manager through a proxy. It keeps the default timeout, in which these tests count.
+async fn setup() -> (Postgres, Proxy, LockManager) {
+    let server = Postgres::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    (server, proxy, locks)
+}
+
 /// Takes the lock `k`, and locks its row in a transaction that stays open on the returned connection.
 async fn lock_row(server: &Postgres, locks: &LockManager) -> (LockGuard, Client) {
     let held = locks.lock("k").ttl(LONG_TTL).wait(PATIENCE).await.unwrap();
@@ -31,11 +39,10 @@ async fn stall_twice(proxy: &Proxy, locks: &LockManager) {
     }
 }
 
+/// The call should take one timeout. If it were retried for the raised limit, it would take eight.
 #[tokio::test]
 async fn reports_a_locked_row_as_busy_soon_after_stalls() {
-    let server = Postgres::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let (server, proxy, locks) = setup().await;
     let _locked = lock_row(&server, &locks).await;
     stall_twice(&proxy, &locks).await;
 
@@ -49,9 +56,7 @@ async fn reports_a_locked_row_as_busy_soon_after_stalls() {
 /// Before it reports `Busy`, the call awaits the release of its unanswered attempt, which finds the row locked too.
 #[tokio::test]
 async fn ends_a_wait_in_time_although_its_cleanup_is_blocked() {
-    let server = Postgres::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let (server, proxy, locks) = setup().await;
     let _locked = lock_row(&server, &locks).await;
     stall_twice(&proxy, &locks).await;
 
@@ -67,12 +72,11 @@ async fn ends_a_wait_in_time_although_its_cleanup_is_blocked() {
     assert!(began.elapsed() < TIMEOUT * 5, "the call took {:?}", began.elapsed());
 }
 
-/// The open transaction stands for another client's slow commit.
+/// The open transaction stands for another client's slow commit. It lasts for three more timeouts, so a release that
+/// gave up after one would fail.
 #[tokio::test]
 async fn retries_a_release_for_longer_after_stalls() {
-    let server = Postgres::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let (server, proxy, locks) = setup().await;
     let (held, other) = lock_row(&server, &locks).await;
     stall_twice(&proxy, &locks).await;
 
@@ -86,9 +90,7 @@ async fn retries_a_release_for_longer_after_stalls() {
 /// The call cannot join the queue while the row is locked. The server replies all that time, so it is not down.
 #[tokio::test]
 async fn outlasts_a_short_outage_after_waiting_for_a_row() {
-    let server = Postgres::start().await;
-    let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let (server, proxy, locks) = setup().await;
     let (held, other) = lock_row(&server, &locks).await;
     let call = tokio::spawn(locks.lock("k").wait_forever().into_future());
     sleep(TIMEOUT * 6).await; // longer than the outage limit
