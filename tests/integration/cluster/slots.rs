@@ -7,12 +7,13 @@ use std::time::Instant;
 use futures_util::future::join_all;
 use harness::{Cluster, run};
 use lock_runtime::{LockError, LockManager};
+use redis::AsyncTypedCommands;
 use tokio::sync::Mutex;
 
 use super::setup;
 use crate::support::{
     LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, draw_fence, next_renewal, pttl,
-    take_turn, wait_until,
+    take_turn, wait_for_waiters, wait_until,
 };
 
 #[tokio::test]
@@ -53,6 +54,43 @@ async fn releases_locks_while_a_slot_moves() {
     for key in ["{k}1", "{k}2"] {
         assert!(locks.holder(key).await.unwrap().is_none(), "{key}");
     }
+}
+
+/// The old node runs the release script only if it has all the keys, which include the counter of the fence. The
+/// hand-over then empties the queue, and the node refuses any further command for its keys.
+#[tokio::test]
+async fn hands_over_to_the_last_waiter_while_a_slot_moves() {
+    let (cluster, locks, from) = setup().await;
+    let to = (from + 1) % 3;
+    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
+    let fence = guard.fence();
+    let waiter = tokio::spawn(locks.lock("k").fenced().wait(PATIENCE).into_future());
+    wait_for_waiters(&mut cluster.nodes()[from].connection().await, "k", 1).await;
+
+    cluster.begin_move("k", from, to).await;
+    guard.release().await.unwrap();
+
+    cluster.move_keys("k", from, to).await;
+    cluster.end_move("k", from, to).await;
+    assert!(waiter.await.unwrap().unwrap().fence() > fence);
+}
+
+/// The release empties the queue by removing the dead waiter, before it has deleted the lock.
+#[tokio::test]
+async fn releases_past_a_dead_waiter_while_a_slot_moves() {
+    let (cluster, locks, from) = setup().await;
+    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
+    let mut redis = cluster.nodes()[from].connection().await;
+    // A crashed waiter leaves its position, its expired entry, and the mark on the lock.
+    let dead = format!("w1{}-{}", "a".repeat(12), "b".repeat(32));
+    redis.zadd("{k}:queue", &dead, 1).await.unwrap();
+    redis.hset("{k}:waiting", &dead, "1 30000 0 ").await.unwrap();
+    redis.append("k", "!").await.unwrap();
+
+    cluster.begin_move("k", from, (from + 1) % 3).await;
+    guard.release().await.unwrap();
+
+    take_turn(locks.lock("k")).await;
 }
 
 /// The value is lost, because it needs a second key. The work must not run again.

@@ -15,11 +15,13 @@
 //! A script takes only the files that it needs, because Lua runs every function definition at every call. Comments cost
 //! nothing there: a connection sends the text once, and from then on only its hash.
 //!
-//! Three properties of Redis shape all scripts:
+//! Four properties of Redis shape all scripts:
 //!
 //! - A script is atomic, but a failed one is not rolled back. So whatever can fail comes before the lock is written.
 //! - A server that is out of memory refuses a growing write only if it is the first write of the script. A script that
 //!   has to work then, such as a release, begins with a write that is always allowed.
+//! - While a cluster moves a slot, the old node refuses commands for absent keys. That includes a set or a hash whose
+//!   last element the script itself has just removed.
 //! - Old and new processes run their own scripts on the same keys, so the stored formats cannot change.
 //!
 //! `tests/model` runs these texts, and replaces pieces of them to check that it notices mistakes. If you change such a

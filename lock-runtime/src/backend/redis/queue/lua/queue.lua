@@ -137,7 +137,9 @@ end
 -- Deletes a lock that no client waits for. The notes go too: the run of hand-overs has ended, and they would keep the
 -- hash alive for a minute.
 local function free(lock, waiting, token)
-  if is_own_hash(waiting, redis.call('PTTL', waiting), token) then
+  -- While a cluster moves the slot, `PTTL` fails if this script has emptied the hash. The lock must still be deleted.
+  local kept_for = tonumber(redis.pcall('PTTL', waiting))
+  if kept_for and is_own_hash(waiting, kept_for, token) then
     redis.call('HDEL', waiting, 'since', 'others', 'turn')
   end
   return redis.call('DEL', lock)
