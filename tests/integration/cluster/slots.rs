@@ -1,6 +1,7 @@
 //! Moves of slots between nodes.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
@@ -91,6 +92,35 @@ async fn releases_past_a_dead_waiter_while_a_slot_moves() {
     guard.release().await.unwrap();
 
     take_turn(locks.lock("k")).await;
+}
+
+/// The old node would not let the release create the set of members again, had it deleted the set with the last member.
+#[tokio::test]
+async fn admits_a_waiter_after_the_last_member_while_a_slot_moves() {
+    let (cluster, locks, from) = setup().await;
+    let to = (from + 1) % 3;
+    take_turn(locks.lock("k").fenced()).await; // creates the counter
+    let permit = || locks.lock("k").permits(2).ttl(LONG_TTL);
+    let (last, crashed) = (permit().await.unwrap(), permit().await.unwrap());
+    let mut waiter = pin!(permit().wait(PATIENCE).into_future());
+    let mut redis = cluster.nodes()[from].connection().await;
+    // The waiter is not spawned, so it cannot poll and take the crashed member's place before the release.
+    tokio::select! {
+        result = &mut waiter => panic!("the call did not wait: {result:?}"),
+        () = wait_for_waiters(&mut redis, "k", 1) => {}
+    }
+
+    cluster.begin_move("k", from, to).await;
+    // The score of a member is the end of its lease.
+    let sets = redis.keys("lock-runtime:members:*").await.unwrap();
+    let member = format!("w1{}", crashed.lease().token().unwrap());
+    let added = redis.zadd(&sets[0], member, 1).await.unwrap();
+    assert_eq!(added, 0, "the member whose lease should end is not in the set");
+    last.release().await.unwrap();
+
+    cluster.move_keys("k", from, to).await;
+    cluster.end_move("k", from, to).await;
+    waiter.await.unwrap().release().await.unwrap();
 }
 
 /// The value is lost, because it needs a second key. The work must not run again.

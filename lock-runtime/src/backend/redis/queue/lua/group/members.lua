@@ -13,9 +13,10 @@
 -- The rank of the middle element is therefore the number of members, and its two neighbours are the smallest limit and
 -- the earliest deadline. Two commands read all that an admission needs, however large the group is.
 
--- Returns a group without members, which stands for a free lock.
-local function empty_group(members)
-  return {members = members, size = 0, smallest = math.huge, earliest = math.huge}
+-- Returns a group without members, which stands for a free lock. `token` is that of the previous group, if it is still
+-- in the set.
+local function empty_group(members, token)
+  return {members = members, token = token, size = 0, smallest = math.huge, earliest = math.huge}
 end
 
 -- Removes the members whose leases are over, and returns the group. `holder` is the token in the lock's value, if its
@@ -43,20 +44,29 @@ local function read_group(members, holder, now)
     redis.call('ZREM', members, unpack(over))
     size = size - #over / 2
   end
+  -- The last member has gone. The set stays for the next one, because while a cluster moves the slot, a script cannot
+  -- create a key again that it has deleted.
+  if size then
+    return empty_group(members, holder)
+  end
   -- What is left of the set is stale. Even a `DEL` of nothing counts as a write, and after one, a server that is out of
   -- memory would accept a new member. So look first.
   if redis.call('EXISTS', members) == 1 then
     redis.call('DEL', members)
   end
-  return size and empty_group(members) or nil
+  return nil
 end
 
 -- Adds a member, or moves its deadline. The first member gives the group a new token, so that what is left of an
 -- earlier group never counts for this one.
 local function add_member(group, token, limit, deadline)
   if group.size == 0 then
+    local previous = group.token
     group.token = GROUP .. string.sub(redis.sha1hex(token .. deadline), 1, 32)
     redis.call('ZADD', group.members, '0', 'group ' .. group.token)
+    if previous and previous ~= group.token then
+      redis.call('ZREM', group.members, 'group ' .. previous)
+    end
   end
   -- `ZADD` counts new elements: two for a new member, and none for a known one.
   group.size = group.size + redis.call('ZADD', group.members, -limit, 'limit ' .. token, deadline, token) / 2

@@ -45,6 +45,9 @@ end
 
 -- Step 3.
 local first, first_limit = admit(KEYS, group, now, nil, inbox)
+if group.size == 0 and group.token then
+  redis.call('DEL', members) -- `read_group` has kept the set, but no waiter was admitted
+end
 if group.size > 0 then
   local left = write_group(lock, group, first, now)
   -- The remaining members may be dead, with leases that end before the waiter's next poll. A plain waiter needs the
