@@ -57,8 +57,8 @@ async fn releases_locks_while_a_slot_moves() {
     }
 }
 
-/// The old node runs the release script only if it has all the keys, which include the counter of the fence. The
-/// hand-over then empties the queue, and the node refuses any further command for its keys.
+/// The lock is fenced, because the old node runs the release script only if all its keys exist, including the fence
+/// counter. The hand-over then empties the queue, so the node refuses further commands on the queue's keys.
 #[tokio::test]
 async fn hands_over_to_the_last_waiter_while_a_slot_moves() {
     let (cluster, locks, from) = setup().await;
@@ -94,7 +94,7 @@ async fn releases_past_a_dead_waiter_while_a_slot_moves() {
     take_turn(locks.lock("k")).await;
 }
 
-/// The old node would not let the release create the set of members again, had it deleted the set with the last member.
+/// The release must keep the set when it removes the last member. During the move, it could not recreate the set.
 #[tokio::test]
 async fn admits_a_waiter_after_the_last_member_while_a_slot_moves() {
     let (cluster, locks, from) = setup().await;
@@ -111,7 +111,7 @@ async fn admits_a_waiter_after_the_last_member_while_a_slot_moves() {
     }
 
     cluster.begin_move("k", from, to).await;
-    // The score of a member is the end of its lease.
+    // End the crashed member's lease by setting its score, which is its deadline, to a time in the past.
     let sets = redis.keys("lock-runtime:members:*").await.unwrap();
     let member = format!("w1{}", crashed.lease().token().unwrap());
     let added = redis.zadd(&sets[0], member, 1).await.unwrap();

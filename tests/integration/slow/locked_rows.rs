@@ -10,7 +10,8 @@ use tokio_postgres::Client;
 use crate::postgres::{client, url_through};
 use crate::support::{LONG_TTL, PATIENCE, TIMEOUT, ms, take_turn};
 
-/// Starts a server, and connects a manager through a proxy. It keeps the default timeout, in which these tests count.
+/// Starts a server, and connects a manager through a proxy. The manager uses the default timeout, because these tests
+/// measure time in multiples of `TIMEOUT`.
 async fn setup() -> (Postgres, Proxy, LockManager) {
     let server = Postgres::start().await;
     let proxy = Proxy::start(server.addr());
@@ -39,7 +40,7 @@ async fn stall_twice(proxy: &Proxy, locks: &LockManager) {
     }
 }
 
-/// The call should take one timeout. If it were retried for the raised limit, it would take eight.
+/// The call should take one timeout. If it kept retrying up to the limit that the stalls have raised, it would take eight.
 #[tokio::test]
 async fn reports_a_locked_row_as_busy_soon_after_stalls() {
     let (server, proxy, locks) = setup().await;
@@ -72,8 +73,8 @@ async fn ends_a_wait_in_time_although_its_cleanup_is_blocked() {
     assert!(began.elapsed() < TIMEOUT * 5, "the call took {:?}", began.elapsed());
 }
 
-/// The open transaction stands for another client's slow commit. It lasts for three more timeouts, so a release that
-/// gave up after one would fail.
+/// The open transaction stands for another client's slow commit. It stays open for three timeouts after the release
+/// starts, so a release that gave up after one would fail.
 #[tokio::test]
 async fn retries_a_release_for_longer_after_stalls() {
     let (server, proxy, locks) = setup().await;

@@ -69,7 +69,7 @@ async fn reports_a_loss_at_once_when_the_server_is_back() {
     let guard = locks.lock("k").ttl(LONG).await.unwrap();
     let both = "the connection for renewals is there, too";
     eventually(both, SHORTLY, async || clients(&mut redis).await.len() == 2).await;
-    wait_until_watched(&server).await; // the count above includes a connection that is still in its handshake
+    wait_until_watched(&server).await; // the second connection may not have finished its handshake yet
     server.restart().await;
     assert_loss_is_reported(&guard).await;
 }

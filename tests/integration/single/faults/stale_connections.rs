@@ -40,7 +40,7 @@ async fn stops_a_holder_after_a_restart_with_resp2() {
         let mut redis = server.connection().await;
         let both = async || clients(&mut redis).await.len() == 2;
         eventually("the connection for renewals is there, too", SHORTLY, both).await;
-        wait_until_watched(&server).await; // the count above includes a connection that is still in its handshake
+        wait_until_watched(&server).await; // the second connection may not have finished its handshake yet
         server.restart().await;
         assert_eq!(timeout(SHORTLY, guard.lost()).await, Ok(LossCause::Taken));
     }
@@ -83,7 +83,7 @@ async fn keeps_the_first_lease_after_a_black_hole() {
     let locks = LockManager::builder().timeout(LONG).connect(proxy.url()).await.unwrap();
     let guard = locks.lock("first").ttl(EXPIRING_TTL).await.unwrap();
     proxy.redirect_to(hole.local_addr().unwrap());
-    // Not `CLIENT KILL TYPE normal`, which would spare the watchdog's connection while its handshake is subscribed.
+    // `CLIENT KILL TYPE normal` could miss the watchdog's connection, which subscribes during its handshake.
     proxy.cut();
     assert_eq!(guard.lost().await, LossCause::Expired);
 

@@ -107,8 +107,8 @@ hand_over(KEYS, first, not first.is_last, now_us, epoch, floor)
 if not since or since > now then
   redis.pcall('HSET', waiting, 'since', now)
   -- The hash may have vanished with its last entry, and then the note has just created it without an expiry. The queue
-  -- gets the same expiry, because `join` judges both keys by that of the hash. While a cluster moves the slot, it
-  -- refuses a key that the hand-over has emptied. Such a key needs no expiry, so that error is ignored.
+  -- gets the same expiry, because `join` judges both keys by that of the hash. While a cluster moves the slot,
+  -- `PEXPIRE` fails on a key that the hand-over has emptied. That key no longer exists, so the error is ignored.
   redis.pcall('PEXPIRE', waiting, KEEP_QUEUE)
   redis.pcall('PEXPIRE', queue, KEEP_QUEUE)
 end

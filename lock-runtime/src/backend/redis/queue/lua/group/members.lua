@@ -13,8 +13,8 @@
 -- The rank of the middle element is therefore the number of members, and its two neighbours are the smallest limit and
 -- the earliest deadline. Two commands read all that an admission needs, however large the group is.
 
--- Returns a group without members, which stands for a free lock. `token` is that of the previous group, if it is still
--- in the set.
+-- Returns a group without members, which stands for a free lock. `token` is the previous group's token, if the set
+-- still contains it. `add_member` needs it to remove that element.
 local function empty_group(members, token)
   return {members = members, token = token, size = 0, smallest = math.huge, earliest = math.huge}
 end
@@ -44,8 +44,8 @@ local function read_group(members, holder, now)
     redis.call('ZREM', members, unpack(over))
     size = size - #over / 2
   end
-  -- The last member has gone. The set stays for the next one, because while a cluster moves the slot, a script cannot
-  -- create a key again that it has deleted.
+  -- The last member has gone. Keep the set, because this script may still admit a member, and while a cluster moves the
+  -- slot, it could not recreate the key. A release that admits nobody deletes the set. Other scripts let it expire.
   if size then
     return empty_group(members, holder)
   end
