@@ -1,5 +1,6 @@
 //! Locks in a cluster.
 
+mod emptied_keys;
 mod failover;
 mod locks;
 mod scripts;

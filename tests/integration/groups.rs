@@ -10,9 +10,6 @@ use tokio::task::JoinHandle;
 
 use crate::support::{LONG_TTL, PATIENCE, wait_until};
 
-/// The members of the lock `k`.
-const MEMBERS: &str = "lock-runtime:members:{25578}:k";
-
 fn reader(locks: &LockManager) -> LockRequest {
     locks.lock("k").ttl(LONG_TTL).shared()
 }

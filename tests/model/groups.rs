@@ -80,7 +80,8 @@ async fn finds_members_that_count_for_another_value() {
 
 #[tokio::test]
 async fn finds_an_evicted_set_that_counts_as_empty() {
-    let mistake = ("if size then", "if holder and string.sub(holder, 1, 15) == GROUP then");
+    let mistake =
+        ("return size and empty", "return holder and string.sub(holder, 1, 15) == GROUP and empty");
     assert_breaks(COMPANY, world(permits(), Some(Fault::Evict("members")), &[mistake]).await);
 }
 

@@ -1,20 +1,18 @@
 //! Moves of slots between nodes.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use futures_util::future::join_all;
 use harness::{Cluster, run};
 use lock_runtime::{LockError, LockManager};
-use redis::AsyncTypedCommands;
 use tokio::sync::Mutex;
 
 use super::setup;
 use crate::support::{
     LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, draw_fence, next_renewal, pttl,
-    take_turn, wait_for_waiters, wait_until,
+    take_turn, wait_until,
 };
 
 #[tokio::test]
@@ -55,72 +53,6 @@ async fn releases_locks_while_a_slot_moves() {
     for key in ["{k}1", "{k}2"] {
         assert!(locks.holder(key).await.unwrap().is_none(), "{key}");
     }
-}
-
-/// The lock is fenced, because the old node runs the release script only if all its keys exist, including the fence
-/// counter. The hand-over then empties the queue, so the node refuses further commands on the queue's keys.
-#[tokio::test]
-async fn hands_over_to_the_last_waiter_while_a_slot_moves() {
-    let (cluster, locks, from) = setup().await;
-    let to = (from + 1) % 3;
-    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
-    let fence = guard.fence();
-    let waiter = tokio::spawn(locks.lock("k").fenced().wait(PATIENCE).into_future());
-    wait_for_waiters(&mut cluster.nodes()[from].connection().await, "k", 1).await;
-
-    cluster.begin_move("k", from, to).await;
-    guard.release().await.unwrap();
-
-    cluster.move_keys("k", from, to).await;
-    cluster.end_move("k", from, to).await;
-    assert!(waiter.await.unwrap().unwrap().fence() > fence);
-}
-
-/// The release empties the queue by removing the dead waiter, before it has deleted the lock.
-#[tokio::test]
-async fn releases_past_a_dead_waiter_while_a_slot_moves() {
-    let (cluster, locks, from) = setup().await;
-    let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
-    let mut redis = cluster.nodes()[from].connection().await;
-    // A crashed waiter leaves its position, its expired entry, and the mark on the lock.
-    let dead = format!("w1{}-{}", "a".repeat(12), "b".repeat(32));
-    redis.zadd("{k}:queue", &dead, 1).await.unwrap();
-    redis.hset("{k}:waiting", &dead, "1 30000 0 ").await.unwrap();
-    redis.append("k", "!").await.unwrap();
-
-    cluster.begin_move("k", from, (from + 1) % 3).await;
-    guard.release().await.unwrap();
-
-    take_turn(locks.lock("k")).await;
-}
-
-/// The release must keep the set when it removes the last member. During the move, it could not recreate the set.
-#[tokio::test]
-async fn admits_a_waiter_after_the_last_member_while_a_slot_moves() {
-    let (cluster, locks, from) = setup().await;
-    let to = (from + 1) % 3;
-    take_turn(locks.lock("k").fenced()).await; // creates the counter
-    let permit = || locks.lock("k").permits(2).ttl(LONG_TTL);
-    let (last, crashed) = (permit().await.unwrap(), permit().await.unwrap());
-    let mut waiter = pin!(permit().wait(PATIENCE).into_future());
-    let mut redis = cluster.nodes()[from].connection().await;
-    // The waiter is not spawned, so it cannot poll and take the crashed member's place before the release.
-    tokio::select! {
-        result = &mut waiter => panic!("the call did not wait: {result:?}"),
-        () = wait_for_waiters(&mut redis, "k", 1) => {}
-    }
-
-    cluster.begin_move("k", from, to).await;
-    // End the crashed member's lease by setting its score, which is its deadline, to a time in the past.
-    let sets = redis.keys("lock-runtime:members:*").await.unwrap();
-    let member = format!("w1{}", crashed.lease().token().unwrap());
-    let added = redis.zadd(&sets[0], member, 1).await.unwrap();
-    assert_eq!(added, 0, "the member whose lease should end is not in the set");
-    last.release().await.unwrap();
-
-    cluster.move_keys("k", from, to).await;
-    cluster.end_move("k", from, to).await;
-    waiter.await.unwrap().release().await.unwrap();
 }
 
 /// The value is lost, because it needs a second key. The work must not run again.

@@ -4,10 +4,10 @@ use harness::{Server, run};
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use super::{MEMBERS, enqueue, members, reader};
+use super::{enqueue, members, reader};
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect_restricted, count_keys, kill_clients,
-    ms, next_renewal, permissions, pttl, setup, wait_until_watched,
+    LONG_TTL, MEMBERS, PATIENCE, RENEWED_TTL, assert_fails, connect_restricted, count_keys,
+    kill_clients, ms, next_renewal, permissions, pttl, setup, wait_until_watched,
 };
 
 #[tokio::test]
@@ -135,4 +135,23 @@ async fn renews_members_together_with_plain_holders() {
         timeout(PATIENCE, lost.lost()).await.unwrap();
     }
     assert!(!guards[1].is_lost() && !guards[3].is_lost());
+}
+
+/// Kvrocks lets a key expire in the middle of a script. If the set kept the earlier group's expiry while members are
+/// added, it could lose one that has a grant. A test cannot hit that moment reliably, so this one checks the order.
+#[tokio::test]
+async fn extends_the_set_of_an_earlier_group_before_reusing_it() {
+    let (server, locks, mut redis) = setup().await;
+    let _earlier = reader(&locks).await.unwrap();
+    run(&mut redis, "DEL k").await;
+    let log = server.log();
+
+    let _next = reader(&locks).await.unwrap();
+
+    log.settle().await;
+    let entries = log.entries();
+    let first = |command| {
+        entries.iter().position(|entry| entry.is(command) && entry.args[1] == MEMBERS).unwrap()
+    };
+    assert!(first("PEXPIRE") < first("ZADD"), "{entries:?}");
 }

@@ -5,10 +5,10 @@ use lock_runtime::{LockError, LockManager};
 use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
-use super::{MEMBERS, enqueue, members, reader};
+use super::{enqueue, members, reader};
 use crate::support::{
-    LONG_TTL, PATIENCE, connect, count_keys, last_poll_interval, ms, occupy, setup, take_turn,
-    wait_for_waiters,
+    LONG_TTL, MEMBERS, PATIENCE, connect, count_keys, last_poll_interval, ms, occupy, setup,
+    take_turn, wait_for_waiters,
 };
 
 #[tokio::test]

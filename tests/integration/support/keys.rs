@@ -13,6 +13,12 @@ use super::{LONG, SHORTLY, millis};
 pub(crate) const FENCES: &str = "lock-runtime:fence:";
 /// The fence counter of the lock `k`.
 pub(crate) const FENCE_KEY: &str = "lock-runtime:fence:{25578}";
+/// The queue of the lock `k`.
+pub(crate) const QUEUE: &str = "{k}:queue";
+/// The entries of the waiters for the lock `k`.
+pub(crate) const WAITING: &str = "{k}:waiting";
+/// The members of the lock `k`.
+pub(crate) const MEMBERS: &str = "lock-runtime:members:{25578}:k";
 
 /// Writes the key as a holder in another program would.
 pub(crate) async fn occupy(redis: &mut MultiplexedConnection, key: &str, ttl: Duration) {
@@ -76,6 +82,17 @@ pub(crate) async fn count_keys(redis: &mut MultiplexedConnection) -> usize {
          return count",
     );
     script.arg(FENCES).invoke_async(redis).await.unwrap()
+}
+
+/// Adds the waiters of a process that was killed a moment ago to the queue of the lock `k`.
+pub(crate) async fn add_dead_waiters(redis: &mut MultiplexedConnection, count: usize) {
+    let mut commands = redis::pipe();
+    for place in 1..=count {
+        let word = format!("w10123456789ab-{place:032x}");
+        commands.zadd(QUEUE, &word, place);
+        commands.hset(WAITING, &word, "9999999999999 30000 0 lock-runtime:0123456789ab:0");
+    }
+    commands.expire(QUEUE, 60).expire(WAITING, 60).exec_async(redis).await.unwrap();
 }
 
 /// Waits until this many waiters are queued for `key`.

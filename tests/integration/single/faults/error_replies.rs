@@ -16,8 +16,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_stopped_at_deadline,
-    connect_with_timeout, count_keys, fails_at_once, ms, next_renewal, setup, wait_until_absent,
+    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_fails,
+    assert_stopped_at_deadline, connect_with_timeout, count_keys, fails_at_once, ms, next_renewal,
+    setup, wait_for_waiters, wait_until_absent,
 };
 
 /// Checks a held lock and other calls while a server refuses requests for a while.
@@ -381,4 +382,19 @@ async fn holds_until_the_deadline_without_read_permission() {
     let guard = locks.lock("k").ttl(EXPIRING_TTL).await.unwrap();
     run(&mut redis, "ACL SETUSER app -get").await;
     assert_eq!(guard.lost().await, LossCause::Expired);
+}
+
+/// Without this permission, the hand-over leaves a key that never expires, so the release must not hide the error.
+#[tokio::test]
+async fn reports_a_hand_over_without_permission_to_set_an_expiry() {
+    let (server, others, mut redis) = setup().await;
+    run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
+    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let guard = locks.lock("k").await.unwrap();
+    let _waiter = tokio::spawn(others.lock("k").wait(LONG).into_future());
+    wait_for_waiters(&mut redis, "k", 1).await;
+
+    run(&mut redis, "ACL SETUSER app -pexpire").await;
+
+    assert_fails(guard.release().await, "permissions");
 }

@@ -3,25 +3,11 @@
 use harness::eventually;
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
-use redis::aio::MultiplexedConnection;
 
 use crate::support::{
-    SHORTLY, count_keys, last_poll_interval, pttl, queued_words, setup, wait_for_waiters,
+    QUEUE, SHORTLY, WAITING, add_dead_waiters, count_keys, last_poll_interval, pttl, queued_words,
+    setup, wait_for_waiters,
 };
-
-const QUEUE: &str = "{k}:queue";
-const WAITING: &str = "{k}:waiting";
-
-/// Queues the waiters of a process that was killed a moment ago.
-async fn add_dead_waiters(redis: &mut MultiplexedConnection, count: usize) {
-    let mut commands = redis::pipe();
-    for place in 1..=count {
-        let word = format!("w10123456789ab-{place:032x}");
-        commands.zadd(QUEUE, &word, place);
-        commands.hset(WAITING, &word, "9999999999999 30000 0 lock-runtime:0123456789ab:0");
-    }
-    commands.expire(QUEUE, 60).expire(WAITING, 60).exec_async(redis).await.unwrap();
-}
 
 #[tokio::test]
 async fn hands_over_behind_a_thousand_dead_waiters() {

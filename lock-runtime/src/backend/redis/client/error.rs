@@ -67,7 +67,7 @@ pub(crate) enum Cause {
     Moved(String),
     /// Not executed: the slot is being moved to the node at this address, which executes this command.
     Ask(String),
-    /// Not executed: the keys of the slot are being moved.
+    /// Not executed: the keys of the slot are being moved. `join.lua` also sends this, before it queues the caller.
     TryAgain,
     /// Not executed: the server needs the script in full.
     NoScript,

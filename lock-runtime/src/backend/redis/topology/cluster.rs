@@ -30,8 +30,8 @@ use crate::backoff::Backoff;
 use crate::store::StoreError;
 use crate::sync::lock;
 
-/// The delay after `TRYAGAIN`, which means that only some keys of the request have moved to their new node yet. With
-/// the router's 50 redirections, the rest get about a second.
+/// The delay after `TRYAGAIN`, which means that the slot is moving and the node lacks a key of the request. With
+/// the router's 50 redirections, the move gets about a second to finish.
 const TRY_AGAIN_DELAY: Duration = Duration::from_millis(20);
 /// The shortest time between two refreshes of the slot map. While a node is down, every failed request asks for one.
 const REFRESH_BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));

@@ -51,10 +51,15 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark,
   -- Both keys have to be absent or ours (see "Ownership" in `queue.lua`). Otherwise the application's data is left
   -- alone, and the caller polls without a position.
   local tail = redis.pcall('ZRANGE', queue, '-1', '-1', 'WITHSCORES')
-  if tail.err and not string.find(tail.err, 'WRONGTYPE') then
-    return tail
+  local last, kept_for = tail[1], redis.pcall('PTTL', waiting)
+  local failure = type(kept_for) == 'table' and kept_for.err or tail.err
+  if failure and string.find(failure, 'non local key') then
+    -- This script has emptied one of the keys, and cannot recreate it while a cluster moves the slot. Nothing has been
+    -- written for the caller, so it can repeat the request, just as if the cluster had refused the whole script.
+    return redis.error_reply('TRYAGAIN the queue cannot be created while its slot moves')
+  elseif failure and not string.find(failure, 'WRONGTYPE') then
+    return {err = failure}
   end
-  local last, kept_for = tail[1], redis.call('PTTL', waiting)
   local owns_queue = not tail.err and (not last or is_token(last))
   local is_fresh = last and kept_for >= KEEP_QUEUE - KEEP_AGAIN and kept_for <= KEEP_QUEUE
   local owns_hash = is_fresh or kept_for == -2

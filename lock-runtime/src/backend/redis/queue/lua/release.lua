@@ -104,12 +104,13 @@ end
 -- Step 6.
 hand_over(KEYS, first, not first.is_last, now_us, epoch, floor)
 -- This hand-over begins a run. A time in the future is from a gap that was cut short, or the clock has gone back.
-if not since or since > now then
-  redis.pcall('HSET', waiting, 'since', now)
-  -- The hash may have vanished with its last entry, and then the note has just created it without an expiry. The queue
-  -- gets the same expiry, because `join` judges both keys by that of the hash. While a cluster moves the slot,
-  -- `PEXPIRE` fails on a key that the hand-over has emptied. That key no longer exists, so the error is ignored.
-  redis.pcall('PEXPIRE', waiting, KEEP_QUEUE)
-  redis.pcall('PEXPIRE', queue, KEEP_QUEUE)
+-- While a cluster moves the slot, `HSET` fails if the hand-over has emptied the hash. A later one then sets `since`.
+if (not since or since > now) and tonumber(redis.pcall('HSET', waiting, 'since', now)) then
+  -- If the hand-over emptied the hash, `HSET` has just recreated it without an expiry. A queue that still exists gets
+  -- the same expiry, because `join` reads only the hash's expiry to decide when to renew both.
+  redis.call('PEXPIRE', waiting, KEEP_QUEUE)
+  if not first.is_last then
+    redis.call('PEXPIRE', queue, KEEP_QUEUE)
+  end
 end
 return 1

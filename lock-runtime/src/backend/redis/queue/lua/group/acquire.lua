@@ -37,13 +37,15 @@ elseif not group then
 end
 
 local function leave_queue()
-  redis.call('ZREM', limits, token .. ' ' .. limit)
+  -- While a cluster moves the slot, this fails if the script has emptied `limits`. There is nothing to remove then.
+  redis.pcall('ZREM', limits, token .. ' ' .. limit)
   return leave(queue, waiting, token)
 end
 
 if group then
-  -- Step 2. The caller may have been admitted while it waited, and then only confirms that.
-  local is_admitted = holder == token or redis.call('ZSCORE', members, token)
+  -- Step 2. The caller may have been admitted while it waited, and then only confirms that. If the group is empty,
+  -- any token in the set is left over from an earlier group.
+  local is_admitted = holder == token or group.size > 0 and redis.call('ZSCORE', members, token)
   local first = not is_admitted and admit(KEYS, group, now, token, inbox)
   -- A newcomer never passes a live waiter, even if there is room for it.
   local is_granted = is_admitted or (not first or first.token == token) and has_room(group, limit)
@@ -77,6 +79,7 @@ elseif not waits and leave_queue() and not content then
   -- The caller has left during a gap. The next waiter may be first now, and has to poll soon.
   notify(first_waiter(queue, waiting, now, nil, inbox), ' free ' .. free_in)
 end
+delete_unused_set(members, group)
 
 -- Step 4.
 if not waits then
@@ -86,8 +89,9 @@ local reply = join(KEYS, ARGV, '0', now_us, free_in, content and not holder, hol
 
 -- An error has no position, and position 0 means that the caller is not in the queue.
 local position = reply[4]
-if position and position > 0 then
-  redis.call('ZADD', limits, position, token .. ' ' .. limit)
+-- While a cluster moves the slot, `ZADD` fails if this script has emptied `limits`. Ignore the error, because the
+-- caller is already queued. It counts as a plain waiter until a later poll stores its limit.
+if position and position > 0 and tonumber(redis.pcall('ZADD', limits, position, token .. ' ' .. limit)) then
   redis.call('PEXPIRE', limits, KEEP_QUEUE)
 end
 return reply

@@ -13,10 +13,9 @@
 -- The rank of the middle element is therefore the number of members, and its two neighbours are the smallest limit and
 -- the earliest deadline. Two commands read all that an admission needs, however large the group is.
 
--- Returns a group without members, which stands for a free lock. `token` is the previous group's token, if the set
--- still contains it. `add_member` needs it to remove that element.
-local function empty_group(members, token)
-  return {members = members, token = token, size = 0, smallest = math.huge, earliest = math.huge}
+-- Returns a group without members, which stands for a free lock.
+local function empty_group(members)
+  return {members = members, size = 0, smallest = math.huge, earliest = math.huge}
 end
 
 -- Removes the members whose leases are over, and returns the group. `holder` is the token in the lock's value, if its
@@ -44,29 +43,36 @@ local function read_group(members, holder, now)
     redis.call('ZREM', members, unpack(over))
     size = size - #over / 2
   end
-  -- The last member has gone. Keep the set, because this script may still admit a member, and while a cluster moves the
-  -- slot, it could not recreate the key. A release that admits nobody deletes the set. Other scripts let it expire.
-  if size then
-    return empty_group(members, holder)
-  end
-  -- What is left of the set is stale. Even a `DEL` of nothing counts as a write, and after one, a server that is out of
-  -- memory would accept a new member. So look first.
-  if redis.call('EXISTS', members) == 1 then
+  return size and empty_group(members) or nil
+end
+
+-- Deletes the set of members if `group` is nil or empty. Never call `add_member` afterwards: while a cluster moves the
+-- slot, a script cannot recreate a key that it has deleted.
+local function delete_unused_set(members, group)
+  -- Check first: even `DEL` of an absent key is a write. After a write, a full server would accept a new waiter.
+  if (not group or group.size == 0) and redis.call('EXISTS', members) == 1 then
     redis.call('DEL', members)
   end
-  return nil
 end
 
 -- Adds a member, or moves its deadline. The first member gives the group a new token, so that what is left of an
 -- earlier group never counts for this one.
 local function add_member(group, token, limit, deadline)
   if group.size == 0 then
-    local previous = group.token
     group.token = GROUP .. string.sub(redis.sha1hex(token .. deadline), 1, 32)
-    redis.call('ZADD', group.members, '0', 'group ' .. group.token)
-    if previous and previous ~= group.token then
-      redis.call('ZREM', group.members, 'group ' .. previous)
+    if redis.call('EXISTS', group.members) == 1 then
+      -- The set is left from an earlier group, and may be about to expire. Kvrocks lets that happen in the middle of a
+      -- script, which would lose members that have a grant. `write_group` sets the real expiry.
+      redis.call('PEXPIRE', group.members, '60000')
+      -- Remove the old elements, or they would count as members. Redis deletes an empty set, and the script could not
+      -- recreate it while the slot moves. So insert the group's token with the top score, and pop the rest.
+      redis.call('ZADD', group.members, '+inf', 'group ' .. group.token)
+      local stale = redis.call('ZCARD', group.members) - 1
+      if stale > 0 then
+        redis.call('ZPOPMIN', group.members, stale)
+      end
     end
+    redis.call('ZADD', group.members, '0', 'group ' .. group.token)
   end
   -- `ZADD` counts new elements: two for a new member, and none for a known one.
   group.size = group.size + redis.call('ZADD', group.members, -limit, 'limit ' .. token, deadline, token) / 2

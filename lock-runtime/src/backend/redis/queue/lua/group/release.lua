@@ -33,6 +33,7 @@ local was_held = holder == token or group and deadline and deadline - now >= 0
 -- Step 2. During a gap, no waiter is admitted. The one that is first now has to poll soon.
 local in_gap = not content and poll_in_gap(waiting, now)
 if in_gap then
+  delete_unused_set(members, group)
   notify(first_waiter(queue, waiting, now, nil, inbox), ' free ' .. in_gap)
   return 0
 elseif holder == token or not free_in then
@@ -40,14 +41,13 @@ elseif holder == token or not free_in then
 end
 group = group or convert_to_group(KEYS, holder, free_in, now)
 if not group then
+  delete_unused_set(members, group)
   return 0
 end
 
 -- Step 3.
 local first, first_limit = admit(KEYS, group, now, nil, inbox)
-if group.size == 0 and group.token then
-  redis.call('DEL', members) -- `read_group` has kept the set, but no waiter was admitted
-end
+delete_unused_set(members, group)
 if group.size > 0 then
   local left = write_group(lock, group, first, now)
   -- The remaining members may be dead, with leases that end before the waiter's next poll. A plain waiter needs the

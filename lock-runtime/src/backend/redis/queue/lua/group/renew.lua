@@ -17,6 +17,7 @@ local _, now = clock()
 local holder, _, is_marked = parse_value(content or '')
 local group = read_group(members, lease_left(lock, is_marked) and holder, now)
 if not group or not redis.call('ZSCORE', members, token) then
+  delete_unused_set(members, group)
   return {0}
 end
 -- This removes nothing. A server that is out of memory refuses `ZADD` only as the first write of a script.
