@@ -1,6 +1,7 @@
 //! Local servers that are set up as managed services are.
 
 use std::convert::Infallible;
+use std::pin::pin;
 
 use futures_util::future::join_all;
 use harness::{
@@ -8,12 +9,13 @@ use harness::{
     ZooKeeper, redlock_url, run,
 };
 use lock_runtime::LockManager;
+use redis::AsyncTypedCommands;
 use tokio::time::sleep;
 
 use crate::cluster::start_with_tls;
 use crate::support::{
-    Capture, LONG_TTL, PATIENCE, SHORTLY, assert_fails, connect, ms, occupy, patient, queued_words,
-    rewriting_both, setup, wait_for_waiters, wait_until_absent, warm_up,
+    Capture, LONG_TTL, PATIENCE, SHORTLY, WAITING, assert_fails, connect, drop_at, ms, occupy,
+    patient, queued_words, rewriting_both, setup, wait_for_waiters, wait_until_absent, warm_up,
 };
 
 /// Checks that servers that are announced by address are accepted with a certificate for `localhost`, but only if the
@@ -185,14 +187,19 @@ async fn queues_in_order_and_warns_if_channels_are_sharded() {
     warm_up(&locks).await;
 
     let guard = others.lock("k").await.unwrap();
-    let waiter = tokio::spawn(locks.lock("k").wait(PATIENCE).into_future());
-    wait_for_waiters(&mut redis, "k", 1).await;
+    let mut waiter = pin!(locks.lock("k").wait(PATIENCE).into_future());
+    drop_at(&mut waiter, wait_for_waiters(&mut redis, "k", 1)).await;
     let queued = queued_words(&mut redis, "k").await;
+    // A polling waiter counts as dead after 300 ms without a poll, which a stall of this process could cause. So extend
+    // the time in its entry, and keep the other fields. The waiter is not spawned, or its next poll would undo that.
+    let entry = redis.hget(WAITING, &queued[0]).await.unwrap().unwrap();
+    let (_, fields) = entry.split_once(' ').unwrap();
+    redis.hset(WAITING, &queued[0], format!("9999999999999 {fields}")).await.unwrap();
     guard.release().await.unwrap();
     // A waiter that seems to have no subscriber would have been dropped from the queue.
     let holder: Option<String> = redis::cmd("GET").arg("k").query_async(&mut redis).await.unwrap();
     assert_eq!(holder.as_ref(), queued.first());
-    waiter.await.unwrap().unwrap().release().await.unwrap();
+    waiter.await.unwrap().release().await.unwrap();
     assert_eq!(capture.containing("scripts do not see the subscribers").len(), 1);
 }
 
