@@ -178,7 +178,7 @@ async fn needs_no_cleanup_after_emptying_the_queue_while_a_slot_moves() {
 
     begin_move(&cluster, from).await;
     let error = permit(&caller).wait(TIMEOUT * 2).await.unwrap_err();
-    caller.shutdown().await;
+    caller.shutdown_within(PATIENCE).await;
 
     assert!(error.to_string().contains("is being moved"), "{error}");
     let mut warnings = capture.with_key("k");
