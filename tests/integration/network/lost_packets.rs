@@ -60,10 +60,16 @@ async fn leaves_no_key(url: String, servers: &[Server]) {
     }
 }
 
-/// The other stores reset a connection as soon as it is silent, so nothing more of it may arrive.
+/// Once the manager has given a connection up, nothing more of it may arrive.
 async fn sends_nothing_more(url: String, node: &Node, relay: &Relay) {
     let locks = LockManager::connect(url).await.unwrap();
     fail_a_call(&locks, slice::from_ref(node)).await;
+    // The manager keeps a silent connection for a while. If the network healed before that time is over, the request
+    // could arrive sooner than a replacement, and the connection would rightly stay in use.
+    eventually("the connection is given up", LIMIT, async || {
+        !node.has_packets_on_open_connections()
+    })
+    .await;
     let before = relay.received();
     // The failed call has used the same connection as the one before it.
     let has_key = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).contains(OTHER_KEY);
@@ -72,6 +78,11 @@ async fn sends_nothing_more(url: String, node: &Node, relay: &Relay) {
     let late = relay.received()[connection].len() - before[connection].len();
     assert_eq!(late, 0, "bytes have arrived on a connection that was given up");
     locks.lock(KEY).ttl(TTL).await.unwrap().release().await.unwrap();
+
+    // After a short outage, the request may arrive, but it must not keep the lock for its ttl.
+    fail_a_call(&locks, slice::from_ref(node)).await;
+    heal(&locks, slice::from_ref(node)).await;
+    call(&locks, KEY).await;
 }
 
 #[tokio::test]
