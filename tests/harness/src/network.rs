@@ -55,6 +55,7 @@ impl Network {
         bridges.ip("link add name outside type bridge\nlink set dev outside up");
         let number = (0..100)
             .map(|_| random(0..NETWORKS))
+            .filter(|&number| !has_sockets(number))
             .find(|&number| {
                 let id = bridges.id();
                 let link = format!(
@@ -93,8 +94,7 @@ impl Network {
 
 impl Hub {
     fn ip(&self, number: u8) -> Ipv4Addr {
-        let [high, low] = self.number.to_be_bytes();
-        Ipv4Addr::new(198, 18 + high, low, number)
+        address(self.number, number)
     }
 }
 
@@ -103,6 +103,19 @@ impl Drop for Hub {
         // Without this, the link would disappear some time after its other end.
         let _ = try_ip(None, &format!("link del dev {}", link_name(self.number)));
     }
+}
+
+fn address(network: u16, host: u8) -> Ipv4Addr {
+    let [high, low] = network.to_be_bytes();
+    Ipv4Addr::new(198, 18 + high, low, host)
+}
+
+/// Returns whether any socket is connected to this network. The sockets of an earlier test may retransmit for minutes
+/// after it has ended, and [`Node::has_packets_on_the_way`] would count them.
+fn has_sockets(network: u16) -> bool {
+    let subnet = format!("{}/24", address(network, 0));
+    let ss = Command::new("ss").args(["-Htn", "dst", &subnet]).output();
+    !ss.expect("`ss` is installed").stdout.is_empty()
 }
 
 /// Returns the name of the link to the test, which reserves the number of the network.
