@@ -12,7 +12,7 @@ use redis::aio::MultiplexedConnection;
 
 use super::setup;
 use crate::support::{
-    Capture, LONG_TTL, MEMBERS, PATIENCE, TIMEOUT, add_dead_waiters, connect, drop_at,
+    Capture, Event, LONG_TTL, MEMBERS, PATIENCE, TIMEOUT, add_dead_waiters, connect, drop_at,
     queued_words, take_turn, wait_for_waiters, wait_until,
 };
 
@@ -183,8 +183,5 @@ async fn needs_no_cleanup_after_emptying_the_queue_while_a_slot_moves() {
     assert!(error.to_string().contains("is being moved"), "{error}");
     let mut warnings = capture.with_key("k");
     warnings.retain(|event| event.level == tracing::Level::WARN);
-    assert_eq!(
-        warnings.iter().map(|event| event.message()).collect::<Vec<_>>(),
-        ["acquire failed"]
-    );
+    assert_eq!(warnings.iter().map(Event::message).collect::<Vec<_>>(), ["acquire failed"]);
 }
