@@ -3,6 +3,7 @@
 mod namespace;
 mod node;
 mod relay;
+mod sockets;
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -12,6 +13,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use crate::port::random;
 use crate::program::find;
 use namespace::{Namespace, retry_discovery, try_ip};
+use sockets::sockets_to;
 
 pub use node::Node;
 pub use relay::Relay;
@@ -113,9 +115,7 @@ fn address(network: u16, host: u8) -> Ipv4Addr {
 /// Returns whether any socket is connected to this network. The sockets of an earlier test may retransmit for minutes
 /// after it has ended, and [`Node::has_packets_on_the_way`] would count them.
 fn has_sockets(network: u16) -> bool {
-    let subnet = format!("{}/24", address(network, 0));
-    let ss = Command::new("ss").args(["-Htn", "dst", &subnet]).output();
-    !ss.expect("`ss` is installed").stdout.is_empty()
+    !sockets_to(&format!("{}/24", address(network, 0))).is_empty()
 }
 
 /// Returns the name of the link to the test, which reserves the number of the network.

@@ -10,6 +10,7 @@ use tokio::runtime;
 use tokio::sync::oneshot;
 
 use super::namespace::{Namespace, retry_discovery};
+use super::sockets::sockets_to;
 use super::{Hub, TEST};
 
 /// A network namespace for servers and clients, with its own address.
@@ -95,7 +96,7 @@ impl Node {
     /// If `ss` fails.
     #[must_use]
     pub fn has_packets_on_the_way(&self) -> bool {
-        self.has_packets_in_state("")
+        sockets_to(&self.ip().to_string()).iter().any(|socket| socket.is_sending)
     }
 
     /// Like [`has_packets_on_the_way`](Self::has_packets_on_the_way), but ignores sockets that are connecting or closed.
@@ -105,20 +106,8 @@ impl Node {
     /// If `ss` fails.
     #[must_use]
     pub fn has_packets_on_open_connections(&self) -> bool {
-        self.has_packets_in_state("ESTAB")
-    }
-
-    /// `state` is a TCP state as `ss` prints it, or empty for any state.
-    fn has_packets_in_state(&self, state: &str) -> bool {
-        let ss = Command::new("ss").args(["-Htn", "dst", &self.ip().to_string()]).output();
-        let ss = ss.expect("`ss` is installed");
-        assert!(ss.status.success(), "{ss:?}");
-        // The columns are the state, the bytes to read and the bytes to send.
-        let has_bytes = |socket: &str| socket.split_whitespace().nth(2) != Some("0");
-        String::from_utf8_lossy(&ss.stdout)
-            .lines()
-            .filter(|socket| socket.starts_with(state))
-            .any(has_bytes)
+        let sockets = sockets_to(&self.ip().to_string());
+        sockets.iter().any(|socket| socket.is_established && socket.is_sending)
     }
 
     /// Wraps `command` so that it runs on this node.

@@ -58,6 +58,17 @@ async fn gives_each_network_its_own_addresses() {
 }
 
 #[tokio::test]
+async fn finds_a_socket_that_is_left_in_a_network() {
+    let network = Network::start().await;
+    assert!(!has_sockets(network.hub.number));
+    let server = Server::builder().node(&network.node().await).start().await;
+    let socket = TcpStream::connect(server.addr()).await.unwrap();
+    server.node().cut();
+    drop(socket);
+    assert!(has_sockets(network.hub.number));
+}
+
+#[tokio::test]
 async fn isolates_a_cut_node_from_other_nodes_and_the_test() {
     let network = Network::start().await;
     let server = Server::builder().node(&network.node().await).start().await;
