@@ -60,26 +60,48 @@ async fn leaves_no_key(url: String, servers: &[Server]) {
     }
 }
 
+/// What makes a manager give up a silent connection.
+#[derive(Debug)]
+enum Reason {
+    /// The network heals, and a new connection works.
+    Replaced,
+    /// The outage lasts for longer than the manager keeps a silent connection.
+    TimedOut,
+}
+
 /// Once the manager has given a connection up, nothing more of it may arrive.
 async fn sends_nothing_more(url: String, node: &Node, relay: &Relay) {
     let locks = LockManager::connect(url).await.unwrap();
-    fail_a_call(&locks, slice::from_ref(node)).await;
-    // The manager keeps a silent connection for a while. If the network healed before that time is over, the request
-    // could arrive sooner than a replacement, and the connection would rightly stay in use.
-    eventually("the connection is given up", LIMIT, async || {
-        !node.has_packets_on_open_connections()
-    })
-    .await;
-    let before = relay.received();
-    // The failed call has used the same connection as the one before it.
-    let has_key = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).contains(OTHER_KEY);
-    let connection = before.iter().rposition(has_key).unwrap();
-    heal(&locks, slice::from_ref(node)).await;
-    let late = relay.received()[connection].len() - before[connection].len();
-    assert_eq!(late, 0, "bytes have arrived on a connection that was given up");
-    locks.lock(KEY).ttl(TTL).await.unwrap().release().await.unwrap();
+    for reason in [Reason::Replaced, Reason::TimedOut] {
+        fail_a_call(&locks, slice::from_ref(node)).await;
+        let before = relay.received();
+        // The failed call reused the connection of the previous call, so find it by that call's key, `OTHER_KEY`.
+        let has_key = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).contains(OTHER_KEY);
+        let connection = before.iter().rposition(has_key).unwrap();
+        match reason {
+            Reason::Replaced => {
+                // Keep the old connection silent until a new one works. On a slow machine, the old one could otherwise
+                // recover first, and would rightly stay in use.
+                node.losing_packets_from(relay.client_port(connection), async {
+                    node.heal();
+                    call(&locks, OTHER_KEY).await;
+                })
+                .await;
+            }
+            Reason::TimedOut => {
+                eventually("the connection is given up", LIMIT, async || {
+                    !node.has_packets_on_open_connections()
+                })
+                .await;
+            }
+        }
+        heal(&locks, slice::from_ref(node)).await;
+        locks.lock(KEY).ttl(TTL).await.unwrap().release().await.unwrap();
+        let late = relay.received()[connection].len() - before[connection].len();
+        assert_eq!(late, 0, "{reason:?}: bytes have arrived on a connection that was given up");
+    }
 
-    // After a short outage, the request may arrive, but it must not keep the lock for its ttl.
+    // If the old connection recovers first, the request arrives. It must not keep the lock for its ttl.
     fail_a_call(&locks, slice::from_ref(node)).await;
     heal(&locks, slice::from_ref(node)).await;
     call(&locks, KEY).await;

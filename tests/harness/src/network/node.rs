@@ -89,6 +89,21 @@ impl Node {
         self.plug("outside", "master outside");
     }
 
+    /// Runs `work`, and meanwhile loses all packets that this node gets from the port `source`.
+    ///
+    /// # Panics
+    ///
+    /// If the routing rules cannot be changed.
+    pub async fn losing_packets_from(&self, source: u16, work: impl Future<Output = ()>) {
+        let lose = format!("pref 1 sport {source} blackhole");
+        // Move the kernel's rule for local addresses after our blackhole rule, or it would deliver the packets first.
+        self.namespace
+            .ip(&format!("rule add {lose}\nrule add pref 2 lookup local\nrule del pref 0"));
+        work.await;
+        self.namespace
+            .ip(&format!("rule add pref 0 lookup local\nrule del pref 2\nrule del {lose}"));
+    }
+
     /// Whether a socket of the test has bytes that this node has not acknowledged. That includes closed sockets.
     ///
     /// # Panics

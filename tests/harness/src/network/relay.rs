@@ -3,7 +3,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::thread;
+use std::{iter, thread};
 
 use super::Node;
 
@@ -22,6 +22,7 @@ type Connections = Mutex<Vec<Connection>>;
 #[derive(Debug)]
 struct Connection {
     client: TcpStream,
+    client_port: u16,
     received: Vec<u8>,
 }
 
@@ -40,8 +41,10 @@ impl Relay {
         let connections = Arc::default();
         let shared = Arc::downgrade(&connections);
         thread::spawn(move || {
-            for client in listener.incoming().flatten().take_while(|_| shared.strong_count() > 0) {
-                forward(client, target, &shared).expect("the target accepts connections");
+            let clients = iter::repeat_with(|| listener.accept()).flatten();
+            for (client, peer) in clients.take_while(|_| shared.strong_count() > 0) {
+                forward(client, peer.port(), target, &shared)
+                    .expect("the target accepts connections");
             }
         });
         Self { addr, connections }
@@ -59,6 +62,12 @@ impl Relay {
         let connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
         connections.iter().map(|connection| connection.received.clone()).collect()
     }
+
+    /// Returns the source port of a connection. `connection` is an index into [`received`](Self::received).
+    #[must_use]
+    pub fn client_port(&self, connection: usize) -> u16 {
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)[connection].client_port
+    }
 }
 
 impl Drop for Relay {
@@ -74,18 +83,24 @@ impl Drop for Relay {
 }
 
 /// Copies the bytes of one connection in both directions, each on a thread.
-fn forward(mut client: TcpStream, target: SocketAddr, all: &Weak<Connections>) -> io::Result<()> {
+fn forward(
+    mut client: TcpStream,
+    client_port: u16,
+    target: SocketAddr,
+    all: &Weak<Connections>,
+) -> io::Result<()> {
     let Some(connections) = all.upgrade() else { return Ok(()) };
     let mut server = TcpStream::connect(target)?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let mut connections = connections.lock().unwrap_or_else(PoisonError::into_inner);
     let number = connections.len();
-    connections.push(Connection { client: client.try_clone()?, received: Vec::new() });
+    connections.push(Connection { client: client.try_clone()?, client_port, received: Vec::new() });
     let (mut from_server, mut to_client) = (server.try_clone()?, client.try_clone()?);
     thread::spawn(move || {
         let _ = io::copy(&mut from_server, &mut to_client);
-        let _ = to_client.shutdown(Shutdown::Both);
+        // Shut down only the write half, so that the other thread can record bytes that arrive after the server closes.
+        let _ = to_client.shutdown(Shutdown::Write);
     });
     let all = Weak::clone(all);
     thread::spawn(move || {
