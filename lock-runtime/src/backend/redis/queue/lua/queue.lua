@@ -138,6 +138,7 @@ end
 -- hash alive for a minute.
 local function free(lock, waiting, token)
   -- While a cluster moves the slot, `PTTL` fails if this script has emptied the hash. The lock must still be deleted.
+  -- Other errors are ignored too, because the notes expire by themselves.
   local kept_for = tonumber(redis.pcall('PTTL', waiting))
   if kept_for and is_own_hash(waiting, kept_for, token) then
     redis.call('HDEL', waiting, 'since', 'others', 'turn')

@@ -106,8 +106,8 @@ hand_over(KEYS, first, not first.is_last, now_us, epoch, floor)
 -- This hand-over begins a run. A time in the future is from a gap that was cut short, or the clock has gone back.
 -- While a cluster moves the slot, `HSET` fails if the hand-over has emptied the hash. A later one then sets `since`.
 if (not since or since > now) and tonumber(redis.pcall('HSET', waiting, 'since', now)) then
-  -- If the hand-over emptied the hash, `HSET` has just recreated it without an expiry. A queue that still exists gets
-  -- the same expiry, because `join` reads only the hash's expiry to decide when to renew both.
+  -- If the hand-over emptied the hash and the slot is not moving, `HSET` has just recreated the hash without an expiry.
+  -- A queue that still exists gets the same expiry, because `join` reads only the hash's to decide when to renew both.
   redis.call('PEXPIRE', waiting, KEEP_QUEUE)
   if not first.is_last then
     redis.call('PEXPIRE', queue, KEEP_QUEUE)

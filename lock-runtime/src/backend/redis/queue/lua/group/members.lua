@@ -62,12 +62,14 @@ local function add_member(group, token, limit, deadline)
     group.token = GROUP .. string.sub(redis.sha1hex(token .. deadline), 1, 32)
     if redis.call('EXISTS', group.members) == 1 then
       -- The set is left from an earlier group, and may be about to expire. Kvrocks lets that happen in the middle of a
-      -- script, which would lose members that have a grant. `write_group` sets the real expiry.
+      -- script, which would lose members that have a grant. The 60 seconds only have to outlast the script, because
+      -- `write_group` sets the real expiry.
       redis.call('PEXPIRE', group.members, '60000')
       -- Remove the old elements, or they would count as members. Redis deletes an empty set, and the script could not
       -- recreate it while the slot moves. So insert the group's token with the top score, and pop the rest.
       redis.call('ZADD', group.members, '+inf', 'group ' .. group.token)
       local stale = redis.call('ZCARD', group.members) - 1
+      -- `stale` is 0 if the set expired just after `EXISTS`, and there is nothing to pop then.
       if stale > 0 then
         redis.call('ZPOPMIN', group.members, stale)
       end
