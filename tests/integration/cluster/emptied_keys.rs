@@ -181,7 +181,8 @@ async fn needs_no_cleanup_after_emptying_the_queue_while_a_slot_moves() {
     caller.shutdown_within(PATIENCE).await;
 
     assert!(error.to_string().contains("is being moved"), "{error}");
-    let mut warnings = capture.with_key("k");
+    // Look at all events, because the shutdown's warning about unconfirmed releases names no key.
+    let mut warnings = capture.containing("");
     warnings.retain(|event| event.level == tracing::Level::WARN);
     assert_eq!(warnings.iter().map(Event::message).collect::<Vec<_>>(), ["acquire failed"]);
 }
