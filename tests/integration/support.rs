@@ -22,9 +22,9 @@ pub(crate) use group::Group;
 pub(crate) use harness::PATIENCE;
 pub(crate) use hot_key::assert_polling_waiter_is_served;
 pub(crate) use keys::{
-    FENCE_KEY, FENCES, MEMBERS, QUEUE, WAITING, add_dead_waiters, count_keys, last_poll_interval,
-    occupy, pttl, queued_words, shorten, wait_for_waiters, wait_until_absent, wait_until_renewed,
-    wait_until_renewed_early,
+    FENCE_KEY, FENCES, LIMITS, MEMBERS, QUEUE, WAITING, add_dead_waiters, count_keys,
+    last_poll_interval, occupy, pttl, queued_words, shorten, wait_for_waiters, wait_until_absent,
+    wait_until_renewed, wait_until_renewed_early,
 };
 pub(crate) use process::spawn_holder;
 pub(crate) use rewriting::{rewriting, rewriting_both};

@@ -12,11 +12,9 @@ use redis::aio::MultiplexedConnection;
 
 use super::setup;
 use crate::support::{
-    Capture, Event, LONG_TTL, MEMBERS, PATIENCE, TIMEOUT, add_dead_waiters, connect, drop_at,
-    queued_words, take_turn, wait_for_waiters, wait_until,
+    Capture, Event, LIMITS, LONG_TTL, MEMBERS, PATIENCE, TIMEOUT, add_dead_waiters, connect,
+    drop_at, queued_words, take_turn, wait_for_waiters, wait_until,
 };
-
-const LIMITS: &str = "lock-runtime:limits:{25578}:k";
 
 fn permit(locks: &LockManager) -> LockRequest {
     locks.lock("k").permits(2).ttl(LONG_TTL)

@@ -19,6 +19,8 @@ pub(crate) const QUEUE: &str = "{k}:queue";
 pub(crate) const WAITING: &str = "{k}:waiting";
 /// The members of the lock `k`.
 pub(crate) const MEMBERS: &str = "lock-runtime:members:{25578}:k";
+/// The limits of the waiters for the lock `k`.
+pub(crate) const LIMITS: &str = "lock-runtime:limits:{25578}:k";
 
 /// Writes the key as a holder in another program would.
 pub(crate) async fn occupy(redis: &mut MultiplexedConnection, key: &str, ttl: Duration) {

@@ -7,12 +7,10 @@ use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    FENCE_KEY, FENCES, LONG, SHORTLY, fails_at_once, grants_in_order, pttl, setup,
-    setup_with_proxy, wait_for_waiters, wait_until_absent,
+    FENCE_KEY, FENCES, LIMITS, LONG, QUEUE, SHORTLY, WAITING, fails_at_once, grants_in_order, pttl,
+    setup, setup_with_proxy, wait_for_waiters, wait_until_absent,
 };
 
-const WAITERS: &str = "{k}:queue";
-const PEERS: &str = "{k}:waiting";
 /// A well-formed word without an owner.
 const NO_OWNER: &str = "w10123456789ab-0123456789abcdef0123456789abcdef";
 
@@ -61,6 +59,21 @@ async fn reports_and_keeps_a_foreign_counter() {
     }
 }
 
+/// Foreign data in `LIMITS` must fail the call. Otherwise waiters with `permits` would silently run one at a time.
+#[tokio::test]
+async fn reports_and_keeps_foreign_limits() {
+    let (_server, locks, mut redis) = setup().await;
+    let _guard = locks.lock("k").await.unwrap();
+    redis.set(LIMITS, "mine").await.unwrap();
+
+    // Cover both writes to `LIMITS`: `ZREM` for a call without a `wait`, and `ZADD` for a call with one.
+    for request in [locks.lock("k"), locks.lock("k").wait(SHORTLY)] {
+        let error = request.permits(2).await.unwrap_err();
+        assert!(error.is_unavailable() && error.to_string().contains("WRONGTYPE"), "{error}");
+    }
+    assert_eq!(redis.get(LIMITS).await.unwrap().as_deref(), Some("mine"));
+}
+
 /// As after a clock that went back: dead waiters were last seen in the future.
 #[tokio::test]
 async fn skips_dead_waiters_seen_in_the_future() {
@@ -68,9 +81,9 @@ async fn skips_dead_waiters_seen_in_the_future() {
     // One has an inbox without subscribers, and is skipped. The other has no inbox, so its short lease has to expire.
     for entry in ["9999999999999 60000 0 lock-runtime:absent:0", "9999999999999 600 0 "] {
         let guard = locks.lock("k").fenced().await.unwrap();
-        redis.zadd(WAITERS, NO_OWNER, 0).await.unwrap();
-        redis.hset(PEERS, NO_OWNER, entry).await.unwrap();
-        redis::pipe().expire(WAITERS, 60).expire(PEERS, 60).exec_async(&mut redis).await.unwrap();
+        redis.zadd(QUEUE, NO_OWNER, 0).await.unwrap();
+        redis.hset(WAITING, NO_OWNER, entry).await.unwrap();
+        redis::pipe().expire(QUEUE, 60).expire(WAITING, 60).exec_async(&mut redis).await.unwrap();
         let waiting = tokio::spawn(locks.lock("k").fenced().wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 2).await;
 
@@ -78,7 +91,7 @@ async fn skips_dead_waiters_seen_in_the_future() {
         let guard = waiting.await.unwrap().unwrap();
 
         guard.release().await.unwrap();
-        wait_until_absent(&mut redis, PEERS, SHORTLY).await;
+        wait_until_absent(&mut redis, WAITING, SHORTLY).await;
     }
 }
 
@@ -113,8 +126,8 @@ async fn requeues_waiters_that_seem_dead() {
     });
     wait_for_waiters(&mut redis, "k", 5).await;
     proxy.to_server(Mode::Hold); // a poll would renew its entry
-    for (token, _) in redis.hgetall(PEERS).await.unwrap() {
-        redis.hset(PEERS, token, "1 600 0 lock-runtime:absent:0").await.unwrap();
+    for (token, _) in redis.hgetall(WAITING).await.unwrap() {
+        redis.hset(WAITING, token, "1 600 0 lock-runtime:absent:0").await.unwrap();
     }
 
     guard.release().await.unwrap();
@@ -132,7 +145,7 @@ async fn ignores_turns_in_the_future() {
         let guard = locks.lock("k").fenced().await.unwrap();
         let waiting = tokio::spawn(locks.lock("k").fenced().wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
-        redis.hset(PEERS, name, "9999999999999").await.unwrap();
+        redis.hset(WAITING, name, "9999999999999").await.unwrap();
 
         guard.release().await.unwrap();
         assert!(redis.exists("k").await.unwrap(), "{name}: the lock was not handed over");
@@ -140,12 +153,12 @@ async fn ignores_turns_in_the_future() {
 
         let waiting = tokio::spawn(locks.lock("k").fenced().wait(SHORTLY).into_future());
         wait_for_waiters(&mut redis, "k", 1).await;
-        redis.hset(PEERS, name, "9999999999999").await.unwrap();
+        redis.hset(WAITING, name, "9999999999999").await.unwrap();
         redis.del("k").await.unwrap();
         assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
         assert!(guard.release().await.unwrap_err().is_lost());
         waiting.await.unwrap().unwrap().release().await.unwrap();
-        eventually("the queue is gone", SHORTLY, async || !redis.exists(PEERS).await.unwrap())
+        eventually("the queue is gone", SHORTLY, async || !redis.exists(WAITING).await.unwrap())
             .await;
     }
 }

@@ -1,5 +1,8 @@
 -- Shared functions: a caller joins the queue.
 
+-- Part of the error that Redis returns when a script uses a key that it has emptied, while a cluster moves the slot.
+local EMPTIED_KEY_ERROR = 'non local key'
+
 -- Returns how many turns the waiter at `rank` has to expect before its own, judging by the waiters just ahead of it.
 --
 -- The rank overstates that if those waiters are dead, or will be admitted together, and the lock would then be idle
@@ -53,7 +56,7 @@ local function join(keys, args, fenced, now_us, free_in, is_foreign, lacks_mark,
   local tail = redis.pcall('ZRANGE', queue, '-1', '-1', 'WITHSCORES')
   local last, kept_for = tail[1], redis.pcall('PTTL', waiting)
   local failure = type(kept_for) == 'table' and kept_for.err or tail.err
-  if failure and string.find(failure, 'non local key') then
+  if failure and string.find(failure, EMPTIED_KEY_ERROR) then
     -- This script has emptied one of the keys, and cannot recreate it while a cluster moves the slot. Nothing has been
     -- written for the caller, so it can repeat the request, just as if the cluster had refused the whole script.
     return redis.error_reply('TRYAGAIN the queue cannot be created while its slot moves')

@@ -36,9 +36,21 @@ elseif not group then
   group = convert_to_group(KEYS, holder, free_in, now)
 end
 
+-- Runs a command like `redis.call`, but returns nil on `EMPTIED_KEY_ERROR`. While a cluster moves the slot, Redis
+-- refuses commands on a key that this script has emptied.
+local function call_unless_emptied(...)
+  local reply = redis.pcall(...)
+  if type(reply) ~= 'table' or not reply.err then
+    return reply
+  elseif not string.find(reply.err, EMPTIED_KEY_ERROR) then
+    -- Repeat the failed command to raise its error. On Kvrocks, and before Redis 7, `error(reply)` would lose its text.
+    return redis.call(...)
+  end
+end
+
 local function leave_queue()
-  -- While a cluster moves the slot, this fails if the script has emptied `limits`. There is nothing to remove then.
-  redis.pcall('ZREM', limits, token .. ' ' .. limit)
+  -- If this script has emptied the set, there is nothing to remove.
+  call_unless_emptied('ZREM', limits, token .. ' ' .. limit)
   return leave(queue, waiting, token)
 end
 
@@ -89,9 +101,9 @@ local reply = join(KEYS, ARGV, '0', now_us, free_in, content and not holder, hol
 
 -- An error has no position, and position 0 means that the caller is not in the queue.
 local position = reply[4]
--- While a cluster moves the slot, `ZADD` fails if this script has emptied `limits`. Ignore the error, because the
--- caller is already queued. It counts as a plain waiter until a later poll stores its limit.
-if position and position > 0 and tonumber(redis.pcall('ZADD', limits, position, token .. ' ' .. limit)) then
+-- While a cluster moves the slot, `ZADD` fails if this script has emptied `limits`. The caller stays queued, and
+-- counts as a plain waiter until a later poll stores its limit.
+if position and position > 0 and call_unless_emptied('ZADD', limits, position, token .. ' ' .. limit) then
   redis.call('PEXPIRE', limits, KEEP_QUEUE)
 end
 return reply
