@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::eventually::{SERVER_LIMIT, settle};
+use crate::sockets::count_connections;
 use crate::{Certificates, Child, Disk, eventually, port, program};
 
 const READY: &str = "ready to serve client requests";
@@ -230,16 +231,9 @@ impl Etcd {
     /// If a member does not reply, or `ss` fails.
     pub async fn load(&self) -> (u64, u64) {
         let messages = self.metric("grpc_server_msg_received_total").await;
-        let mut connections = 0;
-        for member in &self.members {
-            let port = format!("sport = :{}", member.clients.port());
-            let sockets =
-                program("ss", "iproute2").args(["-Htn", "state", "established", &port]).output();
-            let sockets = sockets.expect("`ss` is installed");
-            assert!(sockets.status.success(), "{sockets:?}");
-            connections += String::from_utf8_lossy(&sockets.stdout).lines().count() as u64;
-        }
-        (messages, connections)
+        let connections: usize =
+            self.members.iter().map(|member| count_connections(member.clients.port())).sum();
+        (messages, connections as u64)
     }
 
     /// Returns the sum of a metric over all members and labels.

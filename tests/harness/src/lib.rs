@@ -49,6 +49,7 @@ mod program;
 mod proxy;
 mod sentinels;
 mod server;
+mod sockets;
 mod spawn;
 mod twemproxy;
 mod url;

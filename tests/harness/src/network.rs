@@ -3,7 +3,6 @@
 mod namespace;
 mod node;
 mod relay;
-mod sockets;
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -12,8 +11,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use crate::port::random;
 use crate::program::find;
+use crate::sockets::sockets_to;
 use namespace::{Namespace, retry_discovery, try_ip};
-use sockets::sockets_to;
 
 pub use node::Node;
 pub use relay::Relay;

@@ -10,8 +10,8 @@ use tokio::runtime;
 use tokio::sync::oneshot;
 
 use super::namespace::{Namespace, retry_discovery};
-use super::sockets::sockets_to;
 use super::{Hub, TEST};
+use crate::sockets::sockets_to;
 
 /// A network namespace for servers and clients, with its own address.
 ///
