@@ -96,12 +96,15 @@ async fn sends_nothing_more(url: String, node: &Node, relay: &Relay) {
             }
         }
         heal(&locks, slice::from_ref(node)).await;
+        // This call has no `wait`, so it fails unless the key is free. It also gives the relay time to record any late
+        // bytes from the old connection, which the assertion below could otherwise miss.
         locks.lock(KEY).ttl(TTL).await.unwrap().release().await.unwrap();
         let late = relay.received()[connection].len() - before[connection].len();
         assert_eq!(late, 0, "{reason:?}: bytes have arrived on a connection that was given up");
     }
 
-    // If the old connection recovers first, the request arrives. It must not keep the lock for its ttl.
+    // Unlike in the loop, the old connection may recover before a new one works. The failed call's request then arrives
+    // and takes the lock. The manager must release that lock: the last call waits only for `LIMIT`, half of the ttl.
     fail_a_call(&locks, slice::from_ref(node)).await;
     heal(&locks, slice::from_ref(node)).await;
     call(&locks, KEY).await;

@@ -22,6 +22,7 @@ type Connections = Mutex<Vec<Connection>>;
 #[derive(Debug)]
 struct Connection {
     client: TcpStream,
+    /// Stored here because `client.peer_addr()` fails once the client has reset the connection.
     client_port: u16,
     received: Vec<u8>,
 }
