@@ -86,14 +86,15 @@ async fn moves_a_waiting_request_to_the_next_master() {
     take_turn(locks.lock("k").wait_forever()).await;
 }
 
-/// The manager needs 12 seconds to notice the silence and reconnect. The usual outage limit is 10 seconds here, so the
-/// call succeeds only because the late reply has raised it to 16. The spare 4 seconds allow for a busy machine.
+/// A slow reply extends the outage limit. The limit starts at 15 seconds (five timeouts), and the first call's
+/// 5.5-second reply raises it to 26. The second call needs that extension, because the manager takes 22 seconds to
+/// notice the silent connection and reconnect. The remaining 4 seconds are a margin for a busy machine.
 #[tokio::test]
 async fn repeats_a_call_whose_slow_connection_falls_silent() {
     let server = Server::start().await;
     let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(ms(2_000)).connect(proxy.url()).await.unwrap();
-    proxy.to_client(Mode::Delay(ms(3_000)));
+    let locks = LockManager::builder().timeout(ms(3_000)).connect(proxy.url()).await.unwrap();
+    proxy.to_client(Mode::Delay(ms(5_500)));
     let _measured = locks.lock("first").wait(PATIENCE).await.unwrap();
     proxy.forget_connections();
     drop(locks.lock("second").wait(PATIENCE * 2).await.unwrap());
