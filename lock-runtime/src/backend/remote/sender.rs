@@ -214,8 +214,8 @@ impl<T: Transport> Sender<T> {
                 let progress = &self.inner.progress;
                 let due = at + progress.latency.timeout();
                 // Each queued request has a timer, because its batch may not leave before the caller has to give up.
-                // A request that leaves with the next batch could do without one, which would save about 1,200
-                // instructions per lock. But the lanes take turns, so that is hard to predict here.
+                // A request that leaves with the next batch could do without one, which would be cheaper. But the lanes
+                // take turns, so that is hard to predict here.
                 //
                 // Boxed, so that the timer does not enlarge the future of every request.
                 let reply = Box::pin(progress.await_reply((at, due), start, reply)).await;
@@ -273,8 +273,7 @@ impl<T: Transport> SenderInner<T> {
             let at = now();
             // Also for a request that has to take the queue, or it would not be repeated if the connection is stale.
             self.progress.resume(at);
-            // Going directly saves two task switches. Measured on a local Redis with one task, whose body sends one
-            // request: 32 % more calls per second.
+            // Going directly saves two task switches, which are a large part of a lone call to a nearby server.
             //
             // The timer of a direct request belongs to its caller's runtime. If another runtime ended, the sender's
             // task would take the request over, and panic when it polls that timer.

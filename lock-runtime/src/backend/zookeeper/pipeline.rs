@@ -81,7 +81,7 @@ impl Transport for Pipeline {
     const BATCH: usize = 16;
 
     /// A larger window would endanger leases. On a server that is short of CPU, a burst then delays renewals until
-    /// leases of three seconds are lost: sometimes with 8 batches, and usually with 16.
+    /// leases of three seconds are lost. Twice this window is enough for that to happen.
     const IN_FLIGHT: usize = 4;
 
     async fn send(&self, batch: Vec<Request>, _: &Progress) -> Vec<()> {

@@ -164,7 +164,7 @@ impl Wire {
 
     /// Returns one script for the deletions of a batch, if there are several and they may share it.
     ///
-    /// Measured on a local Redis with 64 tasks, whose bodies each send one request: 17 % more calls per second.
+    /// Starting a script costs the server more than a deletion does, so this raises the throughput of a burst.
     fn delete_all(&self, batch: &[Request]) -> Option<Cmd> {
         let deletions = batch.iter().filter_map(Request::deletion);
         let count = deletions.clone().count();

@@ -56,8 +56,7 @@ impl<T: Transport> SenderTask<T> {
                 self.deliver(batch);
             }
             // Tokio runs a woken task next, ahead of the other callers that are about to send. Without this yield, most
-            // batches would hold a single request. Measured on a local Redis with 64 tasks, whose bodies each send one
-            // request: 10 % more calls per second.
+            // batches would hold a single request.
             yield_now().await;
             let mut state = lock(state);
             let at = now();
