@@ -1,7 +1,7 @@
 //! What background tasks share: a panic does not end them unnoticed, and their warnings do not flood the log.
 //!
 //! No caller awaits such a task, so none would see its error or its end. The manager would go on granting locks while
-//! it follows no failover, or refreshes no session. `docs/maintainers/background-tasks.md` lists the tasks.
+//! it follows no failover, or refreshes no session. `docs/maintainers/architecture.md` has the rules for a task.
 //!
 //! A task can panic without a bug in this crate, because it runs the application's code: a subscriber of log events, a
 //! waker, the callback for credentials, or a custom store.
@@ -78,6 +78,19 @@ pub(crate) async fn catch_panic<T>(task: &'static str, work: impl Future<Output 
 }
 
 /// Logs a panic. The process's panic hook has printed it too, but only to standard error, where few alerts look.
+///
+/// | `task` | what has panicked | what happens next |
+/// | --- | --- | --- |
+/// | `watchdog` | the loop that schedules renewals and releases | It starts again at once. |
+/// | `store` | `Store::start` | It starts again after a delay, which grows while it keeps panicking. |
+/// | `session` | the refreshes of one session, or the reconnects of one in ZooKeeper | The same. |
+/// | `probe` | `Store::probe` | The next probe follows as usual. |
+/// | `renewal` | one batch of renewals | The leases are renewed again, as after a lost reply. |
+/// | `release` | one background release | The lock expires. Its record is not written. |
+/// | `clean-up` | a shutdown, or the release of a `check` | The shutdown returns early. The check's lock expires. |
+///
+/// The other tasks serve one connection or one request, and need no such handling. If one of them panics, its callers
+/// get an error, or lose only the time that it would have saved them.
 pub(crate) fn log_panic(task: &'static str, panic: &(dyn Any + Send)) {
     let text = panic_text(panic).unwrap_or_default();
     // The subscriber may be what has panicked, and may do so again.
