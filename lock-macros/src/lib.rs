@@ -280,13 +280,25 @@ use crate::model::Lock;
 /// value to return:
 ///
 /// ```
-/// # use lock_runtime::redis_lock;
-/// /// Returns the number of deleted files, or `None` if the lock was busy or has failed.
-/// #[redis_lock(key = "cleanup", ttl = "30s", or_else = |_| None)]
-/// async fn clean_up() -> Option<u32> {
-///     Some(12)
+/// # use lock_runtime::{LockError, redis_lock};
+/// enum Cleanup {
+///     Done,
+///     Skipped,
+///     Failed(LockError),
+/// }
+///
+/// fn not_done(error: LockError) -> Cleanup {
+///     if error.is_busy() { Cleanup::Skipped } else { Cleanup::Failed(error) }
+/// }
+///
+/// #[redis_lock(key = "cleanup", ttl = "30s", or_else = not_done)]
+/// async fn clean_up() -> Cleanup {
+///     Cleanup::Done
 /// }
 /// ```
+///
+/// `or_else` is a path or a closure, and gets every error of the lock. Do not treat them all as
+/// "skipped": after `LockError::Lost`, the body may have done a part of its work.
 ///
 /// # Finishing after a loss
 ///
