@@ -19,7 +19,9 @@
 //!
 //! - The generated code only calls the runtime. Logic belongs there, where it is type-checked,
 //!   tested and compiled once.
-//! - The body is never parsed or changed, so any syntax that the compiler accepts works in it.
+//! - The body is never parsed, so any syntax that the compiler accepts works in it. Its tokens are
+//!   changed in one case: under `#[async_trait]`, `expand::rebinding` adds `let _ = id;` for a
+//!   parameter that the attribute uses, so that the compiler does not call it unused.
 //! - Checks that do not depend on each other all run, so that one compilation shows all mistakes.
 //! - Only literals can be checked here. An expression is passed on: the compiler checks its type,
 //!   and the runtime its value, against the same limits.
