@@ -26,8 +26,10 @@
 //!   release the lock of its successor.
 //! - **An unknown outcome is an error that says so.** The variant of a [`StoreError`] tells the manager whether it has
 //!   to release a lock that the request may have taken.
-//! - **The store applies its own timeout to each request.** The manager puts none around it, because only the store can
-//!   tell a waiter in a queue from a dead connection.
+//! - **The store applies its own timeout to each request.** The manager usually puts none around it, because only the
+//!   store can tell a waiter in a queue from a dead connection. There are two exceptions, both counted in the manager's
+//!   [timeout](crate::Builder::timeout). An acquire that is retried during a `wait` is dropped three timeouts after the
+//!   end of that wait, and the requests of a [`check`](crate::LockManager::check) are dropped after three timeouts.
 //! - **No method blocks its thread.** One thread renews all leases of a manager, and stops their holders.
 //!
 //! # Testing a store
