@@ -497,7 +497,7 @@ fn log_process(manager: &LockManager) {
 }
 
 /// Where locks are kept: a URL or, with the `redis` feature, a `redis::Client` with settings that a
-/// URL cannot express.
+/// URL cannot express. The client has to come from version 1 of the `redis` crate.
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager};
