@@ -320,7 +320,8 @@ use crate::model::Lock;
 /// ```
 ///
 /// The caller gets the body's own result, and the loss is logged and counted. `max_hold` and the
-/// limit of a shutdown still stop the body, and so does a caller that drops the future.
+/// limit of a shutdown still stop the body, and so does a caller that drops the future. A job or a
+/// leader does that when it loses its own lock, so let it spawn the call as a separate task.
 ///
 /// # The lease
 ///

@@ -125,3 +125,26 @@ async fn saves_the_token_after_a_timeout_and_after_a_loss() {
         assert_eq!(accounts.saved.load(Ordering::Relaxed), 1, "{lost:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn job_that_loses_its_lock_saves_the_token_only_in_a_task() {
+    for has_own_task in [false, true] {
+        let (store, accounts) = (TestStore::new(), Accounts::default());
+        let (locks, state) = (store.manager(), accounts.clone());
+        tokio::spawn(locks.job("sync").every(Duration::from_secs(60), async move |_| {
+            if has_own_task {
+                refresh_step(&state, 7).await
+            } else {
+                refresh(state.clone(), 7).await
+            }
+        }));
+        while accounts.valid.load(Ordering::Relaxed) == 0 {
+            sleep(Duration::from_secs(1)).await;
+        }
+
+        store.take_away("sync");
+        locks.shutdown_within(Duration::from_secs(9)).await;
+
+        assert_eq!(accounts.saved.load(Ordering::Relaxed) == 1, has_own_task);
+    }
+}
