@@ -80,29 +80,18 @@ use crate::model::Lock;
 ///
 /// # Arguments
 ///
-/// | argument | meaning | default |
-/// | --- | --- | --- |
-/// | `key` | the name of the lock: a template such as `"order:<id>"`, or an expression | required |
-/// | `keys` | instead of `key`: a list of keys or an iterator over them, which are all held together | none |
-/// | `ttl` | how long the lock stays taken without a renewal, such as `"30s"` or a `Duration` | required |
-/// | `wait` | how long to wait while the lock is busy: a duration, or `"forever"` | fail at once |
-/// | `renew` | whether the lock is renewed while the body runs | `true` |
-/// | `max_hold` | how long the body may run before it is stopped | no limit |
-/// | `min_hold` | how long the lock stays taken at least, even after a quick body | none |
-/// | `on_loss` | what a running body does if its lock expires or is taken: `"stop"` or `"finish"` | `"stop"` |
-/// | `once` | for how long after a success the body does not run again for this key, such as `"3d"` | none |
-/// | `done` | what a call returns if `once` skips its body, such as `Ok(())` | `once` needs this or `replay` |
-/// | `replay` | takes no value; a call that `once` skips returns the first call's result | none |
-/// | `permits` | how many calls may hold the lock together: a number, or an expression of type `u32` | `1` |
-/// | `shared` | takes no value; such calls run together, but never alongside a plain call | not shared |
-/// | `hot` | takes no value; a process that gets the lock serves its own waiting calls before it releases the lock, which is faster when many calls want one key | each call asks the store |
-/// | `or_else` | a path or closure that turns a `LockError` into the return value | `From<LockError>` |
-/// | `lease` | a variable for the body, with `fence()`, `remaining()`, `is_lost()` and `lost()` | none |
-/// | `manager` | the `LockManager` to use, such as `self.locks` | the installed one |
-/// | `crate` | the path of `lock_runtime` if it has another name | `::lock_runtime` |
+/// `key` (or `keys`) and `ttl` are required. The sections below explain the arguments:
+///
+/// - the name of the lock: [`key`](#keys), [`keys`](#several-keys)
+/// - time: [`ttl`, `wait`, `renew`, `max_hold`, `min_hold`](#durations)
+/// - work that must not be repeated: [`once`, `done`, `replay`](#once)
+/// - concurrent calls: [`permits`, `shared`](#several-holders), [`hot`](#contention-on-one-key)
+/// - failures: [`or_else`](#failures), [`on_loss`](#finishing-after-a-loss), [`lease`](#the-lease)
+/// - setup: [`manager`, `crate`](#the-manager-and-the-crate)
 ///
 /// A literal that is out of range is a compile error, which names the range. The page
-/// `docs/reference/arguments.md` in the repository lists these limits.
+/// `docs/reference/arguments.md` in the repository has a table of all arguments, with their
+/// defaults, their limits and the combinations that are refused.
 ///
 /// # Keys
 ///
@@ -255,6 +244,13 @@ use crate::model::Lock;
 ///
 /// # Durations
 ///
+/// - `ttl` is how long the lock stays taken without a renewal, as after a crash. It does not limit
+///   the body, because the lock is renewed while the body runs.
+/// - `wait` is how long a call waits while the lock is busy. Without it, the call fails at once.
+/// - `max_hold` is how long the body may run before it is stopped. Without it, a body that hangs
+///   keeps its lock for as long as the process lives.
+/// - `min_hold` is how long the lock stays taken at least, even after a quick body.
+///
 /// A literal consists of whole numbers with the units `d`, `h`, `m`, `s` and `ms`, from large to
 /// small: `"500ms"`, `"30s"`, `"1m30s"`. An expression has the type [`Duration`](std::time::Duration).
 ///
@@ -339,6 +335,13 @@ use crate::model::Lock;
 /// }
 /// ```
 ///
+/// # The manager and the crate
+///
+/// A call uses the installed `LockManager`, or that of an enclosing `LockManager::scope`. To use
+/// another one, name it, as in `manager = self.locks`.
+///
+/// If your project has `lock_runtime` under another name, give its path, as in `crate = ::locks`.
+///
 /// # Other attributes
 ///
 /// Attributes expand from top to bottom, and the lowest attribute is outermost at run time.
@@ -410,31 +413,5 @@ fn expand(args: TokenStream, item: &TokenStream) -> TokenStream {
             expand::rejected(&expand::unlocked(&func, &lease, &runtime), error)
         }
         (Err(error), ..) => expand::rejected(item, error),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::path::Path;
-
-    /// Returns the lines of the table of arguments.
-    fn table(text: &str) -> Vec<&str> {
-        text.lines()
-            .map(|line| line.trim_start_matches("/// "))
-            .skip_while(|line| !line.starts_with("| argument |"))
-            .take_while(|line| line.starts_with('|'))
-            .collect()
-    }
-
-    #[test]
-    fn lists_arguments_as_the_readme_does() {
-        let expected = table(include_str!("lib.rs"));
-        assert_eq!(expected.len(), 20);
-        let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lock-runtime/README.md");
-        // A packaged crate comes without it.
-        if let Ok(text) = fs::read_to_string(readme) {
-            assert_eq!(table(&text), expected);
-        }
     }
 }

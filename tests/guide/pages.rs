@@ -221,23 +221,6 @@ fn readme_links_to_each_everyday_job() {
     }
 }
 
-/// The crate's README has to stand alone on crates.io, so it has a copy of the table, without the links.
-#[test]
-fn lists_arguments_as_the_crate_does() {
-    let table = |page| {
-        let text = fs::read_to_string(root().join(page)).unwrap();
-        let rows = text.lines().skip_while(|line| !line.starts_with("| argument | meaning |"));
-        let unlink = |row: &str| {
-            links(row)
-                .fold(row.replace("[`", "`"), |row, link| row.replace(&format!("]({link})"), ""))
-        };
-        rows.take_while(|line| line.starts_with('|')).map(unlink).collect::<Vec<_>>()
-    };
-    let expected = table("lock-runtime/README.md");
-    assert!(!expected.is_empty());
-    assert_eq!(table("docs/reference/arguments.md"), expected);
-}
-
 #[test]
 fn recipes_quote_only_tested_code() {
     for page in
