@@ -21,6 +21,7 @@ fn pages() -> Vec<(PathBuf, String)> {
         "docs/maintainers",
         "docs/operators",
         "docs/reference",
+        "examples",
         "fuzz",
         "lock-macros",
         "lock-runtime",
