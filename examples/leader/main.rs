@@ -1,5 +1,5 @@
 //! A web service with a worker that is started on every machine and works on one of them, the leader. If the leader
-//! ends or is lost, another machine takes over. `docs/reference/leader.md` quotes and explains this file.
+//! ends or is lost, another machine takes over. `docs/guide/leader.md` explains leaders.
 //!
 //! Start it twice with the same Redis, and end the first one with Ctrl-C:
 //!
