@@ -18,7 +18,7 @@ pub use self::signals::terminated;
 #[doc = include_str!("../docs/guide/shutdown.md")]
 #[doc = include_str!("../docs/operators/metrics.md")]
 #[doc = include_str!("../docs/operators/readiness.md")]
-#[doc = include_str!("../docs/reference/api.md")]
+#[doc = include_str!("../docs/reference/arguments.md")]
 #[doc = include_str!("../docs/reference/connecting.md")]
 #[doc = include_str!("../docs/reference/fences.md")]
 #[doc = include_str!("../docs/reference/holders.md")]

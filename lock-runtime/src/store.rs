@@ -21,6 +21,7 @@
 //!
 //! - **A lease never ends early.** The holder counts its ttl from before it sent the request, on its own clock. If the
 //!   store frees the key sooner, two bodies run at once. Round a ttl up, and judge expiry by one clock for all clients.
+//!   A server that can lose an acknowledged write, as in a failover, can grant a lock twice.
 //! - **A lease ends without its holder**, which may have crashed.
 //! - **Only the token decides.** A holder may wake from a pause long after its lease, and must then neither renew nor
 //!   release the lock of its successor.

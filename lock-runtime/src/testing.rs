@@ -27,6 +27,23 @@
 //! assert!(result.unwrap_err().is_lost());
 //! # }
 //! ```
+//!
+//! # Faults and checks
+//!
+//! | to test | use |
+//! | --- | --- |
+//! | an outage, or renewals that fail | [`TestStore::disconnect`], and later [`TestStore::reconnect`] |
+//! | a request that is carried out, but whose reply is lost | [`TestStore::lose_next_reply`] |
+//! | a lock that is lost now | [`TestStore::take_away`] |
+//! | whether a lock is held | [`TestStore::assert_locked`], [`TestStore::assert_free`] |
+//! | whether work overlaps | [`History::begin`] in your fake, and [`History::assert_exclusive`] at the end |
+//! | `once` | [`TestStore::assert_done`], [`TestStore::assert_not_done`], [`History::count`] |
+//! | `replay` | `TestStore::assert_replays`, with the `serde` feature |
+//! | `permits` | [`TestStore::assert_holders`], [`History::most_at_once`] |
+//! | `shared` | [`History::begin_shared`] for readers, which may overlap only each other |
+//!
+//! A test without faults does not need this module: `LockManager::in_memory().scope(call).await` is enough. A real
+//! server cannot follow a paused clock, so connecting to one fails in such a test.
 
 mod history;
 
