@@ -25,13 +25,15 @@ use crate::manager::LockManager;
 /// # Outer layers no longer stop the handler
 ///
 /// An outer timeout responds while the handler goes on, and an outer concurrency limit stops counting a request
-/// whose client has left. Put the limit inside this layer, and bound the handler with `wait` and `max_hold`.
+/// whose client has left. Put the limit inside this layer, which in axum means adding its layer first. Bound the handler
+/// with `wait` and `max_hold`.
 ///
 /// # actix-web drops its tasks when it stops
 ///
 /// Call [`LockManager::shutdown_within`] before the server stops, at the end of its `shutdown_signal`. From then on,
 /// new requests get a 503 before their handlers begin. Make this the first `wrap`, so that the other middleware sees
-/// that response.
+/// that response. If `Logger` or `Compress` is inside `RunToEnd`, the 503 becomes an `Err`, to which most middleware,
+/// such as CORS, adds no headers.
 ///
 /// Use actix-http 3.13 or later: before it, a handler that reads the body of a request is not woken if the client
 /// disconnects in the middle of it.
