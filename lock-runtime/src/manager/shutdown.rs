@@ -50,15 +50,24 @@ impl LockManager {
     /// Shuts the manager down within `limit`: lets the work finish, stops what is left, and releases the locks. Call
     /// this before the process exits, with a little less than the time after which the process is killed.
     ///
-    /// The futures of [`stopping`](Self::stopping) complete at once. As soon as no handler inside the middleware
-    /// `RunToEnd` is left, new and waiting requests fail, except those inside the body of a lock. This returns when all
-    /// locks are released, which may be at once, and at the latest after `limit`. With the last release, the manager's
-    /// thread ends and its connections close, even if the application keeps the manager.
+    /// With a limit of nine seconds:
     ///
-    /// Handlers and holders may use all of `limit` but its last tenth, which counts as at least 250 ms and at most
-    /// a second: that is 8.1 of 9 seconds, and 29 of 30. Bodies that still run then are stopped with
-    /// [`LossCause::ShutDown`], and their locks are released. If several shutdowns run at once, the first that runs
-    /// out of time stops the bodies.
+    /// 1. The futures of [`stopping`](Self::stopping) complete, and [`check`](Self::check) fails from now on.
+    /// 2. Handlers inside the middleware `RunToEnd` finish. They can still take locks.
+    /// 3. The manager closes. New requests and waiting ones fail with [`LockError::NotConfigured`].
+    /// 4. Calls that hold a lock finish. Their bodies can still take further locks, but a task that they have spawned
+    ///    cannot.
+    /// 5. After 8.1 seconds, bodies that still run are stopped with [`LossCause::ShutDown`], and their locks are
+    ///    released.
+    /// 6. This returns when lookups such as [`list`](Self::list) have ended and the store has confirmed the releases,
+    ///    or when the nine seconds are over.
+    /// 7. After the last release, the manager's thread ends and its connections close, even if the application keeps
+    ///    the manager.
+    ///
+    /// Each step ends as soon as there is nothing to wait for. If the store is down, the shutdown may take its whole
+    /// limit. The last tenth of the limit is reserved for steps 5 and 6. That reserve is at least 250 ms, and at most a
+    /// second. With the limit `Duration::MAX`, no body is ever stopped. If several shutdowns run at once, as after a
+    /// second Ctrl-C, the first that runs out of time stops the bodies.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -80,12 +89,27 @@ impl LockManager {
     /// # }
     /// ```
     ///
+    /// A short program needs a shutdown too if it drops a guard or cancels a call, or if one of its bodies is stopped.
+    /// Those locks are released in the background, and the program could exit first.
+    ///
+    /// A function with two `#[redis_lock]` attributes may get its inner lock late in step 4, and begin work that it
+    /// cannot finish. `keys` does not have this problem.
+    ///
+    /// # Work that never ends by itself
+    ///
+    /// A worker's loop would use up the whole limit, and then be stopped in the middle of a task. Let it await
+    /// [`stopping`](Self::stopping) between two tasks, and return.
+    ///
+    /// An endless response, such as a stream of server-sent events, keeps a web server waiting. End it with
+    /// `stream.take_until(locks.stopping())`, from `futures_util::StreamExt`.
+    ///
     /// # Locks that are left to expire
     ///
     /// A lock is never released while its holder can still run. So it stays taken, for up to its ttl, if its body
     /// blocks a thread or is no longer polled, or if the application keeps its [guard](crate::LockGuard). The same goes
     /// for releases that the store has not confirmed in time, as with a `limit` of zero. Both cases log a warning, and
-    /// the releases go on for as long as the process lives.
+    /// the releases go on for as long as the process lives. A record of `once` that is still missing is logged as an
+    /// error. A blocked thread also keeps `#[tokio::main]` from exiting.
     ///
     /// [`LossCause::ShutDown`]: crate::LossCause::ShutDown
     ///
