@@ -1,11 +1,17 @@
 //! The code that `docs/guide/recipes.md`, `docs/guide/webhook.md` and `docs/reference/recipes.md` quote.
 //! A recipe that needs a fake of its own has a module, with its tests.
 
+mod first_free;
 mod jobs;
 mod leader;
 mod limit;
+mod mock;
 mod optional_key;
+mod optional_store;
+mod outage;
+mod report;
 mod rush;
+mod settings;
 mod shop;
 mod support;
 mod tests;
