@@ -6,6 +6,7 @@ mod jobs;
 mod leader;
 mod limit;
 mod mock;
+mod moving;
 mod optional_key;
 mod optional_store;
 mod outage;
