@@ -44,8 +44,8 @@ use crate::value::RecordValue;
 /// After a loss, the holder must not touch what the lock protects. [`run`](Self::run) stops the
 /// work in that case. **A guard alone stops nothing**: code outside `run` goes on after a loss.
 ///
-/// Keep the guard in a variable: `let _guard = …` holds the lock to the end of the block, but `let _ = …` releases it at
-/// once. A guard can move to another task, or into a [stream](Self::stream).
+/// Keep the guard in a variable: `let _guard = …` holds the lock to the end of the block, but `let _ = …` releases it
+/// at once. A guard can move to another task, or into a [stream](Self::stream).
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager};

@@ -48,8 +48,8 @@ use crate::store::{Store, StoreError};
 /// works from several Tokio runtimes, one after the other or concurrently. A forked child cannot use
 /// the manager of its parent, and has to connect by itself.
 ///
-/// The lookups, such as [`holder`](Self::holder) and [`list`](Self::list), are for admin pages and tools. Never use them
-/// to decide whether to do the work, because their result may be outdated when it arrives.
+/// The lookups, such as [`holder`](Self::holder) and [`list`](Self::list), are for admin pages and tools. Never use
+/// them to decide whether to do the work, because their result may be outdated when it arrives.
 ///
 /// ```
 /// use lock_runtime::{LockError, LockManager};

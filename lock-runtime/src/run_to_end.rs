@@ -25,8 +25,8 @@ use crate::manager::LockManager;
 /// # Outer layers no longer stop the handler
 ///
 /// An outer timeout responds while the handler goes on, and an outer concurrency limit stops counting a request
-/// whose client has left. Put the limit inside this layer, which in axum means adding its layer first. Bound the handler
-/// with `wait` and `max_hold`.
+/// whose client has left. Put the limit inside this layer, which in axum means adding its layer first. Bound the
+/// handler with `wait` and `max_hold`.
 ///
 /// # actix-web drops its tasks when it stops
 ///
