@@ -1,15 +1,13 @@
 //! A disk that a test can slow down.
 
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::path::PathBuf;
+use std::fs;
 use std::process::Command;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs};
 
 use tempfile::TempDir;
 
-use crate::program;
+use crate::c_program;
 use crate::spawn::wrap;
 
 const SOURCE: &str = include_str!("disk.c");
@@ -50,27 +48,9 @@ impl Disk {
     /// Returns a command that runs `command` on this disk.
     pub(crate) fn command(&self, command: &Command) -> Command {
         let setting = self.0.path().join(SETTING);
-        wrap(&WRAPPER.to_string_lossy(), &[&setting.to_string_lossy()], command)
+        wrap(&c_program(SOURCE), &[&setting.to_string_lossy()], command)
     }
 }
-
-/// The program of `disk.c`. It is kept beside the test programs, so that only the first test compiles it.
-static WRAPPER: LazyLock<PathBuf> = LazyLock::new(|| {
-    let version = BuildHasherDefault::<DefaultHasher>::default().hash_one(SOURCE);
-    let test = env::current_exe().expect("the program has a path");
-    let wrapper = test.with_file_name(format!("disk-{version:x}"));
-    if !wrapper.exists() {
-        let dir = TempDir::new_in(test.with_file_name("")).expect("a folder can be created");
-        fs::write(dir.path().join("disk.c"), SOURCE).expect("the folder is writable");
-        let mut cc = program("cc", "gcc");
-        cc.current_dir(dir.path()).args(["-pthread", "-o", "disk", "disk.c"]);
-        let output = cc.output().expect("`cc` can be run");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        // Renamed, so that no test finds half a program.
-        fs::rename(dir.path().join("disk"), &wrapper).expect("a file can be renamed");
-    }
-    wrapper
-});
 
 #[cfg(test)]
 mod tests {
@@ -81,7 +61,7 @@ mod tests {
 
     use super::*;
     use crate::eventually::SERVER_LIMIT;
-    use crate::{Child, Etcd, Postgres, Server, ZooKeeper};
+    use crate::{Child, Etcd, Postgres, Server, ZooKeeper, program};
 
     async fn assert_waits_for(disk: &Disk, write: impl Future<Output = bool>) {
         disk.delay_flushes(Duration::from_secs(3_600));

@@ -13,6 +13,7 @@
 //! - [`Certificates`] are an authority, and certificates for TLS.
 //! - [`Clock`] is the wall clock of a process, which a test can set.
 //! - [`Disk`] is the disk of a server, whose flushes a test can delay.
+//! - [`c_program()`] and [`c_library()`] compile C, and [`resolver()`] changes how names are resolved.
 //! - [`pip()`] and [`npm()`] install packages of `PyPI` and npm.
 //! - [`locking()`] and [`holding()`] check that a call locks exactly one key.
 //! - [`run()`] runs a Redis command given as one line.
@@ -39,6 +40,7 @@ mod eventually;
 mod install;
 mod journal;
 mod locking;
+mod native;
 mod network;
 mod no_runtime;
 mod own_process;
@@ -67,6 +69,7 @@ pub use etcd::Etcd;
 pub use eventually::{PATIENCE, eventually};
 pub use install::{npm, pip};
 pub use locking::{holding, locking, tick};
+pub use native::{c_library, c_program, resolver};
 pub use network::{Network, Node, Relay};
 pub use no_runtime::without_runtime;
 pub use own_process::in_own_process;

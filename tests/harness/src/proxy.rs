@@ -6,7 +6,7 @@ mod relay;
 mod triggers;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 use std::sync::{Arc, PoisonError};
@@ -62,7 +62,16 @@ impl Proxy {
     /// If no port or thread is available.
     #[must_use]
     pub fn start(target: SocketAddr) -> Self {
-        let listener = port::listen();
+        Self::start_on(port::listen(), target)
+    }
+
+    /// Starts a relay to `target` on a listener that the test has bound.
+    ///
+    /// # Panics
+    ///
+    /// If no thread is available.
+    #[must_use]
+    pub fn start_on(listener: TcpListener, target: SocketAddr) -> Self {
         let addr = listener.local_addr().expect("a listener has an address");
         let shared = Arc::new(Shared::new(target));
         let (orders, receiver) = unbounded_channel();

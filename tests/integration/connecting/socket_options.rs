@@ -1,9 +1,8 @@
 //! Kernels that lack options of TCP, as WSL 1 does. A preloaded library imitates them.
 
-use std::process::Command;
-use std::{env, fs};
+use std::env;
 
-use harness::{Child, Etcd, Postgres, Server};
+use harness::{Child, Etcd, Postgres, Server, c_library};
 
 use crate::support::{PATIENCE, connect, take_turn};
 
@@ -36,12 +35,7 @@ async fn connects_without_user_timeout_and_keep_alive() {
     }
     let (postgres, etcd, redis) =
         tokio::join!(Postgres::start(), Etcd::start_alone(&[]), Server::start());
-    let (source, library) = (redis.dir().join("kernel.c"), redis.dir().join("kernel.so"));
-    fs::write(&source, LIBRARY).unwrap();
-    let built =
-        Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
-    assert!(built.expect("`cc` is installed, as Rust's linker").success());
     let urls = [postgres.url(), etcd.url(), redis.url()].join("\n");
-    let child = Child::this_test(&[(URLS, &urls), ("LD_PRELOAD", library.to_str().unwrap())]);
+    let child = Child::this_test(&[(URLS, &urls), ("LD_PRELOAD", &c_library(LIBRARY))]);
     child.line_matching("test result: ok. 1 passed", PATIENCE).await;
 }
