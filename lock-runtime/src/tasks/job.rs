@@ -36,8 +36,8 @@ use crate::manager::LockManager;
 /// A scheduled job: set its options, and then spawn [`every`](Self::every) or [`at`](Self::at) on every instance.
 ///
 /// The work runs once for each scheduled time, and never concurrently with another run of the job. If the work fails,
-/// each other instance that is up tries that run once. A run that was interrupted, as by a crash or a deployment, is
-/// repeated until the next run is due, even by an instance that starts later. The store has to support
+/// each other instance tries that run once, even one that starts up to five minutes later. A run that was interrupted,
+/// as by a crash or a deployment, is repeated until the next run is due. The store has to support
 /// [`once`](crate::LockRequest::once).
 ///
 /// ```
@@ -370,7 +370,8 @@ impl Job {
     /// Runs `work` at each of the `times`, until they end or a shutdown begins.
     ///
     /// The times have to ascend, and to be the same on every instance. Times within one second count as one. A time
-    /// that has passed is skipped, unless its run was interrupted, or [`catch_up`](Self::catch_up) covers it.
+    /// that has passed is skipped, unless its run was interrupted or has just failed, or
+    /// [`catch_up`](Self::catch_up) covers it.
     ///
     /// `Ok` does not mean that the runs have succeeded. [`on_failure`](Self::on_failure) reports those that have not.
     ///

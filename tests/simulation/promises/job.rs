@@ -12,6 +12,9 @@ use crate::story::{GLITCH, Id, MAX_SKEW, MINUTE, Options, SECOND};
 const REACTION: Duration = Duration::from_secs(10);
 /// After how many tries without an outcome a run is given up.
 const MAX_CRASHES: usize = 5;
+/// For how long after a failure, and up to how many tries, an instance that is not queued may try a run.
+const RETRY_WINDOW: Duration = Duration::from_secs(5 * 60);
+const MAX_TRIES: usize = 5;
 
 impl Facts<'_> {
     /// A run without a success is not left alone while an instance could repeat it.
@@ -28,17 +31,18 @@ impl Facts<'_> {
                 {
                     break;
                 }
+                let mut until = tries.get(count).map_or(next, |it| it.time.start.min(next));
+                if self.has_failed(last) {
+                    until = until.min(last.time.end + RETRY_WINDOW);
+                }
+                let has_tries_left = !self.has_noted_try(due, MAX_TRIES, until);
                 let has_to_repeat = |id: Id| {
-                    let start = self.instances[id].1.start;
-                    // An instance that starts during a try learns of it from the store.
-                    let was_up = start + MAX_SKEW < time_of(due)
-                        || start + SECOND < last.time.end
-                            && self.is_healthy(id, &(start..start + SECOND));
-                    (was_up || !self.has_failed(last))
+                    let is_queued = self.instances[id].1.start + MAX_SKEW < time_of(due)
+                        && self.is_healthy(id, &(time_of(due)..last.time.end + SECOND));
+                    (is_queued || has_tries_left || !self.has_failed(last))
                         && !self.may_overlook(id, due, so_far)
                         && !so_far.iter().any(|it| it.instance == id && self.has_failed(it))
                 };
-                let until = tries.get(count).map_or(next, |it| it.time.start.min(next));
                 if let Some((id, at)) = self.find_idle(due, last.time.end..until, has_to_repeat) {
                     return Err((JOB, at, format!("#{id} does not repeat the run of {due}")));
                 }
@@ -192,12 +196,13 @@ impl Facts<'_> {
         let (Options { catch_up, once, .. }, up) = &self.instances[this.instance];
         let time = time_of(due) + MAX_SKEW;
         let is_newcomer = up.start > time + *catch_up;
+        let grace = if earlier.len() < MAX_TRIES { RETRY_WINDOW + MAX_SKEW * 2 } else { SECOND };
         // Work that fails during a shutdown counts as stopped.
         let failed_before_start = |it: &Try| {
             self.has_failed(it)
                 && !self.is_stopped_by_program(it)
                 && self.has_outcome(it)
-                && it.time.end + SECOND < up.start
+                && it.time.end + grace < up.start
         };
         let has_crashed = |it: &&Try| {
             it.outcome == Outcome::Stopped
@@ -211,7 +216,7 @@ impl Facts<'_> {
         } else if is_newcomer && earlier.is_empty() && !self.was_noted_elsewhere(due, this) {
             Some("it has started after that time")
         } else if is_newcomer && earlier.last().is_some_and(failed_before_start) {
-            Some("it has started after the failure")
+            Some("it has started too late after the failure")
         } else if up.start > time + self.settings.period {
             Some("it has started after the next time")
         } else if this.time.start > time + *once / 2 + RECORD_WAIT + REACTION {
@@ -231,6 +236,14 @@ impl Facts<'_> {
         self.history.iter().take_while(|entry| entry.at <= this.time.start).any(|entry| {
             entry.instance != Some(this.instance)
                 && matches!(&entry.event, Event::Noted(note) if note.contains(&field))
+        })
+    }
+
+    /// Whether the note of a run has counted this many tries by then. A try counts even if it ends before its work.
+    fn has_noted_try(&self, due: u64, count: usize, until: Duration) -> bool {
+        let fields = [format!("\"due\":{due}"), format!("\"tries\":{count},")];
+        self.history.iter().take_while(|entry| entry.at <= until).any(|entry| {
+            matches!(&entry.event, Event::Noted(note) if fields.iter().all(|it| note.contains(it)))
         })
     }
 

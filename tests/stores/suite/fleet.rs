@@ -94,10 +94,13 @@ pub async fn repeats_a_run_after_a_deployment(store: &dyn Store) {
     new.shutdown_within(SOON).await;
 }
 
-/// An instance that starts later repeats neither a run that has failed, nor a success whose record is gone.
+/// Instances that start one after another try a failed run five times in all. None of them repeats a success whose
+/// record is gone.
 pub async fn leaves_an_ended_run_alone_after_a_deployment(store: &dyn Store) {
     let ((old, new), due) = (pair(store).await, SystemTime::now() - ms(1_000));
-    for (key, result) in [("failed-job", Err("no database")), ("evicted-job", Ok(()))] {
+    for (key, result, expected) in
+        [("failed-job", Err("no database"), 5), ("evicted-job", Ok(()), 1)]
+    {
         let tries = Arc::new(AtomicU32::new(0));
         let run = |job: Job| {
             let tries = Arc::clone(&tries);
@@ -110,9 +113,11 @@ pub async fn leaves_an_ended_run_alone_after_a_deployment(store: &dyn Store) {
         let record = format!("{key}:{}", due.duration_since(UNIX_EPOCH).unwrap().as_secs());
         assert_eq!(old.forget(record).await.unwrap(), result.is_ok());
 
-        run(new.job(key)).await.unwrap().unwrap();
+        for _ in 0..6 {
+            run(new.job(key)).await.unwrap().unwrap();
+        }
 
-        assert_eq!(tries.load(Ordering::Relaxed), 1, "{key}");
+        assert_eq!(tries.load(Ordering::Relaxed), expected, "{key}");
     }
 }
 

@@ -224,7 +224,7 @@ impl Try<'_> {
         let ending;
         (note.outcome, ending) = match (result, held) {
             // Work may end early with an error when it sees the shutdown, and the tasks that it has spawned get no more
-            // locks. As a failure, that run would be lost in a deployment that replaces all instances.
+            // locks. As a failure, that run would be repeated only by an instance that starts within minutes.
             (Some(Err(failure)), _) if note.job.locks.activity().check_serving().is_err() => {
                 (Outcome::Stopped, Ending::Failed(failure))
             }

@@ -4,12 +4,12 @@
 //!
 //! ```text
 //! {"due":1900000020000000000,"next":1900000080000000000,"owed":1900000020000000000,
-//!  "tries":1,"crashes":0,"outcome":"failed"}
+//!  "tries":1,"crashes":0,"outcome":"failed","failed_at":1900000025000000000}
 //! ```
 //!
 //! Only the holder of the job's lock writes it. No exclusion depends on it, and each success also has its record. So a
-//! job works without a note, as beside processes of 0.1.2, which write none. Processes of 0.1.3 know all fields but
-//! `tries` and `outcome`.
+//! job works without a note, as beside processes of 0.1.2, which write none. Those of 0.1.3 write no `tries`,
+//! `outcome` or `failed_at`, and those of 0.1.4 no `failed_at`.
 
 use std::str;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -30,13 +30,14 @@ pub(super) struct Note {
     /// The first scheduled time since the last success, which may be still to come. Without it, each restart would make
     /// a job that keeps failing look punctual.
     pub(super) owed: Option<SystemTime>,
-    /// How many tries of the run have begun. Without it, a second failure would write the same note as the first, and
-    /// an instance that polls the note could miss that failure.
+    /// How many tries of the run have begun.
     pub(super) tries: u32,
     /// How many tries of the run have neither failed nor been stopped. A process cannot note its own crash, so it counts
     /// its try before the work. A success stays counted, which makes 0.1.3 wait for its record if that is late.
     pub(super) crashes: u32,
     pub(super) outcome: Outcome,
+    /// When the last try has failed, by the clock of its instance.
+    failed_at: Option<SystemTime>,
 }
 
 /// How the last try of a run has ended.
@@ -63,6 +64,7 @@ impl Note {
             tries: last_try.map_or(0, |note| note.tries).saturating_add(1),
             crashes: last_try.map_or(0, |note| note.crashes).saturating_add(1),
             outcome: Outcome::Unknown,
+            failed_at: None,
         }
     }
 
@@ -75,7 +77,8 @@ impl Note {
                 Some(Self { next, owed: next, outcome, ..self })
             }
             Outcome::Failed | Outcome::Stopped => {
-                Some(Self { crashes: self.crashes - 1, outcome, ..self })
+                let failed_at = (outcome == Outcome::Failed).then(wall::now);
+                Some(Self { crashes: self.crashes - 1, outcome, failed_at, ..self })
             }
             Outcome::Unknown => None,
         }
@@ -119,10 +122,17 @@ impl Note {
         unix_seconds(due) < unix_seconds(self.due) && self.due <= now + MAX_STEP
     }
 
+    /// Whether the failure of the last try is at most `limit` away from `now`. It may lie ahead, because clocks differ.
+    /// If the note lacks its time, the time of the run stands in for it, so that an old failure never looks recent.
+    pub(super) fn has_failed_within(self, limit: Duration, now: SystemTime) -> bool {
+        let failed_at = self.failed_at.unwrap_or(self.due);
+        now.duration_since(failed_at).unwrap_or_else(|ahead| ahead.duration()) <= limit
+    }
+
     fn json(self) -> String {
         let nanos =
             |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-        let [next, owed] = [self.next, self.owed]
+        let [next, owed, failed_at] = [self.next, self.owed, self.failed_at]
             .map(|time| time.map_or("null".to_owned(), |time| nanos(time).to_string()));
         let (due, tries, crashes) = (nanos(self.due), self.tries, self.crashes);
         let outcome = match self.outcome {
@@ -132,7 +142,7 @@ impl Note {
             Outcome::Unknown => "unknown",
         };
         format!(
-            r#"{{"due":{due},"next":{next},"owed":{owed},"tries":{tries},"crashes":{crashes},"outcome":"{outcome}"}}"#
+            r#"{{"due":{due},"next":{next},"owed":{owed},"tries":{tries},"crashes":{crashes},"outcome":"{outcome}","failed_at":{failed_at}}}"#
         )
     }
 
@@ -154,7 +164,8 @@ impl Note {
         };
         // Version 0.1.3 writes no `tries`. Without the default, its notes would be rejected during an upgrade.
         let tries = field("tries").and_then(|count| count.parse().ok()).unwrap_or(0);
-        Some(Self { due, next: time("next"), owed, tries, crashes, outcome })
+        let (next, failed_at) = (time("next"), time("failed_at"));
+        Some(Self { due, next, owed, tries, crashes, outcome, failed_at })
     }
 }
 
@@ -174,15 +185,16 @@ mod tests {
             (
                 None,
                 Outcome::Succeeded,
-                r#"{"due":1900000020000000005,"next":null,"owed":null,"tries":3,"crashes":2,"outcome":"succeeded"}"#,
+                r#"{"due":1900000020000000005,"next":null,"owed":null,"tries":3,"crashes":2,"outcome":"succeeded","failed_at":null}"#,
             ),
             (
                 Some(due),
                 Outcome::Failed,
-                r#"{"due":1900000020000000005,"next":1900000020000000005,"owed":1900000020000000005,"tries":3,"crashes":2,"outcome":"failed"}"#,
+                r#"{"due":1900000020000000005,"next":1900000020000000005,"owed":1900000020000000005,"tries":3,"crashes":2,"outcome":"failed","failed_at":1900000020000000005}"#,
             ),
         ] {
-            let note = Note { due, next, owed: next, tries: 3, crashes: 2, outcome };
+            let note =
+                Note { due, next, owed: next, tries: 3, crashes: 2, outcome, failed_at: next };
             assert_eq!(note.json(), json);
             assert_eq!(Note::parse(json.as_bytes()), Some(note));
             assert_eq!(Note::parse(json.replace('}', r#","more":1}"#).as_bytes()), Some(note));
@@ -203,6 +215,14 @@ mod tests {
             let note = Note::parse(json.as_bytes()).unwrap();
             assert_eq!((note.outcome, note.tries), (outcome, 0), "{json}");
         }
+    }
+
+    #[test]
+    fn dates_a_failure_without_a_time_from_its_run() {
+        let json = br#"{"due":0,"next":null,"owed":0,"tries":1,"crashes":0,"outcome":"failed"}"#;
+        let (note, minute) = (Note::parse(json).unwrap(), Duration::from_secs(60));
+        assert!(note.has_failed_within(minute, UNIX_EPOCH + minute));
+        assert!(!note.has_failed_within(minute, UNIX_EPOCH + minute * 2));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::time::{Duration, SystemTime};
 
-use super::note::{Note, Outcome};
+use super::note::Note;
 use super::rules::{Candidate, Policy, Verdict, decide};
 use super::times::unix_seconds;
 use crate::backoff::Backoff;
@@ -150,7 +150,7 @@ impl Plan {
         // The run that this instance is queued for is not missed: it still gets its turn.
         let is_queued = self.attempt.is_some_and(|(attempt, _)| Some(attempt) == self.due());
         let superseded = self.take_report().filter(|_| !is_queued);
-        self.current = Some(Candidate { was_up: true, ..Candidate::new(due) });
+        self.current = Some(Candidate::new(due));
         self.needs_report = true;
         self.state = if is_busy { State::Look { earlier: 0 } } else { State::Queue };
         (self.upcoming, self.is_new) = (upcoming, false);
@@ -222,10 +222,7 @@ impl Plan {
             let is_news =
                 |due: &SystemTime| Some(unix_seconds(*due)) > self.due().map(unix_seconds);
             if let Some(due) = latest.filter(has_passed).filter(is_news) {
-                // If this instance has checked the store before without finding this run, it was up before the run
-                // could fail.
-                let was_up = self.has_looked;
-                self.current = Some(Candidate { is_own: false, was_up, ..Candidate::new(due) });
+                self.current = Some(Candidate { is_own: false, ..Candidate::new(due) });
                 self.needs_report = false;
             }
         }
@@ -254,13 +251,8 @@ impl Plan {
         self.state = State::Look { earlier: earlier.saturating_add(1) };
         self.has_looked = true;
         let run = self.current.as_mut()?;
-        let last_try = note.filter(|note| note.is_of(run.due));
-        let outcome = last_try.map(|note| note.outcome);
-        let tries = last_try.map(|note| note.tries);
-        run.first_seen_tries = run.first_seen_tries.or(tries);
-        run.was_up |= outcome != Some(Outcome::Failed) || tries != run.first_seen_tries;
         run.has_seen_outage = was_outage;
-        self.begun = outcome.map(|_| run.due);
+        self.begun = note.filter(|note| note.is_of(run.due)).map(|_| run.due);
         let verdict = decide(self.policy, *run, note, has_record, now);
         match verdict {
             Verdict::Done => {

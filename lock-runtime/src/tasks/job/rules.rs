@@ -11,6 +11,13 @@ use crate::tasks::Failure;
 /// After how many tries without an outcome a run is given up. A run that kills its process would otherwise take down
 /// one instance after another, and each again after its restart.
 const MAX_CRASHES: u32 = 5;
+/// For how long after a failure another instance may try the run. A deployment can cause the failure, as by closing a
+/// pool, and the next process then starts within minutes. One that starts hours later must not surprise an operator who
+/// has dealt with the failure by then.
+const RETRY_WINDOW: Duration = Duration::from_secs(5 * 60);
+/// After how many tries that window stays closed. Each failure opens it again, so a process that restarts after a
+/// failed run would otherwise try it for ever.
+const MAX_TRIES: u32 = 5;
 
 /// The options of an instance that the rules depend on.
 #[derive(Debug, Clone, Copy)]
@@ -32,12 +39,6 @@ pub(super) struct Candidate {
     /// Whether the instance has queued at the time of the run, or after a verdict that allowed it. It keeps that right
     /// however long the queue takes.
     pub(super) is_queued: bool,
-    /// Whether the instance was up at the run's last failure. It was if it saw the run fall due, read the store while
-    /// that showed no failure of the run, or saw the number of tries change. Unlike a comparison of timestamps, this
-    /// does not depend on the clocks of two machines.
-    pub(super) was_up: bool,
-    /// The number of tries when the instance first read this run's note. A change reveals a try between two looks.
-    pub(super) first_seen_tries: Option<u32>,
     /// Whether an attempt of this instance has ended with failed work, or with a [refusal](Verdict::Refuse).
     pub(super) has_failed_here: bool,
     pub(super) has_seen_outage: bool,
@@ -64,6 +65,8 @@ pub(super) fn decide(
     let is_overtaken = note.is_some_and(|note| note.is_after(run.due, now));
     let last_try = note.filter(|note| note.is_of(run.due));
     let crashes = last_try.map_or(0, |note| note.crashes);
+    let may_retry = last_try
+        .is_some_and(|note| note.tries < MAX_TRIES && note.has_failed_within(RETRY_WINDOW, now));
     let may_begin = match last_try.map(|note| note.outcome) {
         // The run has succeeded.
         _ if has_record => return Verdict::Done,
@@ -74,7 +77,7 @@ pub(super) fn decide(
         _ if delay > policy.max_delay => return Verdict::Refuse(Failure::TooLate),
         // It has failed in its work, or this instance has already refused it under the lock.
         _ if run.has_failed_here => false,
-        Some(Outcome::Failed) => run.is_queued || run.was_up || may_catch_up,
+        Some(Outcome::Failed) => run.is_queued || may_retry || may_catch_up,
         // It was stopped. This arm and the next apply only until the next run is due, because the plan then moves on to
         // that run.
         Some(Outcome::Stopped) => true,
@@ -96,15 +99,7 @@ pub(super) fn decide(
 
 impl Candidate {
     pub(super) fn new(due: SystemTime) -> Self {
-        Self {
-            due,
-            is_own: true,
-            is_queued: false,
-            was_up: false,
-            first_seen_tries: None,
-            has_failed_here: false,
-            has_seen_outage: false,
-        }
+        Self { due, is_own: true, is_queued: false, has_failed_here: false, has_seen_outage: false }
     }
 
     pub(super) fn delay(self, now: SystemTime) -> Duration {

@@ -78,22 +78,50 @@ async fn begins_no_run_after_a_later_one() {
     service.assert_failures(&[(120, "skipped"), (60, "skipped")]);
 }
 
+/// At SIGTERM, a program may cancel its work before it begins the shutdown. The run lasts longer than the time in which
+/// a failure is retried, and the times of the next process begin after it.
 #[tokio::test(start_paused = true)]
-async fn leaves_a_failed_run_to_the_instances_that_were_up() {
+async fn repeats_a_run_that_has_failed_just_before_a_shutdown() {
     let service = Service::at(50);
-    service.start_failing(service.job());
-    sleep_until(61).await;
-    service.start_failing(service.job());
-    sleep_until(80).await;
-    service.start(service.job(), 1);
-    service.start_at(service.job(), 120, 1);
-    service.start(service.job().catch_up(SECOND * 10), 1);
-    sleep_until(110).await;
-    assert_eq!(service.runs(), [(60, 60), (60, 62)]);
+    let locks = service.store.manager();
+    spawn(service.job_of(&locks).at([time(60), time(86_460)], async |_| {
+        sleep(MINUTE * 20).await;
+        Err("cancelled")
+    }));
+    sleep_until(1_261).await;
+    locks.shutdown_within(SECOND * 9).await;
+    sleep_until(1_300).await;
+    service.start_at(service.job(), 86_460, 1);
+    sleep_until(1_310).await;
+    assert_eq!(service.runs(), [(60, 1_300)]);
+}
 
-    service.start(service.job().catch_up(MINUTE), 1);
-    sleep_until(115).await;
-    assert_eq!(service.runs(), [(60, 60), (60, 62), (60, 110)]);
+#[tokio::test(start_paused = true)]
+async fn repeats_a_failed_run_only_soon_or_within_catch_up() {
+    for (start, catch_up, is_repeated) in
+        [(355, 0, true), (365, 0, false), (7_200, 0, false), (7_200, 180, true)]
+    {
+        let service = Service::at(50);
+        spawn(service.job().at([time(60), time(86_460)], async |_| Err("no database")));
+        sleep_until(start).await;
+        service.start_at(service.job().catch_up(MINUTE * catch_up), 86_460, 1);
+        sleep_until(start + 3_600).await;
+        assert_eq!(service.runs().len(), usize::from(is_repeated), "{start}, {catch_up}");
+    }
+}
+
+/// The instances that are queued keep their turns. Of those that start after a failure, only some get one.
+#[tokio::test(start_paused = true)]
+async fn begins_no_sixth_try_unless_it_is_queued() {
+    for (interval, tries) in [(0, 8), (5, 5)] {
+        let service = Service::at(59);
+        for _ in 0..8 {
+            service.start_failing(service.job());
+            sleep(SECOND * interval).await;
+        }
+        sleep_until(115).await;
+        assert_eq!(service.runs().len(), tries, "{interval}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,20 +135,19 @@ async fn repeats_a_run_that_has_failed_between_two_looks() {
     assert_eq!(service.runs(), [(60, 70), (60, 76)]);
 }
 
-/// The second instance starts after the first failure, and reads the note in seconds 70, 71, 73, 77 and 85. The third
-/// one makes up for the run, and its whole try lies between two of those reads.
+/// The second instance starts too late for the first failure, and reads the note in seconds 400, 401, 403, 407 and 415.
+/// The third one makes up for the run, and its whole try lies between two of those reads.
 #[tokio::test(start_paused = true)]
 async fn repeats_a_run_that_fails_again_between_two_looks() {
-    for uses_at in [false, true] {
-        let service = Service::at(50);
-        service.start_failing(service.job());
-        sleep_until(70).await;
-        service.start_either(uses_at, 120);
-        sleep_until(80).await;
-        service.start_failing(service.job().catch_up(MINUTE));
-        sleep_until(110).await;
-        assert_eq!(service.runs(), [(60, 60), (60, 80), (60, 85)]);
-    }
+    let service = Service::at(50);
+    let fail = |job: Job| spawn(job.at([time(60), time(3_660)], async |_| Err("no database")));
+    fail(service.job());
+    sleep_until(400).await;
+    service.start_at(service.job(), 3_660, 1);
+    sleep_until(410).await;
+    fail(service.job().catch_up(MINUTE * 10));
+    sleep_until(500).await;
+    assert_eq!(service.runs(), [(60, 415)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,13 +203,16 @@ async fn stands_by_for_its_last_time_through_an_outage() {
 async fn repeats_a_run_that_has_failed_during_a_shutdown() {
     let service = Service::at(50);
     let locks = service.store.manager();
-    service.start_failing(service.job_of(&locks));
+    spawn(service.job_of(&locks).at([time(60), time(86_460)], async |_| {
+        sleep(SECOND * 2).await;
+        Err("cancelled")
+    }));
     sleep_until(61).await;
     locks.shutdown_within(SECOND * 20).await;
-    sleep_until(70).await;
-    service.start(service.job(), 1);
-    sleep_until(80).await;
-    assert_eq!(service.runs(), [(60, 60), (60, 70)]);
+    sleep_until(7_200).await;
+    service.start_at(service.job(), 86_460, 1);
+    sleep_until(7_210).await;
+    assert_eq!(service.runs(), [(60, 7_200)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -194,7 +224,8 @@ async fn notes_a_failure_through_a_short_outage() {
     sleep_until(63).await;
     service.store.reconnect();
     sleep_until(70).await;
+    // Without the outcome, this instance would first wait for a late record.
     service.start(service.job(), 1);
     sleep_until(110).await;
-    assert_eq!(service.runs(), [(60, 60)]);
+    assert_eq!(service.runs(), [(60, 60), (60, 70)]);
 }
