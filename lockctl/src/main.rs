@@ -32,17 +32,15 @@ mod store;
 use std::process::ExitCode;
 use std::{fs, io};
 
-use anyhow::Error;
+use anyhow::{Context as _, Error};
 use clap::{CommandFactory as _, Parser as _};
+use tokio::runtime;
 
 use crate::args::{Action, Args, StoreAction};
 use crate::exit::USAGE;
 use crate::store::Store;
 
-/// Runs on a single thread. The kernel kills the command of `run` when the *thread* that started it
-/// ends, so that has to be the main thread, which lives as long as the process.
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     // `parse` would exit with 2 for wrong arguments, where this tool promises 64. `--help` and
     // `--version` arrive as errors too, and exit with 0.
     let args = match Args::try_parse() {
@@ -54,10 +52,21 @@ async fn main() -> ExitCode {
         }
     };
     let _flushed_at_the_end = log::start();
-    let outcome = execute(&args.store, args.action).await;
+    let outcome = block_on(execute(&args.store, args.action));
     #[cfg(feature = "tls")]
     let outcome = outcome.map_err(|error| args.store.name_file(error));
     outcome.unwrap_or_else(|error| exit::fail(&error)).into()
+}
+
+/// Runs a command on this thread. The kernel kills the command of `run` when the *thread* that
+/// started it ends, so that has to be the main thread, which lives as long as the process.
+fn block_on(command: impl Future<Output = Result<u8, Error>>) -> Result<u8, Error> {
+    let runtime = runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("Tokio's runtime cannot be started")?;
+    let outcome = runtime.block_on(command);
+    // Dropping the runtime would wait for a DNS lookup that hangs, although its caller has given up.
+    runtime.shutdown_background();
+    outcome
 }
 
 /// Carries out the command, and returns the exit code.

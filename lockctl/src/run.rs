@@ -24,7 +24,7 @@ use std::os::unix::process::{CommandExt as _, parent_id};
 use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
-use anyhow::Error;
+use anyhow::{Context as _, Error};
 use lock_runtime::{LockError, LockGuard};
 use rustix::process::{Signal, WaitStatus, set_parent_process_death_signal};
 use tokio::select;
@@ -58,7 +58,8 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
     let url = store.url()?;
     let builder = store.builder()?;
     let wait = Wait::start(options.wait);
-    let mut signals = Signals::new()?;
+    processes::adopt_orphans()?;
+    let mut signals = Signals::new().context("signals cannot be caught")?;
     let connect = async || {
         let mut builder = builder.clone();
         // Connecting must not outlast `--wait`. Without a wait, it keeps its usual limit.
@@ -91,14 +92,22 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         LockError::Busy { .. } => options.busy_exit_code,
         _ => return Err(error.into()),
     };
-    report(&error);
+    let mut message = error.to_string();
+    // The library leaves the value of another program out of its message, because services log it.
+    // An operator needs it to find that program.
+    if let LockError::Busy { holder: Some(value), .. } = &error
+        && ["held by another program", "without an expiry"].iter().any(|it| message.contains(it))
+    {
+        message = format!("{message}; the key contains {value:?}");
+    }
+    report(&message);
     Ok(code)
 }
 
 /// Runs the command under the lock, releases the lock, and returns the exit code.
 async fn run_holding(guard: LockGuard, options: &Run, signals: &mut Signals) -> Result<u8, Error> {
     let started = Instant::now();
-    let processes = start(options, &guard)?;
+    let processes = start(options, &guard).context("the command cannot be started")?;
     let Some(status) = supervise(processes, &guard, signals, options.grace()).await? else {
         // Running an empty future fetches the error of a lost lease. There may be none yet, because
         // the command is stopped ahead of the loss.
@@ -137,9 +146,15 @@ async fn run_holding(guard: LockGuard, options: &Run, signals: &mut Signals) -> 
 /// The child has to make the request itself. Doing so between fork and exec would need `unsafe`, so
 /// the tool starts itself once more instead.
 pub(crate) fn exec(Exec { parent, command }: &Exec) -> u8 {
-    let bound = set_parent_process_death_signal(Some(Signal::KILL));
+    // When the first process of a container ends, the kernel kills all others anyway.
+    if *parent != 1
+        && let Err(error) = set_parent_process_death_signal(Some(Signal::KILL))
+    {
+        report(&processes::refused("PR_SET_PDEATHSIG", error));
+        return LOST;
+    }
     // If the parent died before the request, no signal will come, and nothing renews the lock.
-    if bound.is_err() || parent_id() != *parent {
+    if parent_id() != *parent {
         return LOST;
     }
     let error = Command::new(&command[0]).args(&command[1..]).exec();

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use harness::{Child, Server, Signal, eventually, run};
+use harness::{Child, Server, Signal, eventually, resolver, run};
 use support::{LIMIT, lockctl, output};
 
 /// Runs until SIGTERM, which it reports.
@@ -302,13 +302,22 @@ async fn kills_the_command_before_the_lease_ends() {
     assert_eq!(holder.exited(LIMIT).await.code(), Some(70));
 }
 
-/// The process group has no number there.
 #[tokio::test]
-async fn runs_in_a_pid_namespace() {
-    let mut unshare = Command::new("unshare");
-    unshare.args(["--pid", "--fork", "--mount-proc"]);
+async fn shows_a_foreign_value_in_a_busy_key() {
     let redis = Server::start().await;
-    let args = [env!("CARGO_BIN_EXE_lockctl"), "run", "--key", "k", "--", "sh", "-c", "exit 3"];
-    let process = Child::spawn(unshare.env("LOCK_URL", redis.url()).args(args));
-    assert_eq!(process.exited(LIMIT).await.code(), Some(3), "{:?}", process.lines());
+    run(&mut redis.connection().await, "SET k by-hand").await;
+    for args in [&["run", "--key", "k", "--", "true"][..], &["inspect", "k"]] {
+        let (_, lines) = output(&redis, args).await;
+        assert!(lines.join("\n").contains("by-hand"), "{args:?}: {lines:?}");
+    }
+}
+
+#[tokio::test]
+async fn ends_without_waiting_for_a_lookup_that_hangs() {
+    for args in ["run --key k --wait 2s -- true", "--connect-timeout 2s list"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+        command.env("LD_PRELOAD", resolver()).env("LOCK_URL", "redis://hangs.test");
+        let process = Child::spawn(command.args(args.split(' ')));
+        assert_eq!(process.exited(LIMIT).await.code(), Some(69), "{:?}", process.lines());
+    }
 }

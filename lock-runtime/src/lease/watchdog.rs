@@ -415,8 +415,10 @@ fn start_thread(worker: &Arc<Worker>) -> io::Result<()> {
                     log_panic("watchdog", &*panic);
                 }
                 let store = Arc::clone(&running.0.store);
-                // The tasks of the store end first, or they would log the closed connections as a failure.
-                drop((running, runtime));
+                drop(running);
+                // The tasks of the store end first, or they would log the closed connections as a failure. Dropping
+                // the runtime would also wait for a DNS lookup that hangs.
+                runtime.shutdown_background();
                 store.close_connections();
             }
             Err(error) => drop(report.send(Err(error))),

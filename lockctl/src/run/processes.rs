@@ -10,6 +10,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Error, anyhow};
 use procfs::process::{Process, all_processes};
 use rustix::io::Errno;
 use rustix::process::{
@@ -50,9 +51,29 @@ pub(crate) struct Processes {
     ended: unix::Signal,
 }
 
+/// Makes this process a subreaper. Fails if it could not find all processes of a command, because
+/// those would work on after the loss of the lock.
+pub(crate) fn adopt_orphans() -> Result<(), Error> {
+    Process::myself().context("`/proc` cannot be read, and `run` needs it to stop the command")?;
+    // The first process of a container adopts all orphans anyway.
+    if !getpid().is_init() {
+        set_child_subreaper(Some(getpid()))
+            .map_err(|error| refused("PR_SET_CHILD_SUBREAPER", error))?;
+    }
+    Ok(())
+}
+
+/// Returns the error for an option of `prctl` that the system refuses, as some sandboxes do.
+pub(crate) fn refused(option: &str, cause: Errno) -> Error {
+    anyhow!(
+        "the system refuses `{option}`: {cause}; without it, the command could outlive its lock, \
+         unless `lockctl` is the first process of its container"
+    )
+}
+
 impl Processes {
+    /// Starts the command. [`adopt_orphans`] has to come first.
     pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
-        set_child_subreaper(Some(getpid()))?;
         let ended = signal(SignalKind::child())?;
         let inherited = descendants(&[]);
         let has_group = !is_in_foreground();
