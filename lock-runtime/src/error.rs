@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use self::store::StoreError;
 use crate::key::Key;
-use crate::text::{SHOWN, printable, quoted};
+use crate::text::{SHOWN, printable};
 use crate::token::Token;
 use crate::value::RecordValue;
 
@@ -49,7 +49,8 @@ pub enum LockError {
         key: Key,
         /// How long this call waited for it.
         waited: Duration,
-        /// The content of the key: the token of the holder, or what another program wrote.
+        /// The content of the key: the token of the holder, or what another program wrote. The message of the error
+        /// shows only a token, because any other value may be confidential.
         holder: Option<Box<str>>,
         /// How long until the lock expires if its holder does not renew it. `None` for a key
         /// without an expiry, which this crate never writes, and with `kept_by`.
@@ -478,17 +479,16 @@ fn write_holder(
     if let Some(keeper) = kept_by {
         return write!(f, "; its lease is over, but it is kept by {}", printable(keeper, SHOWN));
     }
-    match (holder.map(quoted), retry_after) {
-        (Some(holder), Some(left)) => {
-            write!(f, "; held by {holder}, whose lease ends in {left:.1?} unless renewed")
-        }
-        (Some(holder), None) => {
-            write!(
-                f,
-                "; its key holds {holder} without an expiry, so it is not a lock of this crate; delete the key if it is not needed"
-            )
-        }
-        (None, _) => Ok(()),
+    let Some(holder) = holder else { return Ok(()) };
+    // Any other value may be the data of another program, such as a cached response, and services log this error.
+    let holder = Token::parse(holder)
+        .map_or_else(|| "another program".to_owned(), |token| format!("\"{token}\""));
+    match retry_after {
+        Some(left) => write!(f, "; held by {holder}, whose lease ends in {left:.1?} unless renewed"),
+        None => f.write_str(
+            "; its key holds a value without an expiry, so it is not a lock of this crate; delete the key if it is \
+             not needed",
+        ),
     }
 }
 
@@ -546,10 +546,15 @@ mod tests {
             retry_after,
         };
         assert_eq!(busy(None, None).to_string(), r#"lock "k" is busy"#);
-        assert_eq!(
-            busy(Some("ab"), Some(Duration::from_secs(3))).to_string(),
-            r#"lock "k" is busy; held by "ab", whose lease ends in 3.0s unless renewed"#
-        );
+        let token = Token::random().unwrap().to_string();
+        for (holder, shown) in [(&*token, &*format!("{token:?}")), ("ab", "another program")] {
+            assert_eq!(
+                busy(Some(holder), Some(Duration::from_secs(3))).to_string(),
+                format!(
+                    r#"lock "k" is busy; held by {shown}, whose lease ends in 3.0s unless renewed"#
+                )
+            );
+        }
         assert!(busy(Some("ab"), None).to_string().contains("without an expiry"));
     }
 }

@@ -16,7 +16,7 @@ use crate::lease::spec::Spec;
 use crate::lease::{Lease, reentry};
 use crate::manager::LockManager;
 use crate::store::Limit;
-use crate::text::{SHOWN, printable};
+use crate::token::Token;
 
 /// Everything that the builder has collected.
 pub(super) struct RequestOptions {
@@ -149,7 +149,8 @@ fn report_failure(
             tracing::debug!(key = %key.logged(), template, ?waited, "already done");
         }
         LockError::Busy { holder, retry_after, .. } => {
-            let holder = holder.as_deref().map(|holder| display(printable(holder, SHOWN)));
+            // As in the text of the error, a value that is not a token stays out of the log.
+            let holder = holder.as_deref().and_then(Token::parse).map(display);
             tracing::debug!(key = %key.logged(), template, ?waited, holder, ?retry_after, "busy");
         }
         error if is_quiet => {

@@ -10,7 +10,7 @@ use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
-use crate::support::{RENEWED_TTL, SHORTLY, fails_at_once, is_script, ms, pttl, setup};
+use crate::support::{Capture, RENEWED_TTL, SHORTLY, fails_at_once, is_script, ms, pttl, setup};
 
 #[redis_lock(key = "order:<id>", ttl = "5s")]
 async fn pay(id: u32, runs: &Cell<u32>) -> Result<(), LockError> {
@@ -164,6 +164,20 @@ async fn shortens_a_huge_or_binary_holder_in_the_error() {
         assert!(error.is_busy(), "{error}");
         let text = error.to_string();
         assert!(text.len() < 500 && !text.contains(char::is_control), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn quotes_no_value_that_another_program_has_stored() {
+    let Some(events) = Capture::in_own_process().await else { return };
+    let (_server, locks, mut redis) = setup().await;
+    for set in ["SET k card=4111", "SET k card=4111 PX 60000"] {
+        harness::run(&mut redis, set).await;
+        let error = locks.lock("k").await.unwrap_err();
+        let LockError::Busy { holder, .. } = &error else { panic!("{error}") };
+        assert_eq!(holder.as_deref(), Some("card=4111"));
+        let text = format!("{error} {error:?} {:?}", events.with_key("k"));
+        assert!(events.has("k", "busy") && !text.contains("card"), "{text}");
     }
 }
 
