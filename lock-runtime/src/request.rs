@@ -474,6 +474,13 @@ impl LockRequest {
         self
     }
 
+    /// Leaves out the span of the hold, for a lock that is held for days. The spans in its work would otherwise all
+    /// belong to one trace, which never ends.
+    pub(crate) fn without_span(mut self) -> Self {
+        self.0.spec.has_span = false;
+        self
+    }
+
     /// Makes the request fail because of an option, unless it fails already.
     fn refuse(mut self, reason: String) -> Self {
         self.0.manager =

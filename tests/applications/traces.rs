@@ -1,5 +1,7 @@
 //! Spans, as an exporter of OpenTelemetry receives them.
 
+use std::collections::HashSet;
+
 use harness::{eventually, tick};
 use lock_runtime::{LockError, LockManager, hide_keys, redis_lock};
 use opentelemetry::trace::TracerProvider as _;
@@ -15,16 +17,21 @@ async fn charge(name: &str) -> Result<(), LockError> {
     Ok(())
 }
 
+fn install_exporter() -> InMemorySpanExporter {
+    let exporter = InMemorySpanExporter::default();
+    let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
+    let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("shop"));
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer)).unwrap();
+    exporter
+}
+
 #[tokio::test]
 async fn exports_spans_without_keys() {
     // `hide_keys` and the subscriber are for a whole process.
     if !harness::in_own_process().await {
         return;
     }
-    let exporter = InMemorySpanExporter::default();
-    let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
-    let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("shop"));
-    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer)).unwrap();
+    let exporter = install_exporter();
 
     let locks = LockManager::in_memory();
     let guard = locks.lock("report").ttl(ms(5_000)).await.unwrap();
@@ -66,4 +73,25 @@ async fn exports_spans_without_keys() {
     assert!(text.contains("customer:<name>"), "{text}");
     assert!(text.contains("acquired") && text.contains("is busy"), "{text}");
     assert!(!text.contains("hopper"), "{text}");
+}
+
+#[tokio::test]
+async fn begins_a_trace_for_each_step_of_a_leader() {
+    if !harness::in_own_process().await {
+        return;
+    }
+    let exporter = install_exporter();
+
+    let leader = LockManager::in_memory().lead("leader", async |_| {
+        for _ in 0..3 {
+            tick().instrument(tracing::info_span!("step")).await;
+        }
+        Ok::<_, LockError>(())
+    });
+    leader.await.unwrap();
+
+    let spans = exporter.get_finished_spans().unwrap();
+    let steps = spans.iter().filter(|span| span.name == "step");
+    let traces: HashSet<_> = steps.map(|span| span.span_context.trace_id()).collect();
+    assert_eq!(traces.len(), 3, "{spans:?}");
 }

@@ -102,7 +102,7 @@ impl GrantedLease {
     ) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let Grant { token, fence, contended, sent, arrived, clock } = grant;
-        let Spec { template, terms, limit, once, replays, is_hot, on_loss, .. } = *spec;
+        let Spec { template, terms, limit, once, replays, is_hot, on_loss, has_span, .. } = *spec;
         let granted = now();
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
@@ -125,7 +125,7 @@ impl GrantedLease {
             meter,
             is_counted: AtomicBool::new(false),
             is_failing: AtomicBool::new(false),
-            span: OnceLock::new(),
+            span: if has_span { OnceLock::new() } else { Span::none().into() },
             contended: contended.into(),
             state: Mutex::new(LeaseState::granted(terms, sent, arrived, token.seed())),
             scheduled: Mutex::default(),

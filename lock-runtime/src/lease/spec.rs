@@ -28,6 +28,8 @@ pub(crate) struct Spec {
     /// See [`Claim::checks_record`](crate::store::Claim::checks_record).
     pub(crate) checks_record: bool,
     pub(crate) on_loss: OnLoss,
+    /// Whether the hold has the span `lock.hold`.
+    pub(crate) has_span: bool,
 }
 
 /// What becomes of a running body when its lock expires or is taken; see `guard/work.rs`.
@@ -57,6 +59,7 @@ impl Default for Spec {
             is_hot: false,
             checks_record: false,
             on_loss: OnLoss::Stop,
+            has_span: true,
         }
     }
 }

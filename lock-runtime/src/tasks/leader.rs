@@ -255,7 +255,7 @@ async fn stand_for_election<E: Display>(
     let mut warnings = Throttle::default();
     loop {
         let request = locks.lock(key).ttl(ttl).template(template).fenced().wait_forever().quiet();
-        let error = match unless_stopping(locks, request).await? {
+        let error = match unless_stopping(locks, request.without_span()).await? {
             Ok(guard) => {
                 // Reset, so that a failed term always gets its warning. Only the retries in an outage are throttled.
                 warnings = Throttle::default();
