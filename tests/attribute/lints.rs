@@ -77,6 +77,25 @@ async fn counts_parameters_in_or_else_as_used_under_async_trait() {
     assert_eq!(locks.scope(().in_or_else_only(1, "ada")).await, "ada 2");
 }
 
+/// The `e` of the closure has the name of a parameter that does not exist in this build.
+#[async_trait::async_trait]
+trait Configured {
+    #[redis_lock(key = "configured:<id>", ttl = "5s", or_else = |e| Err(e))]
+    async fn switched_off(
+        &self,
+        #[cfg(test)] id: u64,
+        #[cfg(not(test))] e: u8,
+    ) -> Result<(), lock_runtime::LockError> {
+        Ok(())
+    }
+}
+impl Configured for () {}
+
+#[tokio::test]
+async fn ignores_a_parameter_that_is_switched_off_under_async_trait() {
+    locking("configured:1", ().switched_off(1)).await.unwrap();
+}
+
 struct Order {
     amount: u64,
 }

@@ -35,7 +35,8 @@ fn marked(group: &Group, is_async_block: bool, generated: &TokenStream) -> Optio
             && let Some(name) = rebound_name(&tokens)
             && mentions(generated.clone(), &name.unraw())
         {
-            let mention = quote_spanned!(Span::mixed_site()=> let _ = #name;);
+            let cfgs = attributes_of_binding(&tokens);
+            let mention = quote_spanned!(Span::mixed_site()=> #(#cfgs)* let _ = #name;);
             tokens.extend(mention);
             has_changed = true;
         }
@@ -56,4 +57,13 @@ fn rebound_name(tokens: &[TokenTree]) -> Option<&Ident> {
     };
     let is_binding = keyword == "let" && (equals.as_char(), end.as_char()) == ('=', ';');
     (is_binding && name == value).then_some(name)
+}
+
+/// Returns the attributes before the final `let id = id;`, which are the `#[cfg]`s of the parameter. Without them, the
+/// mention would name a parameter that is switched off.
+fn attributes_of_binding(tokens: &[TokenTree]) -> &[TokenTree] {
+    let before = &tokens[..tokens.len() - 5];
+    let is_attribute = |pair: &&[TokenTree]| matches!(pair, [TokenTree::Punct(hash), TokenTree::Group(_)] if hash.as_char() == '#');
+    let count = before.rchunks(2).take_while(is_attribute).count();
+    &before[before.len() - 2 * count..]
 }
