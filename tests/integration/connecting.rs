@@ -6,3 +6,4 @@ mod managed;
 mod secrets;
 #[cfg(target_os = "linux")]
 mod socket_options;
+mod trust;

@@ -76,6 +76,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
         names_in_url: Vec::new(),
         #[cfg(feature = "tls")]
         tls: Some(tls::Tls::new(options.certificates.clone())),
+        has_own_roots: options.certificates.roots.is_some(),
         credentials: options.credentials.clone(),
         client_name: token::names::connection_name(),
         is_named: Arc::default(),

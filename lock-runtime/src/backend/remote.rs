@@ -58,7 +58,7 @@ use std::time::Duration;
 use tokio::runtime;
 
 #[cfg(feature = "tls")]
-pub(crate) use self::certificates::{is_for_another_name, rejects_certificate};
+pub(crate) use self::certificates::{is_for_another_name, rejects_certificate, trust_advice};
 use self::reply_timer::ReplyTimer;
 use super::options::Credentials;
 use crate::clock::runtime_with_timers;
@@ -86,6 +86,12 @@ pub(crate) fn rejects_certificate(error: &(dyn std::error::Error + 'static)) -> 
 #[cfg(all(feature = "redis", not(feature = "tls")))]
 pub(crate) fn is_for_another_name(error: &(dyn std::error::Error + 'static)) -> bool {
     error.to_string().contains("not valid for name")
+}
+
+/// Without our feature `tls`, the CAs are those of the application's own client, so there is no advice to give.
+#[cfg(all(any(feature = "redis", feature = "etcd"), not(feature = "tls")))]
+pub(crate) fn trust_advice(_: &(dyn std::error::Error + 'static), _: bool) -> String {
+    String::new()
 }
 
 /// Returns `host:port` as a URL has it, with brackets around an IPv6 address.

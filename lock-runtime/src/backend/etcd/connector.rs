@@ -29,7 +29,7 @@ use crate::backend::remote::reply_timer::{ReplyTimer, timeout};
 use crate::backend::remote::sender::{Lane, Progress};
 use crate::backend::remote::silence::{Silence, SilenceWatch};
 use crate::backend::remote::socket::Sockets;
-use crate::backend::remote::{authority, rejects_certificate};
+use crate::backend::remote::{authority, rejects_certificate, trust_advice};
 use crate::clock::now;
 use crate::jitter::Jitter;
 use crate::store::StoreError;
@@ -48,6 +48,8 @@ pub(super) struct Connector {
     members: Vec<Member>,
     /// Whether etcd may know the client as a user: by a password, or by the name in its certificate.
     pub(super) has_login: bool,
+    /// Whether the application has replaced the system's CAs.
+    has_own_roots: bool,
     login: Option<Login>,
     logins: Logins,
     credentials: Option<Credentials>,
@@ -97,6 +99,7 @@ impl Connector {
             has_login: servers.login.is_some()
                 || options.credentials.is_some()
                 || options.certificates.client.is_some(),
+            has_own_roots: options.certificates.roots.is_some(),
             login: servers.login.clone(),
             credentials: options.credentials.clone(),
             logins: Logins::new(options.timeout),
@@ -133,7 +136,7 @@ impl Connector {
         let anonymous = Grpc::new(channel.map_err(|error| {
             let cause = root_cause(&error);
             if rejects_certificate(&error) {
-                return StoreError::refused(cause);
+                return StoreError::refused(cause + &trust_advice(&error, self.has_own_roots));
             }
             // The time shows that the connect timeout has run out. It is reported as a timeout, which
             // `Builder::connect` retries.

@@ -77,7 +77,7 @@ mod tls {
 
     use super::{Address, HTTP2_PREFACE, is_http2};
     use crate::backend::options::Certificates;
-    use crate::backend::remote::certificates::{provider, tls_error};
+    use crate::backend::remote::certificates::{provider, system_roots, tls_error};
     use crate::backend::remote::port_probe::reply_to;
     use crate::backend::remote::rejects_certificate;
 
@@ -87,9 +87,9 @@ mod tls {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(match given.roots_pem() {
             Some(pem) => pem.certificates()?,
-            None => rustls_native_certs::load_native_certs().certs,
+            None => system_roots()?,
         });
-        let config = ClientConfig::builder_with_provider(Arc::new(provider()))
+        let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots);

@@ -19,7 +19,9 @@ use self::verifier::{Roots, Verifier};
 use super::loaded_certificates::LoadedCertificates;
 use super::url::{SslMode, Url, UrlOptions};
 use crate::backend::options::Certificates;
-use crate::backend::remote::certificates::{is_for_another_name, provider, tls_error};
+use crate::backend::remote::certificates::{
+    is_for_another_name, provider, system_roots, tls_error,
+};
 use crate::backend::remote::pem::Pem;
 use crate::sync::lock;
 
@@ -40,7 +42,7 @@ impl SystemRoots {
             return roots;
         }
         // A public authority signs certificates for any customer, so its signature proves nothing without the name.
-        let roots = Roots::new(rustls_native_certs::load_native_certs().certs, true);
+        let roots = Roots::new(system_roots().unwrap_or_default(), true);
         // An empty list is not kept, because the files may just be in the middle of an update.
         *lock(&self.0) = (!roots.is_empty()).then(|| (Instant::now(), roots.clone()));
         roots
@@ -53,7 +55,7 @@ pub(super) fn connector(
     given: &Certificates,
     system: &SystemRoots,
 ) -> Result<(Tls, LoadedCertificates), String> {
-    let provider = Arc::new(provider());
+    let provider = provider();
     let (roots, why_untrusted) = roots(url, given, system)?;
     let authorities = roots.iter().filter(|roots| !roots.is_empty()).count();
     let verifier = Verifier {
@@ -63,7 +65,10 @@ pub(super) fn connector(
     };
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(&url.options)?)
-        .map_err(|_| "`ssl_max_protocol_version` is below `ssl_min_protocol_version`")?
+        .map_err(|_| {
+            "`ssl_max_protocol_version` is below `ssl_min_protocol_version`, or the installed crypto provider \
+             supports no version between them"
+        })?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let identify = |(pem, key): (Pem, Pem)| {
@@ -119,7 +124,8 @@ pub(super) fn advice(error: &tokio_postgres::Error, found: &LoadedCertificates) 
     let Some(rustls::Error::InvalidCertificate(problem)) = tls_error(error) else {
         return String::new();
     };
-    let untrusted = found.why_untrusted.as_deref().unwrap_or(NO_AUTHORITY);
+    let why_untrusted = found.why_untrusted.clone().or_else(|| system_roots().err());
+    let untrusted = why_untrusted.as_deref().unwrap_or(NO_AUTHORITY);
     let advice = match problem {
         _ if is_for_another_name(error) => WRONG_NAME,
         CertificateError::UnknownIssuer | CertificateError::BadSignature => untrusted,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::{io, iter};
 
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
 use rustls::{AlertDescription, CertificateError};
 
@@ -47,10 +48,45 @@ impl Certificates {
     }
 }
 
-/// Returns the algorithms of TLS connections.
+/// Returns the provider that the application has installed, such as a certified one, or else ring.
 #[allow(deprecated, reason = "`ring` lacks post-quantum algorithms, but is a much smaller build")]
-pub(crate) fn provider() -> CryptoProvider {
-    ring::default_provider()
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| ring::default_provider().into())
+}
+
+/// Reads the CA certificates of the system. Fails with advice if there are none, as in a minimal image.
+pub(crate) fn system_roots() -> Result<Vec<CertificateDer<'static>>, String> {
+    let found = rustls_native_certs::load_native_certs();
+    if !found.certs.is_empty() {
+        return Ok(found.certs);
+    }
+    let cause = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
+    Err(format!(
+        "the system has no CA certificates{cause}; install the package `ca-certificates`, or set `SSL_CERT_FILE` to \
+         the PEM file of the server's CA"
+    ))
+}
+
+/// Returns what to append to the message of an `error` if no trusted CA vouches for a server of Redis or etcd, and
+/// otherwise an empty text. `has_own_roots` says whether the application has replaced the system's CAs.
+pub(crate) fn trust_advice(error: &(dyn Error + 'static), has_own_roots: bool) -> String {
+    let is_untrusted = matches!(
+        tls_error(error),
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature
+        ))
+    );
+    // The `redis` crate fails at any file of the system that it cannot read, even if it has other CAs.
+    let advice = if causes(error).any(<dyn Error>::is::<rustls_native_certs::Error>) {
+        "check `SSL_CERT_FILE` and `SSL_CERT_DIR`"
+    } else if !is_untrusted {
+        return String::new();
+    } else if has_own_roots {
+        return "; the PEM of the CA lacks the authority that signed it".to_owned();
+    } else {
+        "set `SSL_CERT_FILE` to the PEM file of the authority that signed it"
+    };
+    format!("; {}", system_roots().err().as_deref().unwrap_or(advice))
 }
 
 /// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
@@ -89,7 +125,11 @@ pub(crate) fn is_for_another_name(error: &(dyn Error + 'static)) -> bool {
 
 /// Returns the error of rustls among the causes of `error`, if there is one.
 pub(crate) fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    iter::successors(Some(error), |error| cause_of(*error)).find_map(|cause| cause.downcast_ref())
+    causes(error).find_map(|cause| cause.downcast_ref())
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    iter::successors(Some(error), |error| cause_of(*error))
 }
 
 /// Returns the error that another one wraps. [`Error::source`] alone would miss rustls' error, because it skips the

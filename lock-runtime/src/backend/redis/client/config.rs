@@ -28,6 +28,8 @@ pub(crate) struct Config {
     /// `None` if the TLS settings are those of the application's client, which only the `redis` crate can read.
     #[cfg(feature = "tls")]
     pub(crate) tls: Option<super::tls::Tls>,
+    /// Whether the application has replaced the system's CAs.
+    pub(crate) has_own_roots: bool,
     /// The login of each new connection, in place of that of the URL.
     pub(crate) credentials: Option<Credentials>,
     /// The name of the connections in `CLIENT LIST`.

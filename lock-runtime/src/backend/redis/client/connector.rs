@@ -26,11 +26,11 @@ use super::pubsub;
 use super::socket::Route;
 use super::state::ConnectionState;
 use super::tls_mismatch;
-use crate::backend::remote::is_for_another_name;
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::Progress;
+use crate::backend::remote::{is_for_another_name, trust_advice};
 use crate::store::StoreError;
 
 /// Finds the current master for each new connection. The sentinels implement it, so the client need not know them.
@@ -143,7 +143,10 @@ impl Connector {
         };
         let connecting = self.negotiate(info, epoch, timer);
         let connected = tls_mismatch::explain(info.addr(), self.latency.limit(), connecting).await;
-        connected.map_err(|error| while_connecting(&error, info))
+        connected.map_err(|error| {
+            let advice = trust_advice(&error, self.config.has_own_roots);
+            while_connecting(&error, info).map_message(|message| message + &advice)
+        })
     }
 
     /// Connects with RESP3, or with RESP2 if the server does not know it, or fails the handshake's trial of it.

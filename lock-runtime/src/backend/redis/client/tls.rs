@@ -15,7 +15,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use tokio_rustls::TlsConnector;
 
 use crate::backend::options::Certificates;
-use crate::backend::remote::certificates::provider;
+use crate::backend::remote::certificates::{provider, system_roots};
 use crate::sync::lock;
 
 const UNUSABLE: &str = "the certificates cannot be used";
@@ -41,9 +41,7 @@ impl Tls {
     /// Returns `None` if we know no authority, as in an empty container. The `redis` crate may then have its own, from
     /// its feature `tls-rustls-webpki-roots`.
     pub(super) fn connector(&self, is_insecure: bool) -> RedisResult<Option<TlsConnector>> {
-        // The application may have installed a provider of its own, such as a certified one.
-        let provider = CryptoProvider::get_default().cloned().unwrap_or_else(|| provider().into());
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| {
                 (ErrorKind::InvalidClientConfig, "TLS cannot be set up", error.to_string())
@@ -79,7 +77,7 @@ impl Tls {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(match self.certificates.roots_pem() {
             Some(pem) => pem.certificates().ok()?, // `apply` has checked them
-            None => rustls_native_certs::load_native_certs().certs,
+            None => system_roots().ok()?,
         });
         let roots = (!roots.is_empty()).then(|| Arc::new(roots))?;
         *lock(&self.roots) = Some((Instant::now(), Arc::clone(&roots)));
@@ -130,7 +128,7 @@ pub(crate) fn install_provider(address: &ConnectionAddr) {
     let is_encrypted = matches!(address, ConnectionAddr::TcpTls { .. });
     if is_encrypted && CryptoProvider::get_default().is_none() {
         // An error means that another thread has just installed one, which is as good.
-        let _ = provider().install_default();
+        let _ = Arc::unwrap_or_clone(provider()).install_default();
     }
 }
 

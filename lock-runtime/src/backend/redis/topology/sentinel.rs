@@ -33,7 +33,7 @@ use crate::backend::redis::client::fan_out;
 use crate::backend::redis::client::pause::Pause;
 use crate::backend::redis::client::url::{self, SentinelSettings};
 use crate::backend::remote::latency::Latency;
-use crate::backend::remote::{authority, current_runtime, reply_timer};
+use crate::backend::remote::{authority, current_runtime, reply_timer, trust_advice};
 use crate::background::Throttle;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -43,6 +43,8 @@ pub(crate) struct Sentinels {
     settings: SentinelSettings,
     /// The reply times of the sentinels, which say nothing about those of the master.
     latency: Latency,
+    /// See [`Config::has_own_roots`].
+    has_own_roots: bool,
     known: Mutex<KnownMaster>,
     /// Publishes the epoch of the known master to the connections.
     newest_epoch: watch::Sender<Epoch>,
@@ -65,6 +67,7 @@ impl Sentinels {
             unheard: watch::Sender::new((0..settings.sentinels.len()).collect()),
             settings,
             latency: config.new_latency("sentinels"),
+            has_own_roots: config.has_own_roots,
             newest_epoch,
             known: Mutex::default(),
             pause: Arc::clone(&config.pause),
@@ -185,7 +188,9 @@ impl Sentinels {
         }
         let refusal = errors.iter().find(|error| error::is_refusal(error));
         let error = refusal.or(errors.first());
-        let error = error.map_or_else(String::new, |error| format!(": {}", error::text(error)));
+        let error = error.map_or_else(String::new, |error| {
+            format!(": {}{}", error::text(error), trust_advice(error, self.has_own_roots))
+        });
         let needs_login =
             |error: &RedisError| matches!(error.code(), Some("WRONGPASS" | "NOAUTH" | "NOPERM"));
         Err(if refusal.is_some_and(needs_login) {
