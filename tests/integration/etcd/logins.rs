@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
-use harness::Etcd;
+use harness::{Etcd, Mode, Proxy};
+use lock_runtime::LockManager;
+use tokio::time::{sleep, timeout};
 
 use super::batches::leases;
-use crate::support::{connect, take_turn, wait_until};
+use crate::support::{LONG, PATIENCE, connect, ms, take_turn, wait_until};
 
 #[tokio::test]
 async fn locks_while_logins_are_turned_on_and_off() {
@@ -47,4 +49,38 @@ async fn keeps_leases_small_with_a_login() {
         assert_eq!(counts.iter().sum::<usize>(), 250);
         assert!(counts.iter().all(|count| *count <= 100), "{kind}: {counts:?}");
     }
+}
+
+/// With this timeout, a login that is still counted as unanswered would hold up the next one for a minute.
+#[tokio::test]
+async fn logs_in_at_once_after_a_login_was_dropped() {
+    let etcd = Etcd::start_with(&["--auth-token-ttl=4"]).await;
+    drop(etcd.enable_logins());
+    let [usual, other] = [0, 1].map(|member| Proxy::start(etcd.addr(member)));
+    other.refuse();
+    let url = format!("etcd://app:pw@{},{}", usual.addr(), other.addr());
+    let locks = LockManager::builder().timeout(LONG).connect(url).await.unwrap();
+    // These requests keep the token alive at the usual member, while it expires at the other.
+    for _ in 0..24 {
+        locks.holder("k").await.unwrap();
+        sleep(ms(250)).await;
+    }
+
+    // A reconnect begins a login at the other member, and drops it when the usual member replies.
+    let login = "app\x12\x02pw"; // as protobuf encodes it
+    other.accept();
+    other.lose_reply_to(login);
+    let sent = other.until_sent(login);
+    usual.to_client(Mode::Hold);
+    usual.cut();
+    let (found, ()) = tokio::join!(locks.holder("k"), async {
+        sent.await;
+        usual.to_client(Mode::Pass);
+    });
+    found.unwrap();
+
+    usual.refuse();
+    usual.cut();
+    let served = timeout(PATIENCE, take_turn(locks.lock("k").wait(LONG))).await;
+    served.expect("the login has waited for the one that was dropped");
 }

@@ -271,7 +271,9 @@ impl Connect for Connector {
                 }
             }
         });
-        first_to_connect(attempts, self.latency.limit() / 4).await
+        let client = first_to_connect(attempts, self.latency.limit() / 4).await?;
+        self.logins.record_connection();
+        Ok(client)
     }
 
     /// Creates a lease, which needs a commit but no permission, and expires by itself.

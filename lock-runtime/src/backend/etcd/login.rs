@@ -1,9 +1,12 @@
 //! [`Logins`]: the one token that all connections of a manager share.
 //!
-//! etcd takes a password once, and returns a token for the whole cluster. Checking the password takes the member
-//! about a tenth of a second of CPU time. If each new connection logged in, the reconnects after a short stall would
-//! overload the cluster, and cause further reconnects. So a manager logs in at one member at a time, and only if it
-//! has no token, or etcd has refused it.
+//! etcd takes a password once, and returns a token that all members know. Checking the password takes the member about
+//! a tenth of a second of CPU time. If each new connection logged in, the reconnects after a short stall would overload
+//! the cluster, and cause further reconnects. So a manager logs in at one member at a time, and only if it has no
+//! token, or a member has refused it.
+//!
+//! By default, each member forgets its own copy of a token after five minutes without use. So the member in use
+//! accepts a token that the others already refuse, and a failover usually needs a login.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +38,7 @@ struct LoginState {
     refusal: Option<(Login, Instant, StoreError)>,
     /// The login that began last.
     latest: Option<Login>,
-    /// How many logins have begun since the last one ended.
+    /// How many logins have begun since one ended, or a connection succeeded.
     unanswered: u32,
     next_login_at: Option<Instant>,
 }
@@ -84,6 +87,12 @@ impl Logins {
             }
         });
         outcome
+    }
+
+    /// Ends the backoff, because a member has accepted a connection. A login at another member was dropped then, and
+    /// will never end. If such logins added up, the one that a failover needs would wait for the longest backoff.
+    pub(super) fn record_connection(&self) {
+        self.state.send_modify(|state| (state.unanswered, state.next_login_at) = (0, None));
     }
 
     /// Takes the right to log in now, or returns when to ask again.
