@@ -9,6 +9,7 @@ mod hand_over;
 mod idle;
 mod load;
 mod mistakes;
+mod one_connection;
 mod queue;
 mod records;
 mod row_locks;

@@ -60,6 +60,7 @@ pub(crate) fn standard<B: Backend>() -> Cases {
     if B::HAS_SERVERS {
         all.extend(cases! {
             renews_the_first_lease_after_a_black_hole
+            renews_while_new_connections_are_refused
             replaces_a_forgotten_connection
             reports_a_loss_over_a_broken_connection
             frees_the_keys_of_a_killed_waiter(VICTIM)

@@ -79,3 +79,18 @@ pub async fn reports_a_loss_over_a_broken_connection(store: &dyn Store) {
         assert_eq!(*holder.token, token(&next));
     }
 }
+
+/// The callers have reconnected after a restart, and then no further connection can be opened, as when a process has
+/// used up its file descriptors. The manager's thread was idle, and has not reconnected yet.
+pub async fn renews_while_new_connections_are_refused(store: &dyn Store) {
+    let relay = store.relay().await;
+    let (locks, key) = (relay.connect().await, "no-new-connection");
+    sleep(ms(1_500)).await; // the first probe finds no lock, and suspends the further ones
+    relay.proxies().for_each(Proxy::cut);
+    let guard = locks.lock(key).ttl(ms(8_000)).wait(SOON).await.unwrap();
+
+    relay.proxies().for_each(Proxy::refuse);
+
+    guard.run(sleep(guard.remaining())).await.unwrap();
+    guard.release().await.unwrap();
+}

@@ -130,15 +130,19 @@ impl Etcd {
 
     /// Sends a request that many calls wait for, and repeats it if its login has expired. The manager repeats each call
     /// only once. In a burst, that second try may wait for another lease which was requested with the same login.
+    ///
+    /// The move of a session after an election is such a request. It has to work whenever refreshes do, so it borrows
+    /// a connection as they do.
     async fn with_valid_login<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         request: impl Fn(Arc<Client>) -> F,
     ) -> Result<T, StoreError> {
-        match request(self.client().await?).await {
+        let client = || async { self.client().await.or_else(|error| self.pool.borrow(error)) };
+        match request(client().await?).await {
             Err(error) if is_login_stale(&error) => {}
             result => return result,
         }
-        request(self.client().await?).await
+        request(client().await?).await
     }
 
     /// Waits until a key no longer exists.

@@ -85,6 +85,11 @@ impl Latency {
         Self { shard: Some(Arc::clone(address)), ..self.of_member(address) }
     }
 
+    /// Returns the name of the server, for the log.
+    pub(super) fn server(&self) -> &str {
+        &self.server
+    }
+
     /// Returns the manager's `timeout`.
     pub(crate) fn timeout(&self) -> Duration {
         self.shared.timeout

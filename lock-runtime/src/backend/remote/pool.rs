@@ -17,6 +17,7 @@ pub(crate) use self::dialer::Connect;
 use self::dialer::Dialer;
 use super::current_runtime;
 use super::latency::Latency;
+use crate::background::Throttle;
 use crate::store::StoreError;
 use crate::sync::lock;
 
@@ -27,6 +28,7 @@ pub(crate) struct Pool<C: Connect> {
     /// A `Vec`, because there are few runtimes.
     by_runtime: Mutex<Vec<(runtime::Id, Arc<RuntimeConnection<C>>)>>,
     is_closed: AtomicBool,
+    borrow_warning: Throttle,
 }
 
 impl<C: Connect> Pool<C> {
@@ -35,6 +37,7 @@ impl<C: Connect> Pool<C> {
             connector: Arc::new(connector),
             by_runtime: Mutex::default(),
             is_closed: AtomicBool::new(false),
+            borrow_warning: Throttle::default(),
         }
     }
 
@@ -50,7 +53,7 @@ impl<C: Connect> Pool<C> {
     /// Returns a connection for a renewal, which is repeated after `patience` if it has no reply. A lease may end
     /// sooner than a timeout, so the connection becomes suspect after about `patience` even if no timeout has passed.
     /// And unlike other requests, a renewal does no harm if it arrives late, so it takes a suspect connection while
-    /// there is no better one.
+    /// there is no better one. Without any connection of its own, it [borrows](Self::borrow) one.
     ///
     /// With `Duration::MAX`, this is the same as [`connection`](Self::connection).
     pub(crate) async fn connection_within(
@@ -61,7 +64,25 @@ impl<C: Connect> Pool<C> {
         if patience == Duration::MAX {
             return entry.dialer.connection().await;
         }
-        Box::pin(entry.dialer.connection_for_renewal(patience)).await
+        let own = Box::pin(entry.dialer.connection_for_renewal(patience)).await;
+        own.or_else(|error| self.borrow(error))
+    }
+
+    /// Returns the healthy connection of any runtime, or else the `error` with which the current one has failed to
+    /// connect. The server may be full, or the process out of file descriptors, while the callers' connection works.
+    ///
+    /// That runtime may be blocked, so this is only for requests that keep a lease alive. The watchdog ends a lease by
+    /// its own timer, and never waits for their replies.
+    pub(crate) fn borrow(&self, error: StoreError) -> Result<C::Connection, StoreError> {
+        let entries = lock(&self.by_runtime).clone();
+        let Some(connection) = entries.iter().find_map(|(_, entry)| entry.dialer.healthy()) else {
+            return Err(error);
+        };
+        if self.borrow_warning.allows() {
+            let server = self.latency().server();
+            tracing::warn!(server, %error, "renewals have no connection of their own");
+        }
+        Ok(connection)
     }
 
     /// Whether the connection of any runtime is suspect.

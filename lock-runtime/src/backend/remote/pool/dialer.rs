@@ -161,7 +161,7 @@ impl<C: Connect> Dialer<C> {
         (progress.health.get() == Health::Suspect).then_some(progress)
     }
 
-    fn healthy(&self) -> Option<C::Connection> {
+    pub(super) fn healthy(&self) -> Option<C::Connection> {
         let (connection, stays) =
             lock(&self.current).as_ref().map(|it| (it.connection.clone(), it.stays))?;
         let is_healthy = C::progress(&connection).health.get() == Health::Healthy
