@@ -65,6 +65,7 @@ macro_rules! with_servers {
         alone! { $backend:
             outlasts_an_outage_at_each_request
             outlasts_a_runtime_that_ends_at_each_point
+            passes_checks_while_replies_are_late
             serves_all_calls_in_a_flood
             serves_calls_while_replies_are_late
             #[ignore = "nightly: 20,000 tasks"]

@@ -6,7 +6,7 @@ use super::terms::Terms;
 use crate::error::LossCause;
 use crate::store::{Limit, Store};
 
-const DEFAULT_TTL: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// The longest time for which `once` keeps a record: enough for a yearly job, with some margin.
 pub(crate) const MAX_ONCE: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 

@@ -3,16 +3,19 @@
 //! It calls the [`Store`](crate::store::Store) directly, and so works with every store. Through an ordinary request,
 //! each probe would count as a lock of the application in metrics, spans and log events.
 
-use std::time::Duration;
+use std::pin::pin;
+use std::time::{Duration, Instant};
 
 use tokio::time::timeout_at;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::clock::{now, runtime_with_timers};
 use crate::error::{LockError, Step};
+use crate::lease::spec::DEFAULT_TTL;
 use crate::manager::LockManager;
+use crate::store::patience::{self, Patience};
 use crate::store::reconnect::repeat_once;
-use crate::store::{Acquired, Claim, Release, Standing, StoreError};
+use crate::store::{Acquired, Claim, Release, Standing, StoreError, retry};
 use crate::token::Token;
 
 /// Begins the key of each check. A token follows, so that checks never find each other's lock busy: a refusal would
@@ -23,11 +26,16 @@ use crate::token::Token;
 /// that pattern.
 const KEY_PREFIX: &str = "lock-runtime:fence:{check}:";
 
-/// Short, so that the lock of a check whose release has failed soon disappears. Also, ZooKeeper may refuse long ttls.
-const TTL: Duration = Duration::from_secs(5);
+/// The ttl for a second try, if the store rejects the default one. ZooKeeper may allow only shorter sessions, and the
+/// servers of Redlock do not vote for one ttl after a restart. The default comes first, because a session of etcd or
+/// ZooKeeper with this ttl would not survive on a slow server.
+const SHORT_TTL: Duration = Duration::from_secs(5);
 
 /// How long a check may take, in multiples of the manager's timeout. That leaves time to replace a broken connection.
 const CHECK_TIMEOUTS: u32 = 3;
+/// How much longer it may take on a slow server, in multiples of twice the delay. The first check in etcd or ZooKeeper
+/// also begins a session, which makes up to eight round trips.
+const CHECK_ALLOWANCES: u32 = 5;
 
 /// How many attempts may end with [`Acquired::Again`]. No other client wants the key, so even one is rare.
 const MAX_ATTEMPTS: u32 = 3;
@@ -54,8 +62,8 @@ impl LockManager {
     /// # Errors
     ///
     /// [`LockError::Unavailable`] when the store refuses the lock or its release, or has not confirmed both within
-    /// three times the manager's [timeout](crate::Builder::timeout). [`LockError::NotConfigured`] as soon as a shutdown
-    /// has begun.
+    /// three times the manager's [timeout](crate::Builder::timeout). That limit grows while the store's replies are
+    /// late. [`LockError::NotConfigured`] as soon as a shutdown has begun.
     ///
     /// # Cancel safety
     ///
@@ -67,13 +75,32 @@ impl LockManager {
         runtime_with_timers().map_err(StoreError::refused).map_err(failed(Step::Acquire))?;
         self.start().map_err(failed(Step::Acquire))?;
 
+        let (began, limit) = (now(), self.timeout() * CHECK_TIMEOUTS);
         // The store's own timeouts are not enough. In a burst, a request may wait 30 seconds for its turn to be sent.
-        let deadline = (now() + self.timeout() * CHECK_TIMEOUTS).into();
-        let taken = timeout_at(deadline, repeat_once(|| Box::pin(CheckLock::take(self)))).await;
-        let lock = taken.unwrap_or_else(|_| Err(StoreError::no_reply()));
-        let released = timeout_at(deadline, lock.map_err(failed(Step::Acquire))?.release()).await;
-        released.unwrap_or_else(|_| Err(StoreError::no_reply())).map_err(failed(Step::Release))
+        let deadline = || began + limit + patience::allowance() * CHECK_ALLOWANCES;
+        let check = async {
+            let lock = before(deadline, CheckLock::take(self, began + limit)).await;
+            before(deadline, lock.map_err(failed(Step::Acquire))?.release())
+                .await
+                .map_err(failed(Step::Release))
+        };
+        // Like a call with a `wait`, a check waits for a late reply. Only that shows that the store is slow, not down.
+        Patience::new(None, limit).scope(check).await
     }
+}
+
+/// Awaits a step until the `deadline`, which may move meanwhile.
+async fn before<T>(
+    deadline: impl Fn() -> Instant,
+    step: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    let mut step = pin!(step);
+    while now() < deadline() {
+        if let Ok(outcome) = timeout_at(deadline().into(), &mut step).await {
+            return outcome;
+        }
+    }
+    Err(StoreError::no_reply())
 }
 
 /// The lock of a check, from before it is requested. If this is dropped, the store may have granted the lock all the
@@ -86,11 +113,29 @@ struct CheckLock<'a> {
 }
 
 impl<'a> CheckLock<'a> {
-    async fn take(manager: &'a LockManager) -> Result<Self, StoreError> {
+    /// Takes the lock, and tries again after timeouts until `retry_until`, or longer on a slow server.
+    async fn take(manager: &'a LockManager, retry_until: Instant) -> Result<Self, StoreError> {
+        let take = |ttl| repeat_once(move || Box::pin(Self::take_for(manager, ttl)));
+        loop {
+            match take(DEFAULT_TTL).await {
+                // A new connection may need longer than its caller waits for it.
+                Err(error) if error.is_timeout() && !error.is_refused() => {
+                    if now() >= retry_until + patience::allowance() {
+                        return Err(error);
+                    }
+                    retry::delay().await;
+                }
+                Err(_) => return take(SHORT_TTL).await,
+                taken => return taken,
+            }
+        }
+    }
+
+    async fn take_for(manager: &'a LockManager, ttl: Duration) -> Result<Self, StoreError> {
         for attempt in 0..MAX_ATTEMPTS {
             let token = Token::random()?;
             let key = format!("{KEY_PREFIX}{token}").into();
-            let mut claim = Claim::new(key, token, TTL, Some(now()), Duration::ZERO);
+            let mut claim = Claim::new(key, token, ttl, Some(now()), Duration::ZERO);
             claim.attempt = attempt;
             let lock = Self { manager, claim, in_use: Some(manager.activity().add_request()) };
             match manager.store().acquire(&lock.claim).await? {

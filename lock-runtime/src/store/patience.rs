@@ -5,7 +5,7 @@
 //!
 //! | the caller | waits |
 //! | --- | --- |
-//! | a call with a `wait`, a job or `connect` | until its deadline, or until the store has not replied for the whole outage limit; a queued call gets [extra time](WAITER_GRACE_TIMEOUTS) |
+//! | a call with a `wait`, a job, `check` or `connect` | until its deadline, or until the store has not replied for the whole outage limit; a queued call gets [extra time](WAITER_GRACE_TIMEOUTS) |
 //! | a renewal, a probe or a ping | until its connection is given up; the watchdog stops the holder when the lease ends |
 //! | any other | for the server's limit, which is usually the timeout, so it needs no `Patience` |
 //!

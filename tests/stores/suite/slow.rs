@@ -68,6 +68,16 @@ pub async fn serves_calls_while_replies_are_late(store: &dyn Store) {
     assert!(!has_queue || fences.is_sorted(), "a waiter has lost its position: {fences:?}");
 }
 
+/// The instances stay ready. This has the default timeout, because the ttl of a check does not scale with it.
+pub async fn passes_checks_while_replies_are_late(store: &dyn Store) {
+    let relay = store.relay().await;
+    let locks = LockManager::builder().connect_timeout(SOON * 3).connect(&relay.url).await.unwrap();
+    relay.proxies().for_each(|proxy| proxy.to_client(Mode::Delay(ms(2_000))));
+    for _ in 0..2 {
+        locks.check().await.unwrap();
+    }
+}
+
 fn connections(relay: &Relay) -> u64 {
     relay.proxies().map(Proxy::connections).sum()
 }

@@ -124,7 +124,7 @@ impl Latency {
     }
 
     /// Extends the outage limit of the current caller by the [allowance](Self::allowance), also for its retries.
-    pub(super) fn extend_patience(&self) {
+    pub(crate) fn extend_patience(&self) {
         patience::note_server(Arc::new(self.clone()));
     }
 

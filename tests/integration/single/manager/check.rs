@@ -85,8 +85,9 @@ async fn counts_and_logs_nothing_even_in_an_outage() {
     locks.shutdown_within(SHORTLY * 4).await;
 
     assert_eq!(locks.stats(), before);
-    // The late reply after the pause is news about the server, and not about the check.
+    // These two are news about the server and its connection, and not about the check.
+    let others = ["the server is slow", "a connection without replies was not replaced"];
     let mut events = events.containing("");
-    events.retain(|event| event.message() != "the server is slow");
+    events.retain(|event| !others.contains(&event.message()));
     assert!(events.is_empty(), "{events:?}");
 }
