@@ -1,5 +1,7 @@
 //! From a URL to a connection.
 
+#[cfg(target_os = "linux")]
+mod addresses;
 mod libpq;
 mod limits;
 mod managed;

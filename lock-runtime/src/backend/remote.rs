@@ -14,6 +14,7 @@
 //! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
 //! | `in_flight` | notices that an acquire has ended without a reply; for Redis and PostgreSQL |
 //! | `repeater` | repeats the release of such an acquire in the background |
+//! | [`fallback`] | tries the next address of a name when one is silent |
 //! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
 //! | `port_probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
 //! | [`address`], `pem`, `certificates` | split URLs; read and check certificates |
@@ -34,6 +35,7 @@
 pub(crate) mod address;
 #[cfg(feature = "tls")]
 pub(crate) mod certificates;
+pub(crate) mod fallback;
 pub(crate) mod health;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) mod in_flight;

@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use futures_util::future::{join_all, try_join_all};
-use harness::Cluster;
+use harness::{Cluster, Server};
 use lock_runtime::{LockGuard, LockManager};
 use tokio::time::sleep;
 
-use crate::support::{PATIENCE, RENEWED_TTL, connect, ms};
+use crate::support::{PATIENCE, RENEWED_TTL, connect, ms, take_turn, wait_until};
 
 #[tokio::test]
 async fn locks_and_hands_over_keys_of_all_slots() {
@@ -77,4 +77,20 @@ async fn renews_on_other_nodes_while_a_seed_is_paused() {
     let lost = guards.iter().filter(|guard| guard.is_lost()).count();
     assert_eq!(lost, 0, "{lost} of {} leases were lost", guards.len());
     cluster.nodes()[stopped].resume();
+}
+
+/// Redis writes an IPv6 address without brackets, so it may begin with a colon, like an address without a host.
+#[tokio::test]
+async fn reaches_a_node_that_announces_an_ipv6_address() {
+    let node = Server::builder().config("cluster-enabled yes");
+    let node = node.config("cluster-announce-ip ::ffff:127.0.0.1").start().await;
+    let mut redis = node.connection().await;
+    let slots: Vec<u16> = (0..16_384).collect();
+    redis::cmd("CLUSTER").arg("ADDSLOTS").arg(slots).exec_async(&mut redis).await.unwrap();
+    wait_until("the cluster is up", async || {
+        let info: String = redis::cmd("CLUSTER").arg("INFO").query_async(&mut redis).await.unwrap();
+        info.contains("cluster_state:ok")
+    })
+    .await;
+    take_turn(connect(format!("redis-cluster://{}", node.addr())).await.lock("k")).await;
 }

@@ -4,6 +4,7 @@
 //! from the others still accepts TCP connections, but cannot serve any lock.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use super::version::VersionCheck;
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
+use crate::backend::remote::fallback::{first_to_succeed, resolve};
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::members::{first_to_connect, in_order};
 use crate::backend::remote::pool::Connect;
@@ -123,15 +125,29 @@ impl Connector {
             .map_or(error, StoreError::refused)
     }
 
-    async fn connect_to(
+    /// Connects to the first address of a member that works. Its name may stand for the whole cluster.
+    async fn connect_to_any(
         &self,
         member: &Member,
         login: Option<&Login>,
         timer: &ReplyTimer,
     ) -> Result<Arc<Client>, StoreError> {
+        let addresses = resolve((&*member.host, member.port)).await;
+        let addresses = addresses.map_err(|error| StoreError::not_executed(error.to_string()))?;
+        let attempt = |address| (self.connect_to(member, address, login, timer), STAGGER);
+        first_to_succeed(addresses.into_iter().map(attempt).collect(), StoreError::is_refused).await
+    }
+
+    async fn connect_to(
+        &self,
+        member: &Member,
+        address: SocketAddr,
+        login: Option<&Login>,
+        timer: &ReplyTimer,
+    ) -> Result<Arc<Client>, StoreError> {
         let (began, limit) = (now(), self.latency.limit());
         let sockets = Sockets::default();
-        let opener = SocketOpener::new(sockets.clone(), limit);
+        let opener = SocketOpener { address, sockets: sockets.clone(), limit };
         let channel = member.endpoint.connect_with_connector(opener.clone()).await;
         let anonymous = Grpc::new(channel.map_err(|error| {
             let cause = root_cause(&error);
@@ -265,7 +281,7 @@ impl Connect for Connector {
             let member = &self.members[member];
             async move {
                 tokio::time::sleep(STAGGER * offset).await;
-                match self.connect_to(member, login.as_ref(), timer).await {
+                match self.connect_to_any(member, login.as_ref(), timer).await {
                     Err(error) => Err(self.explain(member, error).await),
                     connected => connected,
                 }

@@ -1,34 +1,28 @@
 //! [`SocketOpener`]: opens the sockets of a gRPC channel, so that they can be [reset](crate::backend::remote::socket).
 
 use std::io;
+use std::net::SocketAddr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::Uri;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use socket2::TcpKeepalive;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::backend::remote::KEEP_ALIVE;
-use crate::backend::remote::socket::{Socket, Sockets};
+use crate::backend::remote::socket::{Socket, Sockets, configure};
 use crate::store::BoxFuture;
 
-/// Connects as tonic does by itself, and adds each socket to those of a client.
+/// Connects to one address, and adds each socket to those of a client. The host in tonic's URI may have several
+/// addresses, and the watches have to reach the member that has passed the checks.
 #[derive(Debug, Clone)]
 pub(super) struct SocketOpener {
-    tcp: HttpConnector,
-    sockets: Sockets,
-}
-
-impl SocketOpener {
-    pub(super) fn new(sockets: Sockets, timeout: Duration) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false); // tonic adds TLS for `https`
-        tcp.set_nodelay(true);
-        tcp.set_keepalive(Some(KEEP_ALIVE));
-        tcp.set_connect_timeout(Some(timeout));
-        Self { tcp, sockets }
-    }
+    pub(super) address: SocketAddr,
+    pub(super) sockets: Sockets,
+    pub(super) limit: Duration,
 }
 
 impl Service<Uri> for SocketOpener {
@@ -36,13 +30,17 @@ impl Service<Uri> for SocketOpener {
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.tcp.poll_ready(cx).map_err(io::Error::other)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let (connecting, sockets) = (self.tcp.call(uri), self.sockets.clone());
-        let connect = async { connecting.await.map(TokioIo::into_inner).map_err(io::Error::other) };
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let Self { address, sockets, limit } = self.clone();
+        let connect = async move {
+            let stream = timeout(limit, TcpStream::connect(address)).await??;
+            configure(&stream, Some(&TcpKeepalive::new().with_time(KEEP_ALIVE)))?;
+            Ok(stream)
+        };
         Box::pin(async move { sockets.open(connect).await.map(TokioIo::new) })
     }
 }

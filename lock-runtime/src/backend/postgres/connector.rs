@@ -9,8 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::sleep;
 use tokio_postgres::Config;
 use tokio_postgres::config::{SslMode as Encryption, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
@@ -28,6 +26,7 @@ use super::{inspect, login};
 use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::KEEP_ALIVE;
+use crate::backend::remote::fallback::first_to_succeed;
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
@@ -126,8 +125,7 @@ impl Connector {
     async fn log_in(&self, timer: &ReplyTimer) -> Result<(Opened, SilenceWatch), StoreError> {
         let Settings { mut hosts, tls, found } = self.settings.read();
         for host in &mut hosts {
-            // The addresses of a host are tried in order, each for this long. Half a timeout leaves time for a second
-            // one.
+            // This is also the head start of each address of the host. Half a timeout leaves time for a second one.
             host.connect_timeout(self.latency.allowance().max(self.latency.timeout() / 2));
         }
         if let Some(credentials) = &self.credentials {
@@ -159,43 +157,25 @@ impl Connector {
         // Without `read-write`, only the order of the hosts keeps a connection from a standby, so none may be passed
         // over.
         let may_pass = hosts[0].get_target_session_attrs() == TargetSessionAttrs::ReadWrite;
-        let mut left = 0..hosts.len();
-        let mut attempts = FuturesUnordered::new();
-        let mut has_failed = vec![false; hosts.len()];
-        let mut failure: Option<OpenError> = None;
-        loop {
-            let next = left.next();
-            attempts.extend(next.map(|index| async move {
-                (index, self.open_host(hosts[index].clone(), tls, timer).await)
-            }));
-            let is_passed = may_pass && next.is_some_and(|index| self.silences[index].is_known());
-            let head_start = if is_passed { Duration::ZERO } else { head_start };
-            tokio::select! {
-                Some((index, opened)) = attempts.next() => {
-                    let error = match opened {
-                        Ok(opened) => {
-                            // These hosts began earlier, and have still not replied.
-                            let silent = (0..index).filter(|earlier| may_pass && !has_failed[*earlier]);
-                            for earlier in silent {
-                                self.silences[earlier].report();
-                                self.silences[earlier].confirm();
-                            }
-                            return Ok((opened, SilenceWatch::connected(&self.silences[index])));
-                        }
-                        Err(error) => error,
-                    };
-                    has_failed[index] = true;
-                    // Keep an error that a server has sent, such as a wrong password. It says more than the fact that
-                    // another host is down.
-                    let error = failure.take().filter(|first| first.code().is_some()).unwrap_or(error);
-                    if attempts.is_empty() && left.is_empty() {
-                        return Err(error);
-                    }
-                    failure = Some(error);
-                }
-                () = sleep(head_start), if !left.is_empty() => {}
-            }
+        let has_failed: &Vec<_> = &hosts.iter().map(|_| AtomicBool::new(false)).collect();
+        let attempt = |index: usize| {
+            let open = async move {
+                let opened = self.open_host(hosts[index].clone(), tls, timer).await;
+                has_failed[index].store(opened.is_err(), Ordering::Relaxed);
+                opened.map(|opened| (index, opened))
+            };
+            let is_passed = may_pass && self.silences[index].is_known();
+            (open, if is_passed { Duration::ZERO } else { head_start })
+        };
+        let attempts = (0..hosts.len()).map(attempt).collect();
+        let (index, opened) = first_to_succeed(attempts, OpenError::is_from_server).await?;
+        // These hosts began earlier, and have still not replied.
+        let is_silent = |earlier: &usize| may_pass && !has_failed[*earlier].load(Ordering::Relaxed);
+        for earlier in (0..index).filter(is_silent) {
+            self.silences[earlier].report();
+            self.silences[earlier].confirm();
         }
+        Ok((opened, SilenceWatch::connected(&self.silences[index])))
     }
 
     /// Connects to one host. Where TLS is optional and the server rejects the first choice, tries the other.

@@ -8,7 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use socket2::TcpKeepalive;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_postgres::config::{Host, LoadBalanceHosts, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
@@ -17,6 +17,7 @@ use tokio_postgres::{CancelToken, Client, Config, SimpleQueryMessage};
 use tokio_util::either::Either;
 
 use super::tls::Tls;
+use crate::backend::remote::fallback::{first_to_succeed, resolve};
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::socket::{self, Socket, Sockets};
 use crate::jitter::Jitter;
@@ -57,27 +58,27 @@ pub(super) struct Route {
     address: Option<SocketAddr>,
 }
 
-/// Connects to the only host of these settings, and tries its addresses in order.
+/// Connects to the only host of these settings, at the first of its addresses that works.
 pub(super) async fn open(
     host: &Config,
     tls: &Tls,
     timer: &ReplyTimer,
 ) -> Result<Opened, OpenError> {
-    let mut failure = OpenError::Host(io::Error::other("could not resolve any addresses"));
-    for address in addresses(host).await? {
-        match (Route { host: host.clone(), tls: Tls::clone(tls), address }).log_in(timer).await {
-            Ok(opened) => return Ok(opened),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
+    // The name of a pooler often has several addresses that all work. With a shorter head start, an ordinary login over
+    // a long distance would be made at each of them.
+    let head_start = host.get_connect_timeout().copied().unwrap_or_default();
+    let attempt = |address| {
+        (Route { host: host.clone(), tls: Tls::clone(tls), address }.log_in(timer), head_start)
+    };
+    let attempts = addresses(host).await?.into_iter().map(attempt).collect();
+    first_to_succeed(attempts, OpenError::is_from_server).await
 }
 
 async fn addresses(host: &Config) -> io::Result<Vec<Option<SocketAddr>>> {
     let port = host.get_ports()[0];
     let mut addresses: Vec<_> = match (host.get_hostaddrs(), host.get_hosts()) {
         ([address], _) => vec![Some((*address, port).into())],
-        (_, [Host::Tcp(name)]) => lookup_host((&**name, port)).await?.map(Some).collect(),
+        (_, [Host::Tcp(name)]) => resolve((&**name, port)).await?.into_iter().map(Some).collect(),
         _ => vec![None],
     };
     if host.get_load_balance_hosts() == LoadBalanceHosts::Random {
@@ -183,6 +184,10 @@ async fn check_role(
 }
 
 impl OpenError {
+    pub(super) fn is_from_server(&self) -> bool {
+        self.code().is_some()
+    }
+
     /// Returns the code of the error, if a server has sent it.
     pub(super) fn code(&self) -> Option<&SqlState> {
         match self {

@@ -140,7 +140,6 @@ impl Sockets {
 }
 
 /// Turns Nagle's algorithm off, because requests are batched already, and sets keep-alive where the system has it.
-#[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) fn configure(
     stream: &TcpStream,
     keep_alive: Option<&socket2::TcpKeepalive>,

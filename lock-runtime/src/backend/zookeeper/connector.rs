@@ -10,6 +10,7 @@
 
 use std::fmt;
 use std::future::pending;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -29,6 +30,7 @@ use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
 use crate::backend::remote::authority;
+use crate::backend::remote::fallback::{first_to_succeed, resolve};
 use crate::backend::remote::health::Health;
 use crate::backend::remote::latency::{Latency, TimeLimit};
 use crate::backend::remote::members::{first_to_connect, in_order};
@@ -151,7 +153,7 @@ impl Connector {
         let (this, ticket, logins, cause) = (&*self, &ticket, &logins, &*cause);
         let first = self.preferred.load(Ordering::Relaxed);
         let attempts = self.hosts_from(first).zip(0..).map(|(host, offset)| async move {
-            sleep(this.latency.timeout() / 10 * offset).await;
+            sleep(this.head_start() * offset).await;
             tokio::select! {
                 biased;
                 connected = this.begin_at(host, ticket, logins) => connected,
@@ -181,8 +183,8 @@ impl Connector {
         let began = now();
         // The handshake must not count as a reply of the silent server on the session's own connection.
         let silence = Arc::default();
-        let mut opened =
-            pin!(Socket::open(&self.hosts[host], ticket, logins, &silence, &self.latency));
+        let open = |address| Socket::open(address, ticket, logins, &silence, &self.latency);
+        let mut opened = pin!(self.at_any_address(host, open));
         let limit = self.latency.limit() + *lock(&self.last_connect_time);
         match timeout(limit, &mut opened).await {
             Ok(Ok(_) | Err(Error::AuthFailed)) => {
@@ -202,6 +204,22 @@ impl Connector {
         }
     }
 
+    /// Begins a session with `open`, at the first address of a host that works. Its name may stand for the whole ensemble.
+    async fn at_any_address<C, F: Future<Output = Result<C, Error>>>(
+        &self,
+        host: usize,
+        open: impl Fn(SocketAddr) -> F,
+    ) -> Result<C, Error> {
+        let addresses = resolve(&self.hosts[host]).await.map_err(|_| Error::NoSession)?;
+        let attempts = addresses.into_iter().map(|address| (open(address), self.head_start()));
+        first_to_succeed(attempts.collect(), |error| !matches!(error, Error::NoSession)).await
+    }
+
+    /// Returns how much earlier than the next one a server is asked for a new session.
+    fn head_start(&self) -> Duration {
+        self.latency.timeout() / 10
+    }
+
     /// Returns the indices of the hosts in the order in which to try them.
     fn hosts_from(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
         in_order(first, self.hosts.len(), |host| self.silences[host].is_known()).into_iter()
@@ -215,7 +233,8 @@ impl Connector {
         logins: &[String],
     ) -> Result<Connection, StoreError> {
         loop {
-            match self.connect(ticket, host, logins).await {
+            let connect = |address| self.connect(ticket, host, address, logins);
+            match self.at_any_address(host, connect).await {
                 // An ensemble rejects connections while it elects a leader. A URL with one host is taken for a
                 // standalone server, which has no elections, so its error is reported at once.
                 Err(Error::NoSession) if self.hosts.len() > 1 => {
@@ -261,14 +280,13 @@ impl Connector {
         });
         let mut logins: Vec<_> = lost.logins.first().cloned().into_iter().chain(current).collect();
         logins.dedup();
-        let ticket = &lost.socket.ticket;
         let logins = &logins;
         let turn = &AsyncMutex::new(());
         // The server that was lost comes last.
         let attempts = self.hosts_from(lost.host + 1).zip(0..).map(|(host, offset)| {
             Box::pin(async move {
                 sleep(RESUME_STAGGER * offset).await;
-                self.resume_at(host, ticket, logins, turn).await
+                self.resume_at(host, &lost.socket, logins, turn).await
             })
         });
         select_all(attempts).await.0
@@ -278,25 +296,27 @@ impl Connector {
     async fn resume_at(
         &self,
         host: usize,
-        ticket: &Ticket,
+        lost: &Socket,
         logins: &[String],
         turn: &AsyncMutex<()>,
     ) -> Option<Connection> {
+        let (ticket, mut last_tried) = (&lost.ticket, lost.address);
         // With a long timeout, one handshake without a reply could otherwise use up the rest of the session.
         let step = self.latency.timeout().min(ticket.length / 2);
         let mut limit = step;
         loop {
-            // With a single host there is no choice to make, and asking would only cost two round trips.
-            let is_worth_trying = self.hosts.len() == 1
-                || timeout(
-                    self.latency.scale(step * ROUND_TRIPS),
-                    may_be_serving(&self.hosts[host]),
+            let serving = self.serving_address(host, last_tried);
+            if let Ok(Some(address)) =
+                timeout(self.latency.scale(step * ROUND_TRIPS), serving).await
+            {
+                last_tried = address;
+                let _turn = turn.lock().await;
+                match timeout(
+                    self.latency.scale(limit),
+                    self.connect(ticket, host, address, logins),
                 )
                 .await
-                .unwrap_or(false);
-            if is_worth_trying {
-                let _turn = turn.lock().await;
-                match timeout(self.latency.scale(limit), self.connect(ticket, host, logins)).await {
+                {
                     Ok(Ok(connection)) => return Some(connection),
                     Ok(Err(error @ (Error::SessionExpired | Error::AuthFailed))) => {
                         tracing::warn!(error = %classify(error), "a session cannot be resumed, its locks are lost");
@@ -311,10 +331,32 @@ impl Connector {
         }
     }
 
+    /// Waits until an address of a host is worth a handshake. Returns `None` if the host has no address now.
+    async fn serving_address(&self, host: usize, last_tried: SocketAddr) -> Option<SocketAddr> {
+        let mut addresses = resolve(&self.hosts[host]).await.ok()?;
+        // With a single server there is no choice to make, and asking would only cost two round trips.
+        if let ([_], [address]) = (&self.hosts[..], &addresses[..]) {
+            return Some(*address);
+        }
+        // A server that is cut off from the others still reports for a while that it serves.
+        addresses.sort_by_key(|address| *address == last_tried);
+        let asked = addresses.into_iter().zip(0..).map(|(address, offset)| {
+            Box::pin(async move {
+                sleep(RESUME_STAGGER * offset).await;
+                while !may_be_serving(address).await {
+                    sleep(RECONNECT_BACKOFF.jittered(0)).await;
+                }
+                address
+            })
+        });
+        Some(select_all(asked).await.0)
+    }
+
     async fn connect(
         &self,
         ticket: &Ticket,
         host: usize,
+        address: SocketAddr,
         logins: &[String],
     ) -> Result<Connection, Error> {
         // With a single host, the other sessions have nowhere to go, so each keeps its own limit for a silence.
@@ -322,7 +364,7 @@ impl Connector {
             if self.hosts.len() > 1 { Arc::clone(&self.silences[host]) } else { Arc::default() };
         let began = now();
         let latency = self.latency.of_member(&self.hosts[host]);
-        let socket = Socket::open(&self.hosts[host], ticket, logins, &silence, &latency).await?;
+        let socket = Socket::open(address, ticket, logins, &silence, &latency).await?;
         *lock(&self.last_connect_time) = now() - began;
         self.preferred.store(host, Ordering::Relaxed);
         let connection =

@@ -3,6 +3,8 @@
 //! ZooKeeper closes such a connection without a reason, and another kind of server may simply wait for more input. So
 //! we ask the server for its state, with the four-letter command `srvr`.
 
+use std::net::SocketAddr;
+
 use crate::backend::remote::port_probe::{is_tls_alert, reply_to};
 use crate::store::StoreError;
 
@@ -13,8 +15,8 @@ const NOT_SERVING: &str = "not currently serving";
 
 /// Waits for a server's reply, and returns whether a handshake is worth trying. An unknown or empty reply counts as
 /// yes, because a proxy may pass sessions but not this command. The timeout is the caller's job.
-pub(super) async fn may_be_serving(host: &str) -> bool {
-    let reply = reply_to(REQUEST, host).await;
+pub(super) async fn may_be_serving(address: SocketAddr) -> bool {
+    let reply = reply_to(REQUEST, address).await;
     reply.is_ok_and(|reply| !String::from_utf8_lossy(&reply).contains(NOT_SERVING))
 }
 

@@ -11,6 +11,7 @@
 //!   resumed or expires.
 //! - **The socket is dropped** while it still works. That closes the session, and frees its locks at once.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -71,6 +72,7 @@ impl Ticket {
 
 /// A connection that carries a session.
 pub(super) struct Socket {
+    pub(super) address: SocketAddr,
     /// The session, as this server has granted it.
     pub(super) ticket: Ticket,
     /// Cancelled when the connection has ended. Cancelling it ends the connection, and leaves the session open.
@@ -88,13 +90,14 @@ type Caller = oneshot::Sender<Result<Reader, Error>>;
 impl Socket {
     /// Connects to a server, and runs the task on the current runtime. The timeout is the caller's job.
     pub(super) async fn open(
-        host: &str,
+        address: SocketAddr,
         ticket: &Ticket,
         logins: &[String],
         server: &Arc<Silence>,
         latency: &Latency,
     ) -> Result<Self, Error> {
-        let (reader, mut writer) = connect(host).await.map_err(|_| Error::NoSession)?.into_split();
+        let (reader, mut writer) =
+            connect(address).await.map_err(|_| Error::NoSession)?.into_split();
         let mut reader = BufReader::new(reader);
         let began = Instant::now();
         let ticket = match handshake(&mut reader, &mut writer, ticket, logins, latency).await {
@@ -110,6 +113,7 @@ impl Socket {
         // No ping is on its way yet, so the first reply takes a round trip more.
         let limits = (max_silence + began.elapsed(), max_silence);
         let socket = Self {
+            address,
             ticket,
             stop: stop.clone(),
             silence: silence.clone(),
@@ -142,8 +146,8 @@ impl Socket {
     }
 }
 
-async fn connect(host: &str) -> std::io::Result<TcpStream> {
-    let stream = TcpStream::connect(host).await?;
+async fn connect(address: SocketAddr) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
     // Nagle's algorithm holds a request back until the server has acknowledged the one before. A claim sends two or
     // three requests in a row, and would take a round trip more.
     stream.set_nodelay(true)?;
@@ -291,7 +295,7 @@ mod tests {
     /// Returns a socket, and the server's end of it after the handshake.
     async fn open() -> (Socket, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let host = listener.local_addr().unwrap().to_string();
+        let address = listener.local_addr().unwrap();
         let server = async {
             let (mut server, _) = listener.accept().await.unwrap();
             let granted = Writer::default().int(0).int(60_000).long(7).bytes([0; 16]);
@@ -305,7 +309,7 @@ mod tests {
         let latency = Latency::new("server", ticket.length, ticket.length);
         let silence = Arc::default();
         let (socket, server) =
-            tokio::join!(Socket::open(&host, &ticket, &[], &silence, &latency), server);
+            tokio::join!(Socket::open(address, &ticket, &[], &silence, &latency), server);
         (socket.unwrap(), server)
     }
 
@@ -322,7 +326,7 @@ mod tests {
     #[tokio::test]
     async fn turns_off_the_algorithm_of_nagle() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        let stream = connect(listener.local_addr().unwrap()).await.unwrap();
         assert!(stream.nodelay().unwrap());
     }
 

@@ -4,12 +4,9 @@
 //! certificate. Accepting any of these names is safe. A server with a certificate for it already tells us which
 //! addresses to use, so it gains no further power.
 
-use std::future::ready;
-use std::iter;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
-use redis::io::AsyncDNSResolver;
-use redis::{ConnectionAddr, ConnectionInfo, RedisFuture};
+use redis::{ConnectionAddr, ConnectionInfo};
 
 use super::url;
 
@@ -27,23 +24,9 @@ pub(crate) fn names_in_url(servers: &[ConnectionInfo]) -> Vec<String> {
     names
 }
 
-/// Returns the settings that check the certificate of `server` against `name`, and the IP address to connect to.
-/// Returns `None` unless the server has TLS and an IP address.
-pub(super) fn under_name(name: &str, server: &ConnectionInfo) -> Option<(ConnectionInfo, IpAddr)> {
+/// Returns the settings that check the certificate of `server` against `name`. Returns `None` unless the server has TLS
+/// and an IP address.
+pub(super) fn under_name(name: &str, server: &ConnectionInfo) -> Option<ConnectionInfo> {
     let ConnectionAddr::TcpTls { host, port, .. } = server.addr() else { return None };
-    Some((url::at(server, name, *port), host.parse().ok()?))
-}
-
-/// Resolves every name to one address. The `redis` crate needs this where it opens the socket, because it checks the
-/// certificate against the host that it resolves.
-pub(super) struct FixedAddress(pub(super) IpAddr);
-
-impl AsyncDNSResolver for FixedAddress {
-    fn resolve<'a, 'b: 'a>(
-        &'a self,
-        _host: &'b str,
-        port: u16,
-    ) -> RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>> {
-        Box::pin(ready(Ok(Box::new(iter::once(SocketAddr::new(self.0, port))) as _)))
-    }
+    host.parse::<IpAddr>().is_ok().then(|| url::at(server, name, *port))
 }

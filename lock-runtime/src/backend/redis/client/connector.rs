@@ -5,7 +5,7 @@
 //! connection as commands, and because the `redis` crate then reports a disconnect at once.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +23,7 @@ use super::connection::Connection;
 use super::error::{self, while_connecting};
 use super::handshake::{TRIAL, handshake};
 use super::pubsub;
-use super::socket::Route;
+use super::socket::{Route, at_any_address};
 use super::state::ConnectionState;
 use super::tls_mismatch;
 use crate::backend::remote::latency::Latency;
@@ -186,25 +186,27 @@ impl Connector {
                 protocol.supports_resp3(),
             )
         };
-        let mut opened = self.open(info, None, state(), timer).await;
+        let mut opened =
+            at_any_address(info.addr(), |address| self.open(info, address, state(), timer)).await;
         // The address was tried first, because a server may have its own certificate for it. Now try the names in the
         // URL.
         for name in &self.config.names_in_url {
             if !opened.as_ref().is_err_and(|error| is_for_another_name(error)) {
                 break;
             }
-            let Some((info, address)) = certificate_names::under_name(name, info) else { break };
+            let Some(named) = certificate_names::under_name(name, info) else { break };
             timer.restart();
-            opened = Box::pin(self.open(&info, Some(address), state(), timer)).await;
+            let open = |address| self.open(&named, address, state(), timer);
+            opened = at_any_address(info.addr(), open).await;
         }
         opened
     }
 
-    /// Opens a socket, to `address` if there is one, and runs the handshake.
+    /// Opens a socket, and runs the handshake.
     async fn open(
         &self,
         info: &ConnectionInfo,
-        address: Option<IpAddr>,
+        address: Option<SocketAddr>,
         state: ConnectionState,
         timer: &ReplyTimer,
     ) -> Result<Connection, RedisError> {

@@ -6,32 +6,65 @@
 //!
 //! The crate still opens Unix sockets, which cannot deliver late, and TLS connections whose settings only it can read.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::future::ready;
+use std::net::SocketAddr;
 use std::time::Duration;
+use std::{io, iter};
 
-use futures_util::future::select_ok;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisResult};
+use redis::io::AsyncDNSResolver;
+use redis::{
+    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisFuture, RedisResult,
+};
 use socket2::TcpKeepalive;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::certificate_names::FixedAddress;
+use super::error::{is_closed, is_refusal};
 use super::state::ConnectionState;
 use crate::backend::remote::KEEP_ALIVE;
+use crate::backend::remote::fallback::{first_to_succeed, resolve};
 use crate::backend::remote::socket::{self, Socket};
 
 /// The task that reads and writes a socket of ours. It has to be aborted with its connection, or it could wait for a
 /// silent server for ever, and keep the socket open. The crate does the same for its own sockets.
 pub(super) type Driver = Option<AbortOnDropHandle<()>>;
 
+/// The head start of each address of a name over the next. A handshake costs Redis little, so this is short.
+const HEAD_START: Duration = Duration::from_millis(20);
+
+/// Runs `open` for the addresses of a server, and returns the first connection. A Unix socket has no address.
+pub(crate) async fn at_any_address<C, F: Future<Output = RedisResult<C>>>(
+    server: &ConnectionAddr,
+    open: impl Fn(Option<SocketAddr>) -> F,
+) -> RedisResult<C> {
+    let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) = server
+    else {
+        return open(None).await;
+    };
+    let attempt = |address| {
+        let opening = open(Some(address));
+        // The verdict of a server ends the search. Otherwise, an address that drops packets would hide a wrong password,
+        // or keep the caller from going on with RESP2.
+        let decided = async {
+            match opening.await {
+                Err(error) if error.is_io_error() => Err(error),
+                verdict => Ok(verdict),
+            }
+        };
+        (decided, HEAD_START)
+    };
+    let attempts = resolve((host.as_str(), *port)).await?.into_iter().map(attempt).collect();
+    first_to_succeed(attempts, |error| is_refusal(error) || is_closed(error)).await?
+}
+
 /// The way to one server.
 pub(super) struct Route<'a> {
+    /// With TLS, its host is the name to look for in the certificate.
     pub(super) info: &'a ConnectionInfo,
-    /// The address to connect to, if the host of `info` is only the name to look for in the certificate.
-    pub(super) address: Option<IpAddr>,
+    /// `None` for a Unix socket.
+    pub(super) address: Option<SocketAddr>,
     pub(super) state: &'a ConnectionState,
 }
 
@@ -39,53 +72,26 @@ impl Route<'_> {
     /// Connects, and adds the socket to those of the state if it is ours.
     pub(super) async fn open(
         &self,
-        mut config: AsyncConnectionConfig,
+        config: AsyncConnectionConfig,
     ) -> RedisResult<(MultiplexedConnection, Driver)> {
-        // All addresses of a name are tried at once, so that a silent one does not hide the others.
-        if let ConnectionAddr::Tcp(host, port) = self.info.addr() {
-            let addresses = self.addresses(host, *port).await?.into_iter();
-            let socket = select_ok(addresses.map(|to| Box::pin(self.connect(to)))).await?.0;
-            return self.speak(socket, config).await;
+        if let (ConnectionAddr::Tcp(..), Some(address)) = (self.info.addr(), self.address) {
+            return self.speak(self.connect(address).await?, config).await;
         }
         #[cfg(feature = "tls")]
         super::tls::install_provider(self.info.addr());
         #[cfg(feature = "tls")]
-        if let ConnectionAddr::TcpTls { host, port, insecure, .. } = self.info.addr()
-            && let Some(tls) = &self.state.config.tls
+        if let ConnectionAddr::TcpTls { host, insecure, .. } = self.info.addr()
+            && let (Some(tls), Some(address)) = (&self.state.config.tls, self.address)
             && let Some(tls) = &tls.connector(*insecure)?
         {
-            let name = &rustls::pki_types::ServerName::try_from(host.clone())?;
-            let secure = |to| async move {
-                match tls.connect(name.clone(), self.connect(to).await?).await {
-                    // The crate may know further authorities, from its feature `tls-rustls-webpki-roots`. This is not
-                    // returned as an error, because another address that fails later, or stays silent, would hide it.
-                    Err(error) if super::tls::has_unknown_issuer(&error) => Ok(None),
-                    stream => stream.map(|stream| Some(Box::new(stream))),
-                }
-            };
-            let addresses = self.addresses(host, *port).await?.into_iter();
-            let stream = select_ok(addresses.map(|to| Box::pin(secure(to)))).await?.0;
-            if let Some(stream) = stream {
-                return self.speak(stream, config).await;
+            let name = rustls::pki_types::ServerName::try_from(host.clone())?;
+            match tls.connect(name, self.connect(address).await?).await {
+                // The crate may know further authorities, from its feature `tls-rustls-webpki-roots`.
+                Err(error) if super::tls::has_unknown_issuer(&error) => {}
+                stream => return self.speak(Box::new(stream?), config).await,
             }
         }
-        if let Some(address) = self.address {
-            config = config.set_dns_resolver(FixedAddress(address));
-        }
-        let client = Client::open(with_tcp_settings(self.info))?;
-        Ok((client.get_multiplexed_async_connection_with_config(&config).await?, None))
-    }
-
-    /// Returns at least one address, because `select_ok` panics without any.
-    async fn addresses(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let addresses = match self.address {
-            Some(address) => vec![(address, port).into()],
-            None => lookup_host((host, port)).await?.collect(),
-        };
-        if addresses.is_empty() {
-            return Err(io::Error::other(format!("no address found for host {host}")));
-        }
-        Ok(addresses)
+        Ok((open_by_crate(self.info, self.address, config).await?, None))
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Socket> {
@@ -111,11 +117,35 @@ impl Route<'_> {
     }
 }
 
-/// Returns the settings for a socket that the crate opens. Its linger time cannot be changed later, so it is zero from
-/// the start, and even an orderly end is a reset. That loses no release whose reply was awaited.
-pub(crate) fn with_tcp_settings(info: &ConnectionInfo) -> ConnectionInfo {
+/// Lets the crate open the socket. Its linger time cannot be changed later, so it is zero from the start, and even an
+/// orderly end is a reset. That loses no release whose reply was awaited.
+pub(crate) async fn open_by_crate(
+    info: &ConnectionInfo,
+    address: Option<SocketAddr>,
+    mut config: AsyncConnectionConfig,
+) -> RedisResult<MultiplexedConnection> {
+    #[cfg(feature = "tls")]
+    super::tls::install_provider(info.addr());
+    if let Some(address) = address {
+        config = config.set_dns_resolver(FixedAddress(address));
+    }
     let tcp = info.tcp_settings().clone().set_nodelay(true).set_keepalive(keep_alive(info));
-    info.clone().set_tcp_settings(tcp.set_linger_time(Duration::ZERO))
+    let client = Client::open(info.clone().set_tcp_settings(tcp.set_linger_time(Duration::ZERO)))?;
+    client.get_multiplexed_async_connection_with_config(&config).await
+}
+
+/// Resolves every name to one address. The crate has no other way to connect to an address, and to check the
+/// certificate against a name.
+struct FixedAddress(SocketAddr);
+
+impl AsyncDNSResolver for FixedAddress {
+    fn resolve<'a, 'b: 'a>(
+        &'a self,
+        _host: &'b str,
+        _port: u16,
+    ) -> RedisFuture<'a, Box<dyn Iterator<Item = SocketAddr> + Send + 'a>> {
+        Box::pin(ready(Ok(Box::new(iter::once(self.0)) as _)))
+    }
 }
 
 /// Returns the keep-alive that the application has configured, or else ours.

@@ -378,16 +378,16 @@ fn range(parts: Vec<Value>, from: &str) -> Option<(u16, u16, Arc<str>)> {
 
 /// Completes an address such as `:7001`, by which a node means "on the host on which you reached me".
 fn complete(address: &str, from: &str) -> Arc<str> {
-    match (address.strip_prefix(':'), split(from)) {
-        (Some(port), Some((host, _))) => format!("{host}:{port}").into(),
+    match (split(address), split(from)) {
+        (Some(("", port)), Some((host, _))) => format!("{host}:{port}").into(),
         _ => address.into(),
     }
 }
 
-/// Host and port, as Redis writes them: an IPv6 host has no brackets.
+/// Returns host and port. Redis writes an IPv6 host without brackets, and other servers may write them.
 fn split(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
-    Some((host, port.parse().ok()?))
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -398,6 +398,8 @@ mod tests {
     fn completes_addresses_without_a_host() {
         assert_eq!(&*complete(":7001", "10.0.0.1:7000"), "10.0.0.1:7001");
         assert_eq!(&*complete("b:7001", "10.0.0.1:7000"), "b:7001");
-        assert_eq!(split("::1:7000"), Some(("::1", 7_000)));
+        assert_eq!(&*complete("::1:7001", "10.0.0.1:7000"), "::1:7001");
+        assert_eq!(&*complete(":7001", "::1:7000"), "::1:7001");
+        assert_eq!(["::1:7000", "[::1]:7000"].map(split), [Some(("::1", 7_000)); 2]);
     }
 }

@@ -155,9 +155,9 @@ impl Sentinels {
             let service = service.clone();
             let latency = self.latency.of_member(&sentinel.addr().to_string());
             async move {
-                let connection = connect(&sentinel, AsyncConnectionConfig::new(), &latency)
-                    .await
-                    .map_err(Some)?;
+                let configure = || (AsyncConnectionConfig::new(), ());
+                let (connection, ()) =
+                    connect(&sentinel, configure, &latency).await.map_err(Some)?;
                 let report = in_time(&latency, async move { query(connection, &service).await })
                     .await
                     .map_err(Some)?;

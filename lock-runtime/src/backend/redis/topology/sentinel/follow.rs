@@ -138,13 +138,16 @@ impl Follower<'_> {
     }
 
     async fn open(&self) -> Result<Subscription, RedisError> {
-        let (sender, announcements) = mpsc::unbounded_channel();
         let service = self.sentinels.settings.service.clone();
-        let config = AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| {
-            let Some(announcement) = Announcement::read(&push, &service) else { return Ok(()) };
-            sender.send(announcement).map_err(|_| redis::aio::SendError)
-        });
-        let connection = connect(self.sentinel, config, &self.latency).await?;
+        let configure = move || {
+            let (service, (sender, announcements)) = (service.clone(), mpsc::unbounded_channel());
+            let config = AsyncConnectionConfig::new().set_push_sender(move |push: PushInfo| {
+                let Some(announcement) = Announcement::read(&push, &service) else { return Ok(()) };
+                sender.send(announcement).map_err(|_| redis::aio::SendError)
+            });
+            (config, announcements)
+        };
+        let (connection, announcements) = connect(self.sentinel, configure, &self.latency).await?;
         let is_subscribed = self.subscribe(&connection).await?;
         Ok(Subscription { connection, announcements, is_subscribed })
     }

@@ -5,14 +5,11 @@ use std::io;
 
 use redis::aio::MultiplexedConnection;
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionInfo, ProtocolVersion, RedisError, Value,
-    from_redis_value,
+    AsyncConnectionConfig, ConnectionInfo, ProtocolVersion, RedisError, Value, from_redis_value,
 };
 
 use super::known::Master;
-use crate::backend::redis::client::socket::with_tcp_settings;
-#[cfg(feature = "tls")]
-use crate::backend::redis::client::tls;
+use crate::backend::redis::client::socket::{at_any_address, open_by_crate};
 use crate::backend::redis::client::tls_mismatch;
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::reply_timer;
@@ -66,21 +63,27 @@ pub(super) async fn query(
 }
 
 /// Connects to a sentinel. It has to speak RESP3, because `listen` sends commands on a subscribed connection.
-pub(super) async fn connect(
+///
+/// `configure` is called for each address that is tried, and the winner's `T` is returned with the connection. With one
+/// receiver of push messages for all of them, the end of a loser would look like the end of the winner.
+pub(super) async fn connect<T: Send + 'static>(
     sentinel: &ConnectionInfo,
-    config: AsyncConnectionConfig,
+    configure: impl Fn() -> (AsyncConnectionConfig, T) + Send + Sync + 'static,
     latency: &Latency,
-) -> Result<MultiplexedConnection, RedisError> {
-    let config = config.set_connection_timeout(None).set_response_timeout(None);
+) -> Result<(MultiplexedConnection, T), RedisError> {
     // Without the name of the client, the login is the only command, and its reply is reported even if the
     // sentinel closes the connection after it.
     let settings = sentinel.redis_settings().clone().set_skip_set_lib_name();
-    let settings = settings.set_protocol(ProtocolVersion::RESP3);
-    #[cfg(feature = "tls")]
-    tls::install_provider(sentinel.addr());
-    let client = Client::open(with_tcp_settings(sentinel).set_redis_settings(settings))?;
-    let connecting =
-        async move { client.get_multiplexed_async_connection_with_config(&config).await };
+    let info = sentinel.clone().set_redis_settings(settings.set_protocol(ProtocolVersion::RESP3));
+    let connecting = async move {
+        let (info, configure) = (&info, &configure);
+        let open = |address| async move {
+            let (config, attached) = configure();
+            let config = config.set_connection_timeout(None).set_response_timeout(None);
+            Ok((open_by_crate(info, address, config).await?, attached))
+        };
+        at_any_address(info.addr(), open).await
+    };
     tls_mismatch::explain(sentinel.addr(), latency.limit(), in_time(latency, connecting)).await
 }
 
