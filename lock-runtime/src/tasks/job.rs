@@ -149,6 +149,9 @@ impl Run {
 impl LockManager {
     /// Returns a [`Job`], whose runs take the locks `key` and `key:<Unix time of the run>`.
     ///
+    /// Jobs with the same key take each other's runs, even in different services. If services share a store, give each
+    /// its own [`key_prefix`](crate::Builder::key_prefix).
+    ///
     /// ```
     /// # use std::time::{Duration, SystemTime};
     /// # use lock_runtime::{LockError, LockManager};
