@@ -1,4 +1,20 @@
 //! Counts what the workers of two versions have recorded in one situation, and finds where the new version is worse.
+//!
+//! A higher count is better in the columns of runs of a body or a job, and worse in all others.
+//!
+//! | column | what it counts |
+//! | --- | --- |
+//! | runs of a body, runs of a job | Calls that got their lock, and runs that began. |
+//! | repeated runs | Bodies with `once`, and runs of a job, that had already begun before. |
+//! | failed with or without `wait` | Calls that returned an error, also at the shutdown. `connect` has a `wait` here. |
+//! | locks lost | Calls that lost their lock. A leader's loss shows as a warning. |
+//! | keys left | Locks that the store still has [`RELEASING`] or more after their call. |
+//! | connections | Sockets that the workers opened. They are sampled every 20 ms, so most refused ones are missed. |
+//! | warnings | Log events at the levels `warn` and `error`. |
+//! | violations | A lock had too many holders, a fence repeated, or one version never got a contended key. |
+//!
+//! The locks are listed before and after the shutdown. Contended keys do not count as left, because they belong to
+//! neither version.
 
 #[cfg(test)]
 mod tests;

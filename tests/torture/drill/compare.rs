@@ -3,6 +3,9 @@
 //! - `.ci/compare` builds `worker.rs` against both versions, and starts this drill.
 //! - This file has the situations. Each gets new servers and workers, so that it inherits no damage.
 //! - `checker/compare.rs` counts what each version has recorded, and has the rule for "worse".
+//!
+//! Each situation ends with a shutdown, which meets healthy servers except in `shutdown`. After `dead`, PgBouncer may
+//! wait up to 15 seconds before it reconnects.
 
 use std::fs;
 use std::path::PathBuf;
