@@ -86,6 +86,9 @@ impl LockManager {
     /// stands for election again about a second later. The future returns `Ok` when the work has returned `Ok`, or when
     /// a shutdown has begun and no work is running.
     ///
+    /// Only one leader works for each key, even across different services. If services share a store, give each its
+    /// own [`key_prefix`](crate::Builder::key_prefix).
+    ///
     /// ```
     /// # use std::time::Duration;
     /// # use lock_runtime::{LockError, LockManager};
