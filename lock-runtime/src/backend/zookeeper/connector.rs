@@ -64,7 +64,7 @@ pub(super) struct Connector {
     login: Option<(String, String)>,
     credentials: Option<Credentials>,
     pub(super) latency: Latency,
-    /// How long the last successful attempt to connect took.
+    /// How long it took to connect for the last new session, including the DNS lookup.
     last_connect_time: Mutex<Duration>,
     pub(super) tree: Arc<Tree>,
 }
@@ -215,7 +215,7 @@ impl Connector {
         first_to_succeed(attempts.collect(), |error| !matches!(error, Error::NoSession)).await
     }
 
-    /// Returns how much earlier than the next one a server is asked for a new session.
+    /// Returns the head start of each host or address over the next, when a session begins.
     fn head_start(&self) -> Duration {
         self.latency.timeout() / 10
     }
@@ -233,10 +233,10 @@ impl Connector {
         logins: &[String],
     ) -> Result<Connection, StoreError> {
         loop {
-            let connect = |address| self.connect(ticket, host, address, logins);
+            let (began, connect) = (now(), |address| self.connect(ticket, host, address, logins));
             match self.at_any_address(host, connect).await {
-                // An ensemble rejects connections while it elects a leader. A URL with one host is taken for a
-                // standalone server, which has no elections, so its error is reported at once.
+                // An ensemble rejects connections while it elects a leader. The error of a URL with one host is reported
+                // at once, even if that has several addresses. It is usually a standalone server, as at `localhost`.
                 Err(Error::NoSession) if self.hosts.len() > 1 => {
                     sleep(RECONNECT_BACKOFF.jittered(0)).await;
                 }
@@ -244,7 +244,11 @@ impl Connector {
                     let found = timeout(self.latency.limit() / 2, diagnose(&self.hosts[0])).await;
                     return Err(found.ok().flatten().unwrap_or_else(|| classify(error)));
                 }
-                connected => return connected.map_err(classify),
+                Err(error) => return Err(classify(error)),
+                Ok(connection) => {
+                    *lock(&self.last_connect_time) = now() - began;
+                    return Ok(connection);
+                }
             }
         }
     }
@@ -338,7 +342,8 @@ impl Connector {
         if let ([_], [address]) = (&self.hosts[..], &addresses[..]) {
             return Some(*address);
         }
-        // A server that is cut off from the others still reports for a while that it serves.
+        // Ask the address that has just failed after the others. If its server is cut off from the ensemble, it still
+        // claims for a while to be serving, and would be chosen again.
         addresses.sort_by_key(|address| *address == last_tried);
         let asked = addresses.into_iter().zip(0..).map(|(address, offset)| {
             Box::pin(async move {
@@ -359,13 +364,11 @@ impl Connector {
         address: SocketAddr,
         logins: &[String],
     ) -> Result<Connection, Error> {
-        // With a single host, the other sessions have nowhere to go, so each keeps its own limit for a silence.
+        // With a single host, the other sessions usually have nowhere to go, so each keeps its own limit for a silence.
         let silence =
             if self.hosts.len() > 1 { Arc::clone(&self.silences[host]) } else { Arc::default() };
-        let began = now();
         let latency = self.latency.of_member(&self.hosts[host]);
         let socket = Socket::open(address, ticket, logins, &silence, &latency).await?;
-        *lock(&self.last_connect_time) = now() - began;
         self.preferred.store(host, Ordering::Relaxed);
         let connection =
             Connection::new(socket, host, logins.to_vec(), Arc::clone(&self.tree), latency);
