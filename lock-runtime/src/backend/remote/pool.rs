@@ -1,6 +1,6 @@
 //! [`Pool`]: the connections to one server, one for each Tokio runtime.
 //!
-//! One connection is enough for a runtime, because requests are pipelined. Runtimes cannot share one, because the task
+//! One connection is enough for a runtime, because requests are pipelined. Each runtime needs its own, because the task
 //! that reads its replies stops when its own runtime ends or is blocked. The [`Dialer`] of each runtime opens the
 //! connection when it is first needed, and again when it is broken or suspect.
 
@@ -53,7 +53,7 @@ impl<C: Connect> Pool<C> {
     /// Returns a connection for a renewal, which is repeated after `patience` if it has no reply. A lease may end
     /// sooner than a timeout, so the connection becomes suspect after about `patience` even if no timeout has passed.
     /// And unlike other requests, a renewal does no harm if it arrives late, so it takes a suspect connection while
-    /// there is no better one. Without any connection of its own, it [borrows](Self::borrow) one.
+    /// there is no better one. Without any connection of its own, it [borrows](Self::borrow_connection) one.
     ///
     /// With `Duration::MAX`, this is the same as [`connection`](Self::connection).
     pub(crate) async fn connection_within(
@@ -65,15 +65,16 @@ impl<C: Connect> Pool<C> {
             return entry.dialer.connection().await;
         }
         let own = Box::pin(entry.dialer.connection_for_renewal(patience)).await;
-        own.or_else(|error| self.borrow(error))
+        own.or_else(|error| self.borrow_connection(error))
     }
 
-    /// Returns the healthy connection of any runtime, or else the `error` with which the current one has failed to
-    /// connect. The server may be full, or the process out of file descriptors, while the callers' connection works.
+    /// Returns another runtime's healthy connection, after the current runtime has failed to connect with `error`. The
+    /// server may have reached its limit of connections, or the process may have no file descriptor left. Returns
+    /// `error` if there is no such connection.
     ///
-    /// That runtime may be blocked, so this is only for requests that keep a lease alive. The watchdog ends a lease by
-    /// its own timer, and never waits for their replies.
-    pub(crate) fn borrow(&self, error: StoreError) -> Result<C::Connection, StoreError> {
+    /// The other runtime may be blocked, and never read the reply. So this is only for requests that keep a lease
+    /// alive: the watchdog ends a lease by its own timer, and never waits for their replies.
+    pub(crate) fn borrow_connection(&self, error: StoreError) -> Result<C::Connection, StoreError> {
         let entries = lock(&self.by_runtime).clone();
         let Some(connection) = entries.iter().find_map(|(_, entry)| entry.dialer.healthy()) else {
             return Err(error);
