@@ -14,14 +14,15 @@ use std::{io, iter};
 use redis::aio::MultiplexedConnection;
 use redis::io::AsyncDNSResolver;
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisFuture, RedisResult,
+    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, RedisError, RedisFuture,
+    RedisResult,
 };
 use socket2::TcpKeepalive;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::error::{is_closed, is_refusal};
+use super::error::{is_closed, is_refusal, is_resp3_unknown};
 use super::state::ConnectionState;
 use crate::backend::remote::KEEP_ALIVE;
 use crate::backend::remote::fallback::{first_to_succeed, resolve};
@@ -45,18 +46,24 @@ pub(crate) async fn at_any_address<C, F: Future<Output = RedisResult<C>>>(
     };
     let attempt = |address| {
         let opening = open(Some(address));
-        // The verdict of a server ends the search. Otherwise, an address that drops packets would hide a wrong password,
-        // or keep the caller from going on with RESP2.
+        // A refusal, or the lack of RESP3, is wrapped in `Ok`, so that the search ends at once. Otherwise, it would go on
+        // waiting for an address that drops packets, and a wrong password would be reported as a timeout.
         let decided = async {
             match opening.await {
-                Err(error) if error.is_io_error() => Err(error),
-                verdict => Ok(verdict),
+                Err(error)
+                    if !error.is_io_error() && (is_refusal(&error) || is_resp3_unknown(&error)) =>
+                {
+                    Ok(Err(error))
+                }
+                opened => opened.map(Ok),
             }
         };
         (decided, HEAD_START)
     };
     let attempts = resolve((host.as_str(), *port)).await?.into_iter().map(attempt).collect();
-    first_to_succeed(attempts, |error| is_refusal(error) || is_closed(error)).await?
+    let is_from_server =
+        |error: &RedisError| !error.is_io_error() || is_refusal(error) || is_closed(error);
+    first_to_succeed(attempts, is_from_server).await?
 }
 
 /// The way to one server.
