@@ -124,7 +124,8 @@ pub(super) fn advice(error: &tokio_postgres::Error, found: &LoadedCertificates) 
     let Some(rustls::Error::InvalidCertificate(problem)) = tls_error(error) else {
         return String::new();
     };
-    let why_untrusted = found.why_untrusted.clone().or_else(|| system_roots().err());
+    let why_none = || (found.authorities == 0).then(system_roots)?.err();
+    let why_untrusted = found.why_untrusted.clone().or_else(why_none);
     let untrusted = why_untrusted.as_deref().unwrap_or(NO_AUTHORITY);
     let advice = match problem {
         _ if is_for_another_name(error) => WRONG_NAME,

@@ -76,17 +76,22 @@ pub(crate) fn trust_advice(error: &(dyn Error + 'static), has_own_roots: bool) -
             CertificateError::UnknownIssuer | CertificateError::BadSignature
         ))
     );
-    // The `redis` crate fails at any file of the system that it cannot read, even if it has other CAs.
-    let advice = if causes(error).any(<dyn Error>::is::<rustls_native_certs::Error>) {
-        "check `SSL_CERT_FILE` and `SSL_CERT_DIR`"
-    } else if !is_untrusted {
+    // The `redis` crate fails if it cannot read one of the system's CA files, even if it has other CAs.
+    let is_unreadable = causes(error).any(<dyn Error>::is::<rustls_native_certs::Error>);
+    if !is_untrusted && !is_unreadable {
         return String::new();
-    } else if has_own_roots {
-        return "; the PEM of the CA lacks the authority that signed it".to_owned();
-    } else {
-        "set `SSL_CERT_FILE` to the PEM file of the authority that signed it"
-    };
-    format!("; {}", system_roots().err().as_deref().unwrap_or(advice))
+    }
+    if is_untrusted && has_own_roots {
+        return "; the PEM of the CA lacks the authority that signed the server's certificate"
+            .to_owned();
+    }
+    match system_roots() {
+        Err(none) => format!("; {none}"),
+        Ok(_) if is_unreadable => "; check `SSL_CERT_FILE` and `SSL_CERT_DIR`".to_owned(),
+        Ok(_) => "; pass the authority that signed the server's certificate to `Builder::root_certificates`, or add it \
+                  to the system's CAs"
+            .to_owned(),
+    }
 }
 
 /// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
