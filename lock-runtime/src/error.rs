@@ -480,7 +480,7 @@ fn write_holder(
         return write!(f, "; its lease is over, but it is kept by {}", printable(keeper, SHOWN));
     }
     let Some(holder) = holder else { return Ok(()) };
-    // Any other value may be the data of another program, such as a cached response, and services log this error.
+    // Only a token is shown. Any other value may be data, such as a cached response, and services log this error.
     let holder = Token::parse(holder)
         .map_or_else(|| "another program".to_owned(), |token| format!("\"{token}\""));
     match retry_after {

@@ -93,10 +93,10 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         _ => return Err(error.into()),
     };
     let mut message = error.to_string();
-    // The library leaves the value of another program out of its message, because services log it.
-    // An operator needs it to find that program.
+    // The library's message quotes only the token of a holder, because services log it. An operator
+    // needs any other value too, to find the program that has written it.
     if let LockError::Busy { holder: Some(value), .. } = &error
-        && ["held by another program", "without an expiry"].iter().any(|it| message.contains(it))
+        && !message.contains(&format!("{value:?}"))
     {
         message = format!("{message}; the key contains {value:?}");
     }

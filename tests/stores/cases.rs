@@ -52,7 +52,7 @@ pub(crate) fn standard<B: Backend>() -> Cases {
             records_a_run_before_it_is_repeated
             stands_by_again_after_an_outage
             repeats_a_run_after_a_deployment
-            leaves_an_ended_run_alone_after_a_deployment
+            limits_the_tries_of_a_run_over_deployments
             keeps_runs_in_order_after_a_loss
             reports_the_times_behind_a_run_that_hangs
         });

@@ -14,7 +14,7 @@
 //! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
 //! | `in_flight` | notices that an acquire has ended without a reply; for Redis and PostgreSQL |
 //! | `repeater` | repeats the release of such an acquire in the background |
-//! | [`fallback`] | tries the next address of a name when one is silent |
+//! | [`fallback`] | tries the addresses of a name, or the hosts of PostgreSQL, in order, without waiting out a silent one |
 //! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
 //! | `port_probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
 //! | [`address`], `pem`, `certificates` | split URLs; read and check certificates |

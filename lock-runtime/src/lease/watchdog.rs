@@ -416,8 +416,8 @@ fn start_thread(worker: &Arc<Worker>) -> io::Result<()> {
                 }
                 let store = Arc::clone(&running.0.store);
                 drop(running);
-                // The tasks of the store end first, or they would log the closed connections as a failure. Dropping
-                // the runtime would also wait for a DNS lookup that hangs.
+                // The tasks of the store end first, or they would log the closed connections as a failure.
+                // `shutdown_background`, because dropping the runtime would wait for a DNS lookup that hangs.
                 runtime.shutdown_background();
                 store.close_connections();
             }

@@ -26,15 +26,15 @@ use crate::token::Token;
 /// that pattern.
 const KEY_PREFIX: &str = "lock-runtime:fence:{check}:";
 
-/// The ttl for a second try, if the store rejects the default one. ZooKeeper may allow only shorter sessions, and the
-/// servers of Redlock do not vote for one ttl after a restart. The default comes first, because a session of etcd or
-/// ZooKeeper with this ttl would not survive on a slow server.
+/// The ttl of the second try, which follows any error except a timeout. ZooKeeper may refuse a session as long as the
+/// default ttl, and a restarted server of Redlock grants no lock until it has been up for that lock's ttl. The first try
+/// has the default ttl, because a session of five seconds in etcd or ZooKeeper expires on a slow server.
 const SHORT_TTL: Duration = Duration::from_secs(5);
 
 /// How long a check may take, in multiples of the manager's timeout. That leaves time to replace a broken connection.
 const CHECK_TIMEOUTS: u32 = 3;
-/// How much longer it may take on a slow server, in multiples of twice the delay. The first check in etcd or ZooKeeper
-/// also begins a session, which makes up to eight round trips.
+/// How much longer a check may take on a slow server, in allowances. An allowance is twice the longest recent delay, so
+/// this covers ten late replies. The first check in etcd or ZooKeeper needs most of them, because it begins a session.
 const CHECK_ALLOWANCES: u32 = 5;
 
 /// How many attempts may end with [`Acquired::Again`]. No other client wants the key, so even one is rare.
@@ -118,7 +118,7 @@ impl<'a> CheckLock<'a> {
         let take = |ttl| repeat_once(move || Box::pin(Self::take_for(manager, ttl)));
         loop {
             match take(DEFAULT_TTL).await {
-                // A new connection may need longer than its caller waits for it.
+                // An attempt to connect goes on after this timeout, so the next try may find it finished.
                 Err(error) if error.is_timeout() && !error.is_refused() => {
                     if now() >= retry_until + patience::allowance() {
                         return Err(error);

@@ -96,7 +96,7 @@ pub async fn repeats_a_run_after_a_deployment(store: &dyn Store) {
 
 /// Instances that start one after another try a failed run five times in all. None of them repeats a success whose
 /// record is gone.
-pub async fn leaves_an_ended_run_alone_after_a_deployment(store: &dyn Store) {
+pub async fn limits_the_tries_of_a_run_over_deployments(store: &dyn Store) {
     let ((old, new), due) = (pair(store).await, SystemTime::now() - ms(1_000));
     for (key, result, expected) in
         [("failed-job", Err("no database"), 5), ("evicted-job", Ok(()), 1)]

@@ -38,7 +38,7 @@ struct LoginState {
     refusal: Option<(Login, Instant, StoreError)>,
     /// The login that began last.
     latest: Option<Login>,
-    /// How many logins have begun since one ended, or a connection succeeded.
+    /// How many logins have begun since the last finished login or successful connection.
     unanswered: u32,
     next_login_at: Option<Instant>,
 }
@@ -89,8 +89,9 @@ impl Logins {
         outcome
     }
 
-    /// Ends the backoff, because a member has accepted a connection. A login at another member was dropped then, and
-    /// will never end. If such logins added up, the one that a failover needs would wait for the longest backoff.
+    /// Resets the backoff after a connection has succeeded. The attempts at the other members are cancelled at that
+    /// moment, so a login among them never gets its reply, and would stay counted as unanswered. After a few reconnects,
+    /// the login that a failover needs would wait for the longest backoff.
     pub(super) fn record_connection(&self) {
         self.state.send_modify(|state| (state.unanswered, state.next_login_at) = (0, None));
     }

@@ -125,7 +125,8 @@ impl Connector {
     async fn log_in(&self, timer: &ReplyTimer) -> Result<(Opened, SilenceWatch), StoreError> {
         let Settings { mut hosts, tls, found } = self.settings.read();
         for host in &mut hosts {
-            // This is also the head start of each address of the host. Half a timeout leaves time for a second one.
+            // This limits the TCP handshake, and is the head start of each address of the host over the next. Half a
+            // timeout leaves time for a second address.
             host.connect_timeout(self.latency.allowance().max(self.latency.timeout() / 2));
         }
         if let Some(credentials) = &self.credentials {

@@ -64,8 +64,8 @@ pub(super) async fn open(
     tls: &Tls,
     timer: &ReplyTimer,
 ) -> Result<Opened, OpenError> {
-    // The name of a pooler often has several addresses that all work. With a shorter head start, an ordinary login over
-    // a long distance would be made at each of them.
+    // The name of a pooler often has several addresses that all work. With a shorter head start, a client far from
+    // the server would log in at every address each time that it connects.
     let head_start = host.get_connect_timeout().copied().unwrap_or_default();
     let attempt = |address| {
         (Route { host: host.clone(), tls: Tls::clone(tls), address }.log_in(timer), head_start)

@@ -22,11 +22,11 @@ pub(crate) async fn resolve(host: impl ToSocketAddrs) -> io::Result<Vec<SocketAd
     Ok(addresses)
 }
 
-/// Returns the first connection that succeeds. The attempts start in order, each when an earlier one has failed, or the
-/// one before it has used up its head start.
+/// Returns the first connection that succeeds. Each attempt comes with its head start: the time after which the next one
+/// starts alongside it. The next one also starts when an attempt fails. There has to be at least one attempt.
 ///
-/// If all fail, this returns the first error that `is_from_server`, and otherwise the last. A wrong password says more
-/// than the fact that another address is down. The timeout is the caller's job.
+/// This fails only when every attempt has failed, so the timeout is the caller's job. It then returns the first error
+/// that `is_from_server`, and otherwise the last: a wrong password says more than the fact that another address is down.
 pub(crate) async fn first_to_succeed<C, E>(
     attempts: Vec<(impl Future<Output = Result<C, E>>, Duration)>,
     is_from_server: impl Fn(&E) -> bool,
@@ -48,6 +48,7 @@ pub(crate) async fn first_to_succeed<C, E>(
                 failure = Some(error);
             }
             () = sleep(head_start.unwrap_or_default()), if left.len() > 0 => {}
+            // Only without any attempt, where `select!` would panic.
             else => pending().await,
         }
     }

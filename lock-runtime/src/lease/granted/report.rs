@@ -32,6 +32,7 @@ impl GrantedLease {
 
     pub(super) fn report_grant(&self) {
         self.is_counted.store(true, Ordering::Relaxed);
+        // A lease without a span has `Span::none()` here already.
         self.span.get_or_init(|| tracing::info_span!("lock.hold", template = self.template));
         self.meter.hold_began(self.template);
         let Self { key, template, waited, token, fence, .. } = self;

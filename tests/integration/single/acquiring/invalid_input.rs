@@ -155,7 +155,7 @@ async fn reports_and_keeps_a_key_without_expiry() {
 }
 
 #[tokio::test]
-async fn shortens_a_huge_or_binary_holder_in_the_error() {
+async fn reports_a_huge_or_binary_value_as_busy() {
     let (_server, locks, mut redis) = setup().await;
     for value in [vec![b'x'; 1 << 20], vec![0xff, 0, b'\n', 0xfe]] {
         let mut set = redis::cmd("SET");

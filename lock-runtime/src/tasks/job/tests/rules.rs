@@ -78,8 +78,8 @@ async fn begins_no_run_after_a_later_one() {
     service.assert_failures(&[(120, "skipped"), (60, "skipped")]);
 }
 
-/// At SIGTERM, a program may cancel its work before it begins the shutdown. The run lasts longer than the time in which
-/// a failure is retried, and the times of the next process begin after it.
+/// At SIGTERM, a program may cancel its work before it begins the shutdown. The run takes 20 minutes, so the five minutes
+/// have to count from the failure. The next process has only tomorrow in its schedule, and finds the run in the note.
 #[tokio::test(start_paused = true)]
 async fn repeats_a_run_that_has_failed_just_before_a_shutdown() {
     let service = Service::at(50);
@@ -110,7 +110,7 @@ async fn repeats_a_failed_run_only_soon_or_within_catch_up() {
     }
 }
 
-/// The instances that are queued keep their turns. Of those that start after a failure, only some get one.
+/// Eight instances that are all queued make eight tries. If they start five seconds apart, the run gets only five.
 #[tokio::test(start_paused = true)]
 async fn begins_no_sixth_try_unless_it_is_queued() {
     for (interval, tries) in [(0, 8), (5, 5)] {

@@ -64,8 +64,9 @@ pub(super) async fn query(
 
 /// Connects to a sentinel. It has to speak RESP3, because `listen` sends commands on a subscribed connection.
 ///
-/// `configure` is called for each address that is tried, and the winner's `T` is returned with the connection. With one
-/// receiver of push messages for all of them, the end of a loser would look like the end of the winner.
+/// Its name may have several addresses, which are tried side by side. `configure` returns the settings for one attempt,
+/// and a value that belongs to it, such as the receiver of its push messages. Each attempt needs its own receiver, or
+/// the disconnect of an abandoned attempt would be taken for that of the connection in use.
 pub(super) async fn connect<T: Send + 'static>(
     sentinel: &ConnectionInfo,
     configure: impl Fn() -> (AsyncConnectionConfig, T) + Send + Sync + 'static,
