@@ -13,8 +13,7 @@ async fn print(shop: &Shop, locks: &LockManager, printers: &[u32]) -> Result<boo
             Err(error) if error.is_busy() => continue,
             other => other?,
         };
-        guard.run(shop.print_label(printer)).await??;
-        guard.release().await?;
+        guard.run(shop.print_label(printer)).await??; // a lost lock, or an error of the printer
         return Ok(true);
     }
     Ok(false) // all printers are busy
