@@ -55,6 +55,8 @@ pub(crate) mod silence;
 pub(crate) mod single_flight;
 #[cfg(any(feature = "redis", feature = "etcd", feature = "postgres"))]
 pub(crate) mod socket;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

@@ -182,7 +182,7 @@ impl<C: Connect> Dialer<C> {
     /// Joins the attempt in progress, or starts one. An attempt that is older than `max_age` is not joined: it may have
     /// begun in an outage, and hang until a lease has expired, although the server is back.
     async fn replace(self: &Arc<Self>, max_age: Duration) -> Outcome<C> {
-        if lock(&self.last_attempt).is_some_and(|since| since.elapsed() > max_age) {
+        if lock(&self.last_attempt).is_some_and(|since| now() - since > max_age) {
             self.attempts.detach();
         }
         let latency = self.connector.latency();
@@ -202,7 +202,7 @@ impl<C: Connect> Dialer<C> {
 
     /// Reserves the time at which the next attempt begins: now, or one backoff after the previous one.
     fn next_start(&self) -> Instant {
-        let now = Instant::now();
+        let now = now();
         let mut last = lock(&self.last_attempt);
         let interval = RECONNECT_BACKOFF.jittered(0);
         let start = last.map_or(now, |last| now.max(last + interval));
@@ -227,7 +227,7 @@ impl<C: Connect> Dialer<C> {
             outcome = &mut opening => outcome.inspect(|()| *lock(&self.overdue) = Overdue::default()),
             () = timer.expired() => {
                 // The server may be struggling, so the next attempt does not follow at once.
-                *lock(&self.last_attempt) = Some(Instant::now());
+                *lock(&self.last_attempt) = Some(now());
                 let cause = timer.cause().map(|cause| format!(": {cause}")).unwrap_or_default();
                 self.keep_overdue(opening, timer);
                 Err(StoreError::no_connection().map_message(|message| message + &cause + &lock(&self.overdue).cause))
