@@ -459,12 +459,6 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         0
     }
 
-    /// Speeds up the [pending releases](Self::pending_releases), because a shutdown is waiting for them. At that stage
-    /// of a shutdown, leases are no longer renewed, so extra retries cannot delay a renewal. It is hidden for the same
-    /// reason as `pending_releases`.
-    #[doc(hidden)]
-    fn hurry_pending_releases(&self) {}
-
     /// Whether the server lists this client's connections under the name of its process. Tokens record this. It is
     /// hidden because only the built-in stores give their connections that name.
     #[doc(hidden)]

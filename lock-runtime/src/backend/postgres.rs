@@ -282,10 +282,6 @@ impl Store for PostgresStore {
         self.unanswered.pending()
     }
 
-    fn hurry_pending_releases(&self) {
-        self.unanswered.hurry_for_shutdown();
-    }
-
     fn has_named_connections(&self) -> bool {
         self.is_named.load(Ordering::Relaxed)
     }

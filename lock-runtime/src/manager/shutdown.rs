@@ -223,7 +223,6 @@ impl LockManager {
 
     /// Waits for the work that needs no holder: releases and look-ups.
     async fn await_remaining_work(&self) {
-        self.store().hurry_pending_releases();
         self.activity().look_ups.wait().await;
         self.watchdog().backlog().drain(Duration::MAX).await;
         while self.store().pending_releases() > 0 {

@@ -70,10 +70,9 @@ async fn frees_a_late_grant_at_a_shutdown() {
     assert_eq!(count(&owner, "SELECT count(*) FROM lock_runtime.lease").await, 0);
 }
 
-/// The release of the unanswered acquire is repeated 3.75 s into the outage, and next at 7.75 s. The shutdown begins and
-/// ends between the two, so it has to retry that release itself.
+/// The outage outlasts the manager's own release, so only a repetition can free the lock.
 #[tokio::test]
-async fn shuts_down_between_two_repetitions_after_an_outage() {
+async fn frees_an_unanswered_grant_at_a_shutdown_after_an_outage() {
     let Some(events) = Capture::in_own_process().await else { return };
     let server = Postgres::start().await;
     let (proxy, near) = (Proxy::start(server.addr()), connect(server.url()).await);
@@ -84,11 +83,12 @@ async fn shuts_down_between_two_repetitions_after_an_outage() {
     proxy.refuse();
     proxy.cut();
     assert!(call.await.unwrap().unwrap_err().is_unavailable());
-    sleep(ms(4_100)).await;
+    let failed = "a repeated release has failed";
+    wait_until(failed, async || !events.containing(failed).is_empty()).await;
     proxy.to_client(Mode::Pass);
     proxy.accept();
 
-    locks.shutdown_within(ms(3_300)).await;
+    locks.shutdown_within(PATIENCE).await;
 
     assert!(events.containing("shut down with").is_empty(), "{events:?}");
     assert!(near.holder("k").await.unwrap().is_none());
@@ -149,7 +149,7 @@ async fn tries_a_second_replacement_and_then_shuts_down() {
     proxy.lose_reply_to("lock_runtime.flush()");
     proxy.forget_connections();
     take_turn(locks.lock("k").wait(PATIENCE)).await;
-    locks.shutdown_within(TIMEOUT * 6).await;
+    locks.shutdown_within(PATIENCE).await;
     assert!(events.containing("shut down with").is_empty());
 }
 
