@@ -20,7 +20,7 @@ use crate::clock::now;
 use crate::error::{LockError, Step};
 use crate::manager::LockManager;
 use crate::store::memory::MemoryStore;
-use crate::store::patience::{self, Patience};
+use crate::store::patience::{self, Caller, Event, Patience};
 use crate::store::{Store, StoreError};
 use crate::token;
 
@@ -461,15 +461,14 @@ impl Builder {
     }
 }
 
-/// Tries the store for `limit`, or somewhat longer if its replies show that it is only slow.
-async fn verify(store: &dyn Store, limit: Duration) -> Result<(), StoreError> {
+/// Tries the store until the caller's patience ends.
+async fn verify(store: &dyn Store) -> Result<(), StoreError> {
     // All requests share one deadline. Otherwise each try could wait for the whole limit again.
-    let deadline = patience::note_failure(now()) + limit;
+    patience::note(Event::Failed(now()));
     while let Err(error) = store.verify().await {
         // A silent server may be a database that is waking up, so only a timeout is worth another try. It needs no
-        // backoff, because the try itself has taken that long. An error that sums up several servers can be a timeout
-        // and a refusal at once, and waiting does not mend the refusal.
-        if !error.is_timeout() || error.is_refused() || now() >= deadline + patience::allowance() {
+        // backoff, because the try itself has taken that long.
+        if !error.is_timeout() || !patience::with(store).may_retry(&error, now()) {
             return Err(error);
         }
     }
@@ -479,7 +478,8 @@ async fn verify(store: &dyn Store, limit: Duration) -> Result<(), StoreError> {
 /// Returns the manager once its store works and its thread runs. A silent store gets `limit` to reply.
 async fn verify_and_start(manager: LockManager, limit: Duration) -> Result<LockManager, LockError> {
     let failed = |source| manager.unavailable(None, Step::Connect, source);
-    Patience::new(None, limit).scope(verify(manager.store(), limit)).await.map_err(failed)?;
+    let patience = Patience::new(Caller::Connect { limit }, now());
+    patience::scope(patience, verify(manager.store())).await.map_err(failed)?;
     // The thread runs the store's background work, such as following the sentinels. If it started only with the
     // first lock, that lock could go to a master that has been replaced since.
     manager.start().map_err(failed)?;

@@ -30,7 +30,8 @@
 //! - **The store applies its own timeout to each request.** The manager usually puts none around it, because only the
 //!   store can tell a waiter in a queue from a dead connection. There are two exceptions, both counted in the manager's
 //!   [timeout](crate::Builder::timeout). An acquire that is retried during a `wait` is dropped three timeouts after the
-//!   end of that wait, and the requests of a [`check`](crate::LockManager::check) are dropped after three timeouts.
+//!   end of that wait, and the requests of a [`check`](crate::LockManager::check) are dropped three timeouts after
+//!   its start.
 //! - **No method blocks its thread.** One thread renews all leases of a manager, and stops their holders.
 //!
 //! # Testing a store
@@ -66,12 +67,12 @@ pub(crate) mod memory;
 
 // What the core and the built-in stores share about failed, dropped and waiting requests.
 pub(crate) mod backpressure;
+pub(crate) mod internals;
 pub(crate) mod patience;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
 pub(crate) mod send_report;
 
-use std::collections::HashSet;
 use std::fmt;
 use std::future::{Future, ready};
 use std::pin::Pin;
@@ -80,6 +81,7 @@ use std::time::Duration;
 
 pub use self::claim::{Acquired, Claim};
 pub use self::holder::{Holder, Limit};
+use self::internals::StoreInternals;
 pub use self::lease::{Batching, Owned, Release, Renewal, Renewed, Report, Standing};
 pub use self::record::Record;
 pub use crate::error::store::StoreError;
@@ -222,91 +224,10 @@ pub type Alarm = Arc<dyn Fn() + Send + Sync>;
 /// # }
 /// ```
 pub trait Store: fmt::Debug + Send + Sync + 'static {
+    // Locks: the required methods.
+
     /// Returns the address of the store for errors, logs and metrics. It must not contain a password.
     fn name(&self) -> &str;
-
-    /// Identifies the server that keeps a lock. Renewals of one shard are sent together, and do not
-    /// wait for the replies of other shards.
-    fn shard(&self, key: &Key) -> u64 {
-        let _ = key;
-        0
-    }
-
-    /// Returns why this store cannot keep a lock of this name, or `None` if it can. Calls then fail with
-    /// [`InvalidKey`](crate::LockError::InvalidKey), without a request.
-    fn key_error(&self, key: &Key) -> Option<String> {
-        let _ = key;
-        None
-    }
-
-    /// Whether the store serves waiters in order of arrival. A store whose waiters just poll returns `false`. The
-    /// manager then lines up its own callers, and lets one at a time poll for each lock.
-    fn has_queue(&self) -> bool {
-        true
-    }
-
-    /// Whether a token still needs a release after its renewal has returned [`Owned::No`]. That is only true for
-    /// Redlock, so the method is hidden. In the other stores, the release would cost a request and find nothing.
-    #[doc(hidden)]
-    fn keeps_part_of_lost_lock(&self) -> bool {
-        false
-    }
-
-    /// Returns about how many of a manager's requests may wait for one lock in the store, for stores that a long
-    /// queue slows down. Further requests wait in the process, in order.
-    fn max_waiters(&self) -> usize {
-        usize::MAX
-    }
-
-    /// Whether a lock can be held by a group: several holders, each with its own token, lease and [`Limit`].
-    /// Otherwise, the manager refuses `permits` and `shared`, and every claim has the limit one.
-    fn has_groups(&self) -> bool {
-        false
-    }
-
-    /// Whether the store keeps [records](Self::record). Otherwise, the manager refuses `once`.
-    fn has_records(&self) -> bool {
-        false
-    }
-
-    /// Whether a record can have a [value](Self::record_with_value). Otherwise, the manager refuses `replay`.
-    fn has_values(&self) -> bool {
-        false
-    }
-
-    /// Checks that locks can be kept: that the servers reply, and accept what a lock needs. Called by
-    /// [`connect`](crate::LockManager::connect) and [`connect_store`](crate::Builder::connect_store), so that a wrong
-    /// setting stops a service at its start. A manager that is created otherwise never calls it, so the other methods
-    /// must not depend on it.
-    ///
-    /// # Errors
-    ///
-    /// Any [`StoreError`].
-    fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(ready(Ok(())))
-    }
-
-    /// Returns how renewals are sent together.
-    fn batching(&self) -> Batching {
-        Batching::default()
-    }
-
-    /// Starts the store's background work, such as connecting ahead of time or watching for a failover.
-    ///
-    /// It runs on the manager's thread, and may go on for as long as that thread does. Other calls do not wait for
-    /// it, so each of them has to be able to connect by itself. The store may keep the [`Alarm`]. If this panics, the
-    /// manager logs an error and calls it again.
-    fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
-        let _ = alarm;
-        Box::pin(ready(()))
-    }
-
-    /// Checks that the servers are still those that granted the leases, and calls `alarm` otherwise. Called about
-    /// once a second on the manager's thread, but only while it holds locks.
-    fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
-        let _ = alarm;
-        Box::pin(ready(()))
-    }
 
     /// Takes the lock in one atomic step, or waits for it until [`Claim::wait_until`].
     ///
@@ -349,15 +270,93 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Any [`StoreError`].
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>>;
 
-    /// Looks up the members of the group that holds a lock. There are none if the lock is free, or has a plain holder.
+    /// Looks up the locks whose keys begin with `prefix`, in any order. It may include free ones, because the
+    /// manager looks up the holder of each.
     ///
     /// # Errors
     ///
     /// Any [`StoreError`].
-    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
-        let _ = key;
-        refuse("this store keeps no groups")
+    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>>;
+
+    // Capabilities and background work. The defaults suit a single server that serves its waiters in order.
+
+    /// Whether the store serves waiters in order of arrival. A store whose waiters just poll returns `false`. The
+    /// manager then lines up its own callers, and lets one at a time poll for each lock.
+    fn has_queue(&self) -> bool {
+        true
     }
+
+    /// Returns about how many of a manager's requests may wait for one lock in the store, for stores that a long
+    /// queue slows down. Further requests wait in the process, in order.
+    fn max_waiters(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Whether a lock can be held by a group: several holders, each with its own token, lease and [`Limit`].
+    /// Otherwise, the manager refuses `permits` and `shared`, and every claim has the limit one.
+    fn has_groups(&self) -> bool {
+        false
+    }
+
+    /// Whether the store keeps [records](Self::record). Otherwise, the manager refuses `once`.
+    fn has_records(&self) -> bool {
+        false
+    }
+
+    /// Whether a record can have a [value](Self::record_with_value). Otherwise, the manager refuses `replay`.
+    fn has_values(&self) -> bool {
+        false
+    }
+
+    /// Returns why this store cannot keep a lock of this name, or `None` if it can. Calls then fail with
+    /// [`InvalidKey`](crate::LockError::InvalidKey), without a request.
+    fn key_error(&self, key: &Key) -> Option<String> {
+        let _ = key;
+        None
+    }
+
+    /// Identifies the server that keeps a lock. Renewals of one shard are sent together, and do not
+    /// wait for the replies of other shards.
+    fn shard(&self, key: &Key) -> u64 {
+        let _ = key;
+        0
+    }
+
+    /// Returns how renewals are sent together.
+    fn batching(&self) -> Batching {
+        Batching::default()
+    }
+
+    /// Checks that locks can be kept: that the servers reply, and accept what a lock needs. Called by
+    /// [`connect`](crate::LockManager::connect) and [`connect_store`](crate::Builder::connect_store), so that a wrong
+    /// setting stops a service at its start. A manager that is created otherwise never calls it, so the other methods
+    /// must not depend on it.
+    ///
+    /// # Errors
+    ///
+    /// Any [`StoreError`].
+    fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    /// Starts the store's background work, such as connecting ahead of time or watching for a failover.
+    ///
+    /// It runs on the manager's thread, and may go on for as long as that thread does. Other calls do not wait for
+    /// it, so each of them has to be able to connect by itself. The store may keep the [`Alarm`]. If this panics, the
+    /// manager logs an error and calls it again.
+    fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
+        let _ = alarm;
+        Box::pin(ready(()))
+    }
+
+    /// Checks that the servers are still those that granted the leases, and calls `alarm` otherwise. Called about
+    /// once a second on the manager's thread, but only while it holds locks.
+    fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
+        let _ = alarm;
+        Box::pin(ready(()))
+    }
+
+    // Records, for `once` and `replay`.
 
     /// Looks up the record that the work of a lock is done, and returns for how much longer it is kept.
     ///
@@ -422,6 +421,18 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         refuse(NO_VALUES)
     }
 
+    // Inspection, for operators.
+
+    /// Looks up the members of the group that holds a lock. There are none if the lock is free, or has a plain holder.
+    ///
+    /// # Errors
+    ///
+    /// Any [`StoreError`].
+    fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
+        let _ = key;
+        refuse("this store keeps no groups")
+    }
+
     /// Looks up the tokens of the clients that wait for a lock, in the order in which they will get it. A
     /// store without a queue knows none.
     ///
@@ -431,45 +442,6 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     fn waiters<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Box<str>>, StoreError>> {
         let _ = key;
         Box::pin(ready(Ok(Vec::new())))
-    }
-
-    /// Looks up the network address of the process that holds a lock under this token; `None` if the store does
-    /// not know it, or the user lacks the permission.
-    fn address<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
-        let _ = (key, token);
-        Box::pin(ready(None))
-    }
-
-    /// Looks up the `<pid>@<host>` of the holder with this token; `None` if the store does not know it, or the user
-    /// lacks the permission.
-    fn process<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
-        let _ = (key, token);
-        Box::pin(ready(None))
-    }
-
-    /// Closes the connections on the application's runtimes, when the manager's thread has ended after a shutdown. It
-    /// is hidden because it serves only the pools of the built-in stores.
-    #[doc(hidden)]
-    fn close_connections(&self) {}
-
-    /// Returns how many releases the store still repeats by itself, which a shutdown waits for. It is hidden because a
-    /// custom store returns an error instead, and lets the manager repeat the release.
-    #[doc(hidden)]
-    fn pending_releases(&self) -> usize {
-        0
-    }
-
-    /// Whether the server lists this client's connections under the name of its process. Tokens record this. It is
-    /// hidden because only the built-in stores give their connections that name.
-    #[doc(hidden)]
-    fn has_named_connections(&self) -> bool {
-        false
-    }
-
-    /// Looks up the names of all connections to the store; `None` if the list is unknown, or may be incomplete.
-    #[doc(hidden)]
-    fn connection_names(&self) -> BoxFuture<'_, Option<HashSet<String>>> {
-        Box::pin(ready(None))
     }
 
     /// Looks up the [records](Self::record) of the locks whose keys begin with `prefix`, in any order, and returns for
@@ -487,13 +459,25 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         refuse("this store cannot list records")
     }
 
-    /// Looks up the locks whose keys begin with `prefix`, in any order. It may include free ones, because the
-    /// manager looks up the holder of each.
-    ///
-    /// # Errors
-    ///
-    /// Any [`StoreError`].
-    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>>;
+    /// Looks up the network address of the process that holds a lock under this token; `None` if the store does
+    /// not know it, or the user lacks the permission.
+    fn address<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
+        let _ = (key, token);
+        Box::pin(ready(None))
+    }
+
+    /// Looks up the `<pid>@<host>` of the holder with this token; `None` if the store does not know it, or the user
+    /// lacks the permission.
+    fn process<'a>(&'a self, key: &'a Key, token: &'a str) -> BoxFuture<'a, Option<Box<str>>> {
+        let _ = (key, token);
+        Box::pin(ready(None))
+    }
+
+    /// Returns what the manager needs only from the built-in stores.
+    #[doc(hidden)]
+    fn internals(&self) -> &dyn StoreInternals {
+        &()
+    }
 }
 
 const NO_RECORDS: &str = "this store keeps no records";

@@ -73,6 +73,7 @@ use super::remote::sender::Lane;
 use crate::background::Throttle;
 use crate::error::LockError;
 use crate::key::Key;
+use crate::store::internals::StoreInternals;
 use crate::store::{
     Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Record, RecordValue, Release,
     Renewal, Report, Store, StoreError,
@@ -274,6 +275,27 @@ impl Store for PostgresStore {
         Box::pin(async { inspect::process(&self.pool.connection().await.ok()?, token).await })
     }
 
+    fn records<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
+        Box::pin(async { inspect::records(&self.pool.connection().await?, prefix).await })
+    }
+
+    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
+        Box::pin(async { inspect::keys(&self.pool.connection().await?, prefix).await })
+    }
+
+    fn internals(&self) -> &dyn StoreInternals {
+        self
+    }
+}
+
+impl StoreInternals for PostgresStore {
+    fn allowance(&self) -> Duration {
+        self.pool.latency().allowance()
+    }
+
     fn close_connections(&self) {
         self.pool.close();
     }
@@ -288,16 +310,5 @@ impl Store for PostgresStore {
 
     fn connection_names(&self) -> BoxFuture<'_, Option<HashSet<String>>> {
         Box::pin(async { inspect::connection_names(&self.pool.connection().await.ok()?).await })
-    }
-
-    fn records<'a>(
-        &'a self,
-        prefix: &'a str,
-    ) -> BoxFuture<'a, Result<Vec<(Key, Duration)>, StoreError>> {
-        Box::pin(async { inspect::records(&self.pool.connection().await?, prefix).await })
-    }
-
-    fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
-        Box::pin(async { inspect::keys(&self.pool.connection().await?, prefix).await })
     }
 }

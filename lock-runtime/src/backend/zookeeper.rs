@@ -51,8 +51,9 @@ use super::remote::address::ServerList;
 use super::remote::sender::Lane;
 use super::sessions::registry::{Entry, Sessions};
 use super::sessions::store::{LockBackend, SessionStore};
+use crate::clock::now;
 use crate::error::LockError;
-use crate::store::patience::Patience;
+use crate::store::patience::{self, Caller, Patience};
 use crate::store::{Acquired, Claim, Store, StoreError};
 
 /// The port of a server if the URL names none.
@@ -81,7 +82,8 @@ impl LockBackend for ZooKeeper {
             let ticket = Ticket::for_new_session(limit * 3, Duration::ZERO);
             let connection = connector.begin_within(limit.into(), ticket).await?;
             // The caller's patience does not reach this thread. Half of the limit leaves time to try another server.
-            Patience::new(None, limit / 2).scope(connection.set_up()).await.map(drop)
+            let patience = Patience::new(Caller::Connect { limit: limit / 2 }, now());
+            patience::scope(patience, connection.set_up()).await.map(drop)
         })
         .await
     }

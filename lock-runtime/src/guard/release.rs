@@ -186,7 +186,7 @@ impl Drop for LockGuard {
         // After any other loss, the key may still hold the token, because the local deadline is earlier than the
         // store's expiry. A record is written in any case.
         if ended != Err(LossCause::Taken)
-            || self.manager.store().keeps_part_of_lost_lock()
+            || self.manager.store().internals().keeps_part_of_lost_lock()
             || self.lease.owed_record().is_some()
         {
             self.manager.watchdog().release(ReleaseJob::of(&self.lease));

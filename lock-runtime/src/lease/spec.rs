@@ -25,7 +25,7 @@ pub(crate) struct Spec {
     pub(crate) replays: bool,
     /// Whether the lock is passed on to other calls of the manager; see `manager/hot.rs`.
     pub(crate) is_hot: bool,
-    /// See [`Claim::checks_record`](crate::store::Claim::checks_record).
+    /// See [`ClaimInternals::checks_record`](crate::store::internals::ClaimInternals::checks_record).
     pub(crate) checks_record: bool,
     pub(crate) on_loss: OnLoss,
     /// Whether the hold has the span `lock.hold`.

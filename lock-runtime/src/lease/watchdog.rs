@@ -34,7 +34,7 @@ use super::schedule::{Due, Schedule};
 use crate::background::{catch_panic, log_panic, restart_after_panic};
 use crate::clock::lease::Clock;
 use crate::error::LossCause;
-use crate::store::patience::Patience;
+use crate::store::patience;
 use crate::store::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store, StoreError};
 use crate::sync::lock;
 
@@ -252,7 +252,7 @@ impl Worker {
         let report = |index: usize, result| self.finish_renewal(&leases[index], sent, result);
         // After a panic, the leases have no result, and are renewed again as if the reply were lost.
         let renew = async { self.store.renew(&renewals, &report).await };
-        catch_panic("renewal", Patience::unlimited().scope(renew)).await;
+        catch_panic("renewal", patience::unlimited(renew)).await;
     }
 
     fn finish_renewal(&self, lease: &GrantedLease, sent: Instant, result: Renewed) {
@@ -419,7 +419,7 @@ fn start_thread(worker: &Arc<Worker>) -> io::Result<()> {
                 // The tasks of the store end first, or they would log the closed connections as a failure.
                 // `shutdown_background`, because dropping the runtime would wait for a DNS lookup that hangs.
                 runtime.shutdown_background();
-                store.close_connections();
+                store.internals().close_connections();
             }
             Err(error) => drop(report.send(Err(error))),
         }
@@ -474,7 +474,7 @@ async fn probe(worker: Arc<Worker>) {
             worker.resume_probes.notified().await;
         } else {
             // A late reply is no failure, and must not be logged as one.
-            let probe = Patience::unlimited().scope(async { worker.store.probe(&alarm).await });
+            let probe = patience::unlimited(async { worker.store.probe(&alarm).await });
             catch_panic("probe", probe).await;
         }
     }

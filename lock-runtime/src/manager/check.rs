@@ -4,7 +4,7 @@
 //! each probe would count as a lock of the application in metrics, spans and log events.
 
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::time::timeout_at;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -13,7 +13,7 @@ use crate::clock::{now, runtime_with_timers};
 use crate::error::{LockError, Step};
 use crate::lease::spec::DEFAULT_TTL;
 use crate::manager::LockManager;
-use crate::store::patience::{self, Patience};
+use crate::store::patience::{self, Caller, Patience};
 use crate::store::reconnect::repeat_once;
 use crate::store::{Acquired, Claim, Release, Standing, StoreError, retry};
 use crate::token::Token;
@@ -30,12 +30,6 @@ const KEY_PREFIX: &str = "lock-runtime:fence:{check}:";
 /// default ttl, and a restarted server of Redlock grants no lock until it has been up for that lock's ttl. The first try
 /// has the default ttl, because a session of five seconds in etcd or ZooKeeper expires on a slow server.
 const SHORT_TTL: Duration = Duration::from_secs(5);
-
-/// How long a check may take, in multiples of the manager's timeout. That leaves time to replace a broken connection.
-const CHECK_TIMEOUTS: u32 = 3;
-/// How much longer a check may take on a slow server, in allowances. An allowance is twice the longest recent delay, so
-/// this covers ten late replies. The first check in etcd or ZooKeeper needs most of them, because it begins a session.
-const CHECK_ALLOWANCES: u32 = 5;
 
 /// How many attempts may end with [`Acquired::Again`]. No other client wants the key, so even one is rare.
 const MAX_ATTEMPTS: u32 = 3;
@@ -75,32 +69,30 @@ impl LockManager {
         runtime_with_timers().map_err(StoreError::refused).map_err(failed(Step::Acquire))?;
         self.start().map_err(failed(Step::Acquire))?;
 
-        let (began, limit) = (now(), self.timeout() * CHECK_TIMEOUTS);
-        // The store's own timeouts are not enough. In a burst, a request may wait 30 seconds for its turn to be sent.
-        let deadline = || began + limit + patience::allowance() * CHECK_ALLOWANCES;
         let check = async {
-            let lock = before(deadline, CheckLock::take(self, began + limit)).await;
-            before(deadline, lock.map_err(failed(Step::Acquire))?.release())
-                .await
-                .map_err(failed(Step::Release))
+            let lock =
+                self.before_cut_off(CheckLock::take(self)).await.map_err(failed(Step::Acquire))?;
+            self.before_cut_off(lock.release()).await.map_err(failed(Step::Release))
         };
         // Like a call with a `wait`, a check waits for a late reply. Only that shows that the store is slow, not down.
-        Patience::new(None, limit).scope(check).await
+        let patience = Patience::new(Caller::Check { timeout: self.timeout() }, now());
+        patience::scope(patience, check).await
     }
-}
 
-/// Awaits a step until the `deadline`, which may move meanwhile.
-async fn before<T>(
-    deadline: impl Fn() -> Instant,
-    step: impl Future<Output = Result<T, StoreError>>,
-) -> Result<T, StoreError> {
-    let mut step = pin!(step);
-    while now() < deadline() {
-        if let Ok(outcome) = timeout_at(deadline().into(), &mut step).await {
-            return outcome;
+    /// Awaits a step until the check's cut-off, which moves if the store turns out to be slow. The store's own timeouts
+    /// are not enough: in a burst, a request may wait 30 seconds for its turn to be sent.
+    async fn before_cut_off<T>(
+        &self,
+        step: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let mut step = pin!(step);
+        while let Some(end) = patience::with(self.store()).cut_off().filter(|end| now() < *end) {
+            if let Ok(outcome) = timeout_at(end.into(), &mut step).await {
+                return outcome;
+            }
         }
+        Err(StoreError::no_reply())
     }
-    Err(StoreError::no_reply())
 }
 
 /// The lock of a check, from before it is requested. If this is dropped, the store may have granted the lock all the
@@ -113,14 +105,14 @@ struct CheckLock<'a> {
 }
 
 impl<'a> CheckLock<'a> {
-    /// Takes the lock, and tries again after timeouts until `retry_until`, or longer on a slow server.
-    async fn take(manager: &'a LockManager, retry_until: Instant) -> Result<Self, StoreError> {
+    /// Takes the lock, and tries again after timeouts for as long as the check's patience lasts.
+    async fn take(manager: &'a LockManager) -> Result<Self, StoreError> {
         let take = |ttl| repeat_once(move || Box::pin(Self::take_for(manager, ttl)));
         loop {
             match take(DEFAULT_TTL).await {
                 // An attempt to connect goes on after this timeout, so the next try may find it finished.
                 Err(error) if error.is_timeout() && !error.is_refused() => {
-                    if now() >= retry_until + patience::allowance() {
+                    if !patience::with(manager.store()).may_retry(&error, now()) {
                         return Err(error);
                     }
                     retry::delay().await;

@@ -175,7 +175,8 @@ impl LockManager {
     pub async fn are_connected(&self, tokens: &[&str]) -> Vec<Option<bool>> {
         let names: Vec<_> = tokens.iter().map(|token| named_connection_of(token)).collect();
         let in_use = names.iter().any(Option::is_some).then(|| self.prepare().ok()).flatten();
-        let connected = if in_use.is_some() { self.store().connection_names().await } else { None };
+        let connected =
+            if in_use.is_some() { self.store().internals().connection_names().await } else { None };
         names.into_iter().map(|name| Some(connected.as_ref()?.contains(&name?))).collect()
     }
 

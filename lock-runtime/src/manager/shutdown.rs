@@ -218,14 +218,14 @@ impl LockManager {
     }
 
     fn pending_releases(&self) -> usize {
-        self.watchdog().backlog().pending() + self.store().pending_releases()
+        self.watchdog().backlog().pending() + self.store().internals().pending_releases()
     }
 
     /// Waits for the work that needs no holder: releases and look-ups.
     async fn await_remaining_work(&self) {
         self.activity().look_ups.wait().await;
         self.watchdog().backlog().drain(Duration::MAX).await;
-        while self.store().pending_releases() > 0 {
+        while self.store().internals().pending_releases() > 0 {
             sleep(POLL_INTERVAL).await;
         }
     }

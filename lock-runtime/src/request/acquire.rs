@@ -64,7 +64,7 @@ impl RequestOptions {
         // A shutdown ends the wait at once. That drops the attempt, which releases its position in the queue.
         let result = tokio::select! {
             biased;
-            result = attempts.patience().scope(self.take(&attempts)).instrument(span) => result,
+            result = attempts.with_patience(self.take(&attempts)).instrument(span) => result,
             error = manager.activity().closed() => Err(error),
         };
         waiting.end(&result);
@@ -85,7 +85,7 @@ impl RequestOptions {
         } else if self.spec.is_hot {
             Box::pin(attempts.run_hot()).await
         } else {
-            Ok(attempts.run(attempts.started).await?.guard)
+            Ok(attempts.run().await?.guard)
         }
     }
 

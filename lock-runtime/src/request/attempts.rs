@@ -9,7 +9,7 @@
 //! | [`hot`] | the call has `hot`, and may be passed the lock by another call of its manager |
 //! | [`in_turn`] | so many calls are under way that they first queue inside the process |
 //! | [`try_now`] | the call has several keys, and first tries all of them without waiting |
-//! | [`recovery`] | an attempt has failed, and the retry policy may allow another one |
+//! | [`recovery`] | an attempt has failed, and the call's patience may allow another one |
 //! | [`clean_up`] | an attempt has failed or was dropped, and may have taken the lock all the same |
 //!
 //! **Each attempt has a new token.** The clean-up of an earlier attempt may arrive late. Under the same token, it would
@@ -36,8 +36,7 @@ use crate::lease::granted::{Grant, GrantedLease};
 use crate::lease::spec::Spec;
 use crate::manager::LockManager;
 use crate::store::backpressure::Backpressure;
-use crate::store::patience::{self, Patience};
-use crate::store::retry::{self, OUTAGE_TIMEOUTS};
+use crate::store::patience::{self, Caller, Event, Patience};
 use crate::store::{Acquired, Claim, StoreError};
 use crate::token::Token;
 
@@ -78,25 +77,24 @@ impl From<LockError> for NotGranted {
 }
 
 impl Attempts<'_> {
-    /// Makes attempts until the store has granted the lock, or the call has to fail. If the first attempt fails without
-    /// any reply, the outage counts from `since`.
+    /// Makes attempts until the store has granted the lock, or the call has to fail.
     ///
     /// The rare paths are boxed here and below, or they would enlarge the future of every call.
-    pub(super) async fn run(&self, since: Instant) -> Result<Granted, LockError> {
+    pub(super) async fn run(&self) -> Result<Granted, LockError> {
         self.manager.start().map_err(|error| self.failed(error))?;
         // A call without a wait never queues in the process: it has to ask the store now, and is gone a moment later.
         if self.manager.turns().are_needed() && self.can_wait() {
             return Box::pin(self.compete_in_turn()).await;
         }
-        self.compete(since).await
+        self.compete().await
     }
 
     /// Competes for the lock in the store.
-    async fn compete(&self, since: Instant) -> Result<Granted, LockError> {
+    async fn compete(&self) -> Result<Granted, LockError> {
         match self.ask().await {
             Ok(granted) => Ok(granted),
             Err(NotGranted::Final(error)) => Err(error),
-            Err(NotGranted::Failed(failure)) => Box::pin(self.recover(failure, since)).await,
+            Err(NotGranted::Failed(failure)) => Box::pin(self.recover(failure)).await,
         }
     }
 
@@ -104,19 +102,11 @@ impl Attempts<'_> {
     /// lost round.
     async fn ask(&self) -> Result<Granted, NotGranted> {
         let mut earlier_attempts = 0_u32;
-        let mut last_reply = None;
         loop {
-            match self.attempt(earlier_attempts).await {
-                Ok(Some(granted)) => return Ok(granted),
-                Ok(None) => {}
-                // `Again` is a reply, so an outage can only have begun after it.
-                Err(NotGranted::Failed(failure)) => {
-                    return Err(NotGranted::Failed(failure.after_reply_at(last_reply)));
-                }
-                Err(error) => return Err(error),
+            if let Some(granted) = self.attempt(earlier_attempts).await? {
+                return Ok(granted);
             }
             earlier_attempts = earlier_attempts.saturating_add(1);
-            last_reply = Some(now());
             self.manager.check_open()?;
         }
     }
@@ -131,37 +121,41 @@ impl Attempts<'_> {
         // From here on, the store may hold the lock for this token. So dropping `attempt` releases the token in the
         // background, unless `settle` has recorded that the outcome is known.
         let attempt = OpenAttempt::new(self, &claim);
-        let refusal =
-            match self.manager.store().acquire(&claim).await.inspect(|_| patience::note_reply()) {
-                Ok(Acquired::Granted { sent, fence, contended }) => {
-                    // Some stores return a fence even if the call has not asked for one. It is dropped here, or code
-                    // that forgets `.fenced()` would work on those stores and fail on the others.
-                    let fence = fence.filter(|_| self.spec.fenced);
-                    let sent = begun.convert(sent);
-                    let arrived = clock.now();
-                    let grant =
-                        Grant { token: claim.token, fence, contended, sent, arrived, clock };
-                    return self.accept(grant, attempt, &claim).map(Some);
-                }
-                Ok(Acquired::Again) => None,
-                Ok(Acquired::Busy { holder, expires_in }) => {
-                    Some(self.busy(&claim, holder, expires_in))
-                }
-                Ok(Acquired::NotALock { kind }) => {
-                    Some(LockError::KeyOccupied { key: self.key.clone(), kind: kind.into() })
-                }
-                Err(error) => match claim.key_error.get() {
-                    Some(reason) => Some(LockError::invalid_key(self.key.clone(), reason.clone())),
-                    None => return Err(NotGranted::Failed(attempt.fail(error))),
-                },
-            };
+        let acquired = self.manager.store().acquire(&claim).await;
+        patience::note(if acquired.is_ok() {
+            Event::Restarted(now())
+        } else {
+            Event::Failed(now())
+        });
+        let refusal = match acquired {
+            Ok(Acquired::Granted { sent, fence, contended }) => {
+                // Some stores return a fence even if the call has not asked for one. It is dropped here, or code
+                // that forgets `.fenced()` would work on those stores and fail on the others.
+                let fence = fence.filter(|_| self.spec.fenced);
+                let sent = begun.convert(sent);
+                let arrived = clock.now();
+                let grant = Grant { token: claim.token, fence, contended, sent, arrived, clock };
+                return self.accept(grant, attempt, &claim).map(Some);
+            }
+            Ok(Acquired::Again) => None,
+            Ok(Acquired::Busy { holder, expires_in }) => {
+                Some(self.busy(&claim, holder, expires_in))
+            }
+            Ok(Acquired::NotALock { kind }) => {
+                Some(LockError::KeyOccupied { key: self.key.clone(), kind: kind.into() })
+            }
+            Err(error) => match claim.internals.key_error.get() {
+                Some(reason) => Some(LockError::invalid_key(self.key.clone(), reason.clone())),
+                None => return Err(NotGranted::Failed(attempt.fail(error))),
+            },
+        };
         attempt.settle();
         refusal.map_or(Ok(None), |error| Err(error.into()))
     }
 
     fn new_claim(&self, earlier_attempts: u32) -> Result<Claim, LockError> {
         let Self { manager, key, spec, wait_until, .. } = *self;
-        let is_named = manager.store().has_named_connections();
+        let is_named = manager.store().internals().has_named_connections();
         let token = Token::for_attempt(manager.watchdog().process(), is_named)
             .map_err(|error| self.failed(error))?;
         let mut claim =
@@ -169,7 +163,7 @@ impl Attempts<'_> {
         claim.attempt = earlier_attempts;
         claim.fenced = spec.fenced;
         claim.limit = spec.limit;
-        claim.checks_record = spec.checks_record;
+        claim.internals.checks_record = spec.checks_record;
         Ok(claim)
     }
 
@@ -198,8 +192,12 @@ impl Attempts<'_> {
             let waited = now() - started;
             tracing::debug!(key = %key.logged(), template = spec.template, ?waited, "handed over");
         }
-        let backpressure = spec.once.and(claim.send_report.backpressure()).cloned();
-        Ok(Granted { guard, is_unrecorded: claim.unrecorded.get().is_some(), backpressure })
+        let backpressure = spec.once.and(claim.internals.send_report.backpressure()).cloned();
+        Ok(Granted {
+            guard,
+            is_unrecorded: claim.internals.unrecorded.get().is_some(),
+            backpressure,
+        })
     }
 
     fn busy(
@@ -210,7 +208,7 @@ impl Attempts<'_> {
     ) -> LockError {
         let has_wait = self.wait_until.is_none_or(|until| until > self.started);
         let waited = if has_wait { now() - self.started } else { Duration::ZERO };
-        let kept_by = claim.keeper.get().cloned();
+        let kept_by = claim.internals.keeper.get().cloned();
         // A lock that a transaction keeps beyond its lease has no known end.
         let retry_after = expires_in.filter(|_| kept_by.is_none());
         LockError::Busy { key: self.key.clone(), waited, holder, retry_after, kept_by }
@@ -229,21 +227,24 @@ impl Attempts<'_> {
         self.wait_until.is_none_or(|until| now() < until)
     }
 
-    fn wait_left(&self) -> Option<Duration> {
-        self.wait_until.map(|until| until.saturating_duration_since(now()))
+    /// Applies the limits of this call to the requests of `work`.
+    pub(super) fn with_patience<F: Future>(&self, work: F) -> impl Future<Output = F::Output> {
+        let caller = Caller::Call { timeout: self.manager.timeout(), wait_until: self.wait_until };
+        patience::scope(Patience::new(caller, self.started), work)
     }
 
+    /// Returns the patience of this call, as it is now.
     pub(super) fn patience(&self) -> Patience {
-        Patience::new(self.wait_until, self.max_outage())
+        patience::with(self.manager.store())
     }
 
     /// Whether a call that began trying at `since`, and found the store unavailable, gave up because of the outage
     /// limit. If its wait ran out instead, the outage may have only just begun.
     fn has_reached_outage_limit(&self, since: Instant) -> bool {
-        now() - since >= self.max_outage() && retry::has_time(self.wait_left())
+        now() - since >= self.max_outage() && self.patience().has_time_to_retry(now())
     }
 
     fn max_outage(&self) -> Duration {
-        self.manager.timeout() * OUTAGE_TIMEOUTS
+        patience::max_outage(self.manager.timeout())
     }
 }

@@ -7,11 +7,13 @@
 use futures_util::future::join_all;
 
 use super::attempts::Attempts;
+use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::guard::held::HeldKeys;
 use crate::lease::spec::Spec;
 use crate::lease::terms::Terms;
+use crate::store::patience::{self, Event};
 use crate::store::{StoreError, retry};
 
 /// Returns what a call asks of its leases until the work begins: they are renewed for as long as the call is polled.
@@ -43,5 +45,6 @@ pub(super) async fn finish(
         return Err(Attempts { key, ..*attempts }.failed(StoreError::not_executed(what)));
     }
     retry::delay().await;
+    patience::note(Event::Restarted(now()));
     Ok(None)
 }

@@ -11,14 +11,11 @@
 //! A key may be lost before the last one is granted. Taking it again while holding later keys would break the order,
 //! so all keys are released, and the request begins again.
 
-use std::time::Instant;
-
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::attempts::Attempts;
 use super::before_work;
-use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::guard::held::HeldKeys;
@@ -30,40 +27,32 @@ pub(super) const MAX_KEYS: usize = 256;
 /// Takes `keys`, which are sorted and distinct.
 pub(super) async fn acquire(attempts: &Attempts<'_>, keys: &[Key]) -> Result<LockGuard, LockError> {
     let spec = &before_work::spec(attempts.spec);
-    let mut since = attempts.started;
     loop {
         let mut held = HeldKeys::new();
-        let taken = take(Attempts { spec, ..*attempts }, keys, since, &mut held).await;
+        let taken = take(Attempts { spec, ..*attempts }, keys, &mut held).await;
         if let Some(guard) = before_work::finish(attempts, held, taken).await? {
             return Ok(guard);
         }
-        since = now();
     }
 }
 
 /// Adds the guards of all keys to `held`, in order. After an error, `held` has what the caller has to release.
-async fn take(
-    attempts: Attempts<'_>,
-    keys: &[Key],
-    since: Instant,
-    held: &mut HeldKeys,
-) -> Result<(), LockError> {
+async fn take(attempts: Attempts<'_>, keys: &[Key], held: &mut HeldKeys) -> Result<(), LockError> {
     let budget = attempts.manager.try_budget();
     if attempts.can_wait() && budget.admits_call() {
-        try_together(attempts, keys, since, held).await?;
+        try_together(attempts, keys, held).await?;
         budget.note_outcome(held.guards().len() == keys.len());
     }
-    take_in_order(attempts, keys, since, held).await
+    take_in_order(attempts, keys, held).await
 }
 
 /// Tries all keys at the same time, and keeps those before the first one that was not granted.
 async fn try_together(
     attempts: Attempts<'_>,
     keys: &[Key],
-    since: Instant,
     held: &mut HeldKeys,
 ) -> Result<(), LockError> {
-    let try_key = |key| async move { Attempts { key, ..attempts }.try_now(since).await };
+    let try_key = |key| async move { Attempts { key, ..attempts }.try_now().await };
     let mut tries: FuturesUnordered<_> = keys.iter().map(try_key).collect();
     let mut outcome = Ok(());
     // Each try runs to its end, even after another has failed. A dropped try might still take its key, which would then
@@ -88,7 +77,6 @@ async fn try_together(
 async fn take_in_order(
     attempts: Attempts<'_>,
     keys: &[Key],
-    mut since: Instant,
     held: &mut HeldKeys,
 ) -> Result<(), LockError> {
     // One set for all steps. A new one for each key would make the work grow with the square of their number.
@@ -99,13 +87,12 @@ async fn take_in_order(
         let acquire = async {
             tokio::select! {
                 biased;
-                acquired = attempts.run(since) => acquired,
+                acquired = attempts.run() => acquired,
                 Some(error) = losses.next() => Err(error),
             }
         };
         let granted = held.keep_during(acquire).await?;
         held.push(granted.guard);
-        since = now();
     }
     Ok(())
 }

@@ -28,8 +28,8 @@ use crate::guard::held::HeldKeys;
 use crate::lease::spec::Spec;
 use crate::manager::duplicates::Duplicate;
 use crate::store::backpressure::Backpressure;
-use crate::store::retry::{self, OVERLOAD_TIMEOUTS, Retry};
-use crate::store::{Record, StoreError};
+use crate::store::patience::{self, Event, OVERLOAD_TIMEOUTS};
+use crate::store::{Record, StoreError, retry};
 
 /// Takes the lock, or fails with [`LockError::Done`] if its key has a record.
 pub(super) async fn acquire(attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
@@ -65,18 +65,16 @@ async fn read_and_acquire(
     // before the body runs, because it shows that the store's user and schema allow records and values. Otherwise, the
     // call would find that out only after the work, when it fails to write the record.
     let spec = &Spec { checks_record: has_read, ..before_work::spec(attempts.spec) };
-    // The first read may have failed already, and that time counts as part of the outage.
-    let mut since = attempts.started;
     let mut first_failed_read = None;
     loop {
-        let granted = (Attempts { spec, ..*attempts }).run(since).await;
+        let granted = (Attempts { spec, ..*attempts }).run().await;
         if granted.as_ref().is_err_and(LockError::is_busy) {
             check_not_done(attempts, call).await?;
         }
         let Granted { guard, is_unrecorded, backpressure } = granted?;
         let mut held = HeldKeys::new();
         held.push(guard);
-        since = now();
+        let read_at = now();
         let is_behind = || backpressure.as_ref().is_some_and(Backpressure::is_on);
         let checked = if is_unrecorded && !is_behind() {
             Ok(())
@@ -85,10 +83,12 @@ async fn read_and_acquire(
         };
         match before_work::finish(attempts, held, checked).await {
             Ok(Some(guard)) => return Ok(guard),
-            Ok(None) => since = now(),
+            Ok(None) => {}
             // The call takes the lock again, instead of only repeating the read. The store may have lost the grant in
             // this outage, and another client may hold the lock by the time that a read succeeds.
-            Err(error) if may_retry(attempts, &error, *first_failed_read.get_or_insert(since)) => {
+            Err(error)
+                if may_retry(attempts, &error, *first_failed_read.get_or_insert(read_at)) =>
+            {
                 retry::delay().await;
             }
             Err(error) => return Err(error),
@@ -118,11 +118,13 @@ async fn check_before_work(
     }
 }
 
-/// Asks the retry policy about a failure of the second read. Without a retry, a call would outlast a restart of the
-/// store at any moment except the one right after its grant.
+/// Whether the call goes on after a failure of the second read. Without a retry, it would outlast a restart of the store
+/// at any moment except the one right after its grant.
 fn may_retry(attempts: &Attempts<'_>, error: &LockError, failing_since: Instant) -> bool {
     let LockError::Unavailable { source, .. } = error else { return false };
-    attempts.can_wait() && retry::decide(source, attempts.situation(failing_since)) != Retry::Never
+    // The grants in between do not end this outage, or a store that grants locks but fails reads would be tried forever.
+    patience::note(Event::Restarted(failing_since));
+    attempts.can_wait() && attempts.patience().may_retry(source, now())
 }
 
 /// Fails with [`LockError::Done`] if the key has a record. It also fails if the record cannot be read, because it is

@@ -1,23 +1,17 @@
 //! [`Claim`]: one attempt to take a lock, and [`Acquired`]: its outcome.
-//!
-//! The public fields of a claim are the request. The private ones carry notes back from the store to the manager:
-//! whether anything was sent, and whether the store has replied. They are in the claim and not in the result, because
-//! the manager needs them most when `acquire` has failed or was dropped. It decides by them whether the token has to
-//! be released, and when an outage began.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::holder::{Holder, Limit};
+use super::internals::ClaimInternals;
 use super::lease::{Release, Standing};
-use super::patience;
-use super::retry::{self, Retry, Situation};
-use super::send_report::SendReport;
+use super::patience::{self, Event};
+use super::retry;
 use crate::clock::now;
 use crate::error::store::StoreError;
 use crate::fence::Fence;
 use crate::key::Key;
-use crate::sync::lock;
 use crate::token::Token;
 
 /// One attempt to take a lock.
@@ -60,25 +54,7 @@ pub struct Claim {
     /// For how long a store may repeat failed requests by itself, to keep a waiter's position in its queue. A store
     /// without a queue just returns the error, and the manager retries.
     pub max_outage: Duration,
-    /// Whether the call has `once`, and the store may look for the record in the step that grants the lock.
-    pub(crate) checks_record: bool,
-    /// Set by a store that has looked, and found no record at or after the grant. Otherwise, the manager reads it.
-    pub(crate) unrecorded: OnceLock<()>,
-    pub(crate) send_report: SendReport,
-    /// Set by [`Self::note_keeper`].
-    pub(crate) keeper: OnceLock<Box<str>>,
-    /// Set by [`Self::reject_key`].
-    pub(crate) key_error: OnceLock<String>,
-    reachability: Mutex<Reachability>,
-}
-
-/// What a waiting claim has seen of its store, by which an outage is measured.
-#[derive(Debug, Default)]
-struct Reachability {
-    /// Whether the store has replied while the claim waited.
-    has_replied: bool,
-    /// When the current outage began; see [`Claim::note_failure`].
-    failing_since: Option<Instant>,
+    pub(crate) internals: ClaimInternals,
 }
 
 impl Claim {
@@ -101,12 +77,7 @@ impl Claim {
             fenced: false,
             limit: Limit::ONE,
             max_outage,
-            checks_record: false,
-            unrecorded: OnceLock::new(),
-            send_report: SendReport::default(),
-            keeper: OnceLock::new(),
-            key_error: OnceLock::new(),
-            reachability: Mutex::default(),
+            internals: ClaimInternals::default(),
         }
     }
 
@@ -120,12 +91,7 @@ impl Claim {
 
     /// Records what [keeps](super::Holder::kept_by) the lock, before the claim ends with [`Acquired::Busy`].
     pub fn note_keeper(&self, keeper: impl Into<Box<str>>) {
-        let _ = self.keeper.set(keeper.into());
-    }
-
-    /// Records why the server cannot keep this key, before the claim fails. The call ends with `InvalidKey`.
-    pub(crate) fn reject_key(&self, reason: String) {
-        let _ = self.key_error.set(reason);
+        let _ = self.internals.keeper.set(keeper.into());
     }
 
     /// Records that the store has replied, and the claim goes on waiting. A store calls this after each such reply.
@@ -134,36 +100,21 @@ impl Claim {
     /// measures the outage from that failure, or from a long silence just before it, and not from the start of the
     /// call. Otherwise, a call that has waited for a minute would give up at its first error.
     pub fn note_reply(&self) {
-        *lock(&self.reachability) = Reachability { has_replied: true, failing_since: None };
-        patience::note_queued();
+        self.internals.has_waited.store(true, Ordering::Relaxed);
+        patience::note(Event::Queued);
     }
 
     /// Whether the store has replied while the claim waited. The claim may then have a position in a queue.
     pub(crate) fn has_waited(&self) -> bool {
-        lock(&self.reachability).has_replied
-    }
-
-    /// Records that a request has failed, and returns when the outage began: at the first failure since the last reply,
-    /// or earlier if [a long silence](patience::note_silence) came before that failure.
-    pub(crate) fn note_failure(&self) -> Instant {
-        *lock(&self.reachability).failing_since.get_or_insert_with(|| patience::note_failure(now()))
+        self.internals.has_waited.load(Ordering::Relaxed)
     }
 
     /// Returns whether a store should repeat a request that has failed while the claim waits, and waits for the
     /// delay first if so. The same token is used again, which keeps the claim's position in the queue.
     pub(crate) async fn outlasts_failure(&self, error: &StoreError) -> bool {
-        let failing_since = self.note_failure();
-        let situation = Situation {
-            // The immediate retry needs a new token, so it is left to the manager.
-            is_first_failure: false,
-            late_grants: 0,
-            wait_left: self.wait_until.map(|until| until.saturating_duration_since(now())),
-            outage: now() - failing_since,
-            max_outage: self.max_outage,
-            allowance: patience::allowance(),
-        };
         // Before its first reply, the claim has no position to keep.
-        let repeats = self.has_waited() && retry::decide(error, situation) == Retry::AfterDelay;
+        let repeats =
+            self.has_waited() && patience::note(Event::Failed(now())).may_retry(error, now());
         if repeats {
             retry::delay().await;
         }

@@ -1,158 +1,223 @@
-//! [`Patience`]: how long a caller waits for a reply that is late.
+//! [`Patience`]: when a caller gives up on a store that is slow or down.
 //!
-//! A connection cannot tell a slow server from a silent one until the reply arrives. Whether that is worth waiting for
-//! depends on the caller:
+//! This is the whole policy. It reads no clock and does no I/O: the code around it reports [`Event`]s, and asks
+//! questions. [`Caller::limits`] is the table of limits, and `docs/reference/time.md` says what they mean for a user.
 //!
-//! | the caller | waits |
+//! | term | meaning |
 //! | --- | --- |
-//! | a call with a `wait`, a job, `check` or `connect` | until its deadline, or until the store has not replied for the whole outage limit; a queued call gets [extra time](WAITER_GRACE_TIMEOUTS) |
-//! | a renewal, a probe or a ping | until its connection is given up; the watchdog stops the holder when the lease ends |
-//! | any other | for the server's limit, which is usually the timeout, so it needs no `Patience` |
+//! | timeout | the manager's setting, one second by default |
+//! | outage | the time in which a caller's requests fail, or get no reply |
+//! | allowance | how much longer everything may take on a slow server: twice the delay of its recent late replies |
+//! | grace | how much later the outage of a queued call begins, if the store is only silent |
 //!
-//! The value is local to the caller's task. Passing it as an argument would change the public trait `Store`.
+//! Whatever its patience, a caller waits for each reply until the connection counts as silent. That takes one timeout,
+//! or longer on a slow server; see `backend/remote/latency.rs`.
 
-use std::cell::{Cell, RefCell};
-use std::sync::Arc;
+mod current;
+#[cfg(test)]
+mod tests;
+
 use std::time::{Duration, Instant};
 
-use super::retry::OUTAGE_TIMEOUTS;
+pub(crate) use self::current::{note, scope, unlimited, with};
+use super::{StoreError, retry};
 
-tokio::task_local! {
-    static PATIENCE: Patience;
+/// How long a request may take while others get replies, in timeouts. Without it, an overloaded server would keep
+/// callers waiting without a bound.
+pub(crate) const OVERLOAD_TIMEOUTS: u32 = 30;
+
+/// How many grants in a row may arrive after their leases have run out. The store is then too slow for this ttl, and
+/// further attempts would only keep the lock from other clients.
+pub(crate) const MAX_LATE_GRANTS: u32 = 3;
+
+/// The kinds of caller.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Caller {
+    /// A call that takes a lock. Without a `wait`, `wait_until` is its start; with `"forever"`, it is `None`.
+    Call { timeout: Duration, wait_until: Option<Instant> },
+    /// A job that reads or writes its records.
+    Job { timeout: Duration },
+    /// [`LockManager::check`](crate::LockManager::check).
+    Check { timeout: Duration },
+    /// [`LockManager::connect`](crate::LockManager::connect).
+    Connect { limit: Duration },
+    /// A renewal, a probe or a ping. It waits until its connection is given up, because a late reply is better than
+    /// none. The watchdog stops the holder when the lease ends.
+    Renewal,
+    /// Any other, such as a release or a lookup. It gives up as soon as its connection counts as silent.
+    Other,
 }
 
-/// Longer than any connection is kept without a reply.
-const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// The extra time, in timeouts, that a queued call waits for the reply to a poll.
-///
-/// With `down-after-milliseconds 5000`, as in the tutorial of Redis Sentinel, a failover begins just when the default
-/// outage limit ends. Without the extra time, the whole queue would fail shortly before the store is back. Calls cannot
-/// pile up, because a call gets this time only after the store has replied to it.
-///
-/// If the poll fails during the extra time, the outage limit counts from that failure.
-const WAITER_GRACE_TIMEOUTS: u32 = 2;
-
-/// The limits of one caller.
-pub(crate) struct Patience {
+/// One row of the table of limits.
+#[derive(Default)]
+struct Limits {
+    /// When the caller stops waiting for late replies, and stops retrying.
     until: Option<Instant>,
-    max_outage: Duration,
-    /// When the current outage began; set by [`note_failure`]. Without it, each retry could wait for the whole outage
-    /// limit again.
-    failing_since: Cell<Option<Instant>>,
-    /// The end of a queued call's extra time in the current silence; it may be in the past. Set by [`note_silence`], and
-    /// cleared by [`note_reply`].
-    grace_end: Cell<Option<Instant>>,
-    /// The last server that has kept the caller waiting.
-    server: RefCell<Option<Arc<dyn SlowServer>>>,
-    /// The largest [`allowance`] in this outage. The server's allowance can drop with the first quick reply after a
-    /// failover. If the caller's dropped too, its deadline could pass just when the store works again.
-    allowance: Cell<Duration>,
-    /// How much longer the caller waits for a reply because it is in a queue; see [`WAITER_GRACE_TIMEOUTS`].
-    grace: Cell<Duration>,
+    /// The longest outage that it tolerates.
+    outage: Duration,
+    grace: Duration,
+    /// When it drops whatever it still has in flight.
+    cut_off: Option<Instant>,
 }
 
-/// A server whose reply times are measured.
-pub(crate) trait SlowServer: Send + Sync {
-    /// Returns how much longer a caller should wait for this server, given its recent delays.
-    fn allowance(&self) -> Duration;
+impl Caller {
+    /// Returns the limits of a caller that has begun at `began`.
+    fn limits(self, began: Instant, allowance: Duration) -> Limits {
+        let none = Limits::default();
+        match self {
+            Self::Call { timeout, wait_until } => Limits {
+                until: wait_until,
+                outage: max_outage(timeout),
+                // With `down-after-milliseconds 5000`, as in the tutorial of Redis Sentinel, a failover begins just
+                // when five timeouts are over. Without the grace, the whole queue would fail shortly before the store
+                // is back. Calls cannot pile up meanwhile, because new ones do not get into the queue.
+                grace: timeout * 2,
+                // A retry that begins just before the end of the wait still has to connect, and to get its reply.
+                cut_off: wait_until.and_then(|until| until.checked_add(timeout * 3)),
+            },
+            Self::Job { timeout } => {
+                let outage = max_outage(timeout);
+                Limits { until: Some(began + outage), outage, ..none }
+            }
+            // Three timeouts leave time to replace a broken connection. Five allowances cover ten late replies. The
+            // first check in etcd or ZooKeeper needs most of them, because it begins a session.
+            Self::Check { timeout } => {
+                let outage = timeout * 3;
+                Limits { outage, cut_off: Some(began + outage + allowance * 5), ..none }
+            }
+            Self::Connect { limit } => Limits { outage: limit, ..none },
+            // Longer than any connection is kept without a reply.
+            Self::Renewal => Limits { outage: Duration::from_secs(86_400), ..none },
+            Self::Other => Limits { until: Some(began), ..none },
+        }
+    }
+}
+
+/// Returns the longest outage that a call or a job tolerates. It applies to `wait = "forever"` too: without it, the
+/// requests of a service would pile up for as long as the store is down.
+pub(crate) fn max_outage(timeout: Duration) -> Duration {
+    timeout * 5
+}
+
+/// What happens to a caller.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Event {
+    /// The caller starts afresh at this instant, as when the store has served it. If its next request fails, the outage
+    /// counts from here.
+    Restarted(Instant),
+    /// The store has replied, and the call goes on waiting in its queue.
+    Queued,
+    /// A request has had no reply since this instant. That is no failure yet, because the reply may only be late.
+    Silent(Instant),
+    /// A request has failed at this instant.
+    Failed(Instant),
+    /// The store has this allowance now.
+    Slow(Duration),
+}
+
+/// What a caller has seen of the store.
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    /// Nothing has failed since the caller started or restarted.
+    Asking { since: Instant },
+    /// The call waits in the store's queue. It may do so for hours, so an outage cannot count from its start.
+    Queued { silent_since: Option<Instant> },
+    /// Requests fail. The outage keeps its beginning, or each retry could wait for the whole limit again.
+    Failing { since: Instant },
+}
+
+/// The limits of one caller, and how much of them it has used up.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Patience {
+    caller: Caller,
+    began: Instant,
+    phase: Phase,
+    /// The largest allowance since the store last served the caller. That of the server can drop with the first quick
+    /// reply after a failover. If the caller's dropped too, it could give up just when the store works again.
+    allowance: Duration,
 }
 
 impl Patience {
-    /// Waits until the end of a `wait`, if it has one, but not through an outage longer than `max_outage`.
-    pub(crate) fn new(until: Option<Instant>, max_outage: Duration) -> Self {
-        let (failing_since, grace_end, server, allowance, grace) = Default::default();
-        Self { until, max_outage, failing_since, grace_end, server, allowance, grace }
+    pub(crate) fn new(caller: Caller, began: Instant) -> Self {
+        Self { caller, began, phase: Phase::Asking { since: began }, allowance: Duration::ZERO }
     }
 
-    /// Waits for as long as the connection is kept.
-    pub(crate) fn unlimited() -> Self {
-        Self::new(None, UNLIMITED)
-    }
-
-    /// Applies to all requests that `work` makes on its own task.
-    pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
-        PATIENCE.scope(self, work)
-    }
-
-    /// Raises the caller's allowance to that of its server, and returns it.
-    fn update_allowance(&self) -> Duration {
-        if let Some(server) = &*self.server.borrow() {
-            self.allowance.set(self.allowance.get().max(server.allowance()));
+    /// Returns the patience after an event.
+    fn after(self, event: Event) -> Self {
+        let served = Self { allowance: Duration::ZERO, ..self };
+        match (event, self.phase) {
+            (Event::Restarted(since), _) => Self { phase: Phase::Asking { since }, ..served },
+            (Event::Queued, _) => Self { phase: Phase::Queued { silent_since: None }, ..served },
+            (Event::Silent(since), Phase::Queued { silent_since: None }) => {
+                Self { phase: Phase::Queued { silent_since: Some(since) }, ..self }
+            }
+            (Event::Silent(_), _) => self,
+            (Event::Failed(at), _) => {
+                Self { phase: Phase::Failing { since: self.outage_start(at) }, ..self }
+            }
+            (Event::Slow(allowance), _) => {
+                Self { allowance: self.allowance.max(allowance), ..self }
+            }
         }
-        self.allowance.get()
     }
-}
 
-/// Returns until when the current caller waits for a server that has been silent `since` then; `None` if it waits only
-/// for the server's limit.
-pub(crate) fn deadline(since: Instant) -> Option<Instant> {
-    let deadline = PATIENCE.try_with(|patience| {
-        let began = patience.failing_since.get().unwrap_or(since + patience.grace.get());
-        let end = began + allowance() + patience.max_outage;
-        patience.until.map_or(end, |until| until.min(end))
-    });
-    deadline.ok()
-}
+    /// Returns until when the caller waits for a reply, on a connection that has been silent `since` then.
+    pub(crate) fn reply_deadline(&self, since: Instant) -> Instant {
+        let Limits { until, outage, grace, .. } = self.limits();
+        let outage_start = match self.phase {
+            // Not the start of the call, which may have waited for long behind a burst while the server replied.
+            Phase::Asking { .. } => since,
+            Phase::Queued { .. } => since + grace,
+            Phase::Failing { since } => since,
+        };
+        let end = outage_start + outage + self.allowance;
+        until.map_or(end, |until| until.min(end))
+    }
 
-/// Records which server the caller is waiting for.
-pub(crate) fn note_server(server: Arc<dyn SlowServer>) {
-    let _ = PATIENCE.try_with(|patience| {
-        patience.server.replace(Some(server));
-        patience.update_allowance();
-    });
-}
+    /// Whether a request that has failed with `error` is repeated after a [delay](retry::delay).
+    pub(crate) fn may_retry(&self, error: &StoreError, now: Instant) -> bool {
+        // Slowness explains a timeout, but not a refused connection.
+        let allowance = if error.is_timeout() { self.allowance } else { Duration::ZERO };
+        let end = self.outage_start(now) + self.limits().outage + allowance;
+        !error.is_refused() && self.has_time_to_retry(now) && now < end
+    }
 
-/// Returns by how much the caller's outage limit is extended, because its server is slow. The retry policy adds this
-/// too, or a call whose connection is replaced would have used up its limit with one late request.
-pub(crate) fn allowance() -> Duration {
-    PATIENCE.try_with(Patience::update_allowance).unwrap_or_default()
-}
+    /// Whether the first failure of a call is followed by another attempt at once, even without a `wait`. An idle
+    /// connection may have been dead for an hour, and only a new one shows whether the server is dead as well.
+    pub(crate) fn may_reconnect(&self, error: &StoreError, now: Instant) -> bool {
+        // The call has waited out the whole outage for this one reply, and no other connection has worked meanwhile.
+        let is_used_up =
+            error.is_timeout() && self.has_time_to_retry(now) && now >= self.outage_end(now);
+        error.is_disconnected() && !is_used_up
+    }
 
-/// Records when the server fell silent. This is no outage yet, because the reply may only be late.
-///
-/// But if a queued call's poll then fails, its outage counts from the end of its [extra time](WAITER_GRACE_TIMEOUTS) at
-/// the latest. Otherwise, a call that has waited for most of its limit would wait for the whole limit again when the
-/// connection breaks, or when the server replies with an error.
-///
-/// For a call that is not queued, this does nothing: its outage counts from the start of the call, or from the store's
-/// last `Again`. Setting `grace_end` would be wrong, because the reply to a lookup does not clear it. After one slow
-/// lookup, the next failure would count as an outage that began during that lookup.
-pub(crate) fn note_silence(since: Instant) {
-    let _ = PATIENCE.try_with(|patience| {
-        let grace = patience.grace.get();
-        if !grace.is_zero() && patience.grace_end.get().is_none() {
-            patience.grace_end.set(Some(since + grace));
+    /// Returns when the caller gives up, unless the store serves it before.
+    pub(crate) fn outage_end(&self, now: Instant) -> Instant {
+        self.outage_start(now) + self.limits().outage + self.allowance
+    }
+
+    /// Returns when the caller drops the requests that it still has in flight; `None`: never.
+    pub(crate) fn cut_off(&self) -> Option<Instant> {
+        self.limits().cut_off
+    }
+
+    /// Whether the caller's time lasts beyond the delay of a retry.
+    pub(crate) fn has_time_to_retry(&self, now: Instant) -> bool {
+        self.limits().until.is_none_or(|until| until > now + retry::BACKOFF.delay(0))
+    }
+
+    /// Returns when the outage has begun, if a request fails at this instant.
+    fn outage_start(&self, failure: Instant) -> Instant {
+        match self.phase {
+            Phase::Asking { since } | Phase::Failing { since } => since,
+            Phase::Queued { silent_since: None } => failure,
+            // Otherwise, a call that has waited for most of its limit would wait for the whole limit again when the
+            // connection breaks, or when the server replies with an error.
+            Phase::Queued { silent_since: Some(since) } => failure.min(since + self.limits().grace),
         }
-    });
-}
+    }
 
-/// Records that the caller's requests have failed `since` then, and returns when their outage began. If another failure
-/// or [a silence](note_silence) came first, the outage began before `since`.
-pub(crate) fn note_failure(since: Instant) -> Instant {
-    let began = PATIENCE.try_with(|patience| {
-        let earlier = [patience.failing_since.get(), patience.grace_end.get()];
-        let began = earlier.into_iter().flatten().fold(since, Ord::min);
-        patience.failing_since.set(Some(began));
-        began
-    });
-    began.unwrap_or(since)
-}
-
-/// Records that the store has served the caller, which ends an outage.
-pub(crate) fn note_reply() {
-    let _ = PATIENCE.try_with(|patience| {
-        patience.failing_since.set(None);
-        patience.grace_end.set(None);
-        patience.allowance.set(Duration::ZERO);
-        patience.grace.set(Duration::ZERO);
-    });
-}
-
-/// Like [`note_reply`], for a reply that leaves the caller waiting in a queue.
-pub(crate) fn note_queued() {
-    note_reply();
-    let _ = PATIENCE.try_with(|patience| {
-        patience.grace.set(patience.max_outage / OUTAGE_TIMEOUTS * WAITER_GRACE_TIMEOUTS);
-    });
+    fn limits(&self) -> Limits {
+        self.caller.limits(self.began, self.allowance)
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! A connection may have been dead for an hour without anybody noticing, for example because a firewall has forgotten
 //! it. Only a new connection shows whether the server is dead as well. Acquires follow the same rule in
-//! [`retry`](super::retry), but cannot simply be sent again, because each attempt needs a new token.
+//! [`patience`](super::patience), but cannot simply be sent again, because each attempt needs a new token.
 
 use super::{BoxFuture, Owned, Release, Store, StoreError};
 

@@ -90,7 +90,7 @@ async fn create_key(
     };
     let write =
         Write::new(TxnRequest::if_free(directory, put, or_else), Some(entry.creation.clone()));
-    match etcd.client().await?.write(Lane::Acquire(&claim.send_report), write).await {
+    match etcd.client().await?.write(Lane::Acquire(&claim.internals.send_report), write).await {
         Err(error) if is_lease_gone(&error) => {
             // Without this, each claim would get the same dead lease until a refresh noticed its end. But if the
             // session has moved to a new lease meanwhile, its locks are intact, and only this claim has to start again.

@@ -38,7 +38,8 @@ pub(super) async fn take(
     unanswered: &Unanswered,
     claim: &Claim,
 ) -> Result<Acquired, StoreError> {
-    let Claim { token, ttl, wait_until, fenced: is_fenced, checks_record, limit, .. } = *claim;
+    let Claim { token, ttl, wait_until, fenced: is_fenced, limit, .. } = *claim;
+    let checks_record = claim.internals.checks_record;
     let fence_above = is_fenced.then_some(Fence::new(0));
     // A notification proves no grant, because any role can send one. Also, until the waiter confirms a hand-over, it is
     // not durable, has only a short lease, and has no fence.
@@ -67,7 +68,7 @@ pub(super) async fn take(
         match read(&reply, "outcome")? {
             "granted" => {
                 if checks_record && read(&reply, "is_unrecorded")? {
-                    let _ = claim.unrecorded.set(());
+                    let _ = claim.internals.unrecorded.set(());
                 }
                 return Ok(Acquired::Granted {
                     sent,
@@ -145,9 +146,10 @@ async fn request(
         connection.require_groups().await?;
     }
     let in_flight = unanswered.track(claim, &connection);
-    let reply = connection.call(Lane::Acquire(&claim.send_report), Call::Acquire(acquire)).await;
+    let reply =
+        connection.call(Lane::Acquire(&claim.internals.send_report), Call::Acquire(acquire)).await;
     if let Err(StatementError::InvalidKey(reason)) = &reply {
-        claim.reject_key(reason.clone());
+        let _ = claim.internals.key_error.set(reason.clone());
     }
     let reply = reply.map_err(StoreError::from);
     if !reply.as_ref().is_err_and(StoreError::may_have_run) {

@@ -28,7 +28,7 @@ use crate::backend::waiter::Message;
 use crate::background::Throttle;
 use crate::fence::Fence;
 use crate::store::StoreError;
-use crate::store::patience::Patience;
+use crate::store::patience;
 use crate::sync::lock;
 use crate::token::Token;
 use crate::token::names::connection_name;
@@ -215,7 +215,7 @@ impl Listener {
         };
         let (arrives, host) = tokio::select! {
             ended = &mut delivering => return ended,
-            probed = Patience::unlimited().scope(probe) => probed?,
+            probed = patience::unlimited(probe) => probed?,
         };
         if arrives {
             self.state.send_replace(ListenerState::Listening);

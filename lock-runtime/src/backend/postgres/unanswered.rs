@@ -74,7 +74,7 @@ impl Unanswered {
     pub(super) fn track(&self, claim: &Claim, connection: &Connection) -> InFlight<impl FnOnce()> {
         InFlight::new(move || {
             // An acquire that never left the sender's queue cannot run.
-            if !claim.send_report.is_all_withdrawn() {
+            if !claim.internals.send_report.is_all_withdrawn() {
                 lock(&self.connections).entry(claim.token).or_insert(Some(connection.clone()));
             }
         })

@@ -62,6 +62,7 @@ use super::topology::router::Router;
 use super::unanswered::RepeatedReleases;
 use crate::background::Throttle;
 use crate::key::Key;
+use crate::store::internals::StoreInternals;
 use crate::store::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Limit, Owned, Record, RecordValue, Release, Renewal,
     Report, Standing, Store, StoreError,
@@ -242,7 +243,7 @@ impl Store for QueueStore {
             // `SET NX` can neither draw a fence nor join a group, nor look for a record.
             let is_plain = !claim.fenced && claim.limit == Limit::ONE;
             if is_plain
-                && !claim.checks_record
+                && !claim.internals.checks_record
                 && !self.contention.is_recent(claim.key.as_str())
                 && let Some(granted) = self.take_free(claim).await?
             {
@@ -253,7 +254,7 @@ impl Store for QueueStore {
                 // keys of the queue.
                 Err(error)
                     if is_plain
-                        && claim.checks_record
+                        && claim.internals.checks_record
                         && !claim.has_waited()
                         && (error.is_slot_moving() || error.is_refused()) =>
                 {
@@ -375,24 +376,6 @@ impl Store for QueueStore {
         })
     }
 
-    fn close_connections(&self) {
-        self.router.close();
-    }
-
-    fn has_named_connections(&self) -> bool {
-        self.is_named.load(Ordering::Relaxed)
-    }
-
-    fn connection_names(&self) -> BoxFuture<'_, Option<HashSet<String>>> {
-        Box::pin(async {
-            let mut names = HashSet::new();
-            for connection in self.router.connections().await.ok()? {
-                names.extend(inspect::client_names(&connection).await?);
-            }
-            Some(names)
-        })
-    }
-
     fn records<'a>(
         &'a self,
         prefix: &'a str,
@@ -412,5 +395,33 @@ impl Store for QueueStore {
 
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
         Box::pin(async { self.find_keys(prefix).await })
+    }
+
+    fn internals(&self) -> &dyn StoreInternals {
+        self
+    }
+}
+
+impl StoreInternals for QueueStore {
+    fn allowance(&self) -> Duration {
+        self.router.latency().allowance()
+    }
+
+    fn close_connections(&self) {
+        self.router.close();
+    }
+
+    fn has_named_connections(&self) -> bool {
+        self.is_named.load(Ordering::Relaxed)
+    }
+
+    fn connection_names(&self) -> BoxFuture<'_, Option<HashSet<String>>> {
+        Box::pin(async {
+            let mut names = HashSet::new();
+            for connection in self.router.connections().await.ok()? {
+                names.extend(inspect::client_names(&connection).await?);
+            }
+            Some(names)
+        })
     }
 }

@@ -45,7 +45,7 @@ mod replies;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
 use redis::ConnectionInfo;
@@ -65,6 +65,7 @@ use super::keys::{DURABLE_SINCE, key_error};
 use super::leases::RenewReply;
 use crate::backend::remote::current_runtime;
 use crate::key::Key;
+use crate::store::internals::StoreInternals;
 use crate::store::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Renewed, Report, Store,
     StoreError,
@@ -281,12 +282,6 @@ impl Store for Redlock {
         false
     }
 
-    /// A minority of the servers may still hold the token of a lost lease. The guard releases those votes. If the
-    /// renewal released them, another client could get a majority while the body is still running.
-    fn keeps_part_of_lost_lock(&self) -> bool {
-        true
-    }
-
     fn key_error(&self, key: &Key) -> Option<String> {
         key_error(key, &[DURABLE_SINCE])
     }
@@ -303,10 +298,6 @@ impl Store for Redlock {
             };
             join_all(self.nodes.iter().map(attend)).await;
         })
-    }
-
-    fn close_connections(&self) {
-        self.nodes.iter().for_each(|(_, node)| node.close());
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
@@ -327,5 +318,25 @@ impl Store for Redlock {
 
     fn keys<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
         Box::pin(look_up::keys(&self.nodes, prefix))
+    }
+
+    fn internals(&self) -> &dyn StoreInternals {
+        self
+    }
+}
+
+impl StoreInternals for Redlock {
+    fn allowance(&self) -> Duration {
+        self.nodes.iter().map(|(_, node)| node.allowance()).max().unwrap_or_default()
+    }
+
+    /// A minority of the servers may still hold the token of a lost lease. The guard releases those votes. If the
+    /// renewal released them, another client could get a majority while the body is still running.
+    fn keeps_part_of_lost_lock(&self) -> bool {
+        true
+    }
+
+    fn close_connections(&self) {
+        self.nodes.iter().for_each(|(_, node)| node.close());
     }
 }

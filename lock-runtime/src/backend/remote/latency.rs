@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock::now;
-use crate::store::patience::{self, SlowServer};
 use crate::sync::lock;
 
 /// The longest limit, in timeouts. It bounds the wait for a server that is slow at first, and then falls silent.
@@ -123,11 +122,6 @@ impl Latency {
         self.allowance().clamp(usual, usual.saturating_mul(2))
     }
 
-    /// Extends the outage limit of the current caller by the [allowance](Self::allowance), also for its retries.
-    pub(crate) fn extend_patience(&self) {
-        patience::note_server(Arc::new(self.clone()));
-    }
-
     /// Returns a limit that is `usual` for a healthy server, and grows in proportion to [`limit`](Self::limit).
     pub(crate) fn scale(&self, usual: Duration) -> TimeLimit {
         TimeLimit(usual, Some(self.clone()))
@@ -225,12 +219,6 @@ impl Latency {
 
     fn is_over(&self, slow: &SlowPeriod) -> bool {
         now() - slow.last_late_reply >= self.timeout() * RECOVERY_TIMEOUTS
-    }
-}
-
-impl SlowServer for Latency {
-    fn allowance(&self) -> Duration {
-        self.allowance()
     }
 }
 

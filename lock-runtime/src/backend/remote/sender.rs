@@ -15,7 +15,7 @@
 //!   caller has gone. Once the connection [is closed](Transport::is_closed), all queued requests fail unsent.
 //! - **A request times out only when the whole connection is silent**; see [`progress`]. While other replies arrive,
 //!   the server is only busy, and the request may wait for
-//!   [`OVERLOAD_TIMEOUTS`](crate::store::retry::OVERLOAD_TIMEOUTS) timeouts. Where replies come in any order, that
+//!   [`OVERLOAD_TIMEOUTS`](crate::store::patience::OVERLOAD_TIMEOUTS) timeouts. Where replies come in any order, that
 //!   holds only until the request is sent; see [`Transport::REPLIES_IN_ORDER`].
 
 mod error;
@@ -55,7 +55,7 @@ use crate::sync::lock;
 /// How many requests may wait in one lane; this bounds the memory under overload. Each lane counts for itself, so that
 /// a flood of one kind of request does not get the others refused. Renewals, releases and small records are accepted
 /// beyond that, because refusing them would lose locks or leave them held. The held locks bound their number, and
-/// [`OVERLOAD_TIMEOUTS`](crate::store::retry::OVERLOAD_TIMEOUTS) their age.
+/// [`OVERLOAD_TIMEOUTS`](crate::store::patience::OVERLOAD_TIMEOUTS) their age.
 const MAX_QUEUED: usize = 100_000;
 
 /// Carries batches of requests to a server.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::registry::Sessions;
 use super::session::{IDLE_TIMEOUT, Session, SessionBackend};
 use crate::background::{Throttle, restart_after_panic};
-use crate::store::patience::Patience;
+use crate::store::patience;
 use crate::store::{Alarm, StoreError};
 
 /// How often to look for new sessions and for overdue entries. An entry is deleted up to this much too late.
@@ -91,8 +91,7 @@ async fn supervise<B: SessionBackend>(
 ) {
     let follow_elections = async {
         loop {
-            if let Err(error) =
-                Patience::unlimited().scope(sessions.backend.follow_election(session)).await
+            if let Err(error) = patience::unlimited(sessions.backend.follow_election(session)).await
             {
                 failures.election(&error);
             }
@@ -123,8 +122,7 @@ async fn refresh_until_idle<B: SessionBackend>(
         sleep_until(due).await;
         session.end_if_idle();
         due = Instant::now() + interval;
-        match session.refresh(Patience::unlimited().scope(sessions.backend.refresh(session))).await
-        {
+        match session.refresh(patience::unlimited(sessions.backend.refresh(session))).await {
             // The clean-up must not delay the next refresh. That one lists any remaining strays again.
             Ok(names) => {
                 if let Ok(Err(error)) =

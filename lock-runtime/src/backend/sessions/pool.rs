@@ -75,11 +75,7 @@ impl<B: SessionBackend> SessionPool<B> {
         };
         let session = match slot.session.value().filter(|session| session.is_fresh()) {
             Some(session) => session,
-            None => {
-                // The session begins in another task, so its late replies would not extend the limits of this caller.
-                backend.latency().extend_patience();
-                slot.session.run(backend.latency().round_trips(BEGIN_TIMEOUTS), begin).await?
-            }
+            None => slot.session.run(backend.latency().round_trips(BEGIN_TIMEOUTS), begin).await?,
         };
         session.add_user();
         Ok(Reservation { session, ttl, _bytes: bytes })

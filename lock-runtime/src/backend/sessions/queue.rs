@@ -89,6 +89,7 @@ pub(crate) fn has_time(claim: &Claim) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::patience::{self, Caller, Patience};
     use crate::token::Token;
 
     const MAX_OUTAGE: Duration = Duration::from_secs(5);
@@ -115,7 +116,10 @@ mod tests {
         let ttl = Duration::from_secs(30);
         let claim = Claim::new("k".into(), Token::random().unwrap(), ttl, None, MAX_OUTAGE);
         let first = (now(), Ok(Position::Behind(())));
-        Ok(wait(&RefusedUntil(now() + length), &claim, "test", first).await?.1)
+        let caller = Caller::Call { timeout: MAX_OUTAGE / 5, wait_until: None };
+        let entry = RefusedUntil(now() + length);
+        let waited = wait(&entry, &claim, "test", first);
+        Ok(patience::scope(Patience::new(caller, now()), waited).await?.1)
     }
 
     #[tokio::test(start_paused = true)]

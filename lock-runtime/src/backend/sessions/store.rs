@@ -18,6 +18,7 @@ use super::registry::{Entry, Sessions};
 use super::session::SessionBackend;
 use crate::clock::now;
 use crate::key::Key;
+use crate::store::internals::StoreInternals;
 use crate::store::{
     Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Record, RecordValue, Release,
     Renewal, Report, Standing, Store, StoreError,
@@ -166,10 +167,6 @@ impl<B: LockBackend> Store for SessionStore<B> {
         Box::pin(keep_alive::run(Arc::clone(&self.sessions), &self.name, alarm))
     }
 
-    fn close_connections(&self) {
-        self.sessions.backend.close_connections();
-    }
-
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         // Boxed, or the future around it would store it several times.
         let acquire = Box::pin(B::acquire(&self.sessions, claim, &self.name));
@@ -237,6 +234,20 @@ impl<B: LockBackend> Store for SessionStore<B> {
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         let record = Record::new(keep, Some(value.clone()));
         self.records.as_ref().map_or_else(no_records, |records| records.write(key, record))
+    }
+
+    fn internals(&self) -> &dyn StoreInternals {
+        self
+    }
+}
+
+impl<B: LockBackend> StoreInternals for SessionStore<B> {
+    fn allowance(&self) -> Duration {
+        self.sessions.backend.latency().allowance()
+    }
+
+    fn close_connections(&self) {
+        self.sessions.backend.close_connections();
     }
 }
 

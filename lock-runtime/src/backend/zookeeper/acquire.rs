@@ -118,7 +118,7 @@ async fn create(
     let prefix = entry.name.clone();
     let creation = entry.creation.clone();
     let request = |caller| Request::Create(prefix, Content::Ttl(claim.ttl), creation, caller);
-    let reply = connection.send(Lane::Acquire(&claim.send_report), request).await;
+    let reply = connection.send(Lane::Acquire(&claim.internals.send_report), request).await;
     match &reply {
         Ok((sent, Created::Node(..))) => entry.session().confirm(begun.convert(*sent)),
         // The password was changed, and this connection has only the old one. Dropping the connection resumes the

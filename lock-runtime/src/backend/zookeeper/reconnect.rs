@@ -29,7 +29,7 @@ use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::session::Session;
 use crate::background::restart_after_panic;
 use crate::store::StoreError;
-use crate::store::patience::Patience;
+use crate::store::patience;
 
 /// How often a session sends a request at least, so that each of the follower's reports includes it.
 const PING_INTERVAL: Duration = Duration::from_millis(300);
@@ -200,7 +200,7 @@ async fn supervise(connector: &Connector, connection: &Connection) {
 /// Pings until the heartbeat node is found deleted. Errors are ignored here, because a connection without replies is
 /// given up.
 async fn ping(connection: &Connection) {
-    let ping = || touching(connection, Patience::unlimited().scope(connection.ping()));
+    let ping = || touching(connection, patience::unlimited(connection.ping()));
     while !matches!(ping().await, Ok(None)) {
         sleep(PING_INTERVAL).await;
     }

@@ -36,7 +36,6 @@ impl<'a> OpenAttempt<'a> {
     pub(super) fn fail(mut self, error: StoreError) -> FailedAttempt {
         self.is_open = false;
         let has_waited = self.claim.has_waited();
-        let failing_since = has_waited.then(|| self.claim.note_failure());
         // A claim that has waited has a position in the queue, even if its last request was never executed. Left there,
         // it would be handed the lock.
         let clean_up = (error.may_have_run() || has_waited).then(|| {
@@ -44,15 +43,17 @@ impl<'a> OpenAttempt<'a> {
             self.release(Some(first_try));
             tried
         });
-        let (token, is_released) =
-            (self.claim.token, clean_up.is_none() || self.claim.send_report.is_all_withdrawn());
-        FailedAttempt { error, token, failing_since, is_late: false, clean_up, is_released }
+        let (token, is_released) = (
+            self.claim.token,
+            clean_up.is_none() || self.claim.internals.send_report.is_all_withdrawn(),
+        );
+        FailedAttempt { error, token, is_late: false, clean_up, is_released }
     }
 
     fn release(&self, first_try: Option<oneshot::Sender<()>>) {
         // When a burst of calls times out in the send queue, a release for each of them would double the load on a
         // store that is already behind.
-        if self.claim.send_report.is_all_withdrawn() {
+        if self.claim.internals.send_report.is_all_withdrawn() {
             return;
         }
         let Attempts { manager, key, spec: &Spec { template, terms, .. }, started, .. } =

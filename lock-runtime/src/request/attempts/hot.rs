@@ -14,6 +14,7 @@ use crate::lease::spec::Spec;
 use crate::lease::terms::Terms;
 use crate::manager::hot::line::CHECK_IN;
 use crate::manager::hot::{Next, Place};
+use crate::store::patience::{self, Event};
 
 impl Attempts<'_> {
     /// Waits until the call before this one passes the lock on, or until this one has to ask the store.
@@ -31,7 +32,7 @@ impl Attempts<'_> {
                 Next::Wait if !self.can_wait() => {
                     place.step_aside();
                     let since = now();
-                    return self.conclude(place, since, Box::pin(self.run(since)).await);
+                    return self.conclude(place, since, Box::pin(self.run_from(since)).await);
                 }
                 Next::Wait => {
                     let check_in = now() + CHECK_IN;
@@ -59,8 +60,15 @@ impl Attempts<'_> {
     /// Asks the store as a plain call does. A grant begins a run.
     async fn ask_for_line(&self, place: Place, since: Instant) -> Result<LockGuard, LockError> {
         // Boxed, because most calls of a rush never get here.
-        let asked = Box::pin(noting_polls(CHECK_IN, || place.note_asking(), self.run(since))).await;
+        let asked =
+            Box::pin(noting_polls(CHECK_IN, || place.note_asking(), self.run_from(since))).await;
         self.conclude(place, since, asked)
+    }
+
+    /// Asks the store, and counts an outage from `since`. The call may have spent a long time in the line before.
+    async fn run_from(&self, since: Instant) -> Result<Granted, LockError> {
+        patience::note(Event::Restarted(since));
+        self.run().await
     }
 
     /// Starts a request that waits in the store for the whole line, and passes its grant to the first call.
@@ -77,12 +85,16 @@ impl Attempts<'_> {
             let _in_use = in_use;
             let (manager, key, spec, started) = (&manager, &key, &spec, now());
             let attempts = Attempts { manager, key, spec, started, wait_until: None, is_duplicate: None };
-            let asked = tokio::select! {
-                biased;
-                () = placeholder.idle() => return,
-                asked = attempts.patience().scope(attempts.run(started)) => asked,
+            let ask = async {
+                let asked = tokio::select! {
+                    biased;
+                    () = placeholder.idle() => return None,
+                    asked = attempts.run() => asked,
+                };
+                Some(attempts.conclude(placeholder, started, asked))
             };
-            match attempts.conclude(placeholder, started, asked) {
+            let Some(asked) = attempts.with_patience(ask).await else { return };
+            match asked {
                 // This passes the lock on. If it releases the lock instead, the guard logs a failure.
                 Ok(guard) => drop(guard.release().await),
                 Err(error) => {

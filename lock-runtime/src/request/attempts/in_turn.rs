@@ -4,6 +4,7 @@ use super::{Attempts, Granted};
 use crate::clock::now;
 use crate::error::LockError;
 use crate::store::StoreError;
+use crate::store::patience::{self, Event};
 
 impl Attempts<'_> {
     /// Waits in the manager's own queue for this key, and then competes in the store.
@@ -14,7 +15,10 @@ impl Attempts<'_> {
                 Some(turn) => break turn,
                 // The wait is over. One try without waiting remains, because only the store can say who holds the lock,
                 // and whether it has just become free.
-                None if !self.has_time() => return self.compete(now()).await,
+                None if !self.has_time() => {
+                    patience::note(Event::Restarted(now()));
+                    return self.compete().await;
+                }
                 // Dismissed because of an outage (see below). This call is too young to have seen all of it, so it
                 // queues again.
                 None if now() - self.started < max_outage => {}
@@ -25,7 +29,9 @@ impl Attempts<'_> {
             }
         };
         let since = now();
-        let result = turn.run(self.compete(since)).await;
+        // The time in the manager's queue was no outage.
+        patience::note(Event::Restarted(since));
+        let result = turn.run(self.compete()).await;
         // The store was down for the whole outage limit. Fail the requests queued behind this one too, or they would
         // sit out the same outage one after another.
         if self.has_reached_outage_limit(since)

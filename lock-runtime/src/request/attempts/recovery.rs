@@ -1,9 +1,7 @@
-//! What follows a failed attempt: further ones, as far as the [`retry`] policy allows.
+//! What follows a failed attempt: further ones, as far as the call's [`patience`](crate::store::patience) allows.
 //!
 //! The failed attempt may have taken the lock, and the next one would then find it busy. So each retry first waits for
 //! the [clean-up](super::clean_up) of the attempt before it.
-
-use std::time::Instant;
 
 use tokio::sync::oneshot;
 use tokio::time::{timeout, timeout_at};
@@ -11,21 +9,14 @@ use tokio::time::{timeout, timeout_at};
 use super::{Attempts, Granted, NotGranted};
 use crate::clock::{now, runtime_with_timers};
 use crate::error::LockError;
-use crate::store::retry::{self, Retry, Situation};
-use crate::store::{Limit, StoreError, patience};
+use crate::store::patience::MAX_LATE_GRANTS;
+use crate::store::{Limit, StoreError, retry};
 use crate::token::Token;
-
-/// How long retries may go on beyond the end of the wait, in multiples of the manager's timeout. An attempt that begins
-/// just before the end still needs time to connect and to get its reply.
-const MAX_OVERRUN: u32 = 3;
 
 /// Why an attempt failed.
 pub(super) struct FailedAttempt {
     pub(super) error: StoreError,
     pub(super) token: Token,
-    /// When the current outage began; `None` if the store has never replied to this attempt. Without it, the first
-    /// hiccup after a wait of an hour would count as an outage of an hour.
-    pub(super) failing_since: Option<Instant>,
     /// Whether the lock was granted, but the reply arrived after the lease had run out.
     pub(super) is_late: bool,
     /// Completes when the watchdog has tried once to release what the attempt may have taken.
@@ -35,11 +26,6 @@ pub(super) struct FailedAttempt {
 }
 
 impl FailedAttempt {
-    /// Records when the store replied to an earlier attempt, if it did.
-    pub(super) fn after_reply_at(self, last_reply: Option<Instant>) -> Self {
-        Self { failing_since: self.failing_since.or(last_reply), ..self }
-    }
-
     async fn cleaned_up(&mut self) {
         if let Some(clean_up) = &mut self.clean_up {
             self.is_released |= clean_up.await.is_ok();
@@ -49,16 +35,9 @@ impl FailedAttempt {
 }
 
 impl Attempts<'_> {
-    /// Follows the retry policy after the first failure.
-    pub(super) async fn recover(
-        &self,
-        mut failure: FailedAttempt,
-        since: Instant,
-    ) -> Result<Granted, LockError> {
-        let since = failure.failing_since.unwrap_or(since);
-        patience::note_failure(since);
-        let first = Situation { is_first_failure: true, ..self.situation(since) };
-        if retry::decide(&failure.error, first) == Retry::AtOnce {
+    /// Goes on after the first failure.
+    pub(super) async fn recover(&self, mut failure: FailedAttempt) -> Result<Granted, LockError> {
+        if self.patience().may_reconnect(&failure.error, now()) {
             failure = match self.retry_at_once(failure).await {
                 Ok(granted) => return Ok(granted),
                 Err(NotGranted::Final(error)) => return Err(error),
@@ -68,11 +47,10 @@ impl Attempts<'_> {
         if !self.can_wait() {
             return Err(self.failed(failure.error));
         }
-        let overrun = self.manager.timeout() * MAX_OVERRUN;
-        let Some(limit) = self.wait_until.and_then(|until| until.checked_add(overrun)) else {
-            return self.retry_while_waiting(failure, since).await;
+        let Some(cut_off) = self.patience().cut_off() else {
+            return self.retry_while_waiting(failure).await;
         };
-        let granted = timeout_at(limit.into(), self.retry_while_waiting(failure, since)).await;
+        let granted = timeout_at(cut_off.into(), self.retry_while_waiting(failure)).await;
         granted.unwrap_or_else(|_| Err(self.failed(StoreError::no_reply())))
     }
 
@@ -96,22 +74,15 @@ impl Attempts<'_> {
         }
     }
 
-    /// Repeats a failed attempt for as long as the retry policy allows it.
-    async fn retry_while_waiting(
-        &self,
-        mut failure: FailedAttempt,
-        mut failing_since: Instant,
-    ) -> Result<Granted, LockError> {
+    /// Repeats a failed attempt for as long as the call's patience lasts.
+    async fn retry_while_waiting(&self, mut failure: FailedAttempt) -> Result<Granted, LockError> {
         let mut late_grants = 0;
         loop {
-            // If the store has replied to the last attempt, the earlier outage was over, and a new one has begun.
-            failing_since = failure.failing_since.unwrap_or(failing_since);
-            if self.has_time() && !self.await_clean_up(&mut failure, failing_since).await {
+            if self.has_time() && !self.await_clean_up(&mut failure).await {
                 return Err(self.failed(failure.error));
             }
             late_grants = if failure.is_late { late_grants + 1 } else { 0 };
-            let situation = Situation { late_grants, ..self.situation(failing_since) };
-            if retry::decide(&failure.error, situation) == Retry::Never {
+            if late_grants >= MAX_LATE_GRANTS || !self.patience().may_retry(&failure.error, now()) {
                 return Err(self.failed(failure.error));
             }
             retry::delay().await;
@@ -140,44 +111,27 @@ impl Attempts<'_> {
     }
 
     /// Goes on after a failure of [`try_now`](Self::try_now), and fails unless the call may ask for the key again.
-    pub(super) async fn prepare_retry(
-        &self,
-        mut failure: FailedAttempt,
-        since: Instant,
-    ) -> Result<(), LockError> {
-        let first = Situation { is_first_failure: true, ..self.situation(since) };
+    pub(super) async fn prepare_retry(&self, mut failure: FailedAttempt) -> Result<(), LockError> {
+        let (patience, error) = (self.patience(), &failure.error);
+        let may_go_on = patience.may_reconnect(error, now()) || patience.may_retry(error, now());
         // The clean-up has to come before the call waits for this key or an earlier one, or the call could block itself
         // or deadlock with another.
-        if retry::decide(&failure.error, first) != Retry::Never
-            && self.await_clean_up(&mut failure, since).await
-        {
+        if may_go_on && self.await_clean_up(&mut failure).await {
             return Ok(());
         }
         Err(self.failed(failure.error))
     }
 
-    /// Waits for the clean-up of a failure. Returns `false` if the outage, which began at `failing_since`, reaches its
-    /// limit first. On a silent store, the clean-ups of a burst of calls queue up for far longer than that.
-    async fn await_clean_up(&self, failure: &mut FailedAttempt, failing_since: Instant) -> bool {
-        // The limit grows if a late reply arrives meanwhile.
-        let limit = || failing_since + self.max_outage() + patience::allowance();
-        while timeout_at(limit().into(), failure.cleaned_up()).await.is_err() {
-            if now() >= limit() {
+    /// Waits for the clean-up of a failure. Returns `false` if the outage reaches its limit first. On a silent store,
+    /// the clean-ups of a burst of calls queue up for far longer than that.
+    async fn await_clean_up(&self, failure: &mut FailedAttempt) -> bool {
+        // The end moves if a late reply arrives meanwhile.
+        let end = || self.patience().outage_end(now());
+        while timeout_at(end().into(), failure.cleaned_up()).await.is_err() {
+            if now() >= end() {
                 return false;
             }
         }
         true
-    }
-
-    /// Describes the call to the retry policy, in an outage that began at `failing_since`.
-    pub(in crate::request) fn situation(&self, failing_since: Instant) -> Situation {
-        Situation {
-            is_first_failure: false,
-            late_grants: 0,
-            wait_left: self.wait_left(),
-            outage: now() - failing_since,
-            max_outage: self.max_outage(),
-            allowance: patience::allowance(),
-        }
     }
 }

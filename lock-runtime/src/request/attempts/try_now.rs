@@ -1,7 +1,5 @@
 //! One try without waiting, which `request/keys.rs` makes for all keys of a call at the same time.
 
-use std::time::Instant;
-
 use super::{Attempts, NotGranted};
 use crate::error::LockError;
 use crate::guard::LockGuard;
@@ -9,10 +7,7 @@ use crate::guard::LockGuard;
 impl Attempts<'_> {
     /// Takes the lock if that needs no waiting, neither in the process nor in the store. Returns `None` if the call has
     /// to [`run`](Self::run) for it instead: because the lock is busy, or after a failure that is worth a retry.
-    pub(in crate::request) async fn try_now(
-        &self,
-        since: Instant,
-    ) -> Result<Option<LockGuard>, LockError> {
+    pub(in crate::request) async fn try_now(&self) -> Result<Option<LockGuard>, LockError> {
         self.manager.start().map_err(|error| self.failed(error))?;
         let turns = self.manager.turns();
         let without_wait = Attempts { wait_until: Some(self.started), ..*self };
@@ -27,9 +22,7 @@ impl Attempts<'_> {
             Ok(granted) => Ok(Some(granted.guard)),
             Err(NotGranted::Final(LockError::Busy { .. })) => Ok(None),
             Err(NotGranted::Final(error)) => Err(error),
-            Err(NotGranted::Failed(failure)) => {
-                self.prepare_retry(failure, since).await.map(|()| None)
-            }
+            Err(NotGranted::Failed(failure)) => self.prepare_retry(failure).await.map(|()| None),
         }
     }
 }

@@ -21,9 +21,8 @@ use crate::error::{LockError, LossCause, Step};
 use crate::guard::LockGuard;
 use crate::manager::LockManager;
 use crate::request::LockRequest;
-use crate::store::StoreError;
-use crate::store::patience::Patience;
-use crate::store::retry::{self, OUTAGE_TIMEOUTS};
+use crate::store::patience::{self, Caller, Patience};
+use crate::store::{StoreError, retry};
 use crate::tasks::{End, catch_failure, end_at_mistake, unless_stopping};
 
 /// How long an instance waits before it repeats a run that may have succeeded during an outage. The instance that did
@@ -298,12 +297,16 @@ async fn persist<T, F>(locks: &LockManager, request: impl Fn() -> F) -> Result<T
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let max_outage = locks.timeout() * OUTAGE_TIMEOUTS;
-    let until = clock::now() + max_outage;
-    loop {
-        match Patience::new(Some(until), max_outage).scope(request()).await {
-            Err(error) if !error.is_refused() && clock::now() < until => retry::delay().await,
-            result => return result,
+    let repeat = async {
+        loop {
+            match request().await {
+                Err(error) if patience::with(locks.store()).may_retry(&error, clock::now()) => {
+                    retry::delay().await
+                }
+                result => return result,
+            }
         }
-    }
+    };
+    patience::scope(Patience::new(Caller::Job { timeout: locks.timeout() }, clock::now()), repeat)
+        .await
 }

@@ -87,7 +87,7 @@ impl QueueStore {
         let mut command = Cmd::with_capacity(6, 64 + claim.key.as_str().len());
         command.arg("SET").arg(claim.key.as_str()).arg(LockValue::of(claim.token).as_ref());
         command.arg("NX").arg("PX").arg(whole_millis(claim.ttl));
-        let lane = Lane::Acquire(&claim.send_report);
+        let lane = Lane::Acquire(&claim.internals.send_report);
         let reply = if connection.is_replicated() {
             Box::pin(async {
                 acknowledged(connection, connection.write(lane, command).await?).await
@@ -123,7 +123,7 @@ impl QueueStore {
         let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(claim.token.seed()));
         // A claim that `SET NX` can serve gets here only if the lock is contended. The others have not tried yet, and
         // will probably find it free.
-        let mut expects_grant = fenced || !is_plain || claim.checks_record;
+        let mut expects_grant = fenced || !is_plain || claim.internals.checks_record;
         loop {
             let Polled { sent, reply, connection, has_inbox } =
                 self.poll(claim, &waiter, expects_grant).await?;
@@ -180,12 +180,14 @@ impl QueueStore {
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
         loop {
-            let sent_before = claim.send_report.sent_or_queued();
+            let sent_before = claim.internals.send_report.sent_or_queued();
             match self.poll_once(claim, waiter, expects_grant).await {
                 Err(error) if claim.outlasts_failure(&error).await => {
                     // The release may use another connection, so the server could execute this failed poll after it.
                     // Check that it was sent, because a disconnect also fails polls that never left the client.
-                    if error.may_have_run() && claim.send_report.sent_or_queued() > sent_before {
+                    if error.may_have_run()
+                        && claim.internals.send_report.sent_or_queued() > sent_before
+                    {
                         self.repeated.note_unsettled(claim.token);
                     }
                 }
@@ -260,7 +262,7 @@ impl QueueStore {
         let [epoch, floor] = self.fence_args(&connection);
         let value = LockValue::of(claim.token);
         // In a cluster, the record is in the slot of its lock.
-        let checks_record = claim.checks_record
+        let checks_record = claim.internals.checks_record
             && (self.router.is_cluster()
                 || self.shard_probe.proves_one_server(&connection, claim.token));
         let record = checks_record.then(|| keys::record_key(&claim.key));
@@ -287,7 +289,7 @@ impl QueueStore {
             let is_unrecorded = record::take_unrecorded(&mut reply);
             let acquisition = connection.read(&reply, Acquisition::read)?;
             if is_unrecorded {
-                let _ = claim.unrecorded.set(());
+                let _ = claim.internals.unrecorded.set(());
             }
             Ok((at, acquisition))
         });
@@ -323,7 +325,7 @@ async fn call_acquire(
     call: Call<'_>,
     expects_grant: bool,
 ) -> Result<Sent<Value>, StoreError> {
-    let lane = Lane::Acquire(&claim.send_report);
+    let lane = Lane::Acquire(&claim.internals.send_report);
     let written = if expects_grant {
         script.write(connection, lane, call).await?
     } else {

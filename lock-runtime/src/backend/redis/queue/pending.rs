@@ -146,7 +146,7 @@ pub(super) struct EndIfUnsent<'a> {
 
 impl Drop for EndIfUnsent<'_> {
     fn drop(&mut self) {
-        if self.claim.send_report.is_all_withdrawn() {
+        if self.claim.internals.send_report.is_all_withdrawn() {
             self.pending.end(self.claim.token);
         }
     }

@@ -209,6 +209,10 @@ impl Node {
         }
     }
 
+    pub(super) fn allowance(&self) -> Duration {
+        self.pool.latency().allowance()
+    }
+
     /// Closes the connections for good.
     pub(super) fn close(&self) {
         self.pool.close();

@@ -44,7 +44,7 @@ pub(crate) struct Cluster {
     seeds: Vec<ConnectionInfo>,
     config: Arc<Config>,
     /// Shared by all nodes, because a refresh of the slot map waits for several of them.
-    latency: Latency,
+    pub(super) latency: Latency,
     map: Mutex<SlotMap>,
     refreshing: SingleFlight<()>,
     failed_refreshes: Throttle,

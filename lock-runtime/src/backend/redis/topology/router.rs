@@ -16,6 +16,7 @@ use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::connector::{Connector, Target};
 use crate::backend::redis::client::error::{Cause, ErrorReply as _, with_address};
 use crate::backend::redis::client::url::SentinelSettings;
+use crate::backend::remote::latency::Latency;
 use crate::store::StoreError;
 
 /// How many redirections a request follows. Nodes that disagree could send it back and forth for ever. The number is
@@ -202,6 +203,14 @@ impl Router {
         match self {
             Self::Server(pool) | Self::Sentinel(pool, _) => pool.close(),
             Self::Cluster(cluster) => cluster.close(),
+        }
+    }
+
+    /// Returns the reply times of the masters.
+    pub(crate) fn latency(&self) -> &Latency {
+        match self {
+            Self::Server(pool) | Self::Sentinel(pool, _) => pool.latency(),
+            Self::Cluster(cluster) => &cluster.latency,
         }
     }
 

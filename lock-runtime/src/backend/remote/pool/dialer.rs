@@ -26,7 +26,7 @@ use crate::backend::remote::sender::Progress;
 use crate::backend::remote::single_flight::SingleFlight;
 use crate::backoff::Backoff;
 use crate::clock::now;
-use crate::store::patience::Patience;
+use crate::store::patience::{self, Event};
 use crate::store::{BoxFuture, StoreError};
 use crate::sync::lock;
 
@@ -186,7 +186,7 @@ impl<C: Connect> Dialer<C> {
             self.attempts.detach();
         }
         let latency = self.connector.latency();
-        latency.extend_patience();
+        patience::note(Event::Slow(latency.allowance()));
         // The attempt first sleeps for the backoff and its jitter, which must not shorten its time.
         let limit =
             latency.scale(latency.timeout() * MAX_ROUND_TRIPS + RECONNECT_BACKOFF.delay(0) * 2);
@@ -266,7 +266,7 @@ impl<C: Connect> Dialer<C> {
         let this = Arc::downgrade(self);
         let connector = Arc::clone(&self.connector);
         let pause = self.suspect().zip(self.paused_until(max_age));
-        Box::pin(Patience::unlimited().scope(async move {
+        Box::pin(patience::unlimited(async move {
             if let Some((suspect, until)) = pause {
                 let turn = timeout_at(until.into(), suspect.health.leaves(Health::Suspect));
                 let _ = timer.step("the server has not replied on the open connection", turn).await;

@@ -25,8 +25,7 @@ use crate::backend::remote::health::{Health, HealthCell};
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::reply_timer::has_backlog;
 use crate::clock::now;
-use crate::store::patience;
-use crate::store::retry::OVERLOAD_TIMEOUTS;
+use crate::store::patience::{self, Event, OVERLOAD_TIMEOUTS};
 use crate::sync::lock;
 
 /// How often one silence is extended for a busy runtime. Once is not enough, because a request and its reply pass
@@ -156,13 +155,13 @@ impl Progress {
         if let Ok(reply) = timeout_at(due.into(), &mut reply).await {
             return Ok(reply);
         }
-        self.latency.extend_patience();
         let limit = self.latency.timeout() * OVERLOAD_TIMEOUTS;
         let mut in_time_until = due;
         loop {
+            let patience = patience::note(Event::Slow(self.latency.allowance()));
             let finding = self.check(since, start, due);
             if let Finding::SilentSince(silent) = finding {
-                patience::note_silence(silent);
+                patience::note(Event::Silent(silent));
             }
             let health = self.health.get();
             due = match finding {
@@ -175,11 +174,11 @@ impl Progress {
                     deadline
                 }
                 Finding::SilentSince(silent) => {
-                    let Some(deadline) = patience::deadline(silent).filter(|end| *end > now())
-                    else {
-                        patience::note_failure(silent);
+                    let deadline = patience.reply_deadline(silent);
+                    if deadline <= now() {
+                        patience::note(Event::Failed(silent));
                         return Err(self.explain(silent));
-                    };
+                    }
                     deadline
                 }
             };

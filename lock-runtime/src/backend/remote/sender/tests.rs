@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::store::Claim;
-use crate::store::patience::{self, Patience};
+use crate::store::patience::{self, Event, Patience};
 use crate::store::send_report::SendReport;
 use crate::token::Token;
 
@@ -63,6 +63,10 @@ fn latency() -> Latency {
 
 fn sender(delay: Duration) -> Sender<Echo> {
     Sender::new(Echo { delay, ..Echo::default() }, latency())
+}
+
+fn call(wait_until: Option<Instant>) -> Patience {
+    Patience::new(patience::Caller::Call { timeout: TIMEOUT, wait_until }, now())
 }
 
 fn batches<const N: usize>(sender: &Sender<Echo<N>>) -> Vec<Vec<usize>> {
@@ -379,7 +383,7 @@ async fn fails_a_dropped_request_while_others_get_replies() {
 #[tokio::test(start_paused = true)]
 async fn measures_a_late_reply_after_its_caller_has_gone() {
     let sender = sender(TIMEOUT * 3);
-    let patient = Patience::unlimited().scope(sender.send(Lane::Other, 2));
+    let patient = patience::unlimited(sender.send(Lane::Other, 2));
     let (hasty, patient) = tokio::join!(sender.send(Lane::Other, 1), patient);
     assert_eq!((hasty.unwrap_err(), patient.unwrap().reply), (SendError::NoReply, 2));
     assert_eq!(
@@ -393,13 +397,13 @@ async fn measures_a_late_reply_after_its_caller_has_gone() {
 async fn lets_each_caller_wait_for_its_own_limit() {
     let (sender, began) = (sender(SILENT), now());
     let callers = [
-        Patience::new(Some(began), TIMEOUT * 5),
-        Patience::new(Some(began + TIMEOUT * 2), TIMEOUT * 5),
-        Patience::new(None, TIMEOUT * 5),
-        Patience::unlimited(),
+        call(Some(began)),
+        call(Some(began + TIMEOUT * 2)),
+        call(None),
+        Patience::new(patience::Caller::Renewal, began),
     ];
     let waited = callers.map(async |patience| {
-        patience.scope(sender.send(Lane::Other, 1)).await.unwrap_err();
+        patience::scope(patience, sender.send(Lane::Other, 1)).await.unwrap_err();
         now() - began
     });
     assert_eq!(join_all(waited).await, [1, 2, 5, 10].map(|count| TIMEOUT * count));
@@ -413,8 +417,9 @@ async fn keeps_the_limits_of_waiting_callers_when_another_connection_is_quick() 
     latency.record(TIMEOUT * 3);
     sleep(TIMEOUT * 9).await;
     let began = now();
-    let waited = [Some(began), None].map(async |until| {
-        Patience::new(until, TIMEOUT * 2).scope(sender.send(Lane::Other, 1)).await.unwrap_err();
+    let connect = Patience::new(patience::Caller::Connect { limit: TIMEOUT * 2 }, began);
+    let waited = [call(Some(began)), connect].map(async |patience| {
+        patience::scope(patience, sender.send(Lane::Other, 1)).await.unwrap_err();
         now() - began
     });
     let quick_reply = async {
@@ -429,15 +434,15 @@ async fn keeps_the_limits_of_waiting_callers_when_another_connection_is_quick() 
 async fn start_of_outage(sender: &Sender<Echo>, is_served: bool) -> Duration {
     let claim = Claim::new("k".into(), Token::random().unwrap(), SILENT, None, TIMEOUT * 5);
     let began = now();
-    let call = async {
+    let poll = async {
         claim.note_reply();
         let _ = sender.send(Lane::Poll, 1).await;
         if is_served {
             claim.note_reply();
         }
-        claim.note_failure() - began
+        patience::note(Event::Failed(now())).outage_end(now()) - claim.max_outage - began
     };
-    Patience::new(None, claim.max_outage).scope(call).await
+    patience::scope(call(None), poll).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -463,16 +468,6 @@ async fn counts_the_silence_before_a_connection_is_given_up() {
 #[tokio::test(start_paused = true)]
 async fn counts_no_silence_before_a_poll_that_was_served() {
     assert_eq!(start_of_outage(&sender(TIMEOUT * 6), true).await, TIMEOUT * 6);
-}
-
-#[tokio::test(start_paused = true)]
-async fn counts_no_silence_before_a_lookup_that_was_served() {
-    let sender = sender(TIMEOUT * 3);
-    let call = async {
-        sender.send(Lane::Other, 1).await.unwrap();
-        assert_eq!(patience::note_failure(now()), now());
-    };
-    Patience::new(None, TIMEOUT * 5).scope(call).await;
 }
 
 #[tokio::test(start_paused = true)]

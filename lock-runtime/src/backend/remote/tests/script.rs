@@ -15,6 +15,7 @@ use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::{Lane, Progress, Sender, Transport};
 use crate::clock::now;
 use crate::key::Key;
+use crate::store::internals::StoreInternals;
 use crate::store::{
     Acquired, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store, StoreError,
 };
@@ -173,7 +174,7 @@ impl ScriptedStore {
 
     async fn take(&self, claim: &Claim) -> Result<Acquired, StoreError> {
         loop {
-            let sent = match self.request(Lane::Acquire(&claim.send_report)).await {
+            let sent = match self.request(Lane::Acquire(&claim.internals.send_report)).await {
                 Err(error) if claim.outlasts_failure(&error).await => continue,
                 sent => sent?,
             };
@@ -228,5 +229,15 @@ impl Store for ScriptedStore {
 
     fn keys<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Vec<Key>, StoreError>> {
         Box::pin(async { self.request(Lane::Other).await.map(|_| Vec::new()) })
+    }
+
+    fn internals(&self) -> &dyn StoreInternals {
+        self
+    }
+}
+
+impl StoreInternals for ScriptedStore {
+    fn allowance(&self) -> Duration {
+        self.pool.latency().allowance()
     }
 }

@@ -1,0 +1,35 @@
+//! The [`Patience`] of the current task. Passing it as an argument would change the public trait [`Store`].
+
+use std::cell::Cell;
+
+use super::{Caller, Event, Patience};
+use crate::clock::now;
+use crate::store::Store;
+
+tokio::task_local! {
+    static CURRENT: Cell<Patience>;
+}
+
+/// Applies a caller's patience to all requests that `work` makes on its own task.
+pub(crate) fn scope<F: Future>(patience: Patience, work: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope(Cell::new(patience), work)
+}
+
+/// Lets the requests of `work` wait for as long as their connection is kept; see [`Caller::Renewal`].
+pub(crate) fn unlimited<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    scope(Patience::new(Caller::Renewal, now()), work)
+}
+
+/// Applies an event to the current caller, and returns its patience after that.
+pub(crate) fn note(event: Event) -> Patience {
+    let noted = CURRENT.try_with(|current| {
+        current.update(|patience| patience.after(event));
+        current.get()
+    });
+    noted.unwrap_or_else(|_| Patience::new(Caller::Other, now()))
+}
+
+/// Returns the patience of the current caller, which has grown if `store` has turned out to be slow meanwhile.
+pub(crate) fn with(store: &dyn Store) -> Patience {
+    note(Event::Slow(store.internals().allowance()))
+}
