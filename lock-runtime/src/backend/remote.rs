@@ -10,6 +10,7 @@
 //! | [`health`], [`latency`] | whether a connection gets replies; how late those of a server are |
 //! | [`single_flight`] | runs work that many callers need, such as connecting, once and in a task of its own |
 //! | [`reply_timer`] | limits the steps of connecting, where there is no sender yet |
+//! | [`stall`] | measures the time that our own runtime has lost, which no timeout counts |
 //! | [`silence`] | lets all connections to a server know that one of them has found it silent |
 //! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
 //! | `in_flight` | notices that an acquire has ended without a reply; for Redis and PostgreSQL |
@@ -55,6 +56,7 @@ pub(crate) mod silence;
 pub(crate) mod single_flight;
 #[cfg(any(feature = "redis", feature = "etcd", feature = "postgres"))]
 pub(crate) mod socket;
+mod stall;
 #[cfg(test)]
 mod tests;
 

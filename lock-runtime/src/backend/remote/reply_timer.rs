@@ -11,17 +11,14 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 
 use super::latency::{Latency, TimeLimit};
+use super::stall::lost_time;
 use crate::sync::lock;
 
 /// Into how many intervals the limit is divided. A single sleep would miss a stall that ends before the deadline.
 const CHECKS: u32 = 10;
-/// Above how many tasks in its global queue a runtime counts as behind. Timers still fire on time then, so their
-/// lateness does not show it, but a task that reads replies may wait behind all of these.
-const BACKLOG: usize = 64;
 /// By how many limits a busy runtime can extend the wait. Without a bound, a process that is always busy would never
 /// notice a dead server.
 const MAX_EXTENSION: u32 = 10;
@@ -84,11 +81,6 @@ pub(crate) async fn measure<T, E>(
         reply = &mut reply => reply.inspect(|_| latency.record_reply(sent, timer.end_wait())),
         () = timer.silent_for(latency.max_silence().into()) => reply.await,
     }
-}
-
-/// Whether the current runtime is behind with its tasks.
-pub(super) fn has_backlog() -> bool {
-    Handle::current().metrics().global_queue_depth() > BACKLOG
 }
 
 impl ReplyTimer {
@@ -160,16 +152,11 @@ impl ReplyTimer {
                 None => began + interval,
             };
             sleep_until(due).await;
-            // With a backlog, the whole interval is lost. Otherwise, only the time by which the sleep ended late.
-            let lost =
-                if has_backlog() { began.elapsed() } else { due.elapsed() }.min(extension_left);
+            let lost = lost_time(began.into(), due.into(), interval / 2).min(extension_left);
             let Some(wait) = &mut *lock(&self.wait) else { continue };
             wait.checked = Instant::now();
-            // Every sleep ends a little late. Counting that would stretch each timeout, even on an idle runtime.
-            if lost > interval / 2 {
-                wait.since += lost;
-                extension_left -= lost;
-            }
+            wait.since += lost;
+            extension_left -= lost;
         }
     }
 }

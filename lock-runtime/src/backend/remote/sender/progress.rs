@@ -23,7 +23,7 @@ use tokio::time::{sleep_until, timeout_at};
 use super::error::SendError;
 use crate::backend::remote::health::{Health, HealthCell};
 use crate::backend::remote::latency::Latency;
-use crate::backend::remote::reply_timer::has_backlog;
+use crate::backend::remote::stall::lost_time;
 use crate::clock::now;
 use crate::store::patience::{self, Event, OVERLOAD_TIMEOUTS};
 use crate::sync::lock;
@@ -205,7 +205,7 @@ impl Progress {
         // that was blocked would blame the server.
         let step = timeout / 10;
         let counted = |checked: Instant, due: Instant| {
-            if now() - due <= step && !has_backlog() { now() - checked } else { Duration::ZERO }
+            if lost_time(checked, due, step).is_zero() { now() - checked } else { Duration::ZERO }
         };
         let (mut checked, mut due, mut delay) = (sent, sent, Duration::ZERO);
         while due < sent + timeout {
@@ -265,7 +265,7 @@ impl Progress {
         // The limit is raised to avoid opening new connections to a slow server. If this connection has already been
         // replaced, as after a failover, a longer wait would only keep callers from using its replacement.
         let limit = if self.health.is_replaced() { timeout } else { self.latency.limit() };
-        let deadline = state.gap.extend(silent + limit, timeout, now, now - due);
+        let deadline = state.gap.extend(silent, limit, timeout, due);
         if deadline > now {
             return Finding::InTimeUntil(deadline);
         }
@@ -304,29 +304,28 @@ impl Gap {
         }
     }
 
-    /// Extends a `deadline` that has passed, if our runtime is to blame. `late` is how long after its timer the request
-    /// was polled.
+    /// Returns the deadline of a request that has had no reply since `silent`, and whose timer was set to `due`. If it
+    /// has passed and our runtime is to blame, it is extended.
     fn extend(
         &mut self,
-        deadline: Instant,
+        silent: Instant,
+        limit: Duration,
         timeout: Duration,
-        now: Instant,
-        late: Duration,
+        due: Instant,
     ) -> Instant {
-        let deadline = self.extended_until.max(deadline);
+        let (now, deadline) = (now(), self.extended_until.max(silent + limit));
         if deadline > now || self.extensions == MAX_EXTENSIONS {
             return deadline;
         }
-        // During a burst, the task that reads replies may wait behind the new callers. Timers still fire on time, so
-        // `late` does not show it.
-        let is_in_burst = now - self.last_queued < timeout / 4 && has_backlog();
-        let late = if is_in_burst { timeout } else { late };
-        // Every timer is a little late, which is no sign of a busy runtime.
-        if late <= timeout / 10 {
+        // A backlog explains the whole silence only while a burst is still arriving. Otherwise, a process that always
+        // has one would use up all extensions before it notices a dead server.
+        let is_in_burst = now - self.last_queued < timeout / 4;
+        let lost = lost_time(if is_in_burst { silent } else { due }, due, timeout / 10);
+        if lost.is_zero() {
             return deadline;
         }
         // The reader gets as much time again as the runtime was behind.
-        (self.extended_until, self.extensions) = (now + late.min(timeout), self.extensions + 1);
+        (self.extended_until, self.extensions) = (now + lost.min(timeout), self.extensions + 1);
         self.extended_until
     }
 }
