@@ -22,10 +22,11 @@ use crate::sync::lock;
 const EXPECTED: &str = "
 caller  Dead         Silent       IdleSilent   IdleDropped  Pause        Slow         SlowSilent   Stalled      Burst
 NoWait  fail 0.3 2   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 3.0 0
-Wait3s  fail 3.0 22  fail 3.0 2   fail 4.2 3   ok 1.0 1     fail 3.0 2   ok 2.0 1     fail 4.0 0   ok 3.0 0     ok 3.0 0
+Wait3s  fail 3.0 22  fail 3.0 2   fail 3.0 2   ok 1.0 1     fail 3.0 2   ok 2.0 1     fail 4.0 0   ok 3.0 0     ok 3.0 0
 Forever fail 5.2 39  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
+Ttl1s   fail 5.1 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.2 2     fail 12.3 1  fail 9.0 2   ok 3.2 0     ok 3.0 0
 Queued  fail 5.1 38  fail 7.0 6   fail 7.1 6   ok 20.1 1    ok 20.4 2    ok 22.0 1    fail 11.5 2  ok 20.4 0    ok 20.3 0
-Once    fail 5.1 38  fail 5.4 4   fail 6.5 5   ok 1.0 1     ok 3.0 2     ok 6.0 1     fail 12.1 2  ok 3.0 0     ok 3.0 0
+Once    fail 5.1 38  fail 5.4 4   fail 5.4 4   ok 1.0 1     ok 3.0 2     ok 6.0 1     fail 12.1 2  ok 3.0 0     ok 3.0 0
 TwoKeys fail 5.1 39  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
 Holder  fail 28.2 12 fail 28.2 8  fail 23.2 8  ok 40.0 1    ok 40.0 0    ok 40.0 1    fail 26.2 2  ok 40.0 0    ok 40.0 0
 Release fail 0.1 1   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 0.0 0
@@ -63,6 +64,8 @@ enum Caller {
     NoWait,
     Wait3s,
     Forever,
+    /// Waits forever, with a ttl of one second.
+    Ttl1s,
     /// Is queued already, for a lock that becomes free after 20 seconds.
     Queued,
     /// Has `once`, and waits forever.
@@ -126,6 +129,7 @@ impl Caller {
             Self::NoWait => locks.lock("k"),
             Self::Wait3s => locks.lock("k").wait(SECOND * 3),
             Self::Forever => locks.lock("k").wait_forever(),
+            Self::Ttl1s => locks.lock("k").ttl(SECOND).wait_forever(),
             Self::Once => locks.lock("k").once(SECOND * 60).wait_forever(),
             Self::TwoKeys => locks.lock_all(["a", "b"]).wait_forever(),
             Self::Queued => {
@@ -174,8 +178,10 @@ fn ends_each_call_at_its_time() {
 
     let situations =
         [Dead, Silent, IdleSilent, IdleDropped, Pause, Slow, SlowSilent, Stalled, Burst];
-    let callers =
-        [NoWait, Wait3s, Forever, Queued, Once, TwoKeys, Holder, Release, Lookup, Check, Connect];
+    let callers = [
+        NoWait, Wait3s, Forever, Ttl1s, Queued, Once, TwoKeys, Holder, Release, Lookup, Check,
+        Connect,
+    ];
     let mut table = String::from("\n");
     let mut add_row = |name: &str, cells: [String; 9]| {
         let cells = cells.map(|cell| format!("{cell:12}")).join(" ");

@@ -374,6 +374,7 @@ async fn supervise<C: Connect>(dialer: Weak<Dialer<C>>, progress: Arc<Progress>)
             // No warning, because the requests that wait report the outage if it lasts.
             if let Err(error) = dialer.replace(Duration::MAX).await {
                 tracing::debug!(%error, "a connection without replies was not replaced");
+                progress.record_failed_replacement();
             }
             failures += 1;
             let _ = timeout_at(next.into(), health.leaves(Health::Suspect)).await;

@@ -70,8 +70,9 @@ struct Gap {
     first_send: Option<Instant>,
     /// When a request with a timer of its own last joined the queue. A recent one shows that a burst is still arriving.
     last_queued: Instant,
-    /// Whether the gap began with a timeout or more without requests. See [`SendError::Stale`].
-    began_idle: bool,
+    /// Whether the gap began with a timeout or more without requests, and no new connection has failed since. See
+    /// [`SendError::Stale`].
+    may_be_stale: bool,
     /// The deadline after the last extension.
     extended_until: Instant,
     extensions: u8,
@@ -108,7 +109,13 @@ impl Progress {
     /// Records a request on an idle connection.
     pub(super) fn resume(&self, at: Instant) {
         let gap = &mut lock(&self.state).gap;
-        gap.began_idle |= at - gap.since >= self.latency.timeout();
+        gap.may_be_stale |= at - gap.since >= self.latency.timeout();
+    }
+
+    /// Records that an attempt to replace this connection has failed, so the idle time does not explain its silence.
+    /// Otherwise, a call whose `wait` is over would go on to try a new connection itself.
+    pub(in crate::backend::remote) fn record_failed_replacement(&self) {
+        lock(&self.state).gap.may_be_stale = false;
     }
 
     pub(super) fn record_queued(&self, at: Instant) {
@@ -285,7 +292,7 @@ impl Progress {
     fn explain(&self, silent: Instant) -> SendError {
         match &lock(&self.state).gap {
             gap if gap.since > silent => SendError::Dropped,
-            gap if gap.began_idle => SendError::Stale,
+            gap if gap.may_be_stale => SendError::Stale,
             _ => SendError::NoReply,
         }
     }
@@ -298,7 +305,7 @@ impl Gap {
             since,
             first_send: None,
             last_queued: since,
-            began_idle: false,
+            may_be_stale: false,
             extended_until: since,
             extensions: 0,
         }
