@@ -80,7 +80,7 @@ async fn counts_parameters_in_or_else_as_used_under_async_trait() {
 /// The `e` of the closure has the name of a parameter that does not exist in this build.
 #[async_trait::async_trait]
 trait Configured {
-    #[redis_lock(key = "configured:<id>", ttl = "5s", or_else = |e| Err(e))]
+    #[redis_lock(key = "configured:<id>", ttl = "5s", or_else = |e| e.is_busy().then_some(()).ok_or(e))]
     async fn switched_off(
         &self,
         #[cfg(test)] id: u64,

@@ -40,6 +40,7 @@ async fn gives_each_call_its_own_printer_while_one_is_free() {
     let call = || print(&shop, &locks, &[1, 2]);
 
     assert_eq!(tokio::try_join!(call(), call(), call()).unwrap(), (true, true, false));
+    sleep(Duration::from_millis(1)).await; // a dropped guard is released in the background
     assert!(call().await.unwrap());
 
     assert_eq!(*shop.used.borrow(), [1, 2, 1]);
