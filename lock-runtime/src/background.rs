@@ -7,6 +7,7 @@
 //! waker, the callback for credentials, or a custom store.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -26,6 +27,11 @@ const RESTART_BACKOFF: Backoff =
     Backoff::doubling(Duration::from_millis(10), Duration::from_secs(10));
 /// A task that has run for this long counts as recovered, so its next restart is quick again.
 const RECOVERED_AFTER: Duration = Duration::from_secs(60);
+
+thread_local! {
+    /// Whether this is the own thread of a manager, which runs its renewals and its background releases.
+    pub(crate) static IS_MANAGER_THREAD: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Limits a warning, by default to one in a minute. A task that retries ten times a second would otherwise bury all
 /// other events. A single warning would not do either, because it does not show that a fault is still there.

@@ -25,8 +25,8 @@
 //! 1. **No caller depends on another caller's future.** An application may drop a future, or keep it without polling
 //!    it. So work that several callers wait for runs in a task.
 //! 2. **No runtime depends on another.** A socket and its tasks belong to one Tokio runtime, which may end or be
-//!    blocked. Renewals run on the manager's own runtime, and have to go on when the application's is stuck. They
-//!    use another runtime's connection only if they cannot open their own.
+//!    blocked. Renewals run on the manager's own runtime, and have to go on when the application's is stuck. That
+//!    runtime uses a caller's connection only if it cannot open its own.
 //! 3. **A timeout measures the server, not us.** In a burst, replies may lie unread while the runtime works through its
 //!    tasks. Counting that time would fail requests, and replace a healthy connection, just when the load is highest.
 //! 4. **A timeout raises a suspicion, and closes nothing.** The server may only be slow. The caller's

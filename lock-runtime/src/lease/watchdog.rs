@@ -31,7 +31,7 @@ use super::granted::GrantedLease;
 use super::release::ReleaseJob;
 use super::renewal::{Action, Event};
 use super::schedule::{Due, Schedule};
-use crate::background::{catch_panic, log_panic, restart_after_panic};
+use crate::background::{IS_MANAGER_THREAD, catch_panic, log_panic, restart_after_panic};
 use crate::clock::lease::Clock;
 use crate::error::LossCause;
 use crate::store::patience;
@@ -402,6 +402,7 @@ fn start_thread(worker: &Arc<Worker>) -> io::Result<()> {
     }
     let (report, started) = mpsc::channel();
     thread::Builder::new().name("lock-watchdog".into()).spawn(move || {
+        IS_MANAGER_THREAD.set(true);
         match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 let running = Running::begin(watchdog);

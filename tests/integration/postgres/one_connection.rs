@@ -1,19 +1,37 @@
 //! A database with one free connection, which the callers get. None is left for the manager's thread.
 
-use harness::without_runtime;
-use lock_runtime::LossCause;
+use harness::{Postgres, without_runtime};
+use lock_runtime::{LockManager, LossCause};
 
 use super::{APP, prepare, url_as};
-use crate::support::{RENEWED_TTL, connect, outlast_ttl};
+use crate::support::{LONG_TTL, RENEWED_TTL, connect, outlast_ttl, wait_until};
 
-#[tokio::test]
-async fn renews_on_the_connection_of_a_caller_until_it_is_blocked() {
+async fn connect_to_full_server() -> (Postgres, LockManager) {
     let limit = "ALTER ROLE app CONNECTION LIMIT 1";
     let (server, _owner) = prepare(&[lock_runtime::postgres::SCHEMA, APP, limit]).await;
     let locks = connect(url_as(&server, "app")).await;
+    (server, locks)
+}
+
+#[tokio::test]
+async fn renews_on_the_connection_of_a_caller_until_it_is_blocked() {
+    let (_server, locks) = connect_to_full_server().await;
     let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     outlast_ttl(&guard).await;
 
     // This wait blocks the runtime of that connection.
     assert_eq!(without_runtime(guard.lost()), LossCause::Expired);
+}
+
+#[tokio::test]
+async fn records_and_releases_for_a_dropped_guard() {
+    let (_server, locks) = connect_to_full_server().await;
+    let request = || locks.lock("k").ttl(LONG_TTL).once(LONG_TTL);
+    let guard = request().await.unwrap();
+    guard.mark_done();
+
+    drop(guard);
+
+    wait_until("the lock is free", async || locks.holder("k").await.unwrap().is_none()).await;
+    assert!(request().await.unwrap_err().is_done());
 }

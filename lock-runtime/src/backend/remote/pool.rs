@@ -17,7 +17,7 @@ pub(crate) use self::dialer::Connect;
 use self::dialer::Dialer;
 use super::current_runtime;
 use super::latency::Latency;
-use crate::background::Throttle;
+use crate::background::{IS_MANAGER_THREAD, Throttle};
 use crate::store::StoreError;
 use crate::sync::lock;
 
@@ -47,41 +47,48 @@ impl<C: Connect> Pool<C> {
 
     /// Returns a healthy connection for the current runtime, connecting if necessary.
     pub(crate) async fn connection(&self) -> Result<C::Connection, StoreError> {
-        self.of_current_runtime()?.dialer.connection().await
+        self.of_current_runtime()?
+            .dialer
+            .connection()
+            .await
+            .or_else(|error| self.borrow_connection(error))
     }
 
     /// Returns a connection for a renewal, which is repeated after `patience` if it has no reply. A lease may end
     /// sooner than a timeout, so the connection becomes suspect after about `patience` even if no timeout has passed.
     /// And unlike other requests, a renewal does no harm if it arrives late, so it takes a suspect connection while
-    /// there is no better one. Without any connection of its own, it [borrows](Self::borrow_connection) one.
+    /// there is no better one.
     ///
     /// With `Duration::MAX`, this is the same as [`connection`](Self::connection).
     pub(crate) async fn connection_within(
         &self,
         patience: Duration,
     ) -> Result<C::Connection, StoreError> {
-        let entry = self.of_current_runtime()?;
         if patience == Duration::MAX {
-            return entry.dialer.connection().await;
+            return self.connection().await;
         }
+        let entry = self.of_current_runtime()?;
         let own = Box::pin(entry.dialer.connection_for_renewal(patience)).await;
         own.or_else(|error| self.borrow_connection(error))
     }
 
-    /// Returns another runtime's healthy connection, after the current runtime has failed to connect with `error`. The
-    /// server may have reached its limit of connections, or the process may have no file descriptor left. Returns
-    /// `error` if there is no such connection.
+    /// Returns a caller's healthy connection, if the manager's thread has failed to connect with `error`. The server may
+    /// have reached its limit of connections, or the process may have no file descriptor left. Without this, leases
+    /// would run out, and dropped guards would never write their records.
     ///
-    /// The other runtime may be blocked, and never read the reply. So this is only for requests that keep a lease
-    /// alive: the watchdog ends a lease by its own timer, and never waits for their replies.
-    pub(crate) fn borrow_connection(&self, error: StoreError) -> Result<C::Connection, StoreError> {
+    /// The caller's runtime may be blocked, and never read the reply. The request then times out, and the watchdog
+    /// still ends each lease by its own timer.
+    fn borrow_connection(&self, error: StoreError) -> Result<C::Connection, StoreError> {
+        if !IS_MANAGER_THREAD.get() {
+            return Err(error);
+        }
         let entries = lock(&self.by_runtime).clone();
         let Some(connection) = entries.iter().find_map(|(_, entry)| entry.dialer.healthy()) else {
             return Err(error);
         };
         if self.borrow_warning.allows() {
             let server = self.latency().server();
-            tracing::warn!(server, %error, "renewals have no connection of their own");
+            tracing::warn!(server, %error, "the manager's thread has no connection of its own");
         }
         Ok(connection)
     }
