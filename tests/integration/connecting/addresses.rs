@@ -15,7 +15,7 @@ const SERVER: &str = "ADDRESSES_TEST_SERVER";
 /// The two addresses of `localhost` under the [`resolver`].
 struct Name {
     first: SocketAddr,
-    _second: Proxy,
+    second: Proxy,
     url: String,
 }
 
@@ -24,7 +24,7 @@ impl Name {
         let second = Proxy::start(server);
         let port = second.addr().port();
         let url = url.replace("HOST", &format!("localhost:{port}"));
-        Self { first: (Ipv4Addr::new(127, 0, 0, 2), port).into(), _second: second, url }
+        Self { first: (Ipv4Addr::new(127, 0, 0, 2), port).into(), second, url }
     }
 
     async fn connect(&self) -> LockManager {
@@ -63,12 +63,27 @@ async fn keeps_a_lock_when_its_address_falls_silent(server: SocketAddr, url: &st
     take_turn(locks.lock("k").wait(PATIENCE)).await;
 }
 
+/// During an election, the old leader may be silent, while the other members reject connections.
+async fn connects_after_an_election(server: SocketAddr, url: &str) {
+    let name = Name::of(server, url);
+    let _never_accepts = TcpListener::bind(name.first).unwrap();
+    name.second.refuse();
+    let elect = async {
+        sleep(ms(1_000)).await;
+        name.second.accept();
+    };
+    tokio::join!(name.connect(), elect);
+}
+
 /// Starts a server, and then the same test again under the [`resolver`]. That process runs the cases.
 async fn run_cases<S>(url: &str, start: impl Future<Output = S>, address: fn(&S) -> SocketAddr) {
     if let Ok(server) = env::var(SERVER) {
         let server = server.parse().unwrap();
         connects_past_a_silent_address(server, url).await;
         connects_past_an_address_that_drops_packets(server, url).await;
+        if url.starts_with("zookeeper:") {
+            connects_after_an_election(server, url).await;
+        }
         return keeps_a_lock_when_its_address_falls_silent(server, url).await;
     }
     let server = start.await;

@@ -183,7 +183,7 @@ impl Connector {
         let began = now();
         // The handshake must not count as a reply of the silent server on the session's own connection.
         let silence = Arc::default();
-        let open = |address| Socket::open(address, ticket, logins, &silence, &self.latency);
+        let open = |address, _| Socket::open(address, ticket, logins, &silence, &self.latency);
         let mut opened = pin!(self.at_any_address(host, open));
         let limit = self.latency.limit() + *lock(&self.last_connect_time);
         match timeout(limit, &mut opened).await {
@@ -204,14 +204,19 @@ impl Connector {
         }
     }
 
-    /// Begins a session with `open`, at the first address of a host that works. Its name may stand for the whole ensemble.
+    /// Begins a session with `open`, at the first address of a host that works. `open` is told whether the name of the
+    /// host stands for several servers.
     async fn at_any_address<C, F: Future<Output = Result<C, Error>>>(
         &self,
         host: usize,
-        open: impl Fn(SocketAddr) -> F,
+        open: impl Fn(SocketAddr, bool) -> F,
     ) -> Result<C, Error> {
         let addresses = resolve(&self.hosts[host]).await.map_err(|_| Error::NoSession)?;
-        let attempts = addresses.into_iter().map(|address| (open(address), self.head_start()));
+        // A single server may have one address for IPv4 and one for IPv6, as `localhost` does.
+        let ipv4 = addresses.iter().filter(|address| address.is_ipv4()).count();
+        let is_ensemble = ipv4.max(addresses.len() - ipv4) > 1;
+        let attempts =
+            addresses.into_iter().map(|address| (open(address, is_ensemble), self.head_start()));
         first_to_succeed(attempts.collect(), |error| !matches!(error, Error::NoSession)).await
     }
 
@@ -232,11 +237,21 @@ impl Connector {
         ticket: &Ticket,
         logins: &[String],
     ) -> Result<Connection, StoreError> {
+        // An ensemble rejects connections while it elects a leader, so each of its servers is tried again. A standalone
+        // server has no elections, and its error is reported at once.
+        let connect = |address, is_ensemble| async move {
+            loop {
+                match self.connect(ticket, host, address, logins).await {
+                    Err(Error::NoSession) if is_ensemble => {
+                        sleep(RECONNECT_BACKOFF.jittered(0)).await
+                    }
+                    connected => return connected,
+                }
+            }
+        };
         loop {
-            let (began, connect) = (now(), |address| self.connect(ticket, host, address, logins));
+            let began = now();
             match self.at_any_address(host, connect).await {
-                // An ensemble rejects connections while it elects a leader. The error of a URL with one host is reported
-                // at once, even if that has several addresses. It is usually a standalone server, as at `localhost`.
                 Err(Error::NoSession) if self.hosts.len() > 1 => {
                     sleep(RECONNECT_BACKOFF.jittered(0)).await;
                 }
