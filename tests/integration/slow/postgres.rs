@@ -94,6 +94,31 @@ async fn frees_an_unanswered_grant_at_a_shutdown_after_an_outage() {
     assert!(near.holder("k").await.unwrap().is_none());
 }
 
+/// A standby of a leader waits for days, and may have lost a poll at any time.
+#[tokio::test]
+async fn shuts_down_without_waiting_for_a_poll_that_was_lost_long_ago() {
+    let Some(events) = Capture::in_own_process().await else { return };
+    let server = Postgres::start().await;
+    let (proxy, near) = (Proxy::start(server.addr()), connect(server.url()).await);
+    let locks = connect(format!("postgres://postgres@{}/postgres", proxy.addr())).await;
+    let _held = near.lock("queue").await.unwrap();
+    let _waiter = tokio::spawn(locks.lock("queue").wait_forever().into_future());
+    wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
+    proxy.until_sent("queue").await;
+    proxy.to_client(Mode::Hold);
+    proxy.until_sent("queue").await;
+    proxy.cut();
+    proxy.to_client(Mode::Pass);
+    sleep(ms(8_500)).await;
+    // A poll that is in flight at the shutdown would be a recent acquire without a reply.
+    proxy.until_sent("queue").await;
+    locks.holder("other").await.unwrap();
+
+    locks.shutdown_within(ms(6_000)).await;
+
+    assert!(events.containing("shut down with").is_empty(), "{events:?}");
+}
+
 /// The flush of a new connection is quick here, so only the wait for a late reply shows that the server is slow.
 #[tokio::test]
 async fn serves_a_call_whose_commit_is_always_slow() {

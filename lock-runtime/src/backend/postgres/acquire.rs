@@ -60,7 +60,7 @@ pub(super) async fn take(
             Ok(reply) => reply,
             // Repeating the request with the same token keeps the position in the queue.
             Err(error) if claim.outlasts_failure(&error).await => {
-                unanswered.note_repetition(token);
+                unanswered.note_resent(token);
                 continue;
             }
             Err(error) => return Err(error),
@@ -81,7 +81,7 @@ pub(super) async fn take(
             "locked" if waiter.may_queue(Instant::now()) => {
                 // The server is replying, so the time on a locked row must not count as an outage. A queued claim
                 // records the reply and keeps its token, because a new token would cost it its position. Any other
-                // claim returns `Again`: `note_reply` would mark it as queued, which gives it a waiter's extra time,
+                // claim returns `Again`: `note_reply` would mark it as queued, which gives it a waiter's grace,
                 // and a needless release if it fails.
                 if !claim.has_waited() {
                     return Ok(Acquired::Again);

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
@@ -36,27 +36,36 @@ const REPEAT_RELEASE: Backoff =
 /// The last repetition comes after 128 s. By default, PgBouncer gives up a statement that waits for a server after
 /// 120 s.
 const REPETITIONS: u32 = 9;
-/// A shutdown waits for at most this many repetitions. They take about eight seconds, and so outlast a slow commit.
-const AWAITED_REPETITIONS: u32 = 5;
+/// For how long after an acquire a shutdown waits for it to run. That outlasts a slow commit. The first five
+/// repetitions take just as long.
+const LATE_ACQUIRE: Duration = Duration::from_millis(7_750);
 /// The limit for releases that are being repeated. Each stays for 128 s, so this is enough for a thousand a second.
 const CAPACITY: usize = 128_000;
 
 /// The unanswered acquires of one manager, and the releases that it repeats for them.
 #[derive(Debug)]
 pub(super) struct Unanswered {
-    /// The connection on which the acquire of a token was sent, until the token is released. `None` if its acquires may
-    /// be on several connections.
-    connections: Mutex<BTreeMap<Token, Option<Connection>>>,
+    /// Each stays until its token is released.
+    acquires: Mutex<BTreeMap<Token, LostAcquire>>,
     repeater: Repeater<RepeatedRelease>,
     /// Counts the repeated releases that a shutdown waits for.
     awaited: TaskTracker,
 }
 
+/// The unanswered acquires of one token.
+#[derive(Debug)]
+struct LostAcquire {
+    /// The connection on which they were sent; `None` if there may be several.
+    connection: Option<Connection>,
+    /// When the last one was given up.
+    at: Instant,
+}
+
 #[derive(Debug)]
 struct RepeatedRelease {
     release: Release,
-    /// Whether the server may still execute an acquire of the token. A release that finds nothing then proves nothing.
-    may_be_granted: bool,
+    /// Until when an acquire of the token is likely to run. A release that finds nothing before then proves nothing.
+    may_run_until: Instant,
     /// Makes a shutdown wait, until the token is known to hold nothing.
     awaited: Option<TaskTrackerToken>,
 }
@@ -64,7 +73,7 @@ struct RepeatedRelease {
 impl Unanswered {
     pub(super) fn new(store: &str) -> Self {
         Self {
-            connections: Mutex::default(),
+            acquires: Mutex::default(),
             repeater: Repeater::new(store, CAPACITY),
             awaited: TaskTracker::new(),
         }
@@ -75,27 +84,28 @@ impl Unanswered {
         InFlight::new(move || {
             // An acquire that never left the sender's queue cannot run.
             if !claim.internals.send_report.is_all_withdrawn() {
-                lock(&self.connections).entry(claim.token).or_insert(Some(connection.clone()));
+                let (connection, at) = (Some(connection.clone()), Instant::now());
+                lock(&self.acquires)
+                    .entry(claim.token)
+                    .or_insert(LostAcquire { connection, at })
+                    .at = at;
             }
         })
     }
 
-    /// Records that a failed request is repeated, perhaps on another connection.
-    pub(super) fn note_repetition(&self, token: Token) {
-        lock(&self.connections).entry(token).and_modify(|connection| *connection = None);
+    /// Records that a failed acquire is sent again, perhaps on another connection.
+    pub(super) fn note_resent(&self, token: Token) {
+        lock(&self.acquires).entry(token).and_modify(|lost| lost.connection = None);
     }
 
     /// Cleans up after a claim that ends as busy. The manager does not release such a token, although an earlier
     /// request may still run, or the token may still be in the queue.
     pub(super) fn end_without_release(&self, claim: &Claim, is_still_queued: bool) {
-        let may_be_granted = lock(&self.connections).remove(&claim.token).is_some();
-        if may_be_granted || is_still_queued {
+        let lost = lock(&self.acquires).remove(&claim.token);
+        if lost.is_some() || is_still_queued {
+            let may_run_until = lost.map_or_else(Instant::now, |lost| lost.at + LATE_ACQUIRE);
             let awaited = Some(self.awaited.token());
-            self.repeater.add(RepeatedRelease {
-                release: claim.abandon(),
-                may_be_granted,
-                awaited,
-            });
+            self.repeater.add(RepeatedRelease { release: claim.abandon(), may_run_until, awaited });
         }
     }
 
@@ -105,8 +115,8 @@ impl Unanswered {
         pool: &Pool<Connector>,
         release: &Release,
     ) -> Result<Owned, StoreError> {
-        let unanswered = lock(&self.connections).remove(&release.token);
-        let Some(connection) = unanswered else {
+        let lost = lock(&self.acquires).remove(&release.token);
+        let Some(LostAcquire { connection, at }) = lost else {
             return release_on(&pool.connection().await?, release).await;
         };
         if let Some(connection) = connection.filter(Connection::is_usable)
@@ -116,7 +126,12 @@ impl Unanswered {
         }
         // The repetitions begin only when this release has ended or is dropped. If one of them came first, this one
         // would find the lock gone, and report a loss to a holder that has lost nothing.
-        let mut repeat = RepeatOnDrop { unanswered: self, release, has_freed: false };
+        let mut repeat = RepeatOnDrop {
+            unanswered: self,
+            release,
+            may_run_until: at + LATE_ACQUIRE,
+            has_freed: false,
+        };
         let released = release_on(&pool.connection().await?, release).await;
         repeat.has_freed = matches!(released, Ok(Owned::Yes));
         released
@@ -133,18 +148,20 @@ impl Unanswered {
     }
 
     async fn release_repeatedly(&self, pool: &Pool<Connector>, mut repeated: RepeatedRelease) {
+        let began = Instant::now();
         // Even a success does not end the loop, because the acquire may still come after it.
         for repetition in 0..REPETITIONS {
             sleep(REPEAT_RELEASE.delay(repetition)).await;
             let released = async { release_on(&pool.connection().await?, &repeated.release).await };
             let holds_nothing = match released.await {
-                Ok(owned) => owned == Owned::Yes || !repeated.may_be_granted,
+                Ok(owned) => owned == Owned::Yes || Instant::now() >= repeated.may_run_until,
                 Err(error) => {
                     self.repeater.warn_of_failure(&error);
                     false
                 }
             };
-            if holds_nothing || repetition + 1 >= AWAITED_REPETITIONS {
+            // A shutdown does not wait for a server that stays down.
+            if holds_nothing || began.elapsed() >= LATE_ACQUIRE {
                 repeated.awaited = None;
             }
         }
@@ -154,6 +171,7 @@ impl Unanswered {
 struct RepeatOnDrop<'a> {
     unanswered: &'a Unanswered,
     release: &'a Release,
+    may_run_until: Instant,
     has_freed: bool,
 }
 
@@ -163,7 +181,7 @@ impl Drop for RepeatOnDrop<'_> {
         let awaited = (!self.has_freed).then(|| awaited.token());
         repeater.add(RepeatedRelease {
             release: self.release.clone(),
-            may_be_granted: true,
+            may_run_until: self.may_run_until,
             awaited,
         });
     }
