@@ -468,7 +468,7 @@ async fn verify(store: &dyn Store) -> Result<(), StoreError> {
     while let Err(error) = store.verify().await {
         // A silent server may be a database that is waking up, so only a timeout is worth another try. It needs no
         // backoff, because the try itself has taken that long.
-        if !error.is_timeout() || !patience::with(store).may_retry(&error, now()) {
+        if !error.is_timeout() || !patience::refresh_allowance(store).may_retry(&error, now()) {
             return Err(error);
         }
     }

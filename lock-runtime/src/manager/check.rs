@@ -86,7 +86,9 @@ impl LockManager {
         step: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let mut step = pin!(step);
-        while let Some(end) = patience::with(self.store()).cut_off().filter(|end| now() < *end) {
+        while let Some(end) =
+            patience::refresh_allowance(self.store()).cut_off().filter(|end| now() < *end)
+        {
             if let Ok(outcome) = timeout_at(end.into(), &mut step).await {
                 return outcome;
             }
@@ -112,7 +114,7 @@ impl<'a> CheckLock<'a> {
             match take(DEFAULT_TTL).await {
                 // An attempt to connect goes on after this timeout, so the next try may find it finished.
                 Err(error) if error.is_timeout() && !error.is_refused() => {
-                    if !patience::with(manager.store()).may_retry(&error, now()) {
+                    if !patience::refresh_allowance(manager.store()).may_retry(&error, now()) {
                         return Err(error);
                     }
                     retry::delay().await;

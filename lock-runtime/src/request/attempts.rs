@@ -235,7 +235,7 @@ impl Attempts<'_> {
 
     /// Returns the patience of this call, as it is now.
     pub(super) fn patience(&self) -> Patience {
-        patience::with(self.manager.store())
+        patience::refresh_allowance(self.manager.store())
     }
 
     /// Whether a call that began trying at `since`, and found the store unavailable, gave up because of the outage

@@ -123,7 +123,7 @@ async fn check_before_work(
 fn may_retry(attempts: &Attempts<'_>, error: &LockError, failing_since: Instant) -> bool {
     let LockError::Unavailable { source, .. } = error else { return false };
     // The grants in between do not end this outage, or a store that grants locks but fails reads would be tried forever.
-    patience::note(Event::Restarted(failing_since));
+    patience::note(Event::FailingSince(failing_since));
     attempts.can_wait() && attempts.patience().may_retry(source, now())
 }
 

@@ -1,13 +1,14 @@
 //! [`Patience`]: when a caller gives up on a store that is slow or down.
 //!
-//! This is the whole policy. It reads no clock and does no I/O: the code around it reports [`Event`]s, and asks
-//! questions. [`Caller::limits`] is the table of limits, and `docs/reference/time.md` says what they mean for a user.
+//! This reads no clock and does no I/O: the code around it reports [`Event`]s, and asks questions. [`Caller::limits`] is
+//! the table of limits, and `docs/reference/time.md` says what they mean for a user. For example, a queued call that
+//! waits forever gives up seven timeouts after the store falls silent: two of grace, and five of outage.
 //!
 //! | term | meaning |
 //! | --- | --- |
 //! | timeout | the manager's setting, one second by default |
 //! | outage | the time in which a caller's requests fail, or get no reply |
-//! | allowance | how much longer everything may take on a slow server: twice the delay of its recent late replies |
+//! | allowance | how much longer an outage may last on a slow server: twice the delay of its recent late replies |
 //! | grace | how much later the outage of a queued call begins, if the store is only silent |
 //!
 //! Whatever its patience, a caller waits for each reply until the connection counts as silent. That takes one timeout,
@@ -19,7 +20,7 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-pub(crate) use self::current::{note, scope, unlimited, with};
+pub(crate) use self::current::{note, refresh_allowance, scope, unlimited};
 use super::{StoreError, retry};
 
 /// How long a request may take while others get replies, in timeouts. Without it, an overloaded server would keep
@@ -48,13 +49,13 @@ pub(crate) enum Caller {
     Other,
 }
 
-/// One row of the table of limits.
+/// One row of the table of limits. The one that is reached first applies.
 #[derive(Default)]
 struct Limits {
     /// When the caller stops waiting for late replies, and stops retrying.
-    until: Option<Instant>,
+    give_up_at: Option<Instant>,
     /// The longest outage that it tolerates.
-    outage: Duration,
+    max_outage: Duration,
     grace: Duration,
     /// When it drops whatever it still has in flight.
     cut_off: Option<Instant>,
@@ -66,8 +67,8 @@ impl Caller {
         let none = Limits::default();
         match self {
             Self::Call { timeout, wait_until } => Limits {
-                until: wait_until,
-                outage: max_outage(timeout),
+                give_up_at: wait_until,
+                max_outage: max_outage(timeout),
                 // With `down-after-milliseconds 5000`, as in the tutorial of Redis Sentinel, a failover begins just
                 // when five timeouts are over. Without the grace, the whole queue would fail shortly before the store
                 // is back. Calls cannot pile up meanwhile, because new ones do not get into the queue.
@@ -77,18 +78,18 @@ impl Caller {
             },
             Self::Job { timeout } => {
                 let outage = max_outage(timeout);
-                Limits { until: Some(began + outage), outage, ..none }
+                Limits { give_up_at: Some(began + outage), max_outage: outage, ..none }
             }
-            // Three timeouts leave time to replace a broken connection. Five allowances cover ten late replies. The
-            // first check in etcd or ZooKeeper needs most of them, because it begins a session.
+            // Three timeouts leave time to replace a broken connection. An allowance is twice a delay, so five of them
+            // cover ten round trips. The first check in etcd or ZooKeeper needs nearly that many, to begin a session.
             Self::Check { timeout } => {
                 let outage = timeout * 3;
-                Limits { outage, cut_off: Some(began + outage + allowance * 5), ..none }
+                Limits { max_outage: outage, cut_off: Some(began + outage + allowance * 5), ..none }
             }
-            Self::Connect { limit } => Limits { outage: limit, ..none },
+            Self::Connect { limit } => Limits { max_outage: limit, ..none },
             // Longer than any connection is kept without a reply.
-            Self::Renewal => Limits { outage: Duration::from_secs(86_400), ..none },
-            Self::Other => Limits { until: Some(began), ..none },
+            Self::Renewal => Limits { max_outage: Duration::from_secs(86_400), ..none },
+            Self::Other => Limits { give_up_at: Some(began), ..none },
         }
     }
 }
@@ -111,6 +112,8 @@ pub(crate) enum Event {
     Silent(Instant),
     /// A request has failed at this instant.
     Failed(Instant),
+    /// Requests of one kind have failed since this instant, although the store has served others in between.
+    FailingSince(Instant),
     /// The store has this allowance now.
     Slow(Duration),
 }
@@ -155,45 +158,47 @@ impl Patience {
             (Event::Failed(at), _) => {
                 Self { phase: Phase::Failing { since: self.outage_start(at) }, ..self }
             }
+            (Event::FailingSince(since), _) => Self { phase: Phase::Failing { since }, ..self },
             (Event::Slow(allowance), _) => {
                 Self { allowance: self.allowance.max(allowance), ..self }
             }
         }
     }
 
-    /// Returns until when the caller waits for a reply, on a connection that has been silent `since` then.
-    pub(crate) fn reply_deadline(&self, since: Instant) -> Instant {
-        let Limits { until, outage, grace, .. } = self.limits();
+    /// Returns until when the caller waits for a reply on a silent connection.
+    pub(crate) fn reply_deadline(&self, silent_since: Instant) -> Instant {
+        let Limits { give_up_at, max_outage, grace, .. } = self.limits();
         let outage_start = match self.phase {
             // Not the start of the call, which may have waited for long behind a burst while the server replied.
-            Phase::Asking { .. } => since,
-            Phase::Queued { .. } => since + grace,
+            Phase::Asking { .. } => silent_since,
+            Phase::Queued { .. } => silent_since + grace,
             Phase::Failing { since } => since,
         };
-        let end = outage_start + outage + self.allowance;
-        until.map_or(end, |until| until.min(end))
+        let end = outage_start + max_outage + self.allowance;
+        give_up_at.map_or(end, |at| at.min(end))
     }
 
     /// Whether a request that has failed with `error` is repeated after a [delay](retry::delay).
     pub(crate) fn may_retry(&self, error: &StoreError, now: Instant) -> bool {
         // Slowness explains a timeout, but not a refused connection.
         let allowance = if error.is_timeout() { self.allowance } else { Duration::ZERO };
-        let end = self.outage_start(now) + self.limits().outage + allowance;
+        let end = self.outage_start(now) + self.limits().max_outage + allowance;
         !error.is_refused() && self.has_time_to_retry(now) && now < end
     }
 
     /// Whether the first failure of a call is followed by another attempt at once, even without a `wait`. An idle
     /// connection may have been dead for an hour, and only a new one shows whether the server is dead as well.
     pub(crate) fn may_reconnect(&self, error: &StoreError, now: Instant) -> bool {
-        // The call has waited out the whole outage for this one reply, and no other connection has worked meanwhile.
-        let is_used_up =
+        // A call that has waited a whole outage for one reply needs no reconnect, because the pool has tried new
+        // connections all that time. That does not apply to a call whose `wait` is over, or that has none.
+        let has_waited_out =
             error.is_timeout() && self.has_time_to_retry(now) && now >= self.outage_end(now);
-        error.is_disconnected() && !is_used_up
+        error.is_disconnected() && !has_waited_out
     }
 
-    /// Returns when the caller gives up, unless the store serves it before.
+    /// Returns when the outage reaches its limit.
     pub(crate) fn outage_end(&self, now: Instant) -> Instant {
-        self.outage_start(now) + self.limits().outage + self.allowance
+        self.outage_start(now) + self.limits().max_outage + self.allowance
     }
 
     /// Returns when the caller drops the requests that it still has in flight; `None`: never.
@@ -203,10 +208,11 @@ impl Patience {
 
     /// Whether the caller's time lasts beyond the delay of a retry.
     pub(crate) fn has_time_to_retry(&self, now: Instant) -> bool {
-        self.limits().until.is_none_or(|until| until > now + retry::BACKOFF.delay(0))
+        self.limits().give_up_at.is_none_or(|until| until > now + retry::BACKOFF.delay(0))
     }
 
-    /// Returns when the outage has begun, if a request fails at this instant.
+    /// Returns when the outage has begun, if a request fails at this instant. A failure does not show for how long the
+    /// store has been down, so a caller that is not queued counts from its start.
     fn outage_start(&self, failure: Instant) -> Instant {
         match self.phase {
             Phase::Asking { since } | Phase::Failing { since } => since,

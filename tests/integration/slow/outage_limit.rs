@@ -68,7 +68,7 @@ async fn fails_a_waiter_soon_when_zookeeper_falls_silent() {
     assert!(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap_err().is_unavailable());
 }
 
-/// A waiter gives up seven timeouts after its unanswered poll: two of extra time, and five of the outage limit. After
+/// A waiter gives up seven timeouts after its unanswered poll: two of grace, and five of the outage limit. After
 /// five timeouts, `fail_requests` replaces the silence with errors, which must not restart that count.
 async fn keeps_the_outage_limit(
     url_prefix: &str,
@@ -96,7 +96,7 @@ async fn keeps_the_outage_limit(
     let failing_since = Instant::now();
 
     assert!(timeout(PATIENCE, waiter).await.unwrap().unwrap().unwrap_err().is_unavailable());
-    assert!(silent_since.elapsed() > TIMEOUT * 6, "it gave up early, without its extra time");
+    assert!(silent_since.elapsed() > TIMEOUT * 6, "it gave up early, without its grace");
     assert!(failing_since.elapsed() < TIMEOUT * 9 / 2, "it gave up late: the limit has restarted");
 }
 

@@ -55,7 +55,7 @@ enum Situation {
     SlowSilent,
     /// Our own runtime is blocked for three seconds.
     Stalled,
-    /// Calls for three seconds are ahead in the send queue.
+    /// The send queue holds 1,500 other calls, which take three seconds.
     Burst,
 }
 

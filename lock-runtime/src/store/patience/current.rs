@@ -20,7 +20,8 @@ pub(crate) fn unlimited<F: Future>(work: F) -> impl Future<Output = F::Output> {
     scope(Patience::new(Caller::Renewal, now()), work)
 }
 
-/// Applies an event to the current caller, and returns its patience after that.
+/// Applies an event to the current caller, and returns its patience after that. Outside a [`scope`], as in a spawned
+/// task, the event is ignored, and the caller counts as [`Caller::Other`].
 pub(crate) fn note(event: Event) -> Patience {
     let noted = CURRENT.try_with(|current| {
         current.update(|patience| patience.after(event));
@@ -29,7 +30,7 @@ pub(crate) fn note(event: Event) -> Patience {
     noted.unwrap_or_else(|_| Patience::new(Caller::Other, now()))
 }
 
-/// Returns the patience of the current caller, which has grown if `store` has turned out to be slow meanwhile.
-pub(crate) fn with(store: &dyn Store) -> Patience {
+/// Notes the present allowance of `store`, which may have turned out to be slow meanwhile, and returns the patience.
+pub(crate) fn refresh_allowance(store: &dyn Store) -> Patience {
     note(Event::Slow(store.internals().allowance()))
 }

@@ -40,7 +40,7 @@ fn gives_each_caller_its_limits() {
 
 #[test]
 fn counts_an_outage_from_its_beginning() {
-    use Event::{Failed, Queued, Restarted, Silent, Slow};
+    use Event::{Failed, FailingSince, Queued, Restarted, Silent, Slow};
 
     let (silent, failed) = (Silent(at(60_000)), Failed(at(66_000)));
     for (case, events, end) in [
@@ -52,6 +52,7 @@ fn counts_an_outage_from_its_beginning() {
         ("the end of the grace", &[Queued, silent, Silent(at(65_000)), failed], 67_000),
         ("a silence that has ended", &[Queued, silent, Queued, failed], 71_000),
         ("the largest allowance", &[Slow(TIMEOUT * 4), Slow(TIMEOUT), failed], 9_000),
+        ("failed reads", &[Restarted(at(3_000)), Slow(TIMEOUT), FailingSince(at(2_000))], 8_000),
         ("an allowance before a reply", &[Slow(TIMEOUT * 4), Queued, failed], 71_000),
         ("an allowance before a restart", &[Slow(TIMEOUT * 4), Restarted(at(0)), failed], 5_000),
     ] {
@@ -68,31 +69,28 @@ fn gives_a_queued_call_grace() {
 
 #[test]
 fn repeats_a_request_within_the_limits() {
-    let errors = [
-        StoreError::refused("wrong password"),
-        StoreError::not_executed("loading"),
-        StoreError::disconnected("broken pipe"),
-        StoreError::no_reply(),
-        StoreError::no_reply().with_variant(StoreError::Disconnected),
-    ];
-    // For each of these errors: `r` if the request is retried, `c` if the call reconnects, and `b` for both.
-    for (caller, allowance, now, expected) in [
-        (FOREVER, 0, 4_999, "-rbrb"),
-        (FOREVER, 0, 5_000, "--c--"),
-        (FOREVER, 2, 6_999, "--crb"),
-        (FOREVER, 2, 7_000, "--c--"),
-        (waits_until(1_101), 0, 1_000, "-rbrb"),
-        (waits_until(1_100), 0, 1_000, "--c-c"),
-        (waits_until(0), 0, 6_000, "--c-c"),
+    let refused = &StoreError::refused("wrong password");
+    let loading = &StoreError::not_executed("loading");
+    let broken = &StoreError::disconnected("broken pipe");
+    let silent = &StoreError::no_reply();
+    let stale = &StoreError::no_reply().with_variant(StoreError::Disconnected);
+    let patience = |caller| after(caller, &[Event::Slow(TIMEOUT * 2)]);
+    for (error, caller, now, retries, reconnects) in [
+        (refused, FOREVER, 0, false, false),
+        (loading, FOREVER, 4_999, true, false),
+        (loading, FOREVER, 5_000, false, false),
+        (loading, waits_until(1_101), 1_000, true, false),
+        (loading, waits_until(1_100), 1_000, false, false),
+        (broken, FOREVER, 4_999, true, true),
+        (broken, FOREVER, 7_000, false, true),
+        (silent, FOREVER, 6_999, true, false),
+        (silent, FOREVER, 7_000, false, false),
+        (stale, FOREVER, 6_999, true, true),
+        (stale, FOREVER, 7_000, false, false),
+        (stale, waits_until(0), 7_000, false, true),
     ] {
-        let (patience, now) = (after(caller, &[Event::Slow(TIMEOUT * allowance)]), at(now));
-        let decide =
-            |error| match (patience.may_retry(error, now), patience.may_reconnect(error, now)) {
-                (false, false) => '-',
-                (true, false) => 'r',
-                (false, true) => 'c',
-                (true, true) => 'b',
-            };
-        assert_eq!(errors.iter().map(decide).collect::<String>(), expected, "{patience:?}");
+        let patience = patience(caller);
+        let found = (patience.may_retry(error, at(now)), patience.may_reconnect(error, at(now)));
+        assert_eq!(found, (retries, reconnects), "{error:?} after {now} ms for {caller:?}");
     }
 }

@@ -300,8 +300,11 @@ where
     let repeat = async {
         loop {
             match request().await {
-                Err(error) if patience::with(locks.store()).may_retry(&error, clock::now()) => {
-                    retry::delay().await
+                Err(error)
+                    if patience::refresh_allowance(locks.store())
+                        .may_retry(&error, clock::now()) =>
+                {
+                    retry::delay().await;
                 }
                 result => return result,
             }

@@ -440,14 +440,14 @@ async fn start_of_outage(sender: &Sender<Echo>, is_served: bool) -> Duration {
         if is_served {
             claim.note_reply();
         }
-        patience::note(Event::Failed(now())).outage_end(now()) - claim.max_outage - began
+        patience::note(Event::Failed(now())).outage_end(now()) - (began + claim.max_outage)
     };
     patience::scope(call(None), poll).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn starts_an_outage_at_the_failure_or_after_the_extra_time() {
-    // The poll fails before it is overdue, during the extra time of two timeouts, and after that time.
+async fn starts_an_outage_at_the_failure_or_after_the_grace() {
+    // The poll fails before it is overdue, during the grace of two timeouts, and after that time.
     for (fails_after, start) in [(SLOW, SLOW), (SLOW * 4, SLOW * 4), (TIMEOUT * 6, TIMEOUT * 2)] {
         assert_eq!(start_of_outage(&sender(fails_after), false).await, start);
     }
