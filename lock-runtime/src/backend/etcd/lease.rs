@@ -214,7 +214,7 @@ impl SessionBackend for Etcd {
     async fn follow_election(&self, session: &Session<Leases>) -> Result<(), StoreError> {
         let leases = &session.handle;
         leases.move_needed.notified().await;
-        let move_keys = || async { leases.move_keys(&self.client().await?, &self.moves).await };
+        let move_keys = || async { leases.move_keys(&*self.client().await?, &self.moves).await };
         let moved = self.with_valid_login(move_keys).await;
         // A refresh may miss a lease that was only just created, but etcd orders a write after that creation. So if a
         // write does not find the new lease, the lease has really ended, and the keys that had moved to it are gone.
