@@ -243,7 +243,7 @@ impl Connector {
             loop {
                 match self.connect(ticket, host, address, logins).await {
                     Err(Error::NoSession) if is_ensemble => {
-                        sleep(RECONNECT_BACKOFF.jittered(0)).await
+                        sleep(RECONNECT_BACKOFF.jittered(0)).await;
                     }
                     connected => return connected,
                 }
