@@ -63,7 +63,10 @@ fn rebound_name(tokens: &[TokenTree]) -> Option<&Ident> {
 /// mention would name a parameter that is switched off.
 fn attributes_of_binding(tokens: &[TokenTree]) -> &[TokenTree] {
     let before = &tokens[..tokens.len() - 5];
-    let is_attribute = |pair: &&[TokenTree]| matches!(pair, [TokenTree::Punct(hash), TokenTree::Group(_)] if hash.as_char() == '#');
+    let is_attribute = |pair: &&[TokenTree]| match pair {
+        [TokenTree::Punct(hash), TokenTree::Group(_)] => hash.as_char() == '#',
+        _ => false,
+    };
     let count = before.rchunks(2).take_while(is_attribute).count();
     &before[before.len() - 2 * count..]
 }

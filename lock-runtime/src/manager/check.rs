@@ -27,8 +27,8 @@ use crate::token::Token;
 const KEY_PREFIX: &str = "lock-runtime:fence:{check}:";
 
 /// The ttl of the second try, which follows any error except a timeout. ZooKeeper may refuse a session as long as the
-/// default ttl, and a restarted server of Redlock grants no lock until it has been up for that lock's ttl. The first try
-/// has the default ttl, because a session of five seconds in etcd or ZooKeeper expires on a slow server.
+/// default ttl, and a restarted server of Redlock grants no lock until it has been up for that lock's ttl. The first
+/// try has the default ttl, because a session of five seconds in etcd or ZooKeeper expires on a slow server.
 const SHORT_TTL: Duration = Duration::from_secs(5);
 
 /// How many attempts may end with [`Acquired::Again`]. No other client wants the key, so even one is rare.

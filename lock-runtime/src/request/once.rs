@@ -118,11 +118,12 @@ async fn check_before_work(
     }
 }
 
-/// Whether the call goes on after a failure of the second read. Without a retry, it would outlast a restart of the store
-/// at any moment except the one right after its grant.
+/// Whether the call goes on after a failure of the second read. Without a retry, it would outlast a restart of the
+/// store at any moment except the one right after its grant.
 fn may_retry(attempts: &Attempts<'_>, error: &LockError, failing_since: Instant) -> bool {
     let LockError::Unavailable { source, .. } = error else { return false };
-    // The grants in between do not end this outage, or a store that grants locks but fails reads would be tried forever.
+    // The grants in between do not end this outage, or a store that grants locks but fails reads would be tried
+    // forever.
     patience::note(Event::FailingSince(failing_since));
     attempts.can_wait() && attempts.patience().may_retry(source, now())
 }

@@ -1,7 +1,7 @@
 //! [`Patience`]: when a caller gives up on a store that is slow or down.
 //!
-//! This reads no clock and does no I/O: the code around it reports [`Event`]s, and asks questions. [`Caller::limits`] is
-//! the table of limits, and `docs/reference/time.md` says what they mean for a user. For example, a queued call that
+//! This reads no clock and does no I/O: the code around it reports [`Event`]s, and asks questions. [`Caller::limits`]
+//! is the table of limits, and `docs/reference/time.md` says what they mean for a user. For example, a queued call that
 //! waits forever gives up seven timeouts after the store falls silent: two of grace, and five of outage.
 //!
 //! | term | meaning |

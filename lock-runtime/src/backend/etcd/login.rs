@@ -90,8 +90,8 @@ impl Logins {
     }
 
     /// Resets the backoff after a connection has succeeded. The attempts at the other members are cancelled at that
-    /// moment, so a login among them never gets its reply, and would stay counted as unanswered. After a few reconnects,
-    /// the login that a failover needs would wait for the longest backoff.
+    /// moment, so a login among them never gets its reply, and would stay counted as unanswered. After a few
+    /// reconnects, the login that a failover needs would wait for the longest backoff.
     pub(super) fn record_connection(&self) {
         self.state.send_modify(|state| (state.unanswered, state.next_login_at) = (0, None));
     }

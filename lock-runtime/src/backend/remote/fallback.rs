@@ -22,11 +22,12 @@ pub(crate) async fn resolve(host: impl ToSocketAddrs) -> io::Result<Vec<SocketAd
     Ok(addresses)
 }
 
-/// Returns the first connection that succeeds. Each attempt comes with its head start: the time after which the next one
-/// starts alongside it. The next one also starts when an attempt fails. There has to be at least one attempt.
+/// Returns the first connection that succeeds. Each attempt comes with its head start: the time after which the next
+/// one starts alongside it. The next one also starts when an attempt fails. There has to be at least one attempt.
 ///
 /// This fails only when every attempt has failed, so the timeout is the caller's job. It then returns the first error
-/// that `is_from_server`, and otherwise the last: a wrong password says more than the fact that another address is down.
+/// that `is_from_server`, and otherwise the last: a wrong password says more than the fact that another address is
+/// down.
 pub(crate) async fn first_to_succeed<C, E>(
     attempts: Vec<(impl Future<Output = Result<C, E>>, Duration)>,
     is_from_server: impl Fn(&E) -> bool,
@@ -62,7 +63,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Each address has a head start of ten seconds, and ends in some way after some seconds. Returns when that is over.
+    /// Each address has a head start of ten seconds, and ends in some way after some seconds. Returns when that is
+    /// over.
     async fn connect(
         addresses: &[(Result<u8, &'static str>, u32)],
     ) -> (Result<u8, &'static str>, u64) {

@@ -72,8 +72,8 @@ impl<C: Connect> Pool<C> {
         own.or_else(|error| self.borrow_connection(error))
     }
 
-    /// Returns a caller's healthy connection, if the manager's thread has failed to connect with `error`. The server may
-    /// have reached its limit of connections, or the process may have no file descriptor left. Without this, leases
+    /// Returns a caller's healthy connection, if the manager's thread has failed to connect with `error`. The server
+    /// may have reached its limit of connections, or the process may have no file descriptor left. Without this, leases
     /// would run out, and dropped guards would never write their records.
     ///
     /// The caller's runtime may be blocked, and never read the reply. The request then times out, and the watchdog

@@ -46,8 +46,8 @@ pub(crate) async fn at_any_address<C, F: Future<Output = RedisResult<C>>>(
     };
     let attempt = |address| {
         let opening = open(Some(address));
-        // A refusal, or the lack of RESP3, is wrapped in `Ok`, so that the search ends at once. Otherwise, it would go on
-        // waiting for an address that drops packets, and a wrong password would be reported as a timeout.
+        // A refusal, or the lack of RESP3, is wrapped in `Ok`, so that the search ends at once. Otherwise, it would go
+        // on waiting for an address that drops packets, and a wrong password would be reported as a timeout.
         let decided = async {
             match opening.await {
                 Err(error)

@@ -78,8 +78,9 @@ async fn begins_no_run_after_a_later_one() {
     service.assert_failures(&[(120, "skipped"), (60, "skipped")]);
 }
 
-/// At SIGTERM, a program may cancel its work before it begins the shutdown. The run takes 20 minutes, so the five minutes
-/// have to count from the failure. The next process has only tomorrow in its schedule, and finds the run in the note.
+/// At SIGTERM, a program may cancel its work before it begins the shutdown. The run takes 20 minutes, so the five
+/// minutes have to count from the failure. The next process has only tomorrow in its schedule, and finds the run in the
+/// note.
 #[tokio::test(start_paused = true)]
 async fn repeats_a_run_that_has_failed_just_before_a_shutdown() {
     let service = Service::at(50);
