@@ -105,11 +105,11 @@ async fn shuts_down_without_waiting_for_a_poll_that_was_lost_long_ago() {
     let _waiter = tokio::spawn(locks.lock("queue").wait_forever().into_future());
     wait_until("it waits", async || near.waiters("queue").await.unwrap().unwrap().len() == 1).await;
     proxy.until_sent("queue").await;
-    proxy.to_client(Mode::Hold);
-    proxy.until_sent("queue").await;
-    proxy.cut();
-    proxy.to_client(Mode::Pass);
-    sleep(ms(8_500)).await;
+    proxy.lose_reply_to("queue");
+    for _poll in ["lost", "repeated"] {
+        proxy.until_sent("queue").await;
+    }
+    sleep(ms(8_000)).await;
     // A poll that is in flight at the shutdown would be a recent acquire without a reply.
     proxy.until_sent("queue").await;
     locks.holder("other").await.unwrap();

@@ -86,8 +86,11 @@ impl<C: Connect> Pool<C> {
         let Some(connection) = entries.iter().find_map(|(_, entry)| entry.dialer.healthy()) else {
             return Err(error);
         };
-        if self.borrow_warning.allows() {
-            let server = self.latency().server();
+        let server = self.latency().server();
+        // A timeout is usually an outage, in which the caller's connection only looks healthy because it is idle.
+        if error.is_timeout() {
+            tracing::debug!(server, %error, "the manager's thread tries a caller's connection");
+        } else if self.borrow_warning.allows() {
             tracing::warn!(server, %error, "the manager's thread has no connection of its own");
         }
         Ok(connection)

@@ -85,8 +85,12 @@ async fn counts_and_logs_nothing_even_in_an_outage() {
     locks.shutdown_within(SHORTLY * 4).await;
 
     assert_eq!(locks.stats(), before);
-    // These two are news about the server and its connection, and not about the check.
-    let others = ["the server is slow", "a connection without replies was not replaced"];
+    // These are news about the server and its connections, and not about the check.
+    let others = [
+        "the server is slow",
+        "a connection without replies was not replaced",
+        "the manager's thread tries a caller's connection",
+    ];
     let mut events = events.containing("");
     events.retain(|event| !others.contains(&event.message()));
     assert!(events.is_empty(), "{events:?}");

@@ -56,8 +56,18 @@ async fn logs_a_busy_lock() {
     occupy(&mut redis, "order:1", LONG).await;
     pay(&locks, 1, ms(100), async {}).await.unwrap_err();
     let event = expect(&capture, "order:1", "busy").await;
-    assert!(event.fields["holder"].contains("another program"), "{event:?}");
+    assert!(
+        !event.fields.contains_key("holder"),
+        "the value of another program is logged: {event:?}"
+    );
     assert!(capture.with_key("order:1").iter().all(|event| event.message() == "busy"));
+
+    let held = locks.lock("order:2").await.unwrap();
+    pay(&locks, 2, ms(100), async {}).await.unwrap_err();
+    assert_eq!(
+        expect(&capture, "order:2", "busy").await.fields["holder"],
+        held.token().to_string()
+    );
 }
 
 #[tokio::test]
