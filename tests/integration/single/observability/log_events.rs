@@ -62,12 +62,10 @@ async fn logs_a_busy_lock() {
     );
     assert!(capture.with_key("order:1").iter().all(|event| event.message() == "busy"));
 
-    let held = locks.lock("order:2").await.unwrap();
+    let _held = locks.lock("order:2").await.unwrap();
     pay(&locks, 2, ms(100), async {}).await.unwrap_err();
-    assert_eq!(
-        expect(&capture, "order:2", "busy").await.fields["holder"],
-        held.token().to_string()
-    );
+    let token = locks.holder("order:2").await.unwrap().unwrap().token;
+    assert_eq!(expect(&capture, "order:2", "busy").await.fields["holder"], *token);
 }
 
 #[tokio::test]
