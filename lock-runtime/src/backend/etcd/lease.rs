@@ -124,21 +124,21 @@ impl Etcd {
     ) -> Result<LeaseResponse, StoreError> {
         let id = random_lease_id()?;
         let seconds = i64::try_from(ttl.as_millis().div_ceil(1_000)).unwrap_or(i64::MAX);
-        self.with_valid_login(|| async { self.client().await?.grant(lane, id, seconds).await })
-            .await
+        let grant = |client: Arc<Client>| async move { client.grant(lane, id, seconds).await };
+        self.with_valid_login(grant).await
     }
 
     /// Sends a request that many calls wait for, and repeats it if its login has expired. The manager repeats each call
     /// only once. In a burst, that second try may wait for another lease which was requested with the same login.
     async fn with_valid_login<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
-        request: impl Fn() -> F,
+        request: impl Fn(Arc<Client>) -> F,
     ) -> Result<T, StoreError> {
-        match request().await {
+        match request(self.client().await?).await {
             Err(error) if is_login_stale(&error) => {}
             result => return result,
         }
-        request().await
+        request(self.client().await?).await
     }
 
     /// Waits until a key no longer exists.
@@ -175,10 +175,8 @@ impl SessionBackend for Etcd {
         let term = term_before.unwrap_or(granted.term());
         let marker = format!("{}/.leases/{:x}", self.prefix, granted.id);
         let put = &PutRequest::new(&marker, &[], granted.id);
-        self.with_valid_login(|| async {
-            self.client().await?.put(Lane::Renewal, put.clone()).await
-        })
-        .await?;
+        self.with_valid_login(|client| async move { client.put(Lane::Renewal, put.clone()).await })
+            .await?;
         let lifetime = Duration::from_secs(granted.ttl.unsigned_abs());
         Ok(Session::new(Leases::new(marker, &granted, term), lifetime, sent))
     }
@@ -214,7 +212,8 @@ impl SessionBackend for Etcd {
     async fn follow_election(&self, session: &Session<Leases>) -> Result<(), StoreError> {
         let leases = &session.handle;
         leases.move_needed.notified().await;
-        let move_keys = || async { leases.move_keys(&*self.client().await?, &self.moves).await };
+        let move_keys =
+            |client: Arc<Client>| async move { leases.move_keys(&client, &self.moves).await };
         let moved = self.with_valid_login(move_keys).await;
         // A refresh may miss a lease that was only just created, but etcd orders a write after that creation. So if a
         // write does not find the new lease, the lease has really ended, and the keys that had moved to it are gone.
