@@ -43,6 +43,7 @@ use self::queue::QueueStore;
 use self::redlock::Redlock;
 use self::topology::router::Router;
 use super::options::Options;
+use crate::backend::remote::latency::Limits;
 use crate::background::Throttle;
 use crate::error::LockError;
 use crate::store::Store;
@@ -67,11 +68,10 @@ fn secure_all(
 /// Returns the configuration of a manager's connections. They become stale when `newest_epoch` changes, which means
 /// that the sentinels have named another master.
 fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
-    let Options { timeout, replicas, .. } = options;
+    let limits = Limits::from(options);
     Config {
-        timeout: *timeout,
-        connect_limit: options.connect_limit(),
-        replication: Replication::to(*replicas, *timeout),
+        limits,
+        replication: Replication::to(options.replicas, limits),
         is_cluster: false,
         names_in_url: Vec::new(),
         #[cfg(feature = "tls")]

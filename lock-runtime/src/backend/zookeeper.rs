@@ -77,7 +77,7 @@ impl LockBackend for ZooKeeper {
     /// does not run yet, and the ttls of the locks are not known.
     async fn verify(&self) -> Result<(), StoreError> {
         let connector = Arc::clone(&self.connector);
-        let limit = self.connector.latency.connect_limit();
+        let limit = self.connector.latency.limits().connect;
         own_thread::run(async move {
             let ticket = Ticket::for_new_session(limit * 3, Duration::ZERO);
             let connection = connector.begin_within(limit.into(), ticket).await?;

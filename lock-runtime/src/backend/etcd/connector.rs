@@ -24,7 +24,7 @@ use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
 use crate::backend::remote::fallback::{first_to_succeed, resolve};
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::members::{first_to_connect, in_order};
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::{ReplyTimer, timeout};
@@ -38,9 +38,6 @@ use crate::store::StoreError;
 
 /// etcd closes a connection that pings more often than once in five seconds.
 const SHORTEST_PING_INTERVAL: Duration = Duration::from_secs(6);
-/// For how many timeouts the reply to a ping is awaited. The library closes the connection then, and cannot follow the
-/// limit of a slow server. Requests usually find a silent member sooner, and end its watches too.
-const PING_TIMEOUTS: u32 = 4;
 /// The delay between the attempts to connect to one member and to the next. It gives the randomly chosen first member a
 /// head start. Without it, all clients would pick the fastest member.
 const STAGGER: Duration = Duration::from_millis(20);
@@ -104,8 +101,8 @@ impl Connector {
             has_own_roots: options.certificates.roots.is_some(),
             login: servers.login.clone(),
             credentials: options.credentials.clone(),
-            logins: Logins::new(options.timeout),
-            latency: Latency::new(&servers.name(scheme), options.timeout, options.connect_limit()),
+            logins: Logins::new(options.into()),
+            latency: Latency::new(&servers.name(scheme), options.into()),
             failures: Arc::default(),
             diagnosis,
             versions: VersionCheck::new(servers.name(scheme)),
@@ -118,7 +115,7 @@ impl Connector {
             return error;
         }
         let mistake = self.diagnosis.find_mistake((&member.host, member.port));
-        timeout(self.latency.limit() / 2, mistake)
+        timeout(self.latency.limit(Purpose::Diagnosis), mistake)
             .await
             .ok()
             .flatten()
@@ -145,7 +142,7 @@ impl Connector {
         login: Option<&Login>,
         timer: &ReplyTimer,
     ) -> Result<Arc<Client>, StoreError> {
-        let (began, limit) = (now(), self.latency.limit());
+        let (began, limit) = (now(), self.latency.limit(Purpose::Reply));
         let sockets = Sockets::default();
         let opener = SocketOpener { address, sockets: sockets.clone(), limit };
         let channel = member.endpoint.connect_with_connector(opener.clone()).await;
@@ -186,11 +183,11 @@ impl Connector {
         let grpc = anonymous.with_token(token);
         // Watches have no timeout, so only pings reveal that their member no longer replies. The first connection must
         // not have them: a failed ping closes the socket without a reset, and an acquire in it could still arrive.
-        let interval = (self.latency.timeout() * 2).max(SHORTEST_PING_INTERVAL);
+        let interval = self.latency.limit(Purpose::NextPing).max(SHORTEST_PING_INTERVAL);
         let pinged = member.endpoint.clone().http2_keep_alive_interval(interval);
         // Lazy, so that the second connection is opened only when something is watched.
         let watches = grpc.on(pinged
-            .keep_alive_timeout(self.latency.timeout() * PING_TIMEOUTS)
+            .keep_alive_timeout(self.latency.limit(Purpose::Ping))
             .connect_with_connector_lazy(opener));
         Ok(Arc::new(Client::new(
             Batches { grpc, sockets, silence: SilenceWatch::connected(&member.silence) },
@@ -206,10 +203,10 @@ impl Connector {
     /// A token names a position in the cluster's log, and a member waits until it has reached that position. After a
     /// restore from a backup, that may never happen (<https://github.com/etcd-io/etcd/issues/11377>).
     async fn ignores_token(&self, anonymous: &Grpc, timer: &ReplyTimer) -> bool {
-        tokio::time::sleep(self.latency.limit() / 4).await;
+        tokio::time::sleep(self.latency.limit(Purpose::BeforeDiagnosis)).await;
         let checked = self.check(anonymous, timer).await;
         // After a stall, both replies arrive together, in any order.
-        tokio::time::sleep(self.latency.limit() / 2).await;
+        tokio::time::sleep(self.latency.limit(Purpose::Diagnosis)).await;
         checked.err().is_none_or(|error| is_denied(&error))
     }
 
@@ -287,7 +284,8 @@ impl Connect for Connector {
                 }
             }
         });
-        let client = first_to_connect(attempts, self.latency.limit() / 4).await?;
+        let client =
+            first_to_connect(attempts, self.latency.limit(Purpose::BeforeDiagnosis)).await?;
         self.logins.record_connection();
         Ok(client)
     }

@@ -186,7 +186,7 @@ impl SessionBackend for Etcd {
         session: &Session<Leases>,
     ) -> Result<Option<HashSet<String>>, StoreError> {
         let leases = &session.handle;
-        let client = self.pool.connection_within(session.patience()).await?;
+        let client = self.pool.connection_within(session.retry_after()).await?;
         let Some(refreshed) = leases.refresh(&client).await? else { return Ok(None) };
         *lock(&self.term) = Some(refreshed.term);
         // A former leader revokes a lease no sooner than a lifetime after the last refresh that it saw, and the keys

@@ -8,7 +8,7 @@
 //! By default, each member forgets its own copy of a token after five minutes without use. So the member in use
 //! accepts a token that the others already refuse, and a failover usually needs a login.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::sync::watch;
 use tokio::time::timeout_at;
@@ -17,6 +17,7 @@ use tonic::metadata::AsciiMetadataValue;
 use super::error::{are_logins_off, classify};
 use super::grpc::Grpc;
 use super::messages::{AuthenticateRequest, AuthenticateResponse};
+use crate::backend::remote::latency::{Limits, Purpose};
 use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::store::StoreError;
@@ -44,8 +45,9 @@ struct LoginState {
 }
 
 impl Logins {
-    pub(super) fn new(timeout: Duration) -> Self {
-        Self { state: watch::Sender::default(), backoff: Backoff::doubling(timeout, timeout * 8) }
+    pub(super) fn new(limits: Limits) -> Self {
+        let backoff = Backoff::doubling(limits.timeout, limits.of(Purpose::NextLogin));
+        Self { state: watch::Sender::default(), backoff }
     }
 
     /// Returns the last token, unless the application has changed its login since.
@@ -135,11 +137,13 @@ async fn log_in(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn holds_up_only_logins_with_the_same_password() {
-        let logins = Logins::new(Duration::from_secs(1));
+        let logins = Logins::new(Limits::new(Duration::from_secs(1), Duration::ZERO));
         let may_begin = |password: &str| logins.take_turn(&("app".into(), password.into())).is_ok();
         assert_eq!(["old", "old", "new", "new"].map(may_begin), [true, false, true, false]);
     }

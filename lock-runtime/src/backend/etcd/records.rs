@@ -15,6 +15,7 @@ use super::error::is_lease_gone;
 use super::lease::Etcd;
 use super::messages::{DeleteRequest, PutRequest, RangeRequest};
 use super::txn::{Request, TxnRequest};
+use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::single_flight::SingleFlight;
 use crate::backend::sessions::session::SessionBackend as _;
@@ -32,8 +33,6 @@ const SECOND: Duration = Duration::from_secs(1);
 const SLACK: u32 = 100;
 /// How many buckets are remembered for further records. Forgetting one is harmless: its lease runs on in the server.
 const MAX_BUCKETS: usize = 64;
-/// How long it may take to connect and get a lease, in multiples of the timeout.
-const GRANT_TIMEOUTS: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Records {
@@ -140,7 +139,7 @@ impl Records {
         };
         match lease.value() {
             Some(lease) => Ok(lease),
-            None => lease.run(self.etcd.latency().round_trips(GRANT_TIMEOUTS), grant).await,
+            None => lease.run(self.etcd.latency().growing(Purpose::SetUp), grant).await,
         }
     }
 

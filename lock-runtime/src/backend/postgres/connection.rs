@@ -27,7 +27,7 @@ use super::schema::Database;
 use super::session::Session;
 use super::statement::{Statement, only_row, read};
 use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::sender::{Lane, Progress, Sender, Sent, Transport as _};
 use crate::backend::remote::silence::SilenceWatch;
 use crate::backoff::Backoff;
@@ -163,7 +163,8 @@ impl Connection {
             let has_time = blocked_since.is_none_or(|since| {
                 let latency = &self.progress().latency;
                 let ends_early = call.is_part_of_attempt() && reply.is_ok();
-                now() - since < if ends_early { latency.timeout() } else { latency.limit() }
+                now() - since
+                    < if ends_early { latency.timeout() } else { latency.limit(Purpose::Reply) }
             });
             match reply {
                 Ok(mut rows) => {

@@ -27,7 +27,7 @@ use crate::backend::options::Credentials;
 use crate::backend::options::Options;
 use crate::backend::remote::KEEP_ALIVE;
 use crate::backend::remote::fallback::first_to_succeed;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::{Lane, Progress};
@@ -72,7 +72,7 @@ impl Connector {
             }
         }
         let credentials = options.credentials.clone();
-        let latency = Latency::new(&url.name, options.timeout, options.connect_limit());
+        let latency = Latency::new(&url.name, options.into());
         let migrator = Migrator::new(url.name.clone(), latency.clone());
         Ok(Self {
             silences: url.hosts.iter().map(|_| Arc::default()).collect(),
@@ -117,7 +117,7 @@ impl Connector {
         let opened = tokio::select! {
             opened = Box::pin(self.log_in(&timer)) => opened,
             opened = further => opened,
-            () = timer.silent_for(self.latency.connect_limit().into()) => Err(StoreError::no_connection()),
+            () = timer.silent_for(self.latency.limits().connect.into()) => Err(StoreError::no_connection()),
         };
         opened.map(|(opened, _)| opened)
     }
@@ -125,9 +125,8 @@ impl Connector {
     async fn log_in(&self, timer: &ReplyTimer) -> Result<(Opened, SilenceWatch), StoreError> {
         let Settings { mut hosts, tls, found } = self.settings.read();
         for host in &mut hosts {
-            // This limits the TCP handshake, and is the head start of each address of the host over the next. Half a
-            // timeout leaves time for a second address.
-            host.connect_timeout(self.latency.allowance().max(self.latency.timeout() / 2));
+            // This limits the TCP handshake, and is the head start of each address of the host over the next.
+            host.connect_timeout(self.latency.limit(Purpose::TcpHandshake));
         }
         if let Some(credentials) = &self.credentials {
             let (user, password) = credentials.provide(timer).await?;
@@ -153,8 +152,8 @@ impl Connector {
         tls: &Tls,
         timer: &ReplyTimer,
     ) -> Result<(Opened, SilenceWatch), OpenError> {
-        // Even the last host starts early enough to reply within the caller's timeout.
-        let head_start = self.latency.limit() / u32::try_from(hosts.len() + 1).unwrap_or(u32::MAX);
+        let count = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
+        let head_start = self.latency.limit(Purpose::HeadStartAmong(count));
         // Without `read-write`, only the order of the hosts keeps a connection from a standby, so none may be passed
         // over.
         let may_pass = hosts[0].get_target_session_attrs() == TargetSessionAttrs::ReadWrite;

@@ -21,6 +21,7 @@ use super::connector::Connector;
 use super::error::explain;
 use super::socket::Opened;
 use super::statement::{Statement, only_row, read};
+use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::pool::{Connect as _, Pool};
 use crate::backend::remote::reply_timer::timeout;
 use crate::backend::remote::sender::Lane;
@@ -252,7 +253,9 @@ impl Listener {
             let notify = Statement::new("SELECT pg_notify($1, $2)");
             other.query(Lane::Other, notify.bind_text(&self.channel).bind_text(PROBE)).await?;
             let is_delivered =
-                timeout(other.progress().latency.round_trips(1), arrived.notified()).await.is_ok();
+                timeout(other.progress().latency.growing(Purpose::Reply), arrived.notified())
+                    .await
+                    .is_ok();
             if !is_delivered {
                 // This may be a pooler after all, whose backend would keep the subscription.
                 self.query(client, &format!("UNLISTEN \"{}\"", self.channel)).await?;
@@ -282,7 +285,8 @@ impl Listener {
 
     async fn query(&self, client: &Client, sql: &str) -> Result<Vec<Row>, StoreError> {
         let rows =
-            timeout(self.connector.latency().round_trips(1), client.query_typed(sql, &[])).await;
+            timeout(self.connector.latency().growing(Purpose::Reply), client.query_typed(sql, &[]))
+                .await;
         rows.map_err(|_| StoreError::no_reply())?.map_err(|error| explain(&error))
     }
 

@@ -14,6 +14,7 @@ use super::connection::Connection;
 use super::connector::Connector;
 use super::error::StatementError;
 use super::statement::{Statement, millis, only_row, read, unexpected};
+use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::pool::Pool;
 use crate::backend::remote::sender::Lane;
 use crate::store::{Limit, Owned, Renewal, Report, StoreError};
@@ -53,8 +54,8 @@ impl Renewer {
         let report = |index, owned: Result<Owned, StatementError>| {
             report(index, owned.map_err(StoreError::from));
         };
-        let patience = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
-        let connection = || pool.connection_within(patience);
+        let retry_after = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
+        let connection = || pool.connection_within(retry_after);
         let reply = async { send(&connection().await?, leases, false).await }.await;
         let mut locked = Vec::new();
         for (&(index, lease), owned) in leases.iter().zip(outcomes(reply, leases)) {
@@ -77,7 +78,8 @@ impl Renewer {
 async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> Reply {
     // The wait stays well below both limits after which a connection without a reply is suspect.
     let waits = leases.iter().map(|(_, lease)| lease.patience / 2);
-    let wait = waits.fold(MAX_WAIT.min(connection.progress().latency.timeout() / 4), Duration::min);
+    let wait = waits
+        .fold(MAX_WAIT.min(connection.progress().latency.limit(Purpose::Optional)), Duration::min);
     let keys = leases.iter().map(|(_, lease)| lease.key.as_str());
     let statement = match leases.first() {
         Some((_, lease)) if lease.limit != Limit::ONE => {

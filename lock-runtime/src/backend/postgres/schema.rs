@@ -25,7 +25,7 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use super::dialect::Dialect;
 use super::error::{explain, is_missing, text};
 use super::statement::{only_row, read, unexpected};
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::reply_timer::timeout;
 use crate::clock::now;
@@ -65,10 +65,6 @@ pub(crate) const SCHEMA: &str = script![
 
 /// The version that [`SCHEMA`] installs: `target` in `begin.sql`.
 const CURRENT: i32 = 7;
-
-/// How long a migration may take, in timeouts. It does far more than a request, and may have to wait for the migration
-/// of another process.
-const MIGRATION_TIMEOUTS: u32 = 5;
 
 /// What the handshake of a new connection has found out about its database.
 pub(super) struct Database {
@@ -130,7 +126,7 @@ impl Migrator {
                 if !error.is_refused() {
                     tracing::warn!(store = self.store, %error, "the upgrade of the schema `lock_runtime` is postponed");
                     database.retry_at =
-                        now().checked_add(self.latency.timeout() * MIGRATION_TIMEOUTS);
+                        now().checked_add(self.latency.limit(Purpose::NextMigration));
                 } else if !self.has_given_up.swap(true, Ordering::Relaxed) {
                     let limits = if database.dialect.has_groups {
                         ""
@@ -182,7 +178,8 @@ impl Migrator {
         const QUERY: &str =
             "SELECT DISTINCT pubname FROM pg_publication_tables WHERE schemaname = 'lock_runtime'";
         // The locks work without this check, so its failure is no reason to refuse the connection.
-        let Ok(Ok(rows)) = timeout(self.latency.limit(), client.query_typed(QUERY, &[])).await
+        let Ok(Ok(rows)) =
+            timeout(self.latency.limit(Purpose::Reply), client.query_typed(QUERY, &[])).await
         else {
             return;
         };
@@ -199,7 +196,7 @@ impl Migrator {
     async fn migrate(&self, client: &Client) -> Result<bool, StoreError> {
         // A transaction gets its id with its first write.
         const HAS_WRITTEN: &str = "SELECT WHERE txid_current_if_assigned() IS NOT NULL";
-        let limit = self.latency.limit() * MIGRATION_TIMEOUTS;
+        let limit = self.latency.limit(Purpose::SetUp);
         // The server gives up waiting for another migration before the client does, so that the outcome is known.
         let lock_timeout_ms = i32::try_from(limit.as_millis() / 2).unwrap_or(i32::MAX);
         // With a stricter isolation level, the script would not see what a migration before it has committed. The

@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::client::connection::Connection;
+use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::repeater::Repeater;
 use crate::store::{Owned, StoreError};
 use crate::sync::lock;
@@ -58,7 +59,8 @@ where
         // executed. Release on both to cover both cases. The silent one gets just enough time to send, because waiting
         // for its reply would hold up the caller for a whole timeout.
         (true, false) => {
-            let behind_acquire = timeout(unanswered.latency().timeout() / 4, release(unanswered));
+            let behind_acquire =
+                timeout(unanswered.latency().limit(Purpose::Optional), release(unanswered));
             match tokio::join!(behind_acquire, elsewhere()) {
                 (Ok(Ok(Owned::Yes)), _) => return Ok(Owned::Yes),
                 // The connection has ended after all.

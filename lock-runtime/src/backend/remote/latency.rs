@@ -1,12 +1,10 @@
 //! [`Latency`]: how late a server replies, and the time limits that follow from that.
 //!
-//! A reply that takes longer than the timeout proves that the server is slow, and not silent. From then on, its *limit*
-//! is twice that delay, so that the next requests neither fail nor cause new connections. A silent server sends no late
-//! replies, so its limit stays at the timeout.
-//!
-//! The next quick reply resets the limit to the timeout, or a single stall would delay a failover that follows it. But
-//! on a slow disk, late writes alternate with quick reads. So if replies are late a second time, the limit stays up for
-//! a while.
+//! This file shares the measurements among all connections to the server. [`slow_period`] turns them into an allowance,
+//! and [`limits`] has the limit for each purpose.
+
+mod limits;
+mod slow_period;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,16 +12,10 @@ use std::time::{Duration, Instant};
 
 use tokio_util::task::AbortOnDropHandle;
 
+pub(crate) use self::limits::{Limits, Purpose};
+use self::slow_period::SlowPeriod;
 use crate::clock::now;
 use crate::sync::lock;
-
-/// The longest limit, in timeouts. It bounds the wait for a server that is slow at first, and then falls silent.
-const MAX_LIMIT: u32 = 10;
-/// For how many timeouts a delay counts as recent, although quicker replies follow it.
-const FALL_BACK_AFTER: u32 = 10;
-/// After how many timeouts without a late reply a server has recovered. That is longer than the interval of the usual
-/// renewals, which may be the only late requests. Each of them would otherwise log a warning and a recovery.
-const RECOVERY_TIMEOUTS: u32 = 30;
 
 /// The reply times of a server. All connections to it share them through clones.
 #[derive(Debug, Clone)]
@@ -34,14 +26,13 @@ pub(crate) struct Latency {
     shared: Arc<Measurements>,
 }
 
-/// A time limit, which may grow with the [limit](Latency::limit) of a server while it is awaited.
+/// A time limit, which may grow while it is awaited, if its server turns out to be slow.
 #[derive(Debug, Clone)]
 pub(crate) struct TimeLimit(Duration, Option<Latency>);
 
 #[derive(Debug)]
 struct Measurements {
-    timeout: Duration,
-    connect_limit: Duration,
+    usual: Limits,
     /// Whether `slow` has a value. It spares the replies of a healthy server the mutex, which all runtimes share.
     is_slow: AtomicBool,
     slow: Mutex<Option<SlowPeriod>>,
@@ -49,28 +40,10 @@ struct Measurements {
     overdue: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-#[derive(Debug, Clone)]
-struct SlowPeriod {
-    /// The shard that has sent the last late reply. Quick replies of the others do not show that it has recovered.
-    shard: Option<Arc<str>>,
-    /// The longest recent delay; zero once replies are in time again.
-    peak: Duration,
-    peak_at: Instant,
-    /// The longest delay since the peak, which becomes the next peak. If the latest delay were used instead, one
-    /// slightly late reply would lower the limit below the usual delay.
-    next_peak: Duration,
-    last_late_reply: Instant,
-    /// When the first quick reply of this period arrived.
-    first_quick_reply: Option<Instant>,
-    is_last_reply_late: bool,
-    /// Whether a request that was sent after that quick reply has been late too.
-    has_relapsed: bool,
-}
-
 impl Latency {
-    pub(crate) fn new(server: &str, timeout: Duration, connect_limit: Duration) -> Self {
+    pub(crate) fn new(server: &str, usual: Limits) -> Self {
         let (is_slow, slow, overdue) = Default::default();
-        let shared = Measurements { timeout, connect_limit, is_slow, slow, overdue };
+        let shared = Measurements { usual, is_slow, slow, overdue };
         Self { server: server.into(), shard: None, shared: Arc::new(shared) }
     }
 
@@ -91,45 +64,36 @@ impl Latency {
 
     /// Returns the manager's `timeout`.
     pub(crate) fn timeout(&self) -> Duration {
-        self.shared.timeout
+        self.shared.usual.timeout
     }
 
-    /// Returns how long an attempt to connect goes on without a reply.
-    pub(crate) fn connect_limit(&self) -> Duration {
-        self.shared.connect_limit
+    /// Returns the limits as they are now.
+    pub(crate) fn limits(&self) -> Limits {
+        let usual = self.shared.usual;
+        if !self.shared.is_slow.load(Ordering::Relaxed) {
+            return usual;
+        }
+        let slow = lock(&self.shared.slow);
+        // An idle manager gets no quick replies, and would keep its long limits for ever.
+        slow.as_ref().filter(|slow| !slow.is_over(now())).map_or(usual, |slow| slow.raise(usual))
     }
 
-    /// Returns how long an open connection is kept without a reply. A short `connect_timeout` is common in the URLs of
-    /// PostgreSQL, and must not end a connection just before its late reply.
-    pub(crate) fn max_silence(&self) -> Duration {
-        self.connect_limit().max(self.timeout() * MAX_LIMIT)
+    pub(crate) fn limit(&self, purpose: Purpose) -> Duration {
+        self.limits().of(purpose)
     }
 
-    /// Returns how long a reply may take before the server counts as silent.
-    pub(crate) fn limit(&self) -> Duration {
-        let slow = self.period().filter(|slow| slow.is_last_reply_late || slow.has_relapsed);
-        self.allowance_in(slow).max(self.timeout())
-    }
-
-    /// Returns twice the longest recent delay; zero if no recent reply was late.
     pub(crate) fn allowance(&self) -> Duration {
-        self.allowance_in(self.period())
+        self.limits().allowance
     }
 
-    /// Returns how long a renewal waits for its reply before it tries another connection. A slow server gets up to
-    /// twice the `usual` time. A longer wait would leave too little of the lease for a try on that other connection.
-    pub(crate) fn renewal_patience(&self, usual: Duration) -> Duration {
-        self.allowance().clamp(usual, usual.saturating_mul(2))
+    /// Like [`limit`](Self::limit), for a wait during which the first late reply may arrive.
+    pub(crate) fn growing(&self, purpose: Purpose) -> TimeLimit {
+        self.scale(self.shared.usual.of(purpose))
     }
 
-    /// Returns a limit that is `usual` for a healthy server, and grows in proportion to [`limit`](Self::limit).
+    /// Returns a limit that is `usual` for a healthy server, and grows in proportion to that for a reply.
     pub(crate) fn scale(&self, usual: Duration) -> TimeLimit {
         TimeLimit(usual, Some(self.clone()))
-    }
-
-    /// Returns a limit for this many round trips.
-    pub(crate) fn round_trips(&self, count: u32) -> TimeLimit {
-        self.scale(self.timeout() * count)
     }
 
     /// Records the reply to a request that left at `sent`. `delay` leaves out the time in which our runtime was
@@ -146,42 +110,15 @@ impl Latency {
 
     /// Records how long a reply has taken, and logs the beginning and the end of a slow period.
     pub(super) fn record(&self, delay: Duration) {
-        let is_late = delay >= self.timeout();
-        if !is_late && !self.shared.is_slow.load(Ordering::Relaxed) {
-            return;
-        }
-        let (now, peak) = (now(), if is_late { delay } else { Duration::ZERO });
+        let (now, shard) = (now(), self.shard.as_ref());
         let mut state = lock(&self.shared.slow);
-        if is_late {
-            let begun = SlowPeriod {
-                shard: self.shard.clone(),
-                peak,
-                peak_at: now,
-                next_peak: Duration::ZERO,
-                last_late_reply: now,
-                first_quick_reply: None,
-                is_last_reply_late: true,
-                has_relapsed: false,
-            };
-            state.get_or_insert(begun).last_late_reply = now;
+        if delay >= self.timeout() {
+            let slow = state.get_or_insert_with(|| SlowPeriod::begin(self.timeout(), now));
+            slow.record_late(shard, delay, now);
+        } else if let Some(slow) = &mut *state {
+            slow.record_quick(shard, now);
         }
-        state.take_if(|slow| self.is_over(slow));
-        if let Some(slow) = &mut *state {
-            if is_late {
-                (slow.is_last_reply_late, slow.shard) = (true, self.shard.clone());
-                slow.has_relapsed |=
-                    slow.first_quick_reply.is_some_and(|quick| now - quick >= delay);
-            } else if slow.shard == self.shard {
-                slow.is_last_reply_late = false;
-                slow.first_quick_reply.get_or_insert(now);
-            }
-            let quiet_since = if is_late { slow.peak_at } else { slow.last_late_reply };
-            slow.next_peak = slow.next_peak.max(peak);
-            if peak >= slow.peak || now - quiet_since >= self.timeout() * FALL_BACK_AFTER {
-                let peak = if is_late { slow.next_peak } else { Duration::ZERO };
-                (slow.peak, slow.peak_at, slow.next_peak) = (peak, now, Duration::ZERO);
-            }
-        }
+        state.take_if(|slow| slow.is_over(now));
         let is_slow = state.is_some();
         let was_slow = self.shared.is_slow.swap(is_slow, Ordering::Relaxed);
         // Outside the mutex, because a subscriber is the application's code.
@@ -200,25 +137,9 @@ impl Latency {
     pub(crate) fn keep_measuring(&self, attempt: impl Future + Send + 'static) {
         let mut overdue = lock(&self.shared.overdue);
         if overdue.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
-            let attempt = tokio::time::timeout(self.max_silence(), attempt);
+            let attempt = tokio::time::timeout(self.limit(Purpose::Silence), attempt);
             *overdue = Some(AbortOnDropHandle::new(tokio::spawn(async { drop(attempt.await) })));
         }
-    }
-
-    fn period(&self) -> Option<SlowPeriod> {
-        if !self.shared.is_slow.load(Ordering::Relaxed) {
-            return None;
-        }
-        // An idle manager gets no quick replies, and would keep a long limit for ever.
-        lock(&self.shared.slow).clone().filter(|slow| !self.is_over(slow))
-    }
-
-    fn allowance_in(&self, period: Option<SlowPeriod>) -> Duration {
-        period.map_or(Duration::ZERO, |slow| (slow.peak * 2).min(self.timeout() * MAX_LIMIT))
-    }
-
-    fn is_over(&self, slow: &SlowPeriod) -> bool {
-        now() - slow.last_late_reply >= self.timeout() * RECOVERY_TIMEOUTS
     }
 }
 
@@ -226,7 +147,7 @@ impl TimeLimit {
     /// Returns the length of the limit now.
     pub(crate) fn get(&self) -> Duration {
         let Self(usual, Some(latency)) = self else { return self.0 };
-        usual.mul_f64(latency.limit().div_duration_f64(latency.timeout()))
+        usual.mul_f64(latency.limit(Purpose::Reply).div_duration_f64(latency.timeout()))
     }
 }
 
@@ -246,8 +167,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn follows_late_replies_and_falls_back() {
-        let latency = Latency::new("server", SECOND, SECOND);
-        let steps = latency.round_trips(3);
+        let latency = Latency::new("server", Limits::new(SECOND, SECOND));
+        let steps = latency.growing(Purpose::RoundTrips(3));
         // The pause before a reply, its delay in milliseconds, and the limit after it.
         for (pause, delay, limit) in [
             (0, 900, 1),
@@ -262,19 +183,22 @@ mod tests {
         ] {
             advance(SECOND * pause).await;
             latency.record(Duration::from_millis(delay));
-            assert_eq!((latency.limit(), steps.get()), (SECOND * limit, SECOND * limit * 3));
+            assert_eq!(
+                (latency.limit(Purpose::Reply), steps.get()),
+                (SECOND * limit, SECOND * limit * 3)
+            );
         }
         advance(SECOND * 30).await;
-        assert_eq!(latency.limit(), SECOND, "the limit has outlasted an idle time");
+        assert_eq!(latency.limit(Purpose::Reply), SECOND, "the limit has outlasted an idle time");
     }
 
     #[tokio::test(start_paused = true)]
     async fn keeps_the_limit_until_the_slow_shard_is_quick() {
-        let slow = Latency::new("cluster", SECOND, SECOND).of_shard(&"slow".into());
+        let slow = Latency::new("cluster", Limits::new(SECOND, SECOND)).of_shard(&"slow".into());
         slow.record(SECOND * 3);
         slow.of_shard(&"other".into()).record(Duration::ZERO);
-        assert_eq!(slow.limit(), SECOND * 6);
+        assert_eq!(slow.limit(Purpose::Reply), SECOND * 6);
         slow.record(Duration::ZERO);
-        assert_eq!(slow.limit(), SECOND);
+        assert_eq!(slow.limit(Purpose::Reply), SECOND);
     }
 }

@@ -54,21 +54,21 @@ impl<C: Connect> Pool<C> {
             .or_else(|error| self.borrow_connection(error))
     }
 
-    /// Returns a connection for a renewal, which is repeated after `patience` if it has no reply. A lease may end
-    /// sooner than a timeout, so the connection becomes suspect after about `patience` even if no timeout has passed.
+    /// Returns a connection for a renewal, which is repeated after `retry_after` if it has no reply. A lease may end
+    /// sooner than a timeout, so the connection becomes suspect after about `retry_after` even if no timeout has passed.
     /// And unlike other requests, a renewal does no harm if it arrives late, so it takes a suspect connection while
     /// there is no better one.
     ///
     /// With `Duration::MAX`, this is the same as [`connection`](Self::connection).
     pub(crate) async fn connection_within(
         &self,
-        patience: Duration,
+        retry_after: Duration,
     ) -> Result<C::Connection, StoreError> {
-        if patience == Duration::MAX {
+        if retry_after == Duration::MAX {
             return self.connection().await;
         }
         let entry = self.of_current_runtime()?;
-        let own = Box::pin(entry.dialer.connection_for_renewal(patience)).await;
+        let own = Box::pin(entry.dialer.connection_for_renewal(retry_after)).await;
         own.or_else(|error| self.borrow_connection(error))
     }
 

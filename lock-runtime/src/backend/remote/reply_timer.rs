@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::latency::{Latency, TimeLimit};
+use super::latency::{Latency, Purpose, TimeLimit};
 use super::stall::lost_time;
 use crate::sync::lock;
 
@@ -79,14 +79,14 @@ pub(crate) async fn measure<T, E>(
     tokio::select! {
         biased;
         reply = &mut reply => reply.inspect(|_| latency.record_reply(sent, timer.end_wait())),
-        () = timer.silent_for(latency.max_silence().into()) => reply.await,
+        () = timer.silent_for(latency.limit(Purpose::Silence).into()) => reply.await,
     }
 }
 
 impl ReplyTimer {
     /// Returns a timer that follows the limit of a server, and records the times of its replies.
     pub(crate) fn new(latency: &Latency) -> Self {
-        Self { latency: Some(latency.clone()), ..Self::with_limit(latency.round_trips(1)) }
+        Self { latency: Some(latency.clone()), ..Self::with_limit(latency.growing(Purpose::Reply)) }
     }
 
     fn with_limit(limit: TimeLimit) -> Self {

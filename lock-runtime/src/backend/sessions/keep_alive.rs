@@ -150,7 +150,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::backend::remote::latency::Latency;
+    use crate::backend::remote::latency::{Latency, Limits};
     use crate::clock::lease::Clock;
     use crate::clock::now;
     use crate::store::Claim;
@@ -174,7 +174,7 @@ mod tests {
 
         fn latency(&self) -> &Latency {
             static LATENCY: LazyLock<Latency> =
-                LazyLock::new(|| Latency::new("server", SECOND, SECOND));
+                LazyLock::new(|| Latency::new("server", Limits::new(SECOND, SECOND)));
             &LATENCY
         }
 

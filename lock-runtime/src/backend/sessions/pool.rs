@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::session::{Session, SessionBackend};
+use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::single_flight::SingleFlight;
 use crate::store::StoreError;
 use crate::sync::lock;
@@ -18,8 +19,6 @@ use crate::sync::lock;
 /// How many bytes the names in one session may have. ZooKeeper ends a session with one transaction that contains
 /// all of them, and a server cannot start if its log has one of more than 1 MB (ZOOKEEPER-4306).
 pub(crate) const CAPACITY: usize = 400_000;
-/// How long it may take to begin a session, in multiples of the timeout. It takes a connection and several requests.
-pub(crate) const BEGIN_TIMEOUTS: u32 = 5;
 
 type SessionOf<B> = Arc<Session<<B as SessionBackend>::Handle>>;
 
@@ -75,7 +74,7 @@ impl<B: SessionBackend> SessionPool<B> {
         };
         let session = match slot.session.value().filter(|session| session.is_fresh()) {
             Some(session) => session,
-            None => slot.session.run(backend.latency().round_trips(BEGIN_TIMEOUTS), begin).await?,
+            None => slot.session.run(backend.latency().growing(Purpose::SetUp), begin).await?,
         };
         session.add_user();
         Ok(Reservation { session, ttl, _bytes: bytes })

@@ -21,6 +21,7 @@ use super::creation::{Creation, CreationStage};
 use super::group::fence;
 use super::pool::{Reservation, SessionPool};
 use super::session::{Session, SessionBackend, session_ended};
+use crate::backend::remote::latency::Purpose;
 use crate::clock::{noting_polls, now};
 use crate::store::{Acquired, Claim, Renewal, Report, StoreError};
 use crate::sync::lock;
@@ -164,7 +165,8 @@ impl<B: SessionBackend> Sessions<B> {
         delay: Duration,
     ) -> Result<bool, StoreError> {
         // A deletion that overtook the creation would find nothing, and the entry would appear afterwards.
-        let stage = entry.creation.withdraw_or_wait(self.backend.latency().limit()).await;
+        let stage =
+            entry.creation.withdraw_or_wait(self.backend.latency().limit(Purpose::Reply)).await;
         let deleted = if stage == CreationStage::Absent {
             Ok(false)
         } else {

@@ -134,7 +134,7 @@ impl<H> Session<H> {
 
     /// Returns how long a refresh may go without a reply before the next one tries another connection. That is a little
     /// less than the time after which the manager repeats a renewal.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn retry_after(&self) -> Duration {
         self.lifetime / 20
     }
 

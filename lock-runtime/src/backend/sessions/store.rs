@@ -16,6 +16,7 @@ use super::inspect::{self, Inspector};
 use super::keep_alive;
 use super::registry::{Entry, Sessions};
 use super::session::SessionBackend;
+use crate::backend::remote::latency::Purpose;
 use crate::clock::now;
 use crate::key::Key;
 use crate::store::internals::StoreInternals;
@@ -31,9 +32,6 @@ const BATCHING: Batching = Batching { size: 10_000, early: 10 };
 /// How many of a manager's requests wait for one lock in the server; further ones wait in the process. The server goes
 /// through the whole queue for each request, so thousands of waiters for one key would bring it to a halt.
 const MAX_WAITERS: usize = 64;
-
-/// How long a release usually takes at most, in timeouts: a connection and two requests.
-const RELEASE_TIMEOUTS: u32 = 3;
 
 /// The steps of a lock that etcd and ZooKeeper carry out in different ways.
 pub(crate) trait LockBackend: SessionBackend + Sized {
@@ -108,7 +106,8 @@ impl<B: LockBackend> SessionStore<B> {
         // An entry is registered before it is created, so an unknown token has nothing to release.
         let Some(entry) = self.sessions.entry(&release.token) else { return Ok(false) };
         let backend = &self.sessions.backend;
-        let time_to_release = backend.latency().limit() * RELEASE_TIMEOUTS;
+        // A connection and two requests.
+        let time_to_release = backend.latency().limit(Purpose::RoundTrips(3));
         let Some(keep) = release.keep() else {
             // The manager repeats a failed release. If the background deleted the entry first, that second try could
             // not tell whether the lock was held to the end.

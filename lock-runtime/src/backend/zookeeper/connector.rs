@@ -32,7 +32,7 @@ use crate::backend::remote::address::ServerList;
 use crate::backend::remote::authority;
 use crate::backend::remote::fallback::{first_to_succeed, resolve};
 use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::{Latency, TimeLimit};
+use crate::backend::remote::latency::{Latency, Purpose, TimeLimit};
 use crate::backend::remote::members::{first_to_connect, in_order};
 use crate::backend::remote::reply_timer::timeout;
 use crate::backend::remote::sender::Progress;
@@ -88,11 +88,7 @@ impl Connector {
             tree: Arc::new(Tree::new(root, login.is_some() || credentials.is_some())),
             login,
             credentials,
-            latency: Latency::new(
-                &servers.name("zookeeper"),
-                options.timeout,
-                options.connect_limit(),
-            ),
+            latency: Latency::new(&servers.name("zookeeper"), options.into()),
             last_connect_time: Mutex::default(),
         }
     }
@@ -110,9 +106,10 @@ impl Connector {
     /// connecting took last time, so that distant servers can be reached, and near ones still fail fast. It grows while
     /// the servers are slow.
     pub(super) async fn begin(self: &Arc<Self>, ticket: Ticket) -> Result<Connection, StoreError> {
-        let timeout = self.latency.timeout();
-        let min_wait = timeout + lock(&self.last_connect_time).max(self.latency.allowance());
-        self.begin_within(self.latency.scale(min_wait.min(timeout * ROUND_TRIPS)), ticket).await
+        let limits = self.latency.limits();
+        let expected = limits.timeout + lock(&self.last_connect_time).max(limits.allowance);
+        let min_wait = expected.min(limits.of(Purpose::SessionHandshake));
+        self.begin_within(self.latency.scale(min_wait), ticket).await
     }
 
     /// Begins a session, and gives up after `min_wait`, or somewhat later if the servers are only busy.
@@ -121,7 +118,7 @@ impl Connector {
         min_wait: TimeLimit,
         ticket: Ticket,
     ) -> Result<Connection, StoreError> {
-        let longest = self.latency.round_trips(ROUND_TRIPS);
+        let longest = self.latency.growing(Purpose::SessionHandshake);
         let logins = Vec::from_iter(self.login(min_wait.get().max(longest.get())).await?);
         // Why the last server has failed, for the message of a timeout.
         let cause = Arc::new(Mutex::new(String::new()));
@@ -153,14 +150,14 @@ impl Connector {
         let (this, ticket, logins, cause) = (&*self, &ticket, &logins, &*cause);
         let first = self.preferred.load(Ordering::Relaxed);
         let attempts = self.hosts_from(first).zip(0..).map(|(host, offset)| async move {
-            sleep(this.head_start() * offset).await;
+            sleep(this.latency.limit(Purpose::HeadStart) * offset).await;
             tokio::select! {
                 biased;
                 connected = this.begin_at(host, ticket, logins) => connected,
                 refusal = this.find_mistake(host, cause) => Err(refusal),
             }
         });
-        first_to_connect(attempts, self.latency.limit() / 4).await
+        first_to_connect(attempts, self.latency.limit(Purpose::BeforeDiagnosis)).await
     }
 
     /// Waits until any server has begun a session, which is closed again at once. That takes a commit, so it shows that
@@ -185,7 +182,7 @@ impl Connector {
         let silence = Arc::default();
         let open = |address, _| Socket::open(address, ticket, logins, &silence, &self.latency);
         let mut opened = pin!(self.at_any_address(host, open));
-        let limit = self.latency.limit() + *lock(&self.last_connect_time);
+        let limit = self.latency.limit(Purpose::Reply) + *lock(&self.last_connect_time);
         match timeout(limit, &mut opened).await {
             Ok(Ok(_) | Err(Error::AuthFailed)) => {
                 // After a slow commit, the overdue reply may be just as slow, or even wait for the same flush.
@@ -197,7 +194,7 @@ impl Connector {
                 // Wait for the late reply before another trial begins. Otherwise, a stalled server would wake up to a
                 // pile of connections, each of which costs it a commit. Like any late reply, this one raises the
                 // server's limit. The wait is bounded, because the handshake may have been lost.
-                let rest = (self.latency.timeout() * ROUND_TRIPS).saturating_sub(limit);
+                let rest = self.latency.limit(Purpose::SessionHandshake).saturating_sub(limit);
                 let _ = timeout(rest, opened).await;
                 false
             }
@@ -215,14 +212,10 @@ impl Connector {
         // A single server may have one address for IPv4 and one for IPv6, as `localhost` does.
         let ipv4 = addresses.iter().filter(|address| address.is_ipv4()).count();
         let is_ensemble = ipv4.max(addresses.len() - ipv4) > 1;
-        let attempts =
-            addresses.into_iter().map(|address| (open(address, is_ensemble), self.head_start()));
+        let attempts = addresses
+            .into_iter()
+            .map(|address| (open(address, is_ensemble), self.latency.limit(Purpose::HeadStart)));
         first_to_succeed(attempts.collect(), |error| !matches!(error, Error::NoSession)).await
-    }
-
-    /// Returns the head start of each host or address over the next, when a session begins.
-    fn head_start(&self) -> Duration {
-        self.latency.timeout() / 10
     }
 
     /// Returns the indices of the hosts in the order in which to try them.
@@ -256,7 +249,9 @@ impl Connector {
                     sleep(RECONNECT_BACKOFF.jittered(0)).await;
                 }
                 Err(error @ Error::NoSession) => {
-                    let found = timeout(self.latency.limit() / 2, diagnose(&self.hosts[0])).await;
+                    let found =
+                        timeout(self.latency.limit(Purpose::Diagnosis), diagnose(&self.hosts[0]))
+                            .await;
                     return Err(found.ok().flatten().unwrap_or_else(|| classify(error)));
                 }
                 Err(error) => return Err(classify(error)),
@@ -271,7 +266,7 @@ impl Connector {
     /// Examines a server that is slow to begin a session. Completes only if it finds a permanent mistake, and notes any
     /// other finding in `cause`.
     async fn find_mistake(&self, host: usize, cause: &Mutex<String>) -> StoreError {
-        sleep(self.latency.limit() / 4).await;
+        sleep(self.latency.limit(Purpose::BeforeDiagnosis)).await;
         match diagnose(&self.hosts[host]).await {
             Some(error) if error.is_refused() => return error,
             Some(error) => *lock(cause) = format!(": {error}"),

@@ -24,7 +24,7 @@ use super::error::Found;
 use super::socket::{MARGIN, Ticket};
 use crate::backend::remote::current_runtime;
 use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::session::Session;
 use crate::background::restart_after_panic;
@@ -87,15 +87,16 @@ impl ReconnectingClient {
     /// Like [`connection`](Self::connection), but accepts a suspect one, because a renewal does no harm if it is late.
     ///
     /// On a slow server, a lease could end before a reply counts as overdue. So the session looks for another server
-    /// once a reply has been missing for about the renewal's `patience`. The patience is raised to at least one
+    /// once a reply has been missing for about `retry_after`. That time is raised to at least one
     /// timeout, because each trial session costs ZooKeeper a commit.
     pub(super) async fn connection_for_renewal(
         &self,
-        patience: Duration,
+        retry_after: Duration,
     ) -> Found<Arc<Connection>> {
-        let patience = self.latency.renewal_patience(patience).max(self.latency.timeout());
+        let retry_after =
+            self.latency.limit(Purpose::Renewal(retry_after)).max(self.latency.timeout());
         let current = Arc::clone(self.connection.borrow().progress());
-        current.suspect_after(patience);
+        current.suspect_after(retry_after);
         self.in_time(self.open_connection()).await
     }
 
@@ -107,7 +108,9 @@ impl ReconnectingClient {
 
     async fn in_time<F: Future>(&self, wait: F) -> Result<F::Output, StoreError> {
         current_runtime()?; // outside Tokio, the timer below would panic
-        timeout(self.latency.limit(), wait).await.map_err(|_| StoreError::no_connection())
+        timeout(self.latency.limit(Purpose::Reply), wait)
+            .await
+            .map_err(|_| StoreError::no_connection())
     }
 
     /// Waits until the session has ended, which closes the channel.

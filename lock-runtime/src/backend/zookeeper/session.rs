@@ -17,9 +17,8 @@ use super::reconnect::ReconnectingClient;
 use super::socket::Ticket;
 use crate::backend::options::Options;
 use crate::backend::remote::address::ServerList;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::single_flight::SingleFlight;
-use crate::backend::sessions::pool::BEGIN_TIMEOUTS;
 use crate::backend::sessions::session::{Session, SessionBackend, session_ended};
 use crate::store::StoreError;
 use crate::token::Token;
@@ -74,7 +73,7 @@ impl ZooKeeper {
                 .ticket
                 .length)
         };
-        self.longest_session.run(self.latency().round_trips(BEGIN_TIMEOUTS), ask).await
+        self.longest_session.run(self.latency().growing(Purpose::SetUp), ask).await
     }
 }
 
@@ -104,7 +103,7 @@ impl SessionBackend for ZooKeeper {
     }
 
     async fn refresh(&self, session: &Session<ReconnectingClient>) -> Found<HashSet<String>> {
-        let Some(connection) = session.handle.connection_for_renewal(session.patience()).await?
+        let Some(connection) = session.handle.connection_for_renewal(session.retry_after()).await?
         else {
             return Ok(None);
         };

@@ -291,6 +291,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::backend::remote::latency::Limits;
 
     /// Returns a socket, and the server's end of it after the handshake.
     async fn open() -> (Socket, TcpStream) {
@@ -306,7 +307,7 @@ mod tests {
             server
         };
         let ticket = Ticket::for_new_session(Duration::from_secs(60), Duration::ZERO);
-        let latency = Latency::new("server", ticket.length, ticket.length);
+        let latency = Latency::new("server", Limits::new(ticket.length, ticket.length));
         let silence = Arc::default();
         let (socket, server) =
             tokio::join!(Socket::open(address, &ticket, &[], &silence, &latency), server);

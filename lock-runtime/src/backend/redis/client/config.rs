@@ -3,22 +3,18 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
 use super::pause::Pause;
 use super::replication::Replication;
 use crate::backend::options::Credentials;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Limits};
 use crate::background::Throttle;
 
 /// The configuration that all connections of a manager share.
 pub(crate) struct Config {
-    /// The time after which a reply is overdue, unless the server is known to be slow.
-    pub(crate) timeout: Duration,
-    /// How long an attempt to connect goes on without a reply.
-    pub(crate) connect_limit: Duration,
+    pub(crate) limits: Limits,
     pub(crate) replication: Replication,
     /// Whether the URL is that of a cluster, so that requests follow redirections.
     pub(crate) is_cluster: bool,
@@ -52,13 +48,13 @@ pub(crate) struct Config {
 impl Config {
     /// Returns new measurements of the reply times of a server.
     pub(crate) fn new_latency(&self, server: &str) -> Latency {
-        Latency::new(server, self.timeout, self.connect_limit)
+        Latency::new(server, self.limits)
     }
 }
 
 impl fmt::Debug for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Config").field("timeout", &self.timeout).finish_non_exhaustive()
+        f.debug_struct("Config").field("timeout", &self.limits.timeout).finish_non_exhaustive()
     }
 }
 

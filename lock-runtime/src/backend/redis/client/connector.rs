@@ -142,7 +142,7 @@ impl Connector {
             None => info.clone(),
         };
         let connecting = self.negotiate(info, epoch, timer);
-        let connected = tls_mismatch::explain(info.addr(), self.latency.limit(), connecting).await;
+        let connected = tls_mismatch::explain(info.addr(), self.latency.limits(), connecting).await;
         connected.map_err(|error| {
             let advice = trust_advice(&error, self.config.has_own_roots);
             while_connecting(&error, info).map_message(|message| message + &advice)

@@ -11,6 +11,7 @@ use super::checks;
 use super::compare_delete::CompareDelete;
 use super::error::{self, Cause, ErrorReply as _};
 use super::state::ConnectionState;
+use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::reply_timer::{self, ReplyTimer};
 use crate::token::names::process_label;
 
@@ -107,7 +108,10 @@ async fn finish_trial(
             *published = again;
         }
     }
-    let arrival = reply_timer::timeout(state.config.timeout / 2, state.trial_arrived.notified());
+    let arrival = reply_timer::timeout(
+        state.config.limits.of(Purpose::PartOfRequest),
+        state.trial_arrived.notified(),
+    );
     match Value::Array(replies).extract_error() {
         // Without a trial, the connection must not rely on messages. Its waiters poll, so none is sent to it. Newer
         // servers refuse `SUBSCRIBE` while their memory is full, and locks still have to be renewed then. A replica

@@ -8,6 +8,7 @@ use redis::{PushInfo, PushKind, Value};
 
 use super::connection::Connection;
 use super::error::ErrorReply as _;
+use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::sender::Lane;
 use crate::store::StoreError;
 
@@ -29,7 +30,10 @@ impl Connection {
         if state.push.get().is_none() {
             let connection = self.clone();
             let subscribe = || async move { connection.subscribe_to_inbox().await };
-            Box::pin(state.subscribing.run(self.latency().round_trips(2), subscribe)).await?;
+            Box::pin(
+                state.subscribing.run(self.latency().growing(Purpose::RoundTrips(2)), subscribe),
+            )
+            .await?;
         }
         if let Some(Err(why)) = state.push.get() {
             self.warn_no_push(why);

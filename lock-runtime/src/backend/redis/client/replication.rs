@@ -9,6 +9,7 @@ use redis::{Cmd, Value};
 use tokio::sync::oneshot;
 
 use super::error::{Reply, unexpected};
+use crate::backend::remote::latency::{Limits, Purpose};
 use crate::backend::remote::sender::Sent;
 use crate::store::StoreError;
 
@@ -51,8 +52,8 @@ pub(super) struct Unacknowledged {
 impl Replication {
     /// Requires this many replicas. The server waits only half a timeout for them. Otherwise, a missing replica would
     /// look like a silent master, and the connection would be replaced.
-    pub(crate) fn to(replicas: u32, timeout: Duration) -> Self {
-        Self { replicas, limit: timeout / 2 }
+    pub(crate) fn to(replicas: u32, limits: Limits) -> Self {
+        Self { replicas, limit: limits.of(Purpose::PartOfRequest) }
     }
 
     /// Whether writes count without an acknowledgement.

@@ -10,25 +10,25 @@ use redis::{ConnectionAddr, ErrorKind, RedisError};
 use tokio::time::{sleep, timeout};
 
 use super::error;
+use crate::backend::remote::latency::{Limits, Purpose};
 use crate::backend::remote::port_probe;
 
 /// Awaits a connection to `address`, and explains its failure if only one side uses TLS.
 pub(crate) async fn explain<T>(
     address: &ConnectionAddr,
-    limit: Duration,
+    limits: Limits,
     connecting: impl Future<Output = Result<T, RedisError>>,
 ) -> Result<T, RedisError> {
     let connected = tokio::select! {
         biased;
         connected = connecting => connected,
-        // After half the limit, so that the probe can finish before the callers time out.
-        () = is_plain(address, limit / 2) => {
+        () = is_plain(address, limits.of(Purpose::Diagnosis)) => {
             let what = "this port does not speak TLS; use redis:// in place of rediss://";
             return Err((ErrorKind::InvalidClientConfig, what).into());
         }
     };
     if connected.as_ref().is_err_and(error::is_closed)
-        && timeout(limit, speaks_tls(address)).await.unwrap_or_default()
+        && timeout(limits.of(Purpose::Reply), speaks_tls(address)).await.unwrap_or_default()
     {
         let what = "this port speaks TLS; use rediss:// in place of redis://";
         return Err((ErrorKind::InvalidClientConfig, what).into());

@@ -30,6 +30,7 @@ use crate::backend::redis::keys;
 use crate::backend::redis::leases::{self, RenewReply};
 use crate::backend::redis::reply::{Acquisition, owned};
 use crate::backend::redis::unanswered::{RepeatedReleases, release_after};
+use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::silence::Silence;
 use crate::background::Throttle;
@@ -70,7 +71,7 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn new(servers: Vec<ConnectionInfo>, fence_floor: u64, config: Config) -> Self {
-        let timeout = config.timeout;
+        let timeout = config.limits.timeout;
         let config = Arc::new(config);
         let all = servers
             .into_iter()
@@ -259,7 +260,7 @@ impl Node {
                 identity.compare(&mut lock(&this.last));
                 Ok(identity)
             };
-            known.run(self.pool.latency().round_trips(2), query).await?
+            known.run(self.pool.latency().growing(Purpose::RoundTrips(2)), query).await?
         };
         if let Some(last) = &mut *lock(&self.last) {
             last.note_identity(&identity);

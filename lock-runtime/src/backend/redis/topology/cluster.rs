@@ -23,7 +23,7 @@ use crate::backend::redis::client::error::{Cause, unexpected, with_address};
 use crate::backend::redis::client::{Pool, SingleFlight};
 use crate::backend::redis::client::{checks, fan_out, url};
 use crate::backend::remote::current_runtime;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::sender::Lane;
 use crate::background::Throttle;
 use crate::backoff::Backoff;
@@ -96,7 +96,7 @@ impl Cluster {
             // The error may be that there is no runtime, in which case `timeout` would panic.
             current_runtime()?;
             // Only briefly, because the caller may have waited a whole timeout already.
-            let _ = timeout(self.config.timeout / 2, self.refresh()).await;
+            let _ = timeout(self.latency.limit(Purpose::PartOfRequest), self.refresh()).await;
             if let Some(successor) = owner().filter(|owner| *owner != known) {
                 return self.connection_to(&successor, max_age).await;
             }
@@ -124,7 +124,7 @@ impl Cluster {
         loop {
             self.config.suspected.notified().await;
             // The connection of a runtime that no longer runs stays suspect for ever.
-            let until = Instant::now() + self.latency.max_silence();
+            let until = Instant::now() + self.latency.limit(Purpose::Silence);
             while has_suspect() && Instant::now() < until {
                 self.refresh_soon();
                 sleep(OWNER_CHECK_INTERVAL).await;
@@ -264,13 +264,16 @@ impl Cluster {
     /// Refreshes the slot map in the background.
     fn refresh_soon(self: &Arc<Self>) {
         let this = Arc::clone(self);
-        self.refreshing.start(self.latency.round_trips(3), || this.refresh_after_backoff());
+        self.refreshing
+            .start(self.latency.growing(Purpose::RoundTrips(3)), || this.refresh_after_backoff());
     }
 
     /// Waits for a refresh of the slot map.
     pub(super) async fn refresh(self: &Arc<Self>) -> Result<(), StoreError> {
         let this = Arc::clone(self);
-        self.refreshing.run(self.latency.round_trips(3), || this.refresh_after_backoff()).await
+        self.refreshing
+            .run(self.latency.growing(Purpose::RoundTrips(3)), || this.refresh_after_backoff())
+            .await
     }
 
     /// Rebuilds the slot map, as soon as the last refresh is long enough ago.

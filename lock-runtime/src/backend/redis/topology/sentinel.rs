@@ -32,7 +32,7 @@ use crate::backend::redis::client::error;
 use crate::backend::redis::client::fan_out;
 use crate::backend::redis::client::pause::Pause;
 use crate::backend::redis::client::url::{self, SentinelSettings};
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::{authority, current_runtime, reply_timer, trust_advice};
 use crate::background::Throttle;
 use crate::store::StoreError;
@@ -105,7 +105,7 @@ impl Sentinels {
     async fn await_first_reports(&self) {
         let mut unheard = self.unheard.subscribe();
         let all_heard = async { _ = unheard.wait_for(BTreeSet::is_empty).await };
-        if reply_timer::timeout(self.latency.timeout() / 4, all_heard).await.is_err() {
+        if reply_timer::timeout(self.latency.limit(Purpose::Optional), all_heard).await.is_err() {
             self.unheard.send_modify(BTreeSet::clear);
         }
     }

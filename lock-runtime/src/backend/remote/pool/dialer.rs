@@ -20,7 +20,7 @@ use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::Progress;
 use crate::backend::remote::single_flight::SingleFlight;
@@ -130,22 +130,25 @@ impl<C: Connect> Dialer<C> {
     }
 
     /// See [`Pool::connection_within`](super::Pool::connection_within).
-    pub(super) async fn connection_for_renewal(self: &Arc<Self>, patience: Duration) -> Outcome<C> {
+    pub(super) async fn connection_for_renewal(
+        self: &Arc<Self>,
+        retry_after: Duration,
+    ) -> Outcome<C> {
         let latency = self.connector.latency();
-        let patience = latency.renewal_patience(patience);
+        let retry_after = latency.limit(Purpose::Renewal(retry_after));
         if let Some(connection) = self.usable() {
-            C::progress(&connection).suspect_after(patience);
+            C::progress(&connection).suspect_after(retry_after);
         }
         if let Some(connection) = self.healthy() {
             return Ok(connection);
         }
         let fallback = async {
-            sleep(patience.min(latency.timeout() / 4)).await;
+            sleep(retry_after.min(latency.limit(Purpose::Optional))).await;
             self.usable()
         };
         tokio::select! {
             biased;
-            replaced = self.replace(patience) => replaced.or_else(|error| self.usable().ok_or(error)),
+            replaced = self.replace(retry_after) => replaced.or_else(|error| self.usable().ok_or(error)),
             Some(connection) = fallback => Ok(connection),
         }
     }
@@ -179,10 +182,10 @@ impl<C: Connect> Dialer<C> {
         lock(&self.current).as_ref().map(|current| current.connection.clone())
     }
 
-    /// Joins the attempt in progress, or starts one. An attempt that is older than `max_age` is not joined: it may have
+    /// Joins the attempt in progress, or starts one. An attempt that is older than `retry_after` is not joined: it may have
     /// begun in an outage, and hang until a lease has expired, although the server is back.
-    async fn replace(self: &Arc<Self>, max_age: Duration) -> Outcome<C> {
-        if lock(&self.last_attempt).is_some_and(|since| now() - since > max_age) {
+    async fn replace(self: &Arc<Self>, retry_after: Duration) -> Outcome<C> {
+        if lock(&self.last_attempt).is_some_and(|since| now() - since > retry_after) {
             self.attempts.detach();
         }
         let latency = self.connector.latency();
@@ -190,7 +193,7 @@ impl<C: Connect> Dialer<C> {
         // The attempt first sleeps for the backoff and its jitter, which must not shorten its time.
         let limit =
             latency.scale(latency.timeout() * MAX_ROUND_TRIPS + RECONNECT_BACKOFF.delay(0) * 2);
-        let attempt = || Arc::clone(self).attempt(self.next_start(), max_age);
+        let attempt = || Arc::clone(self).attempt(self.next_start(), retry_after);
         if let Err(error) = self.attempts.run(limit, attempt).await {
             if let Some(current) = &mut *lock(&self.current) {
                 current.stays = C::should_move(&current.connection);
@@ -210,10 +213,14 @@ impl<C: Connect> Dialer<C> {
     }
 
     /// Connects at `start`. Ends early if a connection works by then, or if the server is silent.
-    async fn attempt(self: Arc<Self>, start: Instant, max_age: Duration) -> Result<(), StoreError> {
+    async fn attempt(
+        self: Arc<Self>,
+        start: Instant,
+        retry_after: Duration,
+    ) -> Result<(), StoreError> {
         sleep_until(start.into()).await;
         let timer = Arc::new(ReplyTimer::new(self.connector.latency()));
-        let mut opening = self.open(Arc::clone(&timer), max_age);
+        let mut opening = self.open(Arc::clone(&timer), retry_after);
         tokio::select! {
             biased;
             () = self.connected() => {
@@ -260,12 +267,12 @@ impl<C: Connect> Dialer<C> {
     fn open(
         self: &Arc<Self>,
         timer: Arc<ReplyTimer>,
-        max_age: Duration,
+        retry_after: Duration,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
         // Weak, because the dialer may come to own this future. A strong reference would keep both alive.
         let this = Arc::downgrade(self);
         let connector = Arc::clone(&self.connector);
-        let pause = self.suspect().zip(self.paused_until(max_age));
+        let pause = self.suspect().zip(self.paused_until(retry_after));
         Box::pin(patience::unlimited(async move {
             if let Some((suspect, until)) = pause {
                 let turn = timeout_at(until.into(), suspect.health.leaves(Health::Suspect));
@@ -294,9 +301,9 @@ impl<C: Connect> Dialer<C> {
     }
 
     /// Returns the earliest time at which a replacement for a suspect connection may be opened. No pause is longer than
-    /// a renewal's `max_age`.
-    fn paused_until(&self, max_age: Duration) -> Option<Instant> {
-        let pause = |timeouts: u32| max_age.min(self.connector.latency().timeout() * timeouts);
+    /// a renewal's `retry_after`.
+    fn paused_until(&self, retry_after: Duration) -> Option<Instant> {
+        let pause = |timeouts: u32| retry_after.min(self.connector.latency().timeout() * timeouts);
         let current = lock(&self.current);
         let Current { replaced_at, is_second_replacement, proving_since, .. } = current.as_ref()?;
         let kept =
@@ -320,7 +327,7 @@ impl<C: Connect> Dialer<C> {
             connection,
             replaced_at: self.suspect().map(|_| now()),
             is_second_replacement: before
-                .is_some_and(|at| now() - at < self.connector.latency().max_silence()),
+                .is_some_and(|at| now() - at < self.connector.latency().limit(Purpose::Silence)),
             proving_since: None,
             stays: false,
             _supervisor: AbortOnDropHandle::new(tokio::spawn(supervisor)),
@@ -336,7 +343,7 @@ impl<C: Connect> Dialer<C> {
         opening: BoxFuture<'static, Result<(), StoreError>>,
         timer: Arc<ReplyTimer>,
     ) {
-        let (this, limit) = (Arc::downgrade(self), self.connector.latency().connect_limit());
+        let (this, limit) = (Arc::downgrade(self), self.connector.latency().limits().connect);
         let go_on = async move {
             let outcome = tokio::select! {
                 biased;

@@ -22,7 +22,7 @@ use tokio::time::{sleep_until, timeout_at};
 
 use super::error::SendError;
 use crate::backend::remote::health::{Health, HealthCell};
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::stall::lost_time;
 use crate::clock::now;
 use crate::store::patience::{self, Event, OVERLOAD_TIMEOUTS};
@@ -227,7 +227,7 @@ impl Progress {
         }
         loop {
             if let Finding::SilentSince(silent) = self.check(sent, start, due)
-                && now() - silent >= self.latency.max_silence() + self.latency.allowance()
+                && now() - silent >= self.latency.limit(Purpose::Silence) + self.latency.allowance()
             {
                 self.health.give_up();
             }
@@ -271,7 +271,8 @@ impl Progress {
         let timeout = self.latency.timeout();
         // The limit is raised to avoid opening new connections to a slow server. If this connection has already been
         // replaced, as after a failover, a longer wait would only keep callers from using its replacement.
-        let limit = if self.health.is_replaced() { timeout } else { self.latency.limit() };
+        let limit =
+            if self.health.is_replaced() { timeout } else { self.latency.limit(Purpose::Reply) };
         let deadline = state.gap.extend(silent, limit, timeout, due);
         if deadline > now {
             return Finding::InTimeUntil(deadline);

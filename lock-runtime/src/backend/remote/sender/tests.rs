@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::*;
+use crate::backend::remote::latency::{Limits, Purpose};
 use crate::store::Claim;
 use crate::store::patience::{self, Event, Patience};
 use crate::store::send_report::SendReport;
@@ -58,7 +59,7 @@ impl<const IN_FLIGHT: usize> Transport for Echo<IN_FLIGHT> {
 }
 
 fn latency() -> Latency {
-    Latency::new("echo", TIMEOUT, TIMEOUT)
+    Latency::new("echo", Limits::new(TIMEOUT, TIMEOUT))
 }
 
 fn sender(delay: Duration) -> Sender<Echo> {
@@ -387,7 +388,7 @@ async fn measures_a_late_reply_after_its_caller_has_gone() {
     let (hasty, patient) = tokio::join!(sender.send(Lane::Other, 1), patient);
     assert_eq!((hasty.unwrap_err(), patient.unwrap().reply), (SendError::NoReply, 2));
     assert_eq!(
-        (sender.health(), sender.progress().latency.limit()),
+        (sender.health(), sender.progress().latency.limit(Purpose::Reply)),
         (Health::Healthy, TIMEOUT * 6)
     );
     assert_eq!(sender.send(Lane::Other, 3).await.unwrap().reply, 3);
@@ -407,7 +408,10 @@ async fn lets_each_caller_wait_for_its_own_limit() {
         now() - began
     });
     assert_eq!(join_all(waited).await, [1, 2, 5, 10].map(|count| TIMEOUT * count));
-    assert_eq!((sender.health(), sender.progress().latency.limit()), (Health::GivenUp, TIMEOUT));
+    assert_eq!(
+        (sender.health(), sender.progress().latency.limit(Purpose::Reply)),
+        (Health::GivenUp, TIMEOUT)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -486,7 +490,7 @@ async fn takes_no_unpolled_caller_for_a_slow_server() {
     assert!(parked.as_mut().now_or_never().is_none());
     sleep(TIMEOUT * 5).await;
     parked.await.unwrap();
-    assert_eq!(sender.progress().latency.limit(), TIMEOUT);
+    assert_eq!(sender.progress().latency.limit(Purpose::Reply), TIMEOUT);
 }
 
 /// Sends one request, and blocks the runtime for `length`, beginning `after` the request.
@@ -504,7 +508,10 @@ async fn notices_a_slow_server_wherever_the_runtime_stalls() {
     for after in (1..50).map(|step| TIMEOUT / 20 * step) {
         let sender = sender(TIMEOUT * 5 / 2);
         send_with_stall(&sender, after, TIMEOUT).await;
-        assert!(sender.progress().latency.limit() > TIMEOUT * 5 / 2, "stall after {after:?}");
+        assert!(
+            sender.progress().latency.limit(Purpose::Reply) > TIMEOUT * 5 / 2,
+            "stall after {after:?}"
+        );
     }
 }
 
@@ -514,8 +521,8 @@ async fn leaves_the_limit_alone_if_a_stall_hides_the_delay() {
         let sender = sender(TIMEOUT * 2);
         let latency = &sender.progress().latency;
         latency.record(earlier_delay);
-        let before = latency.limit();
+        let before = latency.limit(Purpose::Reply);
         send_with_stall(&sender, TIMEOUT / 2, TIMEOUT * 3).await;
-        assert_eq!(latency.limit(), before);
+        assert_eq!(latency.limit(Purpose::Reply), before);
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Limits};
 use crate::backend::remote::pool::{Connect, Pool};
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::{Lane, Progress, Sender, Transport};
@@ -163,7 +163,7 @@ pub(super) struct ScriptedStore {
 
 impl ScriptedStore {
     pub(super) fn new(server: &Arc<Server>) -> Self {
-        let latency = Latency::new("scripted", TIMEOUT, TIMEOUT * 10);
+        let latency = Latency::new("scripted", Limits::new(TIMEOUT, TIMEOUT * 10));
         let pool = Pool::new(Connector { server: server.clone(), latency });
         Self { server: server.clone(), pool }
     }

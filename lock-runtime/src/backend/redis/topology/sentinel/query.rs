@@ -11,7 +11,7 @@ use redis::{
 use super::known::Master;
 use crate::backend::redis::client::socket::{at_any_address, open_by_crate};
 use crate::backend::redis::client::tls_mismatch;
-use crate::backend::remote::latency::Latency;
+use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::reply_timer;
 use crate::clock::timed_out;
 
@@ -85,7 +85,7 @@ pub(super) async fn connect<T: Send + 'static>(
         };
         at_any_address(info.addr(), open).await
     };
-    tls_mismatch::explain(sentinel.addr(), latency.limit(), in_time(latency, connecting)).await
+    tls_mismatch::explain(sentinel.addr(), latency.limits(), in_time(latency, connecting)).await
 }
 
 /// Awaits a reply for the limit of the sentinels. A timeout becomes an error that `RedisError::is_timeout` recognises.
@@ -95,7 +95,7 @@ pub(super) async fn in_time<T: Send + 'static>(
 ) -> Result<T, RedisError> {
     let measured = latency.clone();
     let mut reply = Box::pin(async move { reply_timer::measure(&measured, reply).await });
-    if let Ok(reply) = reply_timer::timeout(latency.round_trips(1), &mut reply).await {
+    if let Ok(reply) = reply_timer::timeout(latency.growing(Purpose::Reply), &mut reply).await {
         return reply;
     }
     latency.keep_measuring(reply);
