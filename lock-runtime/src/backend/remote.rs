@@ -7,7 +7,8 @@
 //! | --- | --- |
 //! | [`pool`] | returns the connection of the current runtime, and replaces it when it is broken or suspect |
 //! | [`sender`] | queues the requests of one connection, batches them, and notices when the server is silent |
-//! | [`health`], [`latency`] | whether a connection gets replies; how late those of a server are |
+//! | [`health`] | decides when another connection is tried, and when this one is closed |
+//! | [`latency`] | measures how late a server replies, and has the time limit for each purpose |
 //! | [`single_flight`] | runs work that many callers need, such as connecting, once and in a task of its own |
 //! | [`reply_timer`] | limits the steps of connecting, where there is no sender yet |
 //! | [`stall`] | measures the time that our own runtime has lost, which no timeout counts |
@@ -30,8 +31,7 @@
 //! 3. **A timeout measures the server, not us.** In a burst, replies may lie unread while the runtime works through its
 //!    tasks. Counting that time would fail requests, and replace a healthy connection, just when the load is highest.
 //! 4. **A timeout raises a suspicion, and closes nothing.** The server may only be slow. The caller's
-//!    [`patience`](crate::store::patience) decides how long it waits, [`latency`] when another connection is tried, and
-//!    [`health`] when this one is closed.
+//!    [`patience`](crate::store::patience) decides how long it waits, and [`health`] what becomes of the connection.
 
 pub(crate) mod address;
 #[cfg(feature = "tls")]

@@ -12,7 +12,7 @@
 //! | grace | how much later the outage of a queued call begins, if the store is only silent |
 //!
 //! Whatever its patience, a caller waits for each reply until the connection counts as silent. That takes one timeout,
-//! or longer on a slow server; see `backend/remote/latency.rs`.
+//! or longer on a slow server; see `backend/remote/health.rs`.
 
 mod current;
 #[cfg(test)]

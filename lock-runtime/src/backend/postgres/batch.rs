@@ -21,7 +21,7 @@ use super::dialect::Dialect;
 use super::error::StatementError;
 use super::session::Session;
 use super::statement::{Statement, claimant};
-use crate::backend::remote::health::Health;
+use crate::backend::remote::health::{Event, Health};
 use crate::backend::remote::latency::Latency;
 use crate::backend::remote::sender::{Lane, Progress, Transport};
 use crate::key::Key;
@@ -191,7 +191,7 @@ impl Batcher {
         let execute = |statement| async move {
             let reply = self.session.execute(statement).await;
             if statements.len() > 1 && reply.is_ok() {
-                progress.record_partial_reply();
+                progress.note(Event::Replied(None));
             }
             reply
         };

@@ -1,19 +1,42 @@
-//! [`Health`]: whether a connection gets replies, and when it may be closed.
+//! [`HealthState`]: when another connection is tried, and when this one is closed.
+//!
+//! This reads no clock and does no I/O. The sender and the pool report [`Event`]s, and carry out the [`Action`]s.
 //!
 //! ```text
-//!          no reply within the limit           its replacement works, or the longest silence is over
-//! Healthy ---------------------------> Suspect -----------------------------------------------------> GivenUp
-//!         <---------------------------
-//!                   a reply
+//!          a reply is overdue             its replacement works, or it has been silent for ten timeouts
+//! Healthy --------------------> Suspect ---------------------------------------------------------------> GivenUp
+//!         <--------------------
+//!                a reply
 //! ```
 //!
-//! A timeout alone never closes a connection. On a slow server, it would be closed just before its reply, and so would
-//! each one after it. The sender finds the silence, the pool opens the replacement, and both report here.
+//! **A timeout alone never closes a connection.** On a slow server, it would be closed just before its reply, and so
+//! would each one after it.
+//!
+//! **A reply is overdue only if the whole connection is silent.** A fixed timeout for each request would fail the tail
+//! of every large burst, although the server works well. So when the timer of a request fires:
+//!
+//! 1. If any reply has arrived within the last timeout, the server is alive. A slow server gets its allowance instead.
+//! 2. If our own runtime was behind, the replies may only be unread, and the deadline is extended.
+//! 3. Otherwise, the connection becomes suspect.
 
-use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+#[cfg(test)]
+mod tests;
 
-use tokio::sync::watch;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::latency::{Limits, Purpose};
+use super::stall::Wakeup;
+
+/// How often one silence is extended for a busy runtime. Once is not enough, because a request and its reply pass
+/// several tasks, and each may have to wait. Without a bound, a busy process would never notice a dead server.
+const MAX_EXTENSIONS: u8 = 10;
+/// For how many timeouts a connection is kept if the two before it were given up in a row. The server is then probably
+/// slow in a way that a test write does not show, and one late reply has to get through.
+const KEEP_THIRD_CONNECTION: u32 = 4;
+/// For how many timeouts no further connection is opened while a new one makes its test write. It would probably wait
+/// for the same disk.
+const AWAIT_TEST_WRITE: u32 = 2;
 
 /// The state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,77 +48,303 @@ pub(crate) enum Health {
     GivenUp,
 }
 
-/// Keeps the [`Health`] of one connection, and announces each change.
-pub(crate) struct HealthCell {
-    state: watch::Sender<Health>,
-    is_replaced: AtomicBool,
-    on_change: Box<dyn Fn(Health) + Send + Sync>,
+/// What happens to a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Event {
+    /// A request has come while no other was under way.
+    Resumed,
+    /// A request has joined the send queue.
+    Queued,
+    /// A batch was sent. It has a number if replies come in any order.
+    Sent(Option<u64>),
+    /// That batch has its replies. Where they come in order, some of them are enough.
+    Replied(Option<u64>),
+    /// The timer of a request has fired, which has had no reply since `silent_since`.
+    TimerFired {
+        waiting: Waiting,
+        silent_since: Instant,
+        wakeup: Wakeup,
+        limits: Limits,
+    },
+    /// A renewal is about to be sent. The one before it was to be repeated if it had no reply after this time.
+    Renewing {
+        retry_after: Duration,
+    },
+    /// Another connection to the same server was given up.
+    OtherGivenUp,
+    /// This connection takes the place of a suspect one, which had [done the same](HealthState::took_over_at) then.
+    TookOver {
+        previous: Option<Instant>,
+    },
+    /// A replacement is open, and makes a write to show that it is better than this connection.
+    TestWriteBegan,
+    TestWriteEnded,
+    /// No replacement could be opened. With `stays`, it was wanted only because another connection was given up.
+    ReplacementFailed {
+        stays: bool,
+    },
+    /// A replacement would work, but can be opened only once this connection is closed, as in ZooKeeper.
+    ReplacementPossible,
+    /// New requests take another connection. Those in flight may still finish here. But as soon as one is overdue,
+    /// they fail, so that their callers try the other connection.
+    Replaced,
+    /// The sender's task has ended.
+    Ended,
 }
 
-impl HealthCell {
-    pub(super) fn new(on_change: impl Fn(Health) + Send + Sync + 'static) -> Self {
-        let state = watch::Sender::new(Health::Healthy);
-        Self { state, is_replaced: AtomicBool::new(false), on_change: Box::new(on_change) }
-    }
+/// What the code around a connection has to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Open a replacement, at [`HealthState::next_replacement`] at the earliest.
+    TryAnother,
+    /// Stop doing that, because the reply has come after all.
+    Keep,
+    /// Fail the requests, and reset the socket.
+    Close,
+    /// Fail the requests, without blaming the server.
+    FailRequests,
+}
 
-    pub(crate) fn get(&self) -> Health {
-        *self.state.borrow()
-    }
+/// What waits for a reply. That decides from when its silence counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Waiting {
+    /// A caller. It counts from the last reply.
+    Caller,
+    /// A caller whose request is in the send queue of its own runtime. It counts from the first batch after the last
+    /// reply: a busy runtime may be slow to send that, and the server cannot reply to what it has not received.
+    QueuedCaller,
+    /// A batch. One with a number ignores the replies to later batches, because the server may have dropped it.
+    Batch(Option<u64>),
+}
 
-    /// Waits until the connection is no longer in this state.
-    pub(crate) async fn leaves(&self, state: Health) {
-        let _ = self.state.subscribe().wait_for(|current| *current != state).await;
-    }
+/// All that is known about the replies of one connection.
+#[derive(Debug)]
+pub(super) struct HealthState {
+    usual: Limits,
+    health: Health,
+    gap: Gap,
+    /// What has made the connection suspect, and since when it has had no reply.
+    overdue: Option<(Waiting, Instant)>,
+    /// Where replies come in any order: the batches in flight by their numbers, each with the start of its silence.
+    batches: BTreeMap<u64, Instant>,
+    took_over_at: Option<Instant>,
+    is_third_in_a_row: bool,
+    test_write_since: Option<Instant>,
+    stays: bool,
+    is_replaced: bool,
+}
 
-    /// Records that a reply is overdue.
-    pub(crate) fn suspect(&self) {
-        self.change(Health::Healthy, Health::Suspect);
-        if self.is_replaced() {
-            self.give_up();
+/// The time since the last reply.
+#[derive(Debug)]
+struct Gap {
+    since: Instant,
+    first_send: Option<Instant>,
+    /// A recent request in the queue shows that a burst is still arriving.
+    last_queued: Instant,
+    may_be_stale: bool,
+    /// The deadline after the last extension.
+    extended_until: Instant,
+    extensions: u8,
+}
+
+impl HealthState {
+    pub(super) fn new(usual: Limits, now: Instant) -> Self {
+        Self {
+            usual,
+            health: Health::Healthy,
+            gap: Gap::begin(now),
+            overdue: None,
+            batches: BTreeMap::new(),
+            took_over_at: None,
+            is_third_in_a_row: false,
+            test_write_since: None,
+            stays: false,
+            is_replaced: false,
         }
     }
 
-    /// Records that new requests take another connection. Those in flight may still finish here. But as soon as one is
-    /// overdue, they fail, so that their callers try the other connection.
-    pub(super) fn replace(&self) {
-        self.is_replaced.store(true, Ordering::SeqCst);
-        self.give_up();
+    /// Applies an event, and returns what has to be done.
+    pub(super) fn handle(&mut self, event: Event, now: Instant) -> &'static [Action] {
+        let before = self.health;
+        match event {
+            Event::Resumed => self.gap.may_be_stale |= now - self.gap.since >= self.usual.timeout,
+            Event::Queued => self.gap.last_queued = now,
+            Event::Sent(number) => {
+                self.gap.first_send.get_or_insert(now);
+                self.batches.extend(number.map(|number| (number, now)));
+            }
+            Event::Replied(number) => self.on_reply(number, now),
+            Event::TimerFired { waiting, silent_since, wakeup, limits } => {
+                self.on_timer(waiting, silent_since, wakeup, limits);
+            }
+            // A lease may end sooner than a timeout. The previous renewal was sent a moment after its retry timer
+            // started, so slightly less than `retry_after` has passed since then, and nine tenths have to be enough.
+            Event::Renewing { retry_after } => {
+                if self.gap.first_send.is_some_and(|sent| now - sent >= retry_after / 10 * 9) {
+                    self.change(Health::Healthy, Health::Suspect);
+                }
+            }
+            Event::OtherGivenUp => self.change(Health::Healthy, Health::Suspect),
+            Event::TookOver { previous } => {
+                self.took_over_at = Some(now);
+                self.is_third_in_a_row =
+                    previous.is_some_and(|at| now - at < self.usual.of(Purpose::Silence));
+            }
+            Event::TestWriteBegan => self.test_write_since = Some(now),
+            Event::TestWriteEnded => self.test_write_since = None,
+            Event::ReplacementFailed { stays } => {
+                self.stays = stays;
+                self.gap.may_be_stale = false;
+            }
+            Event::ReplacementPossible => self.change(Health::Suspect, Health::GivenUp),
+            Event::Replaced => self.is_replaced = true,
+            Event::Ended => {
+                self.health = Health::GivenUp;
+                return &[Action::FailRequests];
+            }
+        }
+        if self.is_replaced {
+            self.change(Health::Suspect, Health::GivenUp);
+        }
+        match (before, self.health) {
+            (Health::Healthy, Health::Suspect) => &[Action::TryAnother],
+            (Health::Healthy, Health::GivenUp) => &[Action::TryAnother, Action::Close],
+            (Health::Suspect, Health::Healthy) => &[Action::Keep],
+            (Health::Suspect, Health::GivenUp) => &[Action::Close],
+            _ => &[],
+        }
     }
 
-    pub(super) fn is_replaced(&self) -> bool {
-        self.is_replaced.load(Ordering::SeqCst)
-    }
-
-    /// Gives the connection up if it is suspect.
-    pub(crate) fn give_up(&self) {
-        self.change(Health::Suspect, Health::GivenUp);
-    }
-
-    pub(super) fn record_reply(&self) {
+    fn on_reply(&mut self, number: Option<u64>, now: Instant) {
+        self.gap = Gap::begin(now);
+        if let Some(number) = number {
+            self.batches.remove(&number);
+            // A busy server may only now have come to the later batches.
+            self.batches.range_mut(number..).for_each(|(_, since)| *since = now);
+            if self.overdue_batch().is_some_and(|overdue| overdue < number) {
+                return;
+            }
+        }
+        self.overdue = None;
         self.change(Health::Suspect, Health::Healthy);
     }
 
-    /// Records that the sender's task has ended. The transport is not notified, because it would blame the server.
-    pub(super) fn record_end(&self) {
-        self.state.send_replace(Health::GivenUp);
+    fn on_timer(&mut self, waiting: Waiting, since: Instant, wakeup: Wakeup, limits: Limits) {
+        if self.deadline(since, limits) > wakeup.at
+            || self.gap.extend(since, wakeup, limits.timeout)
+        {
+            return;
+        }
+        // An overdue batch is never overwritten, because its number says which reply ends the silence.
+        if self.overdue_batch().is_none() {
+            let earliest = self.overdue.map_or(since, |(_, earlier)| earlier.min(since));
+            self.overdue = Some((waiting, earliest));
+        }
+        self.change(Health::Healthy, Health::Suspect);
+        // Only a batch can tell. A caller may be on another runtime, while that of the connection is merely blocked.
+        if matches!(waiting, Waiting::Batch(_))
+            && wakeup.at - since >= limits.of(Purpose::Silence) + limits.allowance
+        {
+            self.health = Health::GivenUp;
+        }
     }
 
-    fn change(&self, from: Health, to: Health) {
-        let change = |state: &mut Health| {
-            let applies = *state == from;
-            if applies {
-                *state = to;
-            }
-            applies
-        };
-        if self.get() == from && self.state.send_if_modified(change) {
-            (self.on_change)(to);
+    fn change(&mut self, from: Health, to: Health) {
+        if self.health == from {
+            self.health = to;
         }
+    }
+
+    fn overdue_batch(&self) -> Option<u64> {
+        let Some((Waiting::Batch(number), _)) = self.overdue else { return None };
+        number
+    }
+
+    pub(super) fn health(&self) -> Health {
+        self.health
+    }
+
+    /// Returns from when the silence counts for a request that `began` then.
+    pub(super) fn silent_since(&self, waiting: Waiting, began: Instant, now: Instant) -> Instant {
+        began.max(match (waiting, self.overdue) {
+            (Waiting::Batch(Some(number)), _) => {
+                self.batches.get(&number).copied().unwrap_or(began)
+            }
+            (Waiting::QueuedCaller, None) => self.gap.first_send.unwrap_or(now),
+            // A request that waits behind an overdue batch is never sent, and would otherwise count no silence.
+            (Waiting::QueuedCaller, Some(_)) | (_, None) => self.gap.since,
+            (_, Some((_, since))) => since,
+        })
+    }
+
+    /// Returns when a reply is overdue.
+    pub(super) fn deadline(&self, silent_since: Instant, limits: Limits) -> Instant {
+        // A slow server gets more time so that we open no new connections to it. If this one has already been replaced,
+        // as after a failover, a longer wait would only keep callers from using its replacement.
+        let limit = if self.is_replaced { limits.timeout } else { limits.reply };
+        self.gap.extended_until.max(silent_since + limit)
+    }
+
+    /// Returns the earliest time at which a replacement may be opened; `None`: at once. A renewal cannot afford a
+    /// pause that is longer than its `retry_after`.
+    pub(super) fn next_replacement(&self, retry_after: Duration) -> Option<Instant> {
+        let pause = |timeouts: u32| retry_after.min(self.usual.timeout * timeouts);
+        let kept_since = self.took_over_at.filter(|_| self.is_third_in_a_row);
+        let kept_until = kept_since.map(|since| since + pause(KEEP_THIRD_CONNECTION));
+        kept_until.max(self.test_write_since.map(|since| since + pause(AWAIT_TEST_WRITE)))
+    }
+
+    /// Whether new requests may take this connection. If another one to its server was given up, it `should_move`. It
+    /// still serves if no replacement can be had, as on a full server.
+    pub(super) fn takes_requests(&self, should_move: bool) -> bool {
+        self.health == Health::Healthy && (self.stays || !should_move)
+    }
+
+    /// Returns when this connection replaced a suspect one; `None` if its predecessor was not suspect.
+    pub(super) fn took_over_at(&self) -> Option<Instant> {
+        self.took_over_at
+    }
+
+    pub(super) fn awaits_test_write(&self) -> bool {
+        self.test_write_since.is_some()
+    }
+
+    pub(super) fn last_reply(&self) -> Instant {
+        self.gap.since
+    }
+
+    /// Whether a load balancer may have dropped the connection while it was idle, so that a caller should try a new
+    /// one. Once a replacement has failed too, that would only keep the caller beyond its `wait`.
+    pub(super) fn may_be_stale(&self) -> bool {
+        self.gap.may_be_stale
     }
 }
 
-impl fmt::Debug for HealthCell {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.get().fmt(f)
+impl Gap {
+    fn begin(since: Instant) -> Self {
+        Self {
+            since,
+            first_send: None,
+            last_queued: since,
+            may_be_stale: false,
+            extended_until: since,
+            extensions: 0,
+        }
+    }
+
+    /// Extends a deadline that has passed if our own runtime is to blame, and returns whether it has.
+    fn extend(&mut self, silent_since: Instant, wakeup: Wakeup, timeout: Duration) -> bool {
+        // A backlog explains the whole silence only while a burst is still arriving. Otherwise, a process that always
+        // has one would use up all extensions before it notices a dead server.
+        let is_in_burst = wakeup.at - self.last_queued < timeout / 4;
+        let since = if is_in_burst { silent_since } else { wakeup.due };
+        let lost = wakeup.lost_time(since, timeout / 10);
+        if lost.is_zero() || self.extensions == MAX_EXTENSIONS {
+            return false;
+        }
+        // The reader gets as much time again as the runtime was behind.
+        self.extended_until = wakeup.at + lost.min(timeout);
+        self.extensions += 1;
+        true
     }
 }

@@ -5,7 +5,7 @@
 //! the time that was lost.
 //!
 //! It times a single operation, mainly connecting. The requests on an open connection share another detector of a
-//! silent server, in `sender/progress.rs`, which costs less for each request, and for which any reply on the connection
+//! silent server, in `health.rs`, which costs less for each request, and for which any reply on the connection
 //! is a sign of life.
 
 use std::sync::Mutex;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::latency::{Latency, Purpose, TimeLimit};
-use super::stall::lost_time;
+use super::stall::Wakeup;
 use crate::sync::lock;
 
 /// Into how many intervals the limit is divided. A single sleep would miss a stall that ends before the deadline.
@@ -152,7 +152,8 @@ impl ReplyTimer {
                 None => began + interval,
             };
             sleep_until(due).await;
-            let lost = lost_time(began.into(), due.into(), interval / 2).min(extension_left);
+            let wakeup = Wakeup::now(due.into());
+            let lost = wakeup.lost_time(began.into(), interval / 2).min(extension_left);
             let Some(wait) = &mut *lock(&self.wait) else { continue };
             wait.checked = Instant::now();
             wait.since += lost;

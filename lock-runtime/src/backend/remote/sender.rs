@@ -13,8 +13,8 @@
 //! - **A request that is dropped in the queue is never sent.** The exceptions are a release, without which the lock
 //!   would stay held until its ttl is over, and a small record. A request that was sent runs to its end, even if its
 //!   caller has gone. Once the connection [is closed](Transport::is_closed), all queued requests fail unsent.
-//! - **A request times out only when the whole connection is silent**; see [`progress`]. While other replies arrive,
-//!   the server is only busy, and the request may wait for
+//! - **A request times out only when the whole connection is silent**; see [`health`](super::health). While other replies
+//!   arrive, the server is only busy, and the request may wait for
 //!   [`OVERLOAD_TIMEOUTS`](crate::store::patience::OVERLOAD_TIMEOUTS) timeouts. Where replies come in any order, that
 //!   holds only until the request is sent; see [`Transport::REPLIES_IN_ORDER`].
 
@@ -28,6 +28,7 @@ mod tests;
 
 use std::fmt;
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -42,10 +43,9 @@ pub(crate) use self::lane::Lane;
 pub(crate) use self::lane::MAX_SMALL;
 use self::lane::{RecordAccess, Track};
 pub(crate) use self::progress::Progress;
-use self::progress::SilenceStart;
 use self::queue::{EntryId, Queue};
 use self::task::SenderTask;
-use super::health::{Health, HealthCell};
+use super::health::{Event, Health, Waiting};
 use super::latency::Latency;
 use crate::clock::now;
 use crate::store::BoxFuture;
@@ -131,6 +131,8 @@ pub(crate) struct Sender<T: Transport> {
 struct SenderInner<T: Transport> {
     transport: T,
     progress: Arc<Progress>,
+    /// Numbers the batches, where replies come in any order.
+    sent_batches: AtomicU64,
     state: Mutex<SenderState<T>>,
     /// Notified when the task has work.
     wake: Notify,
@@ -166,14 +168,15 @@ impl<T: Transport> Sender<T> {
         let (wake, backpressure) = (Notify::new(), Backpressure::default());
         let inner = Arc::new_cyclic(|inner: &Weak<SenderInner<T>>| {
             let inner = Weak::clone(inner);
-            let health = HealthCell::new(move |health| {
+            let on_change = move |health| {
                 if let Some(inner) = inner.upgrade() {
                     inner.transport.health_changed(health);
                 }
-            });
+            };
             SenderInner {
                 transport,
-                progress: Arc::new(Progress::new(latency, health)),
+                progress: Arc::new(Progress::new(latency, on_change)),
+                sent_batches: AtomicU64::new(0),
                 state,
                 wake,
                 backpressure,
@@ -188,7 +191,7 @@ impl<T: Transport> Sender<T> {
     }
 
     pub(crate) fn health(&self) -> Health {
-        self.inner.progress.health.get()
+        self.inner.progress.health()
     }
 
     /// Sends a request in its lane, and returns its reply.
@@ -206,11 +209,10 @@ impl<T: Transport> Sender<T> {
             }
             Admitted::Queued(queued, reply) => {
                 let at = now();
-                self.inner.progress.record_queued(at);
+                self.inner.progress.note_at(Event::Queued, at);
                 // On the sender's runtime, a batch that is not sent yet only means that we are busy. A caller on
                 // another runtime cannot wait for the send: the sender's runtime may be blocked for good.
-                let start =
-                    if is_local { SilenceStart::FirstSend } else { SilenceStart::LastReply };
+                let waiting = if is_local { Waiting::QueuedCaller } else { Waiting::Caller };
                 let progress = &self.inner.progress;
                 let due = at + progress.latency.timeout();
                 // Each queued request has a timer, because its batch may not leave before the caller has to give up.
@@ -218,7 +220,7 @@ impl<T: Transport> Sender<T> {
                 // take turns, so that is hard to predict here.
                 //
                 // Boxed, so that the timer does not enlarge the future of every request.
-                let reply = Box::pin(progress.await_reply((at, due), start, reply)).await;
+                let reply = Box::pin(progress.await_reply((at, due), waiting, reply)).await;
                 let reply = reply.map_err(|error| queued.fail(error))?;
                 // The request has left the queue, so the drop need not lock it and search.
                 queued.entry = None;
@@ -272,7 +274,7 @@ impl<T: Transport> SenderInner<T> {
         if is_alone {
             let at = now();
             // Also for a request that has to take the queue, or it would not be repeated if the connection is stale.
-            self.progress.resume(at);
+            self.progress.note_at(Event::Resumed, at);
             // Going directly saves two task switches, which are a large part of a lone call to a nearby server.
             //
             // The timer of a direct request belongs to its caller's runtime. If another runtime ended, the sender's
@@ -309,7 +311,7 @@ impl<T: Transport> SenderInner<T> {
     fn update_backpressure(&self, state: &SenderState<T>) {
         let limit = (T::IN_FLIGHT + 1) * T::BATCH;
         self.backpressure
-            .set(state.queue.records() >= limit && self.progress.health.get() != Health::GivenUp);
+            .set(state.queue.records() >= limit && self.progress.health() != Health::GivenUp);
     }
 
     /// Returns the future that sends a batch and awaits its replies, until the connection is given up.
@@ -320,13 +322,15 @@ impl<T: Transport> SenderInner<T> {
             // and let a later one pass it, such as the one with the release of an acquire in this batch.
             let replies =
                 std::pin::pin!(unconstrained(inner.transport.send(batch, &inner.progress)));
-            let SenderInner { progress, transport, .. } = &*inner;
-            let start = progress.record_send(at, T::REPLIES_IN_ORDER);
-            let (replies, delay) = progress.await_batch(at, start, replies).await?;
+            let SenderInner { progress, transport, sent_batches, .. } = &*inner;
+            let number =
+                (!T::REPLIES_IN_ORDER).then(|| sent_batches.fetch_add(1, Ordering::Relaxed));
+            progress.note_at(Event::Sent(number), at);
+            let (replies, delay) = progress.await_batch(at, number, replies).await?;
             if replies.iter().any(|reply| transport.is_from_server(reply)) {
                 progress.latency.record_reply(at, delay);
             }
-            progress.record_reply(start);
+            progress.note(Event::Replied(number));
             Ok(replies)
         })
     }
@@ -348,7 +352,7 @@ impl<T: Transport> DirectRequest<'_, T> {
     async fn replies(&mut self) -> Result<Vec<T::Reply>, SendError> {
         let progress = &*self.inner.progress;
         let needs_timer =
-            || progress.health.get() == Health::Suspect || !progress.latency.allowance().is_zero();
+            || progress.health() == Health::Suspect || !progress.latency.allowance().is_zero();
         let while_healthy = poll_fn(|cx| match self.poll(cx) {
             Poll::Pending if needs_timer() => Poll::Ready(None),
             polled => polled.map(Some),
@@ -357,8 +361,7 @@ impl<T: Transport> DirectRequest<'_, T> {
             return replies;
         }
         let times = (self.at, now());
-        Box::pin(progress.await_reply(times, SilenceStart::LastReply, poll_fn(|cx| self.poll(cx))))
-            .await?
+        Box::pin(progress.await_reply(times, Waiting::Caller, poll_fn(|cx| self.poll(cx)))).await?
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<T::Reply>, SendError>> {

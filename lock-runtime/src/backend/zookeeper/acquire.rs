@@ -241,7 +241,7 @@ impl QueuedEntry for QueuedNode<'_> {
             biased;
             watched = self.watch_blockers(ahead.blockers) => watched,
             // A suspect connection may be kept for a third of the ttl. The next poll finds an outage sooner.
-            () = connection.progress().health.leaves(Health::Healthy) => Ok(()),
+            () = connection.progress().leaves(Health::Healthy) => Ok(()),
         }
     }
 }

@@ -279,7 +279,7 @@ impl Connector {
     async fn wait_while_alive(&self) {
         let latest = lock(&self.latest).clone();
         if let Some((progress, stop)) = latest {
-            stop.run_until_cancelled(progress.health.leaves(Health::Healthy)).await;
+            stop.run_until_cancelled(progress.leaves(Health::Healthy)).await;
         }
     }
 

@@ -23,7 +23,7 @@ use super::connector::{Connector, RECONNECT_BACKOFF};
 use super::error::Found;
 use super::socket::{MARGIN, Ticket};
 use crate::backend::remote::current_runtime;
-use crate::backend::remote::health::Health;
+use crate::backend::remote::health::{Event, Health};
 use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::sender::Lane;
 use crate::backend::sessions::session::Session;
@@ -74,11 +74,11 @@ impl ReconnectingClient {
         self.in_time(async {
             loop {
                 let connection = self.open_connection().await?;
-                let (health, stop) = (&connection.progress().health, &connection.socket.stop);
-                if health.get() != Health::Suspect {
+                let (progress, stop) = (connection.progress(), &connection.socket.stop);
+                if progress.health() != Health::Suspect {
                     return Some(connection);
                 }
-                Box::pin(stop.run_until_cancelled(health.leaves(Health::Suspect))).await;
+                Box::pin(stop.run_until_cancelled(progress.leaves(Health::Suspect))).await;
             }
         })
         .await
@@ -96,7 +96,7 @@ impl ReconnectingClient {
         let retry_after =
             self.latency.limit(Purpose::Renewal(retry_after)).max(self.latency.timeout());
         let current = Arc::clone(self.connection.borrow().progress());
-        current.suspect_after(retry_after);
+        current.note(Event::Renewing { retry_after });
         self.in_time(self.open_connection()).await
     }
 
@@ -185,17 +185,17 @@ async fn reconnect(
 /// so unlike in a pool, its replacement cannot be opened alongside it.
 async fn supervise(connector: &Connector, connection: &Connection) {
     let Connection { socket, logins, .. } = connection;
-    let health = &connection.progress().health;
-    while health.get() != Health::GivenUp {
+    let progress = connection.progress();
+    while progress.health() != Health::GivenUp {
         let silence = socket.silence.renewed();
         tokio::select! {
-            () = health.leaves(Health::Healthy) => {}
-            () = silence.moved() => health.suspect(),
+            () = progress.leaves(Health::Healthy) => {}
+            () = silence.moved() => progress.note(Event::OtherGivenUp),
         }
         tokio::select! {
             biased;
-            () = health.leaves(Health::Suspect) => {}
-            () = connector.await_working_server(&socket.ticket, logins) => health.give_up(),
+            () = progress.leaves(Health::Suspect) => {}
+            () = connector.await_working_server(&socket.ticket, logins) => progress.note(Event::ReplacementPossible),
         }
     }
 }

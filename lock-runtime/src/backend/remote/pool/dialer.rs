@@ -1,4 +1,5 @@
 //! [`Dialer`]: opens the connection of one runtime, and replaces it when it is broken or suspect.
+//! [`HealthState`] decides when that is.
 //!
 //! If a reply is overdue, on the open connection or in an attempt to connect, there are two possible causes, which need
 //! opposite cures:
@@ -19,14 +20,14 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::remote::health::Health;
+use crate::backend::remote::health::{Event, Health, HealthState};
 use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::Progress;
 use crate::backend::remote::single_flight::SingleFlight;
 use crate::backoff::Backoff;
 use crate::clock::now;
-use crate::store::patience::{self, Event};
+use crate::store::patience;
 use crate::store::{BoxFuture, StoreError};
 use crate::sync::lock;
 
@@ -37,12 +38,6 @@ const RECONNECT_BACKOFF: Backoff =
 /// For how many round trips callers wait for an attempt in total. Each step of connecting restarts the timer, so the
 /// timer alone would not bound the wait.
 const MAX_ROUND_TRIPS: u32 = 10;
-/// For how many timeouts a connection is kept if the two before it were given up in a row. The server is then probably
-/// slow in a way that [`Connect::prove`] does not show, and one late reply has to get through.
-const KEEP_REPLACEMENT: u32 = 4;
-/// For how many timeouts no further connection is opened while a new one makes its write. It would probably wait for
-/// the same disk.
-const AWAIT_PROOF: u32 = 2;
 
 /// Connects to one server.
 pub(crate) trait Connect: fmt::Debug + Send + Sync + 'static {
@@ -89,14 +84,6 @@ pub(super) struct Dialer<C: Connect> {
 #[derive(Debug)]
 struct Current<C: Connect> {
     connection: C::Connection,
-    /// When it replaced a suspect connection; `None` if its predecessor was not suspect.
-    replaced_at: Option<Instant>,
-    /// Whether that connection had just replaced a suspect one itself.
-    is_second_replacement: bool,
-    /// When its replacement began the [test write](Connect::prove); `None` once that write has ended.
-    proving_since: Option<Instant>,
-    /// Set when it [should move](Connect::should_move), but no other connection can be had, as on a full server.
-    stays: bool,
     _supervisor: AbortOnDropHandle<()>,
 }
 
@@ -137,7 +124,7 @@ impl<C: Connect> Dialer<C> {
         let latency = self.connector.latency();
         let retry_after = latency.limit(Purpose::Renewal(retry_after));
         if let Some(connection) = self.usable() {
-            C::progress(&connection).suspect_after(retry_after);
+            C::progress(&connection).note(Event::Renewing { retry_after });
         }
         if let Some(connection) = self.healthy() {
             return Ok(connection);
@@ -161,21 +148,19 @@ impl<C: Connect> Dialer<C> {
     /// Returns the progress of the current connection, if that is suspect.
     pub(super) fn suspect(&self) -> Option<Arc<Progress>> {
         let progress = Arc::clone(C::progress(&self.usable()?));
-        (progress.health.get() == Health::Suspect).then_some(progress)
+        (progress.health() == Health::Suspect).then_some(progress)
     }
 
     pub(super) fn healthy(&self) -> Option<C::Connection> {
-        let (connection, stays) =
-            lock(&self.current).as_ref().map(|it| (it.connection.clone(), it.stays))?;
-        let is_healthy = C::progress(&connection).health.get() == Health::Healthy
-            && C::is_usable(&connection)
-            && (stays || !C::should_move(&connection));
+        let connection = self.last().filter(C::is_usable)?;
+        let should_move = C::should_move(&connection);
+        let is_healthy = C::progress(&connection).read(|state| state.takes_requests(should_move));
         is_healthy.then_some(connection)
     }
 
     /// Returns the current connection if it may still get replies.
     fn usable(&self) -> Option<C::Connection> {
-        self.last().filter(|it| C::progress(it).health.get() != Health::GivenUp && C::is_usable(it))
+        self.last().filter(|it| C::progress(it).health() != Health::GivenUp && C::is_usable(it))
     }
 
     fn last(&self) -> Option<C::Connection> {
@@ -189,14 +174,15 @@ impl<C: Connect> Dialer<C> {
             self.attempts.detach();
         }
         let latency = self.connector.latency();
-        patience::note(Event::Slow(latency.allowance()));
+        patience::note(patience::Event::Slow(latency.allowance()));
         // The attempt first sleeps for the backoff and its jitter, which must not shorten its time.
         let limit =
             latency.scale(latency.timeout() * MAX_ROUND_TRIPS + RECONNECT_BACKOFF.delay(0) * 2);
         let attempt = || Arc::clone(self).attempt(self.next_start(), retry_after);
         if let Err(error) = self.attempts.run(limit, attempt).await {
-            if let Some(current) = &mut *lock(&self.current) {
-                current.stays = C::should_move(&current.connection);
+            if let Some(current) = self.last() {
+                let stays = C::should_move(&current);
+                C::progress(&current).note(Event::ReplacementFailed { stays });
             }
             return self.healthy().ok_or(error);
         }
@@ -225,7 +211,7 @@ impl<C: Connect> Dialer<C> {
             biased;
             () = self.connected() => {
                 // A write that is cut off would have to be cancelled, which takes further connections.
-                if lock(&self.current).as_ref().is_some_and(|current| current.proving_since.is_some()) {
+                if self.last().is_some_and(|it| C::progress(&it).read(HealthState::awaits_test_write)) {
                     self.keep_overdue(opening, timer);
                 }
                 Ok(())
@@ -252,7 +238,7 @@ impl<C: Connect> Dialer<C> {
             }
             let decided = async {
                 match suspect {
-                    Some(suspect) => suspect.health.leaves(Health::Suspect).await,
+                    Some(suspect) => suspect.leaves(Health::Suspect).await,
                     None => pending().await,
                 }
             };
@@ -272,10 +258,11 @@ impl<C: Connect> Dialer<C> {
         // Weak, because the dialer may come to own this future. A strong reference would keep both alive.
         let this = Arc::downgrade(self);
         let connector = Arc::clone(&self.connector);
-        let pause = self.suspect().zip(self.paused_until(retry_after));
+        let suspect = self.suspect();
+        let next = suspect.as_ref().and_then(|it| it.read(|it| it.next_replacement(retry_after)));
         Box::pin(patience::unlimited(async move {
-            if let Some((suspect, until)) = pause {
-                let turn = timeout_at(until.into(), suspect.health.leaves(Health::Suspect));
+            if let Some((suspect, until)) = suspect.zip(next.filter(|next| *next > now())) {
+                let turn = timeout_at(until.into(), suspect.leaves(Health::Suspect));
                 let _ = timer.step("the server has not replied on the open connection", turn).await;
                 if this.upgrade().is_none_or(|this| this.healthy().is_some()) {
                     return Ok(());
@@ -284,14 +271,14 @@ impl<C: Connect> Dialer<C> {
             let connection = connector.connect(&timer).await?;
             if let Some(suspect) = this.upgrade().and_then(|this| this.suspect()) {
                 let began = now();
-                Self::set_proving(&this, Some(began));
+                suspect.note(Event::TestWriteBegan);
                 C::prove(&connection).await;
-                Self::set_proving(&this, None);
+                suspect.note(Event::TestWriteEnded);
                 if !C::is_usable(&connection) {
                     return Err(StoreError::no_connection());
                 }
                 // After a slow write, the overdue reply may be just as slow, or even wait for the same flush.
-                let _ = timeout(now() - began, suspect.health.leaves(Health::Suspect)).await;
+                let _ = timeout(now() - began, suspect.leaves(Health::Suspect)).await;
             }
             if let Some(this) = this.upgrade().filter(|this| this.healthy().is_none()) {
                 this.adopt(connection);
@@ -300,38 +287,14 @@ impl<C: Connect> Dialer<C> {
         }))
     }
 
-    /// Returns the earliest time at which a replacement for a suspect connection may be opened. No pause is longer than
-    /// a renewal's `retry_after`.
-    fn paused_until(&self, retry_after: Duration) -> Option<Instant> {
-        let pause = |timeouts: u32| retry_after.min(self.connector.latency().timeout() * timeouts);
-        let current = lock(&self.current);
-        let Current { replaced_at, is_second_replacement, proving_since, .. } = current.as_ref()?;
-        let kept =
-            replaced_at.filter(|_| *is_second_replacement).map(|at| at + pause(KEEP_REPLACEMENT));
-        kept.max(proving_since.map(|since| since + pause(AWAIT_PROOF)))
-            .filter(|until| *until > now())
-    }
-
-    fn set_proving(this: &Weak<Self>, since: Option<Instant>) {
-        if let Some(this) = this.upgrade()
-            && let Some(current) = &mut *lock(&this.current)
-        {
-            current.proving_since = since;
-        }
-    }
-
     fn adopt(self: &Arc<Self>, connection: C::Connection) {
         let supervisor = supervise(Arc::downgrade(self), Arc::clone(C::progress(&connection)));
-        let before = lock(&self.current).as_ref().and_then(|current| current.replaced_at);
-        let current = Current {
-            connection,
-            replaced_at: self.suspect().map(|_| now()),
-            is_second_replacement: before
-                .is_some_and(|at| now() - at < self.connector.latency().limit(Purpose::Silence)),
-            proving_since: None,
-            stays: false,
-            _supervisor: AbortOnDropHandle::new(tokio::spawn(supervisor)),
-        };
+        if let Some(suspect) = self.suspect() {
+            let previous = suspect.read(HealthState::took_over_at);
+            C::progress(&connection).note(Event::TookOver { previous });
+        }
+        let current =
+            Current { connection, _supervisor: AbortOnDropHandle::new(tokio::spawn(supervisor)) };
         let _dropped_unlocked = lock(&self.current).replace(current);
         self.connected.notify_waiters();
     }
@@ -364,27 +327,25 @@ impl<C: Connect> Dialer<C> {
 
 impl<C: Connect> Drop for Current<C> {
     fn drop(&mut self) {
-        C::progress(&self.connection).health.replace();
+        C::progress(&self.connection).note(Event::Replaced);
     }
 }
 
 /// Tries to replace a connection whenever it is suspect. The callers that wait for their replies on it do not ask the
 /// pool, so they would sit out their whole patience although another server works.
 async fn supervise<C: Connect>(dialer: Weak<Dialer<C>>, progress: Arc<Progress>) {
-    let health = &progress.health;
-    while health.get() != Health::GivenUp {
-        health.leaves(Health::Healthy).await;
+    while progress.health() != Health::GivenUp {
+        progress.leaves(Health::Healthy).await;
         let mut failures = 0;
-        while health.get() == Health::Suspect {
+        while progress.health() == Health::Suspect {
             let Some(dialer) = dialer.upgrade() else { return };
             let next = now() + RECONNECT_BACKOFF.jittered(failures);
             // No warning, because the requests that wait report the outage if it lasts.
             if let Err(error) = dialer.replace(Duration::MAX).await {
                 tracing::debug!(%error, "a connection without replies was not replaced");
-                progress.record_failed_replacement();
             }
             failures += 1;
-            let _ = timeout_at(next.into(), health.leaves(Health::Suspect)).await;
+            let _ = timeout_at(next.into(), progress.leaves(Health::Suspect)).await;
         }
     }
 }

@@ -1,81 +1,34 @@
-//! [`Progress`]: finds out that a connection is silent, and decides which callers go on waiting.
+//! [`Progress`]: the timers of one connection, around the [`HealthState`] that makes the decisions.
 //!
-//! A fixed timeout for each request would fail the tail of every large burst, although the server works well. So a
-//! request whose timer fires looks at the connection:
-//!
-//! 1. If any reply has arrived within the server's [limit](Latency::limit), the server is alive.
-//! 2. If our own runtime was behind, the replies may only be unread, and the deadline is extended.
-//! 3. Otherwise, the connection becomes [suspect](Health::Suspect).
-//!
-//! A caller then waits for as long as its [`patience`] lasts, in [`Progress::await_reply`]. Its batch waits until the
+//! A caller waits for as long as its [`patience`] lasts, in [`Progress::await_reply`]. Its batch waits until the
 //! connection is given up, in [`Progress::await_batch`], so that a late reply is measured even if the caller has gone.
 //!
-//! This detector serves all requests of an open connection, and does little until a timer fires. A single operation
-//! such as connecting has no other replies to go by, and uses a
+//! A single operation such as connecting has no other replies to go by, and uses a
 //! [`ReplyTimer`](crate::backend::remote::reply_timer::ReplyTimer) instead.
 
-use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout_at};
 
 use super::error::SendError;
-use crate::backend::remote::health::{Health, HealthCell};
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::stall::lost_time;
+use crate::backend::remote::health::{Action, Event, Health, HealthState, Waiting};
+use crate::backend::remote::latency::Latency;
+use crate::backend::remote::stall::Wakeup;
 use crate::clock::now;
-use crate::store::patience::{self, Event, OVERLOAD_TIMEOUTS};
+use crate::store::patience::{self, OVERLOAD_TIMEOUTS};
 use crate::sync::lock;
 
-/// How often one silence is extended for a busy runtime. Once is not enough, because a request and its reply pass
-/// several tasks, and each may have to wait. Without a bound, a busy process would never notice a dead server.
-const MAX_EXTENSIONS: u8 = 10;
-
-/// From when a request counts the silence of its connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SilenceStart {
-    /// From the last reply.
-    LastReply,
-    /// From the first batch after the last reply. A busy runtime may be slow to send it, and the server cannot reply to
-    /// what it has not received.
-    FirstSend,
-    /// From the last reply to a batch before the one with this number. A server that replies in any order may have
-    /// dropped this batch, while it serves the later ones.
-    EarlierBatch(u64),
-}
-
 /// The replies of one connection.
-#[derive(Debug)]
 pub(crate) struct Progress {
-    pub(crate) health: HealthCell,
     pub(crate) latency: Latency,
-    state: Mutex<ProgressState>,
-}
-
-#[derive(Debug)]
-struct ProgressState {
-    gap: Gap,
-    /// The silence that has made the connection suspect: how it is counted, and when it began.
-    overdue: Option<(SilenceStart, Instant)>,
-    /// Where replies come in any order: the batches in flight by their numbers, each with the start of its silence.
-    batches: BTreeMap<u64, Instant>,
-}
-
-/// The time since the last reply.
-#[derive(Debug)]
-struct Gap {
-    since: Instant,
-    /// When the first batch after the last reply was sent.
-    first_send: Option<Instant>,
-    /// When a request with a timer of its own last joined the queue. A recent one shows that a burst is still arriving.
-    last_queued: Instant,
-    /// Whether the gap began with a timeout or more without requests, and no new connection has failed since. See
-    /// [`SendError::Stale`].
-    may_be_stale: bool,
-    /// The deadline after the last extension.
-    extended_until: Instant,
-    extensions: u8,
+    state: Mutex<HealthState>,
+    /// Wakes the callers, and the task that opens a replacement.
+    changed: Notify,
+    /// Tells the backend, which owns the socket.
+    on_change: Box<dyn Fn(Health) + Send + Sync>,
 }
 
 /// What a request finds when its timer fires.
@@ -85,78 +38,62 @@ enum Finding {
 }
 
 impl Progress {
-    pub(super) fn new(latency: Latency, health: HealthCell) -> Self {
-        let state = ProgressState { gap: Gap::begin(), overdue: None, batches: BTreeMap::new() };
-        Self { health, latency, state: Mutex::new(state) }
+    pub(super) fn new(
+        latency: Latency,
+        on_change: impl Fn(Health) + Send + Sync + 'static,
+    ) -> Self {
+        let state = Mutex::new(HealthState::new(latency.limits(), now()));
+        Self { latency, state, changed: Notify::new(), on_change: Box::new(on_change) }
     }
 
-    /// Makes the connection suspect before its usual limit, if a request has had no reply for about the `patience` of a
-    /// renewal; see [`Latency::renewal_patience`].
-    pub(crate) fn suspect_after(&self, patience: Duration) {
-        let first_send = lock(&self.state).gap.first_send;
-        // The previous renewal was sent a moment after its retry timer started. When the retry gets here, slightly less
-        // than `patience` has passed since that send, so nine tenths have to be enough.
-        if first_send.is_some_and(|sent| now() - sent >= patience / 10 * 9) {
-            self.health.suspect();
-        }
+    pub(crate) fn health(&self) -> Health {
+        self.read(HealthState::health)
     }
 
-    /// Records the reply to a part of a batch, where replies come in order.
-    pub(crate) fn record_partial_reply(&self) {
-        self.record_reply(SilenceStart::LastReply);
+    pub(in crate::backend::remote) fn read<T>(&self, read: impl FnOnce(&HealthState) -> T) -> T {
+        read(&lock(&self.state))
     }
 
-    /// Records a request on an idle connection.
-    pub(super) fn resume(&self, at: Instant) {
-        let gap = &mut lock(&self.state).gap;
-        gap.may_be_stale |= at - gap.since >= self.latency.timeout();
-    }
-
-    /// Records that an attempt to replace this connection has failed, so the idle time does not explain its silence.
-    /// Otherwise, a call whose `wait` is over would go on to try a new connection itself.
-    pub(in crate::backend::remote) fn record_failed_replacement(&self) {
-        lock(&self.state).gap.may_be_stale = false;
-    }
-
-    pub(super) fn record_queued(&self, at: Instant) {
-        lock(&self.state).gap.last_queued = at;
-    }
-
-    /// Records a batch, and returns how its silence is counted.
-    pub(super) fn record_send(&self, at: Instant, replies_in_order: bool) -> SilenceStart {
-        let mut state = lock(&self.state);
-        state.gap.first_send.get_or_insert(at);
-        if replies_in_order {
-            return SilenceStart::LastReply;
-        }
-        let number = state.batches.last_key_value().map_or(0, |(last, _)| last + 1);
-        state.batches.insert(number, at);
-        SilenceStart::EarlierBatch(number)
-    }
-
-    /// Records the reply to the batch for which [`record_send`](Self::record_send) has returned `start`.
-    pub(super) fn record_reply(&self, start: SilenceStart) {
-        let mut state = lock(&self.state);
-        state.gap = Gap::begin();
-        if let SilenceStart::EarlierBatch(number) = start {
-            state.batches.remove(&number);
-            // A busy server may only now have come to the later batches.
-            state.batches.range_mut(number..).for_each(|(_, since)| *since = now());
-            if matches!(state.overdue, Some((SilenceStart::EarlierBatch(overdue), _)) if overdue < number)
-            {
+    /// Waits until the connection is no longer in this state.
+    pub(crate) async fn leaves(&self, health: Health) {
+        loop {
+            // This comes before the check, so that a change right after it is not missed.
+            let changed = self.changed.notified();
+            if self.health() != health {
                 return;
             }
+            changed.await;
         }
-        state.overdue = None;
-        drop(state);
-        self.health.record_reply();
+    }
+
+    /// Records an event that happens now, and acts on it.
+    pub(crate) fn note(&self, event: Event) {
+        self.note_at(event, now());
+    }
+
+    pub(super) fn note_at(&self, event: Event, at: Instant) {
+        let actions = lock(&self.state).handle(event, at);
+        self.carry_out(actions);
+    }
+
+    /// Call this outside the mutex, because it runs code of the backend.
+    fn carry_out(&self, actions: &[Action]) {
+        for action in actions {
+            self.changed.notify_waiters();
+            match action {
+                Action::TryAnother => (self.on_change)(Health::Suspect),
+                Action::Keep => (self.on_change)(Health::Healthy),
+                Action::Close => (self.on_change)(Health::GivenUp),
+                Action::FailRequests => {}
+            }
+        }
     }
 
     /// Awaits the reply for a caller whose request began at `since`. `due` is when to look at the connection first.
     pub(super) async fn await_reply<F: Future + Unpin>(
         &self,
         (since, mut due): (Instant, Instant),
-        start: SilenceStart,
+        waiting: Waiting,
         mut reply: F,
     ) -> Result<F::Output, SendError> {
         if let Ok(reply) = timeout_at(due.into(), &mut reply).await {
@@ -165,12 +102,12 @@ impl Progress {
         let limit = self.latency.timeout() * OVERLOAD_TIMEOUTS;
         let mut in_time_until = due;
         loop {
-            let patience = patience::note(Event::Slow(self.latency.allowance()));
-            let finding = self.check(since, start, due);
+            let patience = patience::note(patience::Event::Slow(self.latency.allowance()));
+            let finding = self.check(waiting, since, due);
             if let Finding::SilentSince(silent) = finding {
-                patience::note(Event::Silent(silent));
+                patience::note(patience::Event::Silent(silent));
             }
-            let health = self.health.get();
+            let health = self.health();
             due = match finding {
                 _ if health == Health::GivenUp => return Err(SendError::GivenUp),
                 // Keep the deadline even if a quick reply on another connection has lowered the limit meanwhile. This
@@ -183,7 +120,7 @@ impl Progress {
                 Finding::SilentSince(silent) => {
                     let deadline = patience.reply_deadline(silent);
                     if deadline <= now() {
-                        patience::note(Event::Failed(silent));
+                        patience::note(patience::Event::Failed(silent));
                         return Err(self.explain(silent));
                     }
                     deadline
@@ -204,7 +141,7 @@ impl Progress {
     pub(super) async fn await_batch<F: Future + Unpin>(
         &self,
         sent: Instant,
-        start: SilenceStart,
+        number: Option<u64>,
         mut replies: F,
     ) -> Result<(F::Output, Duration), SendError> {
         let timeout = self.latency.timeout();
@@ -212,7 +149,8 @@ impl Progress {
         // that was blocked would blame the server.
         let step = timeout / 10;
         let counted = |checked: Instant, due: Instant| {
-            if lost_time(checked, due, step).is_zero() { now() - checked } else { Duration::ZERO }
+            let lost = Wakeup::now(due).lost_time(checked, step);
+            if lost.is_zero() { now() - checked } else { Duration::ZERO }
         };
         let (mut checked, mut due, mut delay) = (sent, sent, Duration::ZERO);
         while due < sent + timeout {
@@ -226,12 +164,8 @@ impl Progress {
             (checked, delay) = (now(), delay.max(counted(sent, due)));
         }
         loop {
-            if let Finding::SilentSince(silent) = self.check(sent, start, due)
-                && now() - silent >= self.latency.limit(Purpose::Silence) + self.latency.allowance()
-            {
-                self.health.give_up();
-            }
-            let health = self.health.get();
+            self.check(Waiting::Batch(number), sent, due);
+            let health = self.health();
             if health == Health::GivenUp {
                 return Err(SendError::GivenUp);
             }
@@ -249,91 +183,40 @@ impl Progress {
         tokio::select! {
             biased;
             reply = reply => Some(reply),
-            () = self.health.leaves(health) => None,
+            () = self.leaves(health) => None,
             () = sleep_until(due.into()) => None,
         }
     }
 
-    /// Looks at the connection for a request that began at `since`, and whose timer was set to `due`. Makes the
-    /// connection suspect if it is silent.
-    fn check(&self, since: Instant, start: SilenceStart, due: Instant) -> Finding {
+    /// Reports the timer of a request that `began` then.
+    fn check(&self, waiting: Waiting, began: Instant, due: Instant) -> Finding {
+        let (wakeup, limits) = (Wakeup::now(due), self.latency.limits());
         let mut state = lock(&self.state);
-        let now = now();
-        let silent = since.max(match (start, state.overdue) {
-            (SilenceStart::EarlierBatch(number), _) => {
-                state.batches.get(&number).copied().unwrap_or(since)
-            }
-            // A request that waits behind an overdue batch is never sent, and would otherwise count no silence.
-            (SilenceStart::FirstSend, Some(_)) | (SilenceStart::LastReply, None) => state.gap.since,
-            (SilenceStart::LastReply, Some((_, silent))) => silent,
-            (SilenceStart::FirstSend, None) => state.gap.first_send.unwrap_or(now),
-        });
-        let timeout = self.latency.timeout();
-        // The limit is raised to avoid opening new connections to a slow server. If this connection has already been
-        // replaced, as after a failover, a longer wait would only keep callers from using its replacement.
-        let limit =
-            if self.health.is_replaced() { timeout } else { self.latency.limit(Purpose::Reply) };
-        let deadline = state.gap.extend(silent, limit, timeout, due);
-        if deadline > now {
-            return Finding::InTimeUntil(deadline);
-        }
-        // An overdue batch is never overwritten here, because `record_reply` needs its number to know which reply ends
-        // the silence.
-        if !matches!(state.overdue, Some((SilenceStart::EarlierBatch(_), _))) {
-            let earliest = state.overdue.map_or(silent, |(_, earlier)| earlier.min(silent));
-            state.overdue = Some((start, earliest));
-        }
-        // Outside the mutex, because this runs code of the backend.
+        let silent_since = state.silent_since(waiting, began, wakeup.at);
+        let event = Event::TimerFired { waiting, silent_since, wakeup, limits };
+        let actions = state.handle(event, wakeup.at);
+        let deadline = state.deadline(silent_since, limits);
         drop(state);
-        self.health.suspect();
-        Finding::SilentSince(silent)
+        self.carry_out(actions);
+        if deadline > wakeup.at {
+            Finding::InTimeUntil(deadline)
+        } else {
+            Finding::SilentSince(silent_since)
+        }
     }
 
     /// Returns the error for a request that has had no reply since `silent`.
     fn explain(&self, silent: Instant) -> SendError {
-        match &lock(&self.state).gap {
-            gap if gap.since > silent => SendError::Dropped,
-            gap if gap.may_be_stale => SendError::Stale,
+        match lock(&self.state) {
+            state if state.last_reply() > silent => SendError::Dropped,
+            state if state.may_be_stale() => SendError::Stale,
             _ => SendError::NoReply,
         }
     }
 }
 
-impl Gap {
-    fn begin() -> Self {
-        let since = now();
-        Self {
-            since,
-            first_send: None,
-            last_queued: since,
-            may_be_stale: false,
-            extended_until: since,
-            extensions: 0,
-        }
-    }
-
-    /// Returns the deadline of a request that has had no reply since `silent`, and whose timer was set to `due`. If it
-    /// has passed and our runtime is to blame, it is extended.
-    fn extend(
-        &mut self,
-        silent: Instant,
-        limit: Duration,
-        timeout: Duration,
-        due: Instant,
-    ) -> Instant {
-        let (now, deadline) = (now(), self.extended_until.max(silent + limit));
-        if deadline > now || self.extensions == MAX_EXTENSIONS {
-            return deadline;
-        }
-        // A backlog explains the whole silence only while a burst is still arriving. Otherwise, a process that always
-        // has one would use up all extensions before it notices a dead server.
-        let is_in_burst = now - self.last_queued < timeout / 4;
-        let lost = lost_time(if is_in_burst { silent } else { due }, due, timeout / 10);
-        if lost.is_zero() {
-            return deadline;
-        }
-        // The reader gets as much time again as the runtime was behind.
-        (self.extended_until, self.extensions) = (now + lost.min(timeout), self.extensions + 1);
-        self.extended_until
+impl fmt::Debug for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.health().fmt(f)
     }
 }

@@ -11,6 +11,7 @@ use tokio::task::yield_now;
 
 use super::lane::Track;
 use super::{Caller, PendingBatch, SendError, SenderInner, Sent, Transport};
+use crate::backend::remote::health::Event;
 use crate::clock::now;
 use crate::sync::lock;
 
@@ -147,7 +148,7 @@ impl<T: Transport> Drop for SenderTask<T> {
             tracing::error!("the sender of a connection has panicked; the connection is replaced");
         }
         if !is_expected {
-            self.0.progress.health.record_end();
+            self.0.progress.note(Event::Ended);
             self.0.transport.ended();
         }
     }

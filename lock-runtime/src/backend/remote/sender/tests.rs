@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::*;
 use crate::backend::remote::latency::{Limits, Purpose};
 use crate::store::Claim;
-use crate::store::patience::{self, Event, Patience};
+use crate::store::patience::{self, Patience};
 use crate::store::send_report::SendReport;
 use crate::token::Token;
 
@@ -276,12 +276,12 @@ async fn refuses_only_the_lane_that_is_full() {
 
 #[tokio::test(start_paused = true)]
 async fn counts_no_silence_before_a_batch_is_sent() {
-    let (progress, began) = (Progress::new(latency(), HealthCell::new(drop)), now());
+    let (progress, began) = (Progress::new(latency(), drop), now());
     let queued =
-        progress.await_reply((began, began), SilenceStart::FirstSend, std::future::pending::<()>());
+        progress.await_reply((began, began), Waiting::QueuedCaller, std::future::pending::<()>());
     let send_late = async {
         sleep(SLOW * 4).await;
-        progress.record_send(now(), true);
+        progress.note(Event::Sent(None));
     };
     assert_eq!(tokio::join!(queued, send_late).0, Err(SendError::NoReply));
     assert_eq!(now() - began, SLOW * 4 + TIMEOUT);
@@ -444,7 +444,8 @@ async fn start_of_outage(sender: &Sender<Echo>, is_served: bool) -> Duration {
         if is_served {
             claim.note_reply();
         }
-        patience::note(Event::Failed(now())).outage_end(now()) - (began + claim.max_outage)
+        patience::note(patience::Event::Failed(now())).outage_end(now())
+            - (began + claim.max_outage)
     };
     patience::scope(call(None), poll).await
 }
@@ -462,7 +463,7 @@ async fn counts_the_silence_before_a_connection_is_given_up() {
     let sender = sender(SILENT);
     let give_up = async {
         sleep(TIMEOUT * 6).await;
-        sender.progress().health.give_up();
+        sender.progress().note(Event::ReplacementPossible);
     };
     // The first poll goes directly, and the second waits in the send queue.
     let poll = || start_of_outage(&sender, false);
@@ -478,7 +479,7 @@ async fn counts_no_silence_before_a_poll_that_was_served() {
 async fn waits_only_one_timeout_on_a_replaced_connection() {
     let (sender, began) = (sender(SILENT), now());
     sender.progress().latency.record(TIMEOUT * 3);
-    sender.progress().health.replace();
+    sender.progress().note(Event::Replaced);
     let error = sender.send(Lane::Other, 1).await.unwrap_err();
     assert_eq!((error, now() - began), (SendError::GivenUp, TIMEOUT));
 }
