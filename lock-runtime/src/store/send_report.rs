@@ -39,13 +39,6 @@ impl SendReport {
         self.submitted.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns how many requests have been sent, or may still be sent.
-    #[cfg(feature = "redis")]
-    pub(crate) fn sent_or_queued(&self) -> u64 {
-        let withdrawn = self.withdrawn.load(Ordering::Relaxed);
-        self.submitted.load(Ordering::Relaxed).saturating_sub(withdrawn)
-    }
-
     /// Returns the flag of the claim's connection. A store without a sender has none.
     pub(crate) fn backpressure(&self) -> Option<&Backpressure> {
         self.backpressure.get()

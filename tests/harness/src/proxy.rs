@@ -163,6 +163,15 @@ impl Proxy {
         self.order(Order::Cut);
     }
 
+    /// Returns when the bytes that have reached the proxy so far are delivered, as far as the modes allow.
+    ///
+    /// # Panics
+    ///
+    /// If the proxy's thread has panicked.
+    pub fn flush(&self) {
+        self.order(Order::Flush);
+    }
+
     /// Drops all further bytes of the open connections without closing them, as a balancer does that has
     /// forgotten them. New connections pass.
     ///

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::{panic, thread};
 
-use harness::Mode;
+use harness::{Mode, Proxy};
 use lock_runtime::LockManager;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
@@ -117,6 +117,10 @@ impl Case {
             report.send(poll.await.transpose().unwrap().is_none()).unwrap();
             pending::<()>().await;
         });
-        runtime.block_on(was_under_way).unwrap()
+        let was_under_way = runtime.block_on(was_under_way).unwrap();
+        // An acquire that stayed in a proxy until both releases of its clean-up have passed would keep its lock for a
+        // ttl. That is a known limit of Redis (see `release_after`), and no effect of the runtime's end.
+        relay.proxies().for_each(Proxy::flush);
+        was_under_way
     }
 }

@@ -59,7 +59,6 @@ use super::keys::{Keys, key_error};
 use super::reply::NodeEpoch;
 use super::topology::monitor::Monitor;
 use super::topology::router::Router;
-use super::unanswered::RepeatedReleases;
 use crate::background::Throttle;
 use crate::key::Key;
 use crate::store::internals::StoreInternals;
@@ -82,7 +81,6 @@ pub(super) struct QueueStore {
     monitor: Monitor,
     failed_probes: Throttle,
     pending: Arc<PendingAcquires>,
-    repeated: RepeatedReleases<Release>,
     contention: Contention,
     shard_probe: ShardProbe,
     /// Whether a push message can prove a grant. Otherwise the waiter confirms it with a poll.
@@ -110,7 +108,6 @@ impl QueueStore {
         // cluster, nodes forward messages to each other, so a message may come from a master that has been replaced.
         let trusts_messages = is_asynchronous && !router.is_cluster();
         Self {
-            repeated: RepeatedReleases::new(&name),
             name,
             router,
             monitor: Monitor::default(),
@@ -217,7 +214,7 @@ impl Store for QueueStore {
         Box::pin(async {
             // No lock is at risk yet, and the first probe reports a failure that lasts.
             let check = self.monitor.check(&self.router, drop);
-            tokio::join!(self.router.follow(), check, self.repeat_releases());
+            tokio::join!(self.router.follow(), check);
         })
     }
 

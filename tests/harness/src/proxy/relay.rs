@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::{select, try_join};
 
 use super::Mode;
@@ -35,6 +35,7 @@ pub(super) type Request = (Order, mpsc::Sender<()>);
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Order {
     Cut,
+    Flush,
     Forget,
     Refuse,
     Accept,
@@ -75,6 +76,7 @@ pub(super) async fn serve(
                 let Some((order, done)) = request else { return Ok(()) };
                 match order {
                     Order::Cut => relays.shutdown().await,
+                    Order::Flush => flush().await,
                     Order::Forget => forget.send_replace(()),
                     Order::Refuse => listener = None,
                     Order::Accept if listener.is_some() => {}
@@ -88,6 +90,14 @@ pub(super) async fn serve(
             }
             Some(_) = relays.join_next() => {}
         }
+    }
+}
+
+/// Lets the relays run, which share this thread. At the first yield, the runtime finds the sockets that have bytes. At
+/// the second, their relays read, and at the third, they have written.
+async fn flush() {
+    for _ in 0..3 {
+        yield_now().await;
     }
 }
 

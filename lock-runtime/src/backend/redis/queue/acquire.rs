@@ -130,10 +130,6 @@ impl QueueStore {
             if !matches!(reply, Acquisition::Granted { contended: false, .. }) {
                 self.contention.note(claim.key.as_str());
             }
-            // The manager does not release a token that was turned away, although an earlier poll may still run.
-            if matches!(reply, Acquisition::Busy { .. } | Acquisition::NotALock { .. }) {
-                self.repeated.add_if_unsettled(claim.token, || claim.abandon());
-            }
             let queued = match reply {
                 Acquisition::Granted { fence, contended, .. } => {
                     // Even the last waiter counts as contended. Its release then runs the script, which also removes
@@ -180,17 +176,8 @@ impl QueueStore {
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
         loop {
-            let sent_before = claim.internals.send_report.sent_or_queued();
             match self.poll_once(claim, waiter, expects_grant).await {
-                Err(error) if claim.outlasts_failure(&error).await => {
-                    // The release may use another connection, so the server could execute this failed poll after it.
-                    // Check that it was sent, because a disconnect also fails polls that never left the client.
-                    if error.may_have_run()
-                        && claim.internals.send_report.sent_or_queued() > sent_before
-                    {
-                        self.repeated.note_unsettled(claim.token);
-                    }
-                }
+                Err(error) if claim.outlasts_failure(&error).await => {}
                 polled => return polled,
             }
         }

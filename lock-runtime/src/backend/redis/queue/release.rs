@@ -62,18 +62,7 @@ impl QueueStore {
             connection.read(&script.call(&connection, Lane::Release, call).await?.reply, owned)
         };
         let release_on = |connection| self.router.send(key, connection, request);
-        let note = || self.repeated.note_unsettled(release.token);
-        // After an error, the token stays unsettled until the manager's next try.
-        let owned =
-            release_after(unanswered, || self.router.connection(key), release_on, note).await?;
-        self.repeated.add_if_unsettled(release.token, || release.clone());
-        Ok(owned)
-    }
-
-    /// Repeats the releases that may have overtaken their acquire. Runs on the manager's own thread, until it ends.
-    pub(super) async fn repeat_releases(&self) {
-        let send = |release: Release| async move { self.release_by_script(None, &release).await };
-        self.repeated.run(send).await;
+        release_after(unanswered, || self.router.connection(key), release_on).await
     }
 
     /// Returns the arguments of `lua/release.lua`, or of `lua/group/release.lua`.

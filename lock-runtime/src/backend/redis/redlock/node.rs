@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::eligibility::{Identity, LastServer, Voters};
 use super::error;
 use super::missed::MissedReleases;
-use super::pending::{Attempt, ReleaseOrder, VoteRequest};
+use super::pending::{Attempt, ReleaseOrder};
 use super::quorum::quorum;
 use crate::backend::redis::client::checks::{self, Role};
 use crate::backend::redis::client::config::Config;
@@ -29,7 +29,7 @@ use crate::backend::redis::inspect::{self, Content};
 use crate::backend::redis::keys;
 use crate::backend::redis::leases::{self, RenewReply};
 use crate::backend::redis::reply::{Acquisition, owned};
-use crate::backend::redis::unanswered::{RepeatedReleases, release_after};
+use crate::backend::redis::unanswered::release_after;
 use crate::backend::remote::latency::Purpose;
 use crate::backend::remote::sender::Lane;
 use crate::backend::remote::silence::Silence;
@@ -146,7 +146,6 @@ pub(super) struct Node {
     /// The server process that replied last.
     last: Mutex<Option<LastServer>>,
     missed: MissedReleases,
-    pub(super) repeated: RepeatedReleases<Arc<ReleaseOrder>>,
     pub(super) silence: Silence,
     failures: Throttle,
 }
@@ -160,7 +159,6 @@ impl Node {
             config.new_latency(&name),
         ));
         Self {
-            repeated: RepeatedReleases::new(&name),
             name,
             pool,
             identities: PerConnection::default(),
@@ -293,13 +291,8 @@ impl Node {
             .inspect(|sent| attempt.note_sent(sent.at))
             .inspect_err(|error| self.warn(error))
             .and_then(|sent| connection.read(&sent.reply, Acquisition::read));
-        if reply.as_ref().is_err_and(StoreError::may_have_run) && !report.is_all_withdrawn() {
-            // If the round reaches a majority without this vote, it forgets this connection. The release may then use
-            // another one, and overtake this acquire.
-            if attempt.take_need_for_repetitions(index) {
-                self.repeated.note_unsettled(attempt.token);
-            }
-        } else {
+        // If the server may still run the request, its connection stays registered, so that the release can follow it.
+        if !reply.as_ref().is_err_and(StoreError::may_have_run) || report.is_all_withdrawn() {
             attempt.replied(index);
         }
         Ok((reply?, connection))
@@ -353,52 +346,37 @@ impl Node {
         Ok(inspect::keys(&self.pool.connection().await?, &prefix, is_lock).await?.locks)
     }
 
-    /// Releases the lock on this server. `unanswered` is an acquire or a refill that the release must not overtake: see
-    /// [`release_after`].
+    /// Releases the lock on this server. `unanswered` is the connection of an acquire or a refill that the release must
+    /// not overtake: see [`release_after`].
     pub(super) async fn release(
         self: Arc<Self>,
         order: Arc<ReleaseOrder>,
-        unanswered: Option<VoteRequest>,
+        unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let released = self.send_release(&order, unanswered).await;
-        match &released {
-            Ok(_) => self.repeated.add_if_unsettled(order.release.token, || order),
-            // The server may be down for longer than the repetitions last. So `missed` keeps trying until it is back,
-            // and the repetitions begin only then.
-            Err(error) if !error.is_refused() => self.missed.add(order),
-            Err(_) => {}
+        if released.as_ref().is_err_and(|error| !error.is_refused()) {
+            self.missed.add(order);
         }
         released.inspect_err(|error| self.warn(error))
     }
 
-    /// Repeats the releases that have failed on this server, or may have overtaken their acquire. Runs on the manager's
-    /// own thread, until it ends.
+    /// Repeats the releases that have failed on this server. Runs on the manager's own thread, until it ends.
     pub(super) async fn repeat_releases(self: Arc<Self>) {
         let node = &self;
         let send = |order: Arc<ReleaseOrder>| async move {
             let released = async { release(node.pool.connection().await?, &order).await };
-            released
-                .await
-                .inspect(|_| node.repeated.add_if_unsettled(order.release.token, || order))
-                .inspect_err(|error| node.warn(error))
+            released.await.inspect_err(|error| node.warn(error))
         };
-        tokio::join!(self.missed.repeat(send), self.repeated.run(send));
+        self.missed.repeat(send).await;
     }
 
     async fn send_release(
         &self,
         order: &ReleaseOrder,
-        unanswered: Option<VoteRequest>,
+        unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, order);
-        let connection = unanswered.as_ref().map(VoteRequest::connection);
-        // Whether the request was sent is known only after its connection has failed, so the check is in the closure.
-        let note = || {
-            if unanswered.is_some_and(|request| request.take_need_for_repetitions()) {
-                self.repeated.note_unsettled(order.release.token);
-            }
-        };
-        let released = release_after(connection, || self.pool.connection(), request, note);
+        let released = release_after(unanswered, || self.pool.connection(), request);
         let error = match released.await {
             Err(error) if error.is_disconnected() || error.is(&Cause::Stale) => error,
             released => return released,

@@ -7,7 +7,7 @@
 //!
 //! The queue protocol has a registry of its own, with one connection for each token, and with its push messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -32,43 +32,10 @@ pub(super) struct ReleaseOrder {
     pub(super) channel: String,
 }
 
-/// A request that may leave a vote on its server. The release must run after it, or the vote stays for a whole ttl.
-#[derive(Debug, Clone)]
-pub(super) enum VoteRequest {
-    /// An acquire for the server at index `node`. It may still be in the connection's queue.
-    Acquire {
-        connection: Connection,
-        attempt: Arc<Attempt>,
-        node: usize,
-    },
-    Refill(Connection),
-}
-
-impl VoteRequest {
-    pub(super) fn connection(&self) -> Connection {
-        let (Self::Acquire { connection, .. } | Self::Refill(connection)) = self;
-        connection.clone()
-    }
-
-    /// Returns whether the caller has to arrange repetitions: see [`Attempt::take_need_for_repetitions`].
-    pub(super) fn take_need_for_repetitions(&self) -> bool {
-        match self {
-            Self::Acquire { attempt, node, .. } => attempt.take_need_for_repetitions(*node),
-            // `Refill::fill` has already marked the token as unsettled if the refill may still run.
-            Self::Refill(_) => false,
-        }
-    }
-}
-
 impl PendingAttempts {
     /// Registers the attempt of a claim, before its first request.
     pub(super) fn begin(&self, claim: &Claim, nodes: usize) -> Arc<Attempt> {
-        let requests = Requests {
-            sent: None,
-            unanswered: vec![None; nodes],
-            repeated: BTreeSet::new(),
-            released: None,
-        };
+        let requests = Requests { sent: None, unanswered: vec![None; nodes], released: None };
         let attempt = Arc::new(Attempt {
             keys: Keys::of(&claim.key),
             token: claim.token,
@@ -82,23 +49,19 @@ impl PendingAttempts {
         attempt
     }
 
-    /// Marks an attempt as released, so that it makes no more requests. Returns one entry per server: the request that
-    /// has no reply yet, or `None`.
+    /// Marks an attempt as released, so that it makes no more requests. Returns one entry per server: the connection of
+    /// the request that has no reply yet, or `None`.
     pub(super) fn release(
         &self,
         order: &Arc<ReleaseOrder>,
         nodes: usize,
-    ) -> Vec<Option<VoteRequest>> {
+    ) -> Vec<Option<Connection>> {
         let Some(attempt) = lock(&self.0).remove(&order.release.token) else {
             return vec![None; nodes];
         };
         let mut requests = lock(&attempt.requests);
         requests.released = Some(Arc::clone(order));
-        let take_request = |node: usize| {
-            let connection = requests.unanswered[node].take()?;
-            Some(VoteRequest::Acquire { connection, attempt: Arc::clone(&attempt), node })
-        };
-        (0..nodes).map(take_request).collect()
+        requests.unanswered.iter_mut().map(Option::take).collect()
     }
 
     /// Ends an attempt if all its requests were dropped before they were sent, and returns whether they were.
@@ -133,8 +96,6 @@ struct Requests {
     sent: Option<Instant>,
     /// For each server, the connection of the request, while its reply is missing.
     unanswered: Vec<Option<Connection>>,
-    /// The servers for which repetitions of the release have been arranged.
-    repeated: BTreeSet<usize>,
     /// How the lock was released, once it was.
     released: Option<Arc<ReleaseOrder>>,
 }
@@ -157,14 +118,6 @@ impl Attempt {
         used.peek().is_some() && used.all(SendReport::is_all_withdrawn)
     }
 
-    /// Call this when the request to a server has had no reply. On `true`, the caller has to arrange repetitions.
-    ///
-    /// A request that was never sent needs none. If it was sent, only the first caller gets `true`: a broken connection
-    /// fails both the acquire and the release behind it, and each would start its own series of repetitions.
-    pub(super) fn take_need_for_repetitions(&self, node: usize) -> bool {
-        !self.send_reports[node].is_all_withdrawn() && lock(&self.requests).repeated.insert(node)
-    }
-
     /// Records when a request that has its reply was sent.
     pub(super) fn note_sent(&self, at: Instant) {
         let sent = &mut lock(&self.requests).sent;
@@ -184,26 +137,5 @@ impl Attempt {
     /// Returns the release of the lock, if there has been one.
     pub(super) fn released(&self) -> Option<Arc<ReleaseOrder>> {
         lock(&self.requests).released.clone()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::backpressure::Backpressure;
-
-    #[test]
-    fn reports_need_for_repetitions_once_per_sent_vote() {
-        let second = Duration::from_secs(1);
-        let claim = Claim::new("k".into(), Token::random().unwrap(), second, None, second);
-        let attempt = PendingAttempts::default().begin(&claim, 3);
-        for report in &attempt.send_reports {
-            report.note_submitted(&Backpressure::default());
-        }
-        attempt.send_reports[2].note_withdrawn();
-
-        let take_needs = || [0, 1, 2].map(|node| attempt.take_need_for_repetitions(node));
-        assert_eq!(take_needs(), [true, true, false]);
-        assert_eq!(take_needs(), [false; 3]);
     }
 }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use super::node::{self, Nodes};
-use super::pending::{ReleaseOrder, VoteRequest};
+use super::pending::ReleaseOrder;
 use crate::backoff::Backoff;
 use crate::key::Key;
 use crate::store::Owned;
@@ -128,18 +128,11 @@ impl Refill {
             match node::refill(&connection, &self.key, self.token, left).await {
                 Ok(Owned::No) => continue,
                 Ok(_) => {}
-                Err(error) => {
-                    node.warn(&error);
-                    if error.may_have_run() {
-                        // If the refill runs after the release, its vote stays until a repetition removes it.
-                        node.repeated.note_unsettled(self.token);
-                    }
-                }
+                Err(error) => node.warn(&error),
             }
             // The release may have reached the server first, on another connection. The vote would then stay for a ttl.
             if let Some(order) = self.release() {
-                let _ =
-                    Arc::clone(node).release(order, Some(VoteRequest::Refill(connection))).await;
+                let _ = Arc::clone(node).release(order, Some(connection)).await;
             }
             return;
         }
