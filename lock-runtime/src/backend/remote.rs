@@ -15,7 +15,6 @@
 //! | [`silence`] | lets all connections to a server know that one of them has found it silent |
 //! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
 //! | `in_flight` | notices that an acquire has ended without a reply; for Redis and PostgreSQL |
-//! | `repeater` | repeats the release of such an acquire in the background |
 //! | [`fallback`] | tries the addresses of a name, or the hosts of PostgreSQL, in order, without waiting out a silent one |
 //! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
 //! | `port_probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
@@ -48,8 +47,6 @@ pub(crate) mod pem;
 pub(crate) mod pool;
 #[cfg(any(feature = "redis", feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod port_probe;
-#[cfg(any(feature = "redis", feature = "postgres"))]
-pub(crate) mod repeater;
 pub(crate) mod reply_timer;
 pub(crate) mod sender;
 pub(crate) mod silence;

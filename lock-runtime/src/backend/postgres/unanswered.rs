@@ -12,9 +12,12 @@
 //! connections.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -24,7 +27,7 @@ use super::connector::Connector;
 use super::release::release_on;
 use crate::backend::remote::in_flight::InFlight;
 use crate::backend::remote::pool::Pool;
-use crate::backend::remote::repeater::Repeater;
+use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::store::{Claim, Owned, Release, StoreError};
 use crate::sync::lock;
@@ -40,16 +43,23 @@ const REPETITIONS: u32 = 9;
 /// repetitions take just as long.
 const LATE_ACQUIRE: Duration = Duration::from_millis(7_750);
 /// The limit for releases that are being repeated. Each stays for 128 s, so this is enough for a thousand a second.
+/// Without it, a long outage would fill the memory. If a release does not fit, its lock may stay until it expires.
 const CAPACITY: usize = 128_000;
 
 /// The unanswered acquires of one manager, and the releases that it repeats for them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Unanswered {
+    /// The name of the store, for the log.
+    store: String,
     /// Each stays until its token is released.
     acquires: Mutex<BTreeMap<Token, LostAcquire>>,
-    repeater: Repeater<RepeatedRelease>,
+    /// The releases that [`run`](Self::run) has not begun to repeat yet.
+    added: Mutex<Vec<RepeatedRelease>>,
+    wake: Notify,
     /// Counts the repeated releases that a shutdown waits for.
     awaited: TaskTracker,
+    overflows: Throttle,
+    failures: Throttle,
 }
 
 /// The unanswered acquires of one token.
@@ -72,11 +82,7 @@ struct RepeatedRelease {
 
 impl Unanswered {
     pub(super) fn new(store: &str) -> Self {
-        Self {
-            acquires: Mutex::default(),
-            repeater: Repeater::new(store, CAPACITY),
-            awaited: TaskTracker::new(),
-        }
+        Self { store: store.to_owned(), ..Self::default() }
     }
 
     /// Returns a guard that records the acquire as unanswered if it is dropped before [`InFlight::replied`].
@@ -104,8 +110,7 @@ impl Unanswered {
         let lost = lock(&self.acquires).remove(&claim.token);
         if lost.is_some() || is_still_queued {
             let may_run_until = lost.map_or_else(Instant::now, |lost| lost.at + LATE_ACQUIRE);
-            let awaited = Some(self.awaited.token());
-            self.repeater.add(RepeatedRelease { release: claim.abandon(), may_run_until, awaited });
+            self.repeat(claim.abandon(), may_run_until, true);
         }
     }
 
@@ -137,6 +142,13 @@ impl Unanswered {
         released
     }
 
+    /// Schedules the repetitions of a release. A shutdown waits for them if the token `may_hold` its lock.
+    fn repeat(&self, release: Release, may_run_until: Instant, may_hold: bool) {
+        let awaited = may_hold.then(|| self.awaited.token());
+        lock(&self.added).push(RepeatedRelease { release, may_run_until, awaited });
+        self.wake.notify_one();
+    }
+
     /// Returns how many repeated releases may still have a lock to free.
     pub(super) fn pending(&self) -> usize {
         self.awaited.len()
@@ -144,7 +156,24 @@ impl Unanswered {
 
     /// Repeats releases. Runs on the manager's own thread, until it ends.
     pub(super) async fn run(&self, pool: &Pool<Connector>) {
-        self.repeater.run(|repeated| self.release_repeatedly(pool, repeated)).await;
+        let mut running = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                () = self.wake.notified() => {}
+                Some(()) = running.next() => {}
+            }
+            let added = mem::take(&mut *lock(&self.added));
+            for repeated in added {
+                if running.len() < CAPACITY {
+                    running.push(self.release_repeatedly(pool, repeated));
+                } else if self.overflows.allows() {
+                    tracing::warn!(
+                        store = self.store,
+                        "a lock may be left behind, because too many releases have to be repeated"
+                    );
+                }
+            }
+        }
     }
 
     async fn release_repeatedly(&self, pool: &Pool<Connector>, mut repeated: RepeatedRelease) {
@@ -156,7 +185,13 @@ impl Unanswered {
             let holds_nothing = match released.await {
                 Ok(owned) => owned == Owned::Yes || Instant::now() >= repeated.may_run_until,
                 Err(error) => {
-                    self.repeater.warn_of_failure(&error);
+                    if self.failures.allows() {
+                        tracing::warn!(
+                            store = self.store,
+                            %error,
+                            "a lock may be left behind, because a repeated release has failed"
+                        );
+                    }
                     false
                 }
             };
@@ -177,12 +212,6 @@ struct RepeatOnDrop<'a> {
 
 impl Drop for RepeatOnDrop<'_> {
     fn drop(&mut self) {
-        let Unanswered { repeater, awaited, .. } = self.unanswered;
-        let awaited = (!self.has_freed).then(|| awaited.token());
-        repeater.add(RepeatedRelease {
-            release: self.release.clone(),
-            may_run_until: self.may_run_until,
-            awaited,
-        });
+        self.unanswered.repeat(self.release.clone(), self.may_run_until, !self.has_freed);
     }
 }
