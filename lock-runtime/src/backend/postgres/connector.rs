@@ -100,23 +100,11 @@ impl Connector {
 
     /// Opens a connection for the listener, which drives it itself and needs no schema.
     ///
-    /// An attempt may be slow because the server is waking up, or because its packets are lost. So, as in the pool, the
-    /// first attempt goes on up to the limit, while new ones start after each timeout.
+    /// Unlike in the pool, no second attempt races a silent one. Waiters poll meanwhile, so it would save them little.
     pub(super) async fn open(&self) -> Result<Opened, StoreError> {
         let timer = ReplyTimer::new(&self.latency);
-        let further = async {
-            timer.expired().await;
-            loop {
-                let timer = ReplyTimer::new(&self.latency);
-                tokio::select! {
-                    opened = Box::pin(self.log_in(&timer)) => return opened,
-                    () = timer.expired() => {}
-                }
-            }
-        };
         let opened = tokio::select! {
             opened = Box::pin(self.log_in(&timer)) => opened,
-            opened = further => opened,
             () = timer.silent_for(self.latency.limits().connect.into()) => Err(StoreError::no_connection()),
         };
         opened.map(|(opened, _)| opened)
