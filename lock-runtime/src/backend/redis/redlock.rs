@@ -47,13 +47,13 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use redis::ConnectionInfo;
 use tokio::time::{sleep_until, timeout_at};
 
 use self::acquire::{Acquire, LostRound};
 use self::eligibility::Voters;
-use self::node::{Node, Nodes};
+use self::node::Nodes;
 use self::notify::Channels;
 use self::pending::{PendingAttempts, ReleaseOrder};
 use self::quorum::ReplyCount;
@@ -293,10 +293,7 @@ impl Store for Redlock {
     fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {
         Box::pin(async {
             Replies::to(&self.nodes, |_, node| node.start()).detach();
-            let attend = |(_, node): (_, Arc<Node>)| {
-                join(Arc::clone(&node).ping_while_silent(), node.repeat_releases())
-            };
-            join_all(self.nodes.iter().map(attend)).await;
+            join_all(self.nodes.iter().map(|(_, node)| node.repeat_releases())).await;
         })
     }
 

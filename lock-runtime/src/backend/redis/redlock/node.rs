@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use redis::ConnectionInfo;
-use tokio::time::sleep;
 
 use super::eligibility::{Identity, LastServer, Voters};
 use super::error;
@@ -58,9 +57,6 @@ static RELEASE: Script =
 /// How long the mark of a forced release stays. It has to outlast only the refills that were on their way, because no
 /// majority confirms the lease after the release.
 const KEEP_REVOKED: Duration = Duration::from_secs(600);
-
-/// The delay before each `PING` to a silent server. It need not grow, because each of them waits for a timeout.
-const PING_DELAY: Duration = Duration::from_millis(100);
 
 /// All servers that vote.
 #[derive(Debug, Clone)]
@@ -191,21 +187,6 @@ impl Node {
             Err(_) => {}
         }
         outcome
-    }
-
-    /// Sends `PING` to the server for as long as it is silent. Without other requests, a server that is back would still
-    /// count as silent in the next round, and its vote would not be awaited. Runs on the manager's own thread, until it
-    /// ends.
-    pub(super) async fn ping_while_silent(self: Arc<Self>) {
-        loop {
-            self.silence.known().await;
-            sleep(PING_DELAY).await;
-            let ping = async { self.pool.connection().await?.call(&redis::cmd("PING")).await };
-            // Any other error ends the silence too. A server that refuses the connection or the command delays no call.
-            if !ping.await.is_err_and(|error| error.is_timeout()) {
-                self.silence.clear();
-            }
-        }
     }
 
     pub(super) fn allowance(&self) -> Duration {
