@@ -109,8 +109,10 @@ impl Redlock {
         }
         let name = url::names("redlock", &servers);
         let channels = Arc::<Channels>::default();
-        let nodes =
-            Nodes::new(servers, fence_floor, Config { on_push: deliver_to(&channels), ..config });
+        // On these connections, every push message announces a released lock.
+        let receiver = Arc::clone(&channels);
+        let on_push: Arc<PushHandler> = Arc::new(move |name, token| receiver.deliver(name, token));
+        let nodes = Nodes::new(servers, fence_floor, Config { on_push, ..config });
         Ok(Self { name, nodes, pending: Arc::default(), releases: Arc::default(), channels })
     }
 
@@ -260,17 +262,6 @@ impl Redlock {
         self.count(replies, 1, "released", &report).await;
         result.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Returns the handler that delivers push messages to the waiters. On these connections, every message announces a
-/// released lock.
-fn deliver_to(channels: &Arc<Channels>) -> Arc<PushHandler> {
-    let channels = Arc::downgrade(channels);
-    Arc::new(move |channel, payload| {
-        if let Some(channels) = channels.upgrade() {
-            channels.deliver(channel, payload);
-        }
-    })
 }
 
 impl Store for Redlock {

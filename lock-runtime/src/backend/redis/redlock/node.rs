@@ -198,20 +198,6 @@ impl Node {
         self.pool.close();
     }
 
-    /// Subscribes to a channel, if push messages can arrive.
-    pub(super) async fn subscribe(&self, channel: &str) {
-        if let Ok(connection) = self.pool.connection().await {
-            connection.subscribe_if_possible(channel).await;
-        }
-    }
-
-    /// Unsubscribes from a channel.
-    pub(super) async fn unsubscribe(&self, channel: &str) {
-        if let Ok(connection) = self.pool.connection().await {
-            connection.unsubscribe_if_possible(channel).await;
-        }
-    }
-
     /// Checks the server, and identifies it.
     pub(super) async fn verify(self: Arc<Self>) -> Result<Identity, StoreError> {
         let connection = self.pool.connection().await?;

@@ -10,12 +10,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use tokio::runtime;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 use tokio::time::{sleep, timeout};
 
-use super::node::{Node, Nodes};
+use super::node::Nodes;
 use crate::key::Key;
 use crate::sync::lock;
 
@@ -105,10 +106,10 @@ impl Subscription {
     async fn keep(self, nodes: Nodes) {
         loop {
             while self.is_used() {
-                self.subscribe(&nodes).await;
+                self.set_subscribed(&nodes, true).await;
                 sleep(RESUBSCRIBE_INTERVAL).await;
             }
-            self.unsubscribe(&nodes).await;
+            self.set_subscribed(&nodes, false).await;
             // A waiter may have come while the task was unsubscribing. It has found the listener and started no task,
             // so this one has to subscribe again.
             if self.end_unless_used() {
@@ -117,20 +118,26 @@ impl Subscription {
         }
     }
 
-    async fn subscribe(&self, nodes: &Nodes) {
-        on_all(nodes, |node| {
-            let name = self.name.clone();
-            async move { node.subscribe(&name).await }
-        })
-        .await;
-    }
-
-    async fn unsubscribe(&self, nodes: &Nodes) {
-        on_all(nodes, |node| {
-            let name = self.name.clone();
-            async move { node.unsubscribe(&name).await }
-        })
-        .await;
+    /// Subscribes or unsubscribes on all servers. A silent one must not hold up the next change on the others, so it is
+    /// awaited only briefly, and not at all once it is known to be silent.
+    async fn set_subscribed(&self, nodes: &Nodes, is_wanted: bool) {
+        let changes = nodes.iter().map(|(_, node)| async move {
+            let change = async {
+                match node.connection().await {
+                    Ok(connection) if is_wanted => {
+                        connection.subscribe_if_possible(&self.name).await;
+                    }
+                    Ok(connection) => connection.unsubscribe_if_possible(&self.name).await,
+                    Err(_) => {}
+                }
+            };
+            tokio::select! {
+                biased;
+                () = change => {}
+                () = node.silence.known() => {}
+            }
+        });
+        let _ = timeout(RESUBSCRIBE_INTERVAL, join_all(changes)).await;
     }
 
     fn is_used(&self) -> bool {
@@ -157,23 +164,4 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         self.channels.remove(&self.name, |listener| self.is_mine(listener));
     }
-}
-
-/// Changes a subscription on all servers. A silent one must not hold up the next change on the others, so it is awaited
-/// only briefly, and not at all once it is known to be silent.
-async fn on_all<F>(nodes: &Nodes, change: impl Fn(Arc<Node>) -> F)
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let all = nodes.fan_out(|_, node| {
-        let changed = change(Arc::clone(&node));
-        async move {
-            tokio::select! {
-                biased;
-                () = changed => {}
-                () = node.silence.known() => {}
-            }
-        }
-    });
-    let _ = timeout(RESUBSCRIBE_INTERVAL, all.join()).await;
 }
