@@ -51,7 +51,7 @@ use futures_util::future::join_all;
 use redis::ConnectionInfo;
 use tokio::time::{sleep_until, timeout_at};
 
-use self::acquire::{Acquire, LostRound};
+use self::acquire::Acquire;
 use self::eligibility::Voters;
 use self::node::Nodes;
 use self::notify::Channels;
@@ -152,16 +152,9 @@ impl Redlock {
         // lock never pays for a subscription.
         let released = (waits && *attempt > 0).then(listen);
         let refill = || Refill::new(&self.nodes, &self.releases, key, *token, *ttl);
-        let busy = match Acquire::begin(&self.nodes, &self.pending, claim).run(refill).await {
-            Ok((sent, fence)) => {
-                return Ok(Acquired::Granted { sent, fence, contended: false });
-            }
-            Err(LostRound::NotALock { kind }) => return Ok(Acquired::NotALock { kind }),
-            Err(LostRound::Failed(error)) => return Err(error),
-            Err(LostRound::Busy((holder, expires_in))) => Acquired::Busy { holder, expires_in },
-        };
-        if !waits {
-            return Ok(busy);
+        let acquired = Acquire::begin(&self.nodes, &self.pending, claim).run(refill).await?;
+        if !waits || !matches!(acquired, Acquired::Busy { .. }) {
+            return Ok(acquired);
         }
         let released = released.unwrap_or_else(listen);
         let next = Instant::now() + backoff::after(*attempt, *ttl, token.seed());
@@ -206,9 +199,6 @@ impl Redlock {
     }
 
     async fn renew_all(&self, leases: &[Renewal], report: &Report<'_>) {
-        if let Err(error) = current_runtime() {
-            return (0..leases.len()).for_each(|index| report(index, Err(error.clone())));
-        }
         let refill = |Renewal { key, token, ttl, .. }: &Renewal| {
             Refill::new(&self.nodes, &self.releases, key, *token, *ttl)
         };

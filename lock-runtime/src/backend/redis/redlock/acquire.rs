@@ -24,7 +24,7 @@ use crate::backend::redis::client::connection::Connection;
 use crate::backend::redis::client::fan_out::FanOut;
 use crate::backend::redis::reply::Acquisition;
 use crate::fence::Fence;
-use crate::store::{Claim, Owned, Release, Standing, StoreError};
+use crate::store::{Acquired, Claim, Owned, StoreError};
 
 /// An attempt for one claim.
 pub(super) struct Acquire<'a> {
@@ -66,16 +66,6 @@ enum Vote {
 /// Another holder of the lock on a server, and when the key expires, if it does.
 type OtherHolder = (Option<Box<str>>, Option<Duration>);
 
-/// Why a round was lost.
-pub(super) enum LostRound {
-    /// Enough servers have replied, and on some of them another holder has the lock.
-    Busy(OtherHolder),
-    NotALock {
-        kind: String,
-    },
-    Failed(StoreError),
-}
-
 impl<'a> Acquire<'a> {
     /// Prepares the requests to all servers.
     pub(super) fn begin(
@@ -94,13 +84,13 @@ impl<'a> Acquire<'a> {
         Self { nodes, pending, claim, attempt, sent, votes, replies, deadline: None, confirming: 0 }
     }
 
-    /// Returns the instant from which the lease counts, and its fence. After a lost round, no vote
+    /// Returns the grant, or why the round was lost. After a lost round, no vote
     /// is left, except votes of late servers, which are released in the background. `refill` is called if a won round
     /// may lack votes.
     pub(super) async fn run(
         mut self,
         refill: impl FnOnce() -> Arc<Refill>,
-    ) -> Result<(Instant, Option<Fence>), LostRound> {
+    ) -> Result<Acquired, StoreError> {
         let nodes = self.votes.len();
         let mut round = if self.claim.fenced { Round::new(nodes) } else { Round::unfenced(nodes) };
         loop {
@@ -113,11 +103,12 @@ impl<'a> Acquire<'a> {
                         // connecting before it does not shorten the lease.
                         let sent = self.attempt.sent().unwrap_or(self.sent);
                         self.finish(refill);
-                        return Ok((sent, fence.map(Fence::new)));
+                        let fence = fence.map(Fence::new);
+                        return Ok(Acquired::Granted { sent, fence, contended: false });
                     }
                     Action::Lose => {
                         self.await_cause().await;
-                        return Err(self.lose().await);
+                        return self.lose().await;
                     }
                 }
             }
@@ -216,14 +207,17 @@ impl<'a> Acquire<'a> {
 
     /// Releases all votes, including those that may still arrive, and returns the cause of the
     /// loss.
-    async fn lose(mut self) -> LostRound {
+    async fn lose(mut self) -> Result<Acquired, StoreError> {
         // Take in the replies that have already arrived. Their votes are then released now, and not in the background,
         // where the next round could find them in its way.
         while let Some(Some((index, reply))) = self.replies.next().now_or_never() {
             apply(&mut self.votes[index], index, reply);
         }
         let is_late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        let order = self.release_order();
+        // The release notifies no waiter, because the lock was never held: losers would keep waking each other for
+        // nothing.
+        let order =
+            Arc::new(ReleaseOrder { release: self.claim.abandon(), channel: String::new() });
         let mut releases = FanOut::default();
         let mut granted = 0;
         let requests = self.pending.release(&order, self.votes.len());
@@ -253,15 +247,6 @@ impl<'a> Acquire<'a> {
         }
         await_granted(releases, granted, self.nodes.vote_timeout(self.claim.ttl)).await;
         explain_loss(self.nodes, self.votes)
-    }
-
-    /// Returns the release after a lost round. It notifies no waiter, because the lock was never held: losers would
-    /// keep waking each other for nothing.
-    fn release_order(&self) -> Arc<ReleaseOrder> {
-        let key = self.claim.key.clone();
-        let token = self.claim.token;
-        let release = Release::new(key, token, Standing::Abandoned);
-        Arc::new(ReleaseOrder { release, channel: String::new() })
     }
 }
 
@@ -348,7 +333,7 @@ async fn release_late_votes(
 }
 
 /// Returns what a lost round means for the caller.
-fn explain_loss(nodes: &Nodes, votes: Vec<Vote>) -> LostRound {
+fn explain_loss(nodes: &Nodes, votes: Vec<Vote>) -> Result<Acquired, StoreError> {
     let mut granted = 0;
     let mut unknown = 0;
     let mut others = Vec::new();
@@ -367,11 +352,12 @@ fn explain_loss(nodes: &Nodes, votes: Vec<Vote>) -> LostRound {
     if kinds.len() > nodes.len() - nodes.quorum()
         && let Some((_, kind)) = kinds.pop()
     {
-        return LostRound::NotALock { kind };
+        return Ok(Acquired::NotALock { kind });
     }
     // A majority is working, and only other clients are in the way.
     if !others.is_empty() && granted + others.len() >= nodes.quorum() {
-        return LostRound::Busy(leading(others.into_iter().map(|(_, holder)| holder).collect()));
+        let (holder, expires_in) = leading(others.into_iter().map(|(_, holder)| holder).collect());
+        return Ok(Acquired::Busy { holder, expires_in });
     }
     for (index, kind) in kinds {
         causes.push((index, StoreError::refused(format!("the key holds a {kind}"))));
@@ -387,9 +373,9 @@ fn explain_loss(nodes: &Nodes, votes: Vec<Vote>) -> LostRound {
     if granted >= nodes.quorum() {
         // A server fell silent between its vote and the confirmation. Another round can do without it, and this variant
         // makes the manager try once more, even for a call without `wait`.
-        return LostRound::Failed(error.with_variant(StoreError::Disconnected));
+        return Err(error.with_variant(StoreError::Disconnected));
     }
-    LostRound::Failed(error)
+    Err(error)
 }
 
 /// Returns the holder with the most votes, and when the last of its keys expires.
