@@ -70,35 +70,23 @@ mod tls {
     use std::sync::Arc;
 
     use rustls::pki_types::ServerName;
-    use rustls::{ClientConfig, ProtocolVersion, RootCertStore};
+    use rustls::{ClientConfig, ProtocolVersion};
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpStream;
     use tokio_rustls::TlsConnector;
 
     use super::{Address, HTTP2_PREFACE, is_http2};
     use crate::backend::options::Certificates;
-    use crate::backend::remote::certificates::{provider, system_roots, tls_error};
+    use crate::backend::remote::certificates::verifier::Roots;
+    use crate::backend::remote::certificates::{system_roots, tls_error};
     use crate::backend::remote::port_probe::reply_to;
     use crate::backend::remote::rejects_certificate;
 
     /// Returns the same settings as those of the real connections, which tonic keeps to itself.
     pub(super) fn config(given: &Certificates) -> Result<Arc<ClientConfig>, String> {
         given.check()?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match given.roots_pem() {
-            Some(pem) => pem.certificates()?,
-            None => system_roots()?,
-        });
-        let config = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots);
-        let mut config = match given.client_pem() {
-            Some((pem, key)) => config
-                .with_client_auth_cert(pem.certificates()?, key.private_key()?)
-                .map_err(|error| key.explain_rejected_key(&error))?,
-            None => config.with_no_client_auth(),
-        };
+        let roots = given.roots_pem().map_or_else(system_roots, |pem| pem.certificates())?;
+        let mut config = given.client_config(Some(Roots::new(roots, true)))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Arc::new(config))
     }

@@ -3,10 +3,7 @@
 //! Certificates come from the builder, or else from the files that the URL or the environment names, or else from
 //! `~/.postgresql`. `sslmode` decides how much of the server's certificate is checked.
 
-mod verifier;
-
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 use std::{env, fs, io};
 
 use rustls::crypto::CryptoProvider;
@@ -15,39 +12,17 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, InconsistentKeys, SupportedProtocolVersion};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use self::verifier::{Roots, Verifier};
 use super::loaded_certificates::LoadedCertificates;
 use super::url::{SslMode, Url, UrlOptions};
 use crate::backend::options::Certificates;
+pub(super) use crate::backend::remote::certificates::verifier::SystemRoots;
+use crate::backend::remote::certificates::verifier::{Roots, SignatureCheck, Verifier};
 use crate::backend::remote::certificates::{
     is_for_another_name, provider, system_roots, tls_error,
 };
 use crate::backend::remote::pem::Pem;
-use crate::sync::lock;
 
 pub(super) type Tls = MakeRustlsConnect;
-
-/// How long the system's authorities are used before they are read again.
-const KEEP_SYSTEM_ROOTS: Duration = Duration::from_secs(60);
-
-/// The system's authorities, and when they were read. Reading them parses more than a hundred certificates on the
-/// runtime's thread, which is too much for each of the many attempts to connect during an outage.
-#[derive(Default)]
-pub(super) struct SystemRoots(Mutex<Option<(Instant, Roots)>>);
-
-impl SystemRoots {
-    fn get(&self) -> Roots {
-        let kept = lock(&self.0).clone();
-        if let Some((_, roots)) = kept.filter(|(at, _)| at.elapsed() < KEEP_SYSTEM_ROOTS) {
-            return roots;
-        }
-        // A public authority signs certificates for any customer, so its signature proves nothing without the name.
-        let roots = Roots::new(system_roots().unwrap_or_default(), true);
-        // An empty list is not kept, because the files may just be in the middle of an update.
-        *lock(&self.0) = (!roots.is_empty()).then(|| (Instant::now(), roots.clone()));
-        roots
-    }
-}
 
 /// Returns what makes the TLS connections of a URL, or explains why it cannot.
 pub(super) fn connector(
@@ -58,11 +33,11 @@ pub(super) fn connector(
     let provider = provider();
     let (roots, why_untrusted) = roots(url, given, system)?;
     let authorities = roots.iter().filter(|roots| !roots.is_empty()).count();
-    let verifier = Verifier {
-        roots,
-        binds_channel: url.options.get("channel_binding") == Some("require"),
-        algorithms: provider.signature_verification_algorithms,
-    };
+    // With channel binding, the login relies on the certificate to identify the server, even without `roots`.
+    let is_relied_on = !roots.is_empty() || url.options.get("channel_binding") == Some("require");
+    let check = if is_relied_on { SignatureCheck::Always } else { SignatureCheck::IfReadable };
+    let verifier =
+        Verifier { roots, check, algorithms: provider.signature_verification_algorithms };
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(&url.options)?)
         .map_err(|_| {

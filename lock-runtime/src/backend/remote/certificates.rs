@@ -1,5 +1,7 @@
 //! What the TLS connections of all stores share: checking certificates, choosing algorithms, and reading errors.
 
+pub(crate) mod verifier;
+
 use std::error::Error;
 use std::sync::Arc;
 use std::{io, iter};
@@ -7,8 +9,9 @@ use std::{io, iter};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
-use rustls::{AlertDescription, CertificateError};
+use rustls::{AlertDescription, CertificateError, ClientConfig};
 
+use self::verifier::{Roots, SignatureCheck, Verifier};
 use super::pem::Pem;
 use crate::backend::options::Certificates;
 
@@ -25,6 +28,27 @@ impl Certificates {
             Pem::new("the PEM of the client certificate", certificate),
             Pem::new("the PEM of the private key", key),
         ))
+    }
+
+    /// Returns the TLS settings for Redis or etcd, with the client's certificate. **Without `roots`, they accept any
+    /// server.**
+    pub(crate) fn client_config(&self, roots: Option<Roots>) -> Result<ClientConfig, String> {
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| format!("TLS cannot be set up: {error}"))?;
+        let builder = if let Some(roots) = roots {
+            builder.with_root_certificates(roots.store)
+        } else {
+            let algorithms = builder.crypto_provider().signature_verification_algorithms;
+            let verifier = Verifier { roots: Vec::new(), check: SignatureCheck::Never, algorithms };
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+        };
+        let Some((client, key)) = self.client_pem() else {
+            return Ok(builder.with_no_client_auth());
+        };
+        builder
+            .with_client_auth_cert(client.certificates()?, key.private_key()?)
+            .map_err(|error| key.explain_rejected_key(&error))
     }
 
     /// Fails unless the libraries for Redis and etcd can parse the certificates. Their own errors may quote a key.

@@ -1,9 +1,11 @@
-//! [`Verifier`]: checks as much of a server's certificate as `sslmode` requires.
+//! [`Verifier`]: checks as much of a server's certificate as its URL requires.
 //!
 //! The verifier of rustls always checks both the chain and the name. libpq also has modes that check only the chain
-//! (`verify-ca`) or nothing (`require`), and the URLs of many providers rely on them.
+//! (`verify-ca`) or nothing (`require`), and the URLs of many providers rely on them. A URL of Redis that ends in
+//! `#insecure` checks nothing either.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
@@ -14,48 +16,80 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
+use super::system_roots;
+use crate::sync::lock;
+
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub(crate) struct Verifier {
     /// The sets of trusted certificates. One set has to accept the server's certificate. Without any set, the
     /// connection is encrypted, but the server is not verified.
-    pub(super) roots: Vec<Roots>,
-    /// Whether the URL has `channel_binding=require`. The login then relies on the certificate to identify the server,
-    /// so the handshake's signature has to be checked even without `roots`.
-    pub(super) binds_channel: bool,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    pub(crate) roots: Vec<Roots>,
+    pub(crate) check: SignatureCheck,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// When the signature of the handshake has to be valid.
+#[derive(Debug)]
+pub(crate) enum SignatureCheck {
+    Always,
+    /// Unless rustls cannot parse the certificate, as with X.509 version 1, which `openssl x509 -req` can produce.
+    IfReadable,
+    /// A signature by an unverified key proves nothing, and checking it would only reject unusual certificates.
+    Never,
 }
 
 /// Trusted certificates.
 #[derive(Debug, Clone)]
-pub(super) struct Roots {
+pub(crate) struct Roots {
     certificates: Arc<[CertificateDer<'static>]>,
-    store: Arc<RootCertStore>,
+    pub(crate) store: Arc<RootCertStore>,
     /// Whether the certificate also has to name the host: with `verify-full`, and always with the system's roots.
     checks_name: bool,
 }
 
 impl Roots {
-    pub(super) fn new(certificates: Vec<CertificateDer<'static>>, checks_name: bool) -> Self {
+    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>, checks_name: bool) -> Self {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(certificates.iter().cloned());
         Self { certificates: certificates.into(), store: store.into(), checks_name }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.certificates.is_empty()
     }
 }
 
+/// How long the system's authorities are used before they are read again.
+const KEEP_SYSTEM_ROOTS: Duration = Duration::from_secs(60);
+
+/// The system's authorities, and when they were read. Reading them parses more than a hundred certificates on the
+/// runtime's thread, which is too much for each of the many attempts to connect during an outage.
+#[derive(Default)]
+pub(crate) struct SystemRoots(Mutex<Option<(Instant, Roots)>>);
+
+impl SystemRoots {
+    pub(crate) fn get(&self) -> Roots {
+        let kept = lock(&self.0).clone();
+        if let Some((_, roots)) = kept.filter(|(at, _)| at.elapsed() < KEEP_SYSTEM_ROOTS) {
+            return roots;
+        }
+        // A public authority signs certificates for any customer, so its signature proves nothing without the name.
+        let roots = Roots::new(system_roots().unwrap_or_default(), true);
+        // An empty list is not kept, because the files may just be in the middle of an update.
+        *lock(&self.0) = (!roots.is_empty()).then(|| (Instant::now(), roots.clone()));
+        roots
+    }
+}
+
 impl Verifier {
-    /// Skips the check of the handshake's signature if rustls cannot parse the certificate, and neither `roots` nor
-    /// channel binding relies on it. rustls cannot parse X.509 version 1, which `openssl x509 -req` can produce.
-    fn accept_unreadable(
-        &self,
-        certificate: &CertificateDer<'_>,
-    ) -> Option<HandshakeSignatureValid> {
-        let is_unused = self.roots.is_empty() && !self.binds_channel;
-        (is_unused && ParsedCertificate::try_from(certificate).is_err())
-            .then(HandshakeSignatureValid::assertion)
+    /// Accepts a signature that has failed its check, if [`Self::check`] does not require it.
+    fn waive(&self, certificate: &CertificateDer<'_>) -> Option<HandshakeSignatureValid> {
+        let is_waived = match self.check {
+            SignatureCheck::Always => false,
+            SignatureCheck::IfReadable => ParsedCertificate::try_from(certificate).is_err(),
+            SignatureCheck::Never => true,
+        };
+        is_waived.then(HandshakeSignatureValid::assertion)
     }
 }
 
@@ -90,7 +124,7 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
-            .or_else(|error| self.accept_unreadable(certificate).ok_or(error))
+            .or_else(|error| self.waive(certificate).ok_or(error))
     }
 
     fn verify_tls13_signature(
@@ -100,7 +134,7 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
-            .or_else(|error| self.accept_unreadable(certificate).ok_or(error))
+            .or_else(|error| self.waive(certificate).ok_or(error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
