@@ -6,7 +6,6 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -31,32 +30,19 @@ use crate::backend::remote::pool::Connect;
 use crate::backend::remote::reply_timer::ReplyTimer;
 use crate::backend::remote::sender::Progress;
 use crate::backend::remote::{is_for_another_name, trust_advice};
-use crate::store::StoreError;
+use crate::store::{BoxFuture, StoreError};
 
 /// Finds the current master for each new connection. The sentinels implement it, so the client need not know them.
 pub(crate) trait Resolver: Send + Sync {
-    /// Returns the settings of the server. The address in them is a placeholder.
-    fn settings(&self) -> &ConnectionInfo;
-
     /// Finds how to connect to the server now, and its failover epoch.
-    fn resolve(&self) -> Resolving<'_>;
-}
-
-/// The future of [`Resolver::resolve`].
-pub(crate) type Resolving<'a> =
-    Pin<Box<dyn Future<Output = Result<(ConnectionInfo, Epoch), StoreError>> + Send + 'a>>;
-
-/// Where a server is.
-pub(crate) enum Target {
-    /// Always at the same address.
-    Fixed(Box<ConnectionInfo>),
-    /// Wherever the resolver finds it; the server has to be a master.
-    Resolved(Arc<dyn Resolver>),
+    fn resolve(&self) -> BoxFuture<'_, Result<(ConnectionInfo, Epoch), StoreError>>;
 }
 
 /// Connects to a server.
 pub(crate) struct Connector {
-    target: Target,
+    /// The settings of the server. With a `resolver`, the address in them is a placeholder.
+    info: ConnectionInfo,
+    resolver: Option<Arc<dyn Resolver>>,
     config: Arc<Config>,
     latency: Latency,
     /// Whether to use RESP3; cleared when the server turns out not to support it.
@@ -78,26 +64,24 @@ impl Connect for Connector {
     }
 
     async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
-        match &self.target {
-            Target::Fixed(info) => self.connect_to(info, Epoch::default(), timer).await,
-            Target::Resolved(resolver) => {
-                // The resolver has timeouts of its own.
-                let (info, epoch) = timer.suspend(resolver.resolve()).await?;
-                let mut newest_epoch = self.config.newest_epoch.clone();
-                let replaced = async { newest_epoch.wait_for(|new| *new != epoch).await.is_ok() };
-                let connection = tokio::select! {
-                    biased;
-                    connection = self.connect_to(&info, epoch, timer) => connection?,
-                    // A silent master would keep the callers waiting, although another has taken its place. This kind
-                    // of error makes them try again at once.
-                    true = replaced => {
-                        let address = info.addr();
-                        return Err(StoreError::disconnected(format!("{address} is no longer the master")));
-                    }
-                };
-                checks::require_master(&connection).await.map(|()| connection)
+        let Some(resolver) = &self.resolver else {
+            return self.connect_to(&self.info, Epoch::default(), timer).await;
+        };
+        // The resolver has timeouts of its own.
+        let (info, epoch) = timer.suspend(resolver.resolve()).await?;
+        let mut newest_epoch = self.config.newest_epoch.clone();
+        let replaced = async { newest_epoch.wait_for(|new| *new != epoch).await.is_ok() };
+        let connection = tokio::select! {
+            biased;
+            connection = self.connect_to(&info, epoch, timer) => connection?,
+            // A silent master would keep the callers waiting, although another has taken its place. This kind
+            // of error makes them try again at once.
+            true = replaced => {
+                let address = info.addr();
+                return Err(StoreError::disconnected(format!("{address} is no longer the master")));
             }
-        }
+        };
+        checks::require_master(&connection).await.map(|()| connection)
     }
 
     fn progress(connection: &Connection) -> &Arc<Progress> {
@@ -110,18 +94,14 @@ impl Connect for Connector {
 }
 
 impl Connector {
-    pub(crate) fn new(target: Target, config: Arc<Config>, latency: Latency) -> Self {
-        let connector = Self { target, config, latency, resp3: AtomicBool::new(false) };
-        let resp3 = connector.settings().redis_settings().protocol().supports_resp3();
-        connector.resp3.store(resp3, Ordering::Relaxed);
-        connector
+    pub(crate) fn new(info: ConnectionInfo, config: Arc<Config>, latency: Latency) -> Self {
+        let resp3 = AtomicBool::new(info.redis_settings().protocol().supports_resp3());
+        Self { info, resolver: None, config, latency, resp3 }
     }
 
-    fn settings(&self) -> &ConnectionInfo {
-        match &self.target {
-            Target::Fixed(info) => info,
-            Target::Resolved(resolver) => resolver.settings(),
-        }
+    /// Connects to wherever `resolver` finds the server, which then has to be a master.
+    pub(crate) fn with_resolver(self, resolver: Arc<dyn Resolver>) -> Self {
+        Self { resolver: Some(resolver), ..self }
     }
 
     /// Connects to an address. Credentials are requested anew each time, because the tokens of cloud services expire.

@@ -17,7 +17,7 @@ use super::quorum::quorum;
 use crate::backend::redis::client::checks::{self, Role};
 use crate::backend::redis::client::config::Config;
 use crate::backend::redis::client::connection::{Connection, PerConnection};
-use crate::backend::redis::client::connector::{Connector, Target};
+use crate::backend::redis::client::connector::Connector;
 use crate::backend::redis::client::error::{Cause, ErrorReply as _};
 use crate::backend::redis::client::fan_out::FanOut;
 use crate::backend::redis::client::script::{Call, Script, millis};
@@ -149,11 +149,7 @@ pub(super) struct Node {
 impl Node {
     fn new(info: ConnectionInfo, fence_floor: u64, config: &Arc<Config>) -> Self {
         let name: Arc<str> = url::name(&info).into();
-        let pool = Pool::new(Connector::new(
-            Target::Fixed(info.into()),
-            Arc::clone(config),
-            config.new_latency(&name),
-        ));
+        let pool = Pool::new(Connector::new(info, Arc::clone(config), config.new_latency(&name)));
         Self {
             name,
             pool,

@@ -18,7 +18,7 @@ use super::slot::Slot;
 use super::slot_map::SlotMap;
 use crate::backend::redis::client::config::Config;
 use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::connector::{Connector, Target};
+use crate::backend::redis::client::connector::Connector;
 use crate::backend::redis::client::error::{Cause, unexpected, with_address};
 use crate::backend::redis::client::{Pool, SingleFlight};
 use crate::backend::redis::client::{checks, fan_out, url};
@@ -232,12 +232,9 @@ impl Cluster {
     fn node(&self, address: &Arc<str>) -> Arc<Pool> {
         let new = || {
             let (host, port) = split(address).unwrap_or((address, 6_379));
-            let target = Target::Fixed(url::at(&self.seeds[0], host, port).into());
-            Arc::new(Pool::new(Connector::new(
-                target,
-                Arc::clone(&self.config),
-                self.latency.of_shard(address),
-            )))
+            let info = url::at(&self.seeds[0], host, port);
+            let latency = self.latency.of_shard(address);
+            Arc::new(Pool::new(Connector::new(info, Arc::clone(&self.config), latency)))
         };
         let mut map = lock(&self.map);
         let pool = Arc::clone(map.nodes.entry(Arc::clone(address)).or_insert_with(new));

@@ -13,7 +13,7 @@ use crate::backend::redis::client::Pool;
 use crate::backend::redis::client::checks::{self, Role};
 use crate::backend::redis::client::config::{Config, Epoch};
 use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::connector::{Connector, Target};
+use crate::backend::redis::client::connector::Connector;
 use crate::backend::redis::client::error::{Cause, ErrorReply as _, with_address};
 use crate::backend::redis::client::url::SentinelSettings;
 use crate::backend::remote::latency::Latency;
@@ -37,11 +37,7 @@ pub(crate) enum Router {
 impl Router {
     pub(crate) fn server(info: ConnectionInfo, config: Config) -> Self {
         let latency = config.new_latency(&info.addr().to_string());
-        Self::Server(Pool::new(Connector::new(
-            Target::Fixed(info.into()),
-            Arc::new(config),
-            latency,
-        )))
+        Self::Server(Pool::new(Connector::new(info, Arc::new(config), latency)))
     }
 
     /// Routes to the master of a service. `config` has to hold the receiver of `newest_epoch`, by which connections
@@ -52,9 +48,10 @@ impl Router {
         newest_epoch: watch::Sender<Epoch>,
     ) -> Self {
         let latency = config.new_latency(&settings.service);
+        let master = settings.master.clone();
         let sentinels = Arc::new(Sentinels::new(settings, &config, newest_epoch));
-        let target = Target::Resolved(Arc::clone(&sentinels) as _);
-        Self::Sentinel(Pool::new(Connector::new(target, Arc::new(config), latency)), sentinels)
+        let connector = Connector::new(master, Arc::new(config), latency);
+        Self::Sentinel(Pool::new(connector.with_resolver(Arc::clone(&sentinels) as _)), sentinels)
     }
 
     pub(crate) fn cluster(seeds: Vec<ConnectionInfo>, config: Config) -> Self {

@@ -27,7 +27,7 @@ use self::query::{connect, in_time, query};
 use crate::backend::redis::client::Pool;
 use crate::backend::redis::client::config::{Config, Epoch};
 use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::connector::{Resolver, Resolving};
+use crate::backend::redis::client::connector::Resolver;
 use crate::backend::redis::client::error;
 use crate::backend::redis::client::fan_out;
 use crate::backend::redis::client::pause::Pause;
@@ -35,7 +35,7 @@ use crate::backend::redis::client::url::{self, SentinelSettings};
 use crate::backend::remote::latency::{Latency, Purpose};
 use crate::backend::remote::{authority, current_runtime, reply_timer, trust_advice};
 use crate::background::Throttle;
-use crate::store::StoreError;
+use crate::store::{BoxFuture, StoreError};
 use crate::sync::lock;
 
 /// The sentinels of a service.
@@ -235,11 +235,7 @@ impl Sentinels {
 }
 
 impl Resolver for Sentinels {
-    fn settings(&self) -> &ConnectionInfo {
-        &self.settings.master
-    }
-
-    fn resolve(&self) -> Resolving<'_> {
+    fn resolve(&self) -> BoxFuture<'_, Result<(ConnectionInfo, Epoch), StoreError>> {
         Box::pin(self.master())
     }
 }
