@@ -82,7 +82,7 @@ impl Connection {
 
     /// Logs once for all connections of a manager why push messages do not arrive.
     fn warn_no_push(&self, why: &str) {
-        if self.state().is_first_without_push() {
+        if self.state().config.no_push_warning.allows() {
             tracing::warn!("waiters poll, because push messages do not arrive: {why}");
         }
     }

@@ -68,11 +68,6 @@ impl Replication {
 }
 
 impl Acknowledgement {
-    /// The acknowledgement of writes that count without one.
-    pub(super) fn not_needed() -> Self {
-        Self { wanted: 0, reply: None }
-    }
-
     /// Fails unless enough replicas have acknowledged. The error is always an unknown outcome, even if `WAIT` itself
     /// was refused: the write before it was executed, and may have to be undone.
     pub(crate) fn check(&self) -> Result<(), StoreError> {

@@ -95,17 +95,12 @@ impl ConnectionState {
             last_reply: Mutex::new(Instant::now()),
             unacknowledged: Mutex::new(Unacknowledged::default()),
             called: Mutex::new(Vec::new()),
-            compare_delete: CompareDelete::unknown(),
+            compare_delete: CompareDelete::default(),
             unsharded: AtomicBool::new(false),
             push: if is_resp3 { OnceLock::new() } else { no_push() },
             subscribing: SingleFlight::default(),
             trial_arrived: Notify::new(),
         }
-    }
-
-    /// Whether this is the first time that push messages do not arrive, for all connections of the manager.
-    pub(super) fn is_first_without_push(&self) -> bool {
-        self.config.no_push_warning.allows()
     }
 
     /// Whether this is the first call of `script` on this connection.

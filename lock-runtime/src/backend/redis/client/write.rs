@@ -61,7 +61,7 @@ impl Connection {
         }
         let replication @ Replication { replicas: wanted, .. } = self.replication();
         if replication.is_asynchronous() {
-            return Acknowledgement::not_needed();
+            return Acknowledgement { wanted, reply: None };
         }
         let (sender, acknowledgement) = oneshot::channel();
         {
