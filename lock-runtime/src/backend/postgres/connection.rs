@@ -88,29 +88,21 @@ impl Connection {
         self.session.distrust(what)
     }
 
-    /// Returns whether the schema has groups and records.
-    pub(super) async fn has_groups(&self) -> Result<bool, StoreError> {
-        Ok(self.dialect.has_groups || self.is_upgraded_to(GROUPS_SINCE).await?)
-    }
-
     /// Fails with advice unless the schema has groups and records.
     pub(super) async fn require_groups(&self) -> Result<(), StoreError> {
-        if self.has_groups().await? {
-            return Ok(());
-        }
-        Err(self.outdated("`once`, `permits` and `shared` need", GROUPS_SINCE))
+        self.require(GROUPS_SINCE, "`once`, `permits` and `shared` need").await
     }
 
     /// Fails with advice unless records can have values.
     pub(super) async fn require_values(&self) -> Result<(), StoreError> {
-        if self.dialect.has_values || self.is_upgraded_to(VALUES_SINCE).await? {
-            return Ok(());
-        }
-        Err(self.outdated("`replay` needs", VALUES_SINCE))
+        self.require(VALUES_SINCE, "`replay` needs").await
     }
 
-    /// Returns whether the schema's owner has upgraded it to this version since the handshake.
-    async fn is_upgraded_to(&self, version: i32) -> Result<bool, StoreError> {
+    /// Returns whether the schema has at least this version. Its owner may have upgraded it since the handshake.
+    pub(super) async fn has_version(&self, version: i32) -> Result<bool, StoreError> {
+        if self.dialect.version >= version {
+            return Ok(true);
+        }
         let rows = self.query(Lane::Other, Statement::new("SELECT lock_runtime.version()")).await?;
         let is_upgraded = read::<i32>(only_row(&rows)?, "version")? >= version;
         if is_upgraded {
@@ -120,15 +112,18 @@ impl Connection {
         Ok(is_upgraded)
     }
 
-    /// Returns the error for a request that needs a later version of the schema.
-    fn outdated(&self, what_needs: &str, version: i32) -> StoreError {
+    /// Fails with advice unless the schema has at least this version.
+    pub(super) async fn require(&self, version: i32, what_needs: &str) -> Result<(), StoreError> {
+        if self.has_version(version).await? {
+            return Ok(());
+        }
         if self.retry_at.is_some_and(|at| at <= now()) {
             self.session.retire(); // only a handshake migrates, so make the pool connect again
         }
-        StoreError::refused(format!(
+        Err(StoreError::refused(format!(
             "{what_needs} version {version} of the schema `lock_runtime`; connect once as its owner, or run the SQL of \
              `postgres::SCHEMA` as that owner"
-        ))
+        )))
     }
 
     /// Executes a statement in a transaction of its own.

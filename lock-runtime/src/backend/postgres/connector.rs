@@ -14,6 +14,7 @@ use tokio_postgres::config::{SslMode as Encryption, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 
 use super::connection::Connection;
+use super::dialect::GROUPS_SINCE;
 use super::error::refuse_if_read_only;
 use super::schema::Migrator;
 use super::session::Session;
@@ -225,7 +226,7 @@ impl Connect for Connector {
 
     async fn prove(connection: &Connection) {
         // Schemas without groups have no `flush()` either.
-        if connection.dialect.has_groups {
+        if connection.dialect.version >= GROUPS_SINCE {
             let _ = connection
                 .query(Lane::Renewal, Statement::new("SELECT lock_runtime.flush()"))
                 .await;

@@ -12,10 +12,8 @@ pub(super) const VALUES_SINCE: i32 = 6;
 /// The statements for plain locks in one version of the schema.
 #[derive(Debug)]
 pub(super) struct Dialect {
-    /// Whether the schema has groups and records.
-    pub(super) has_groups: bool,
-    /// Whether records can have values.
-    pub(super) has_values: bool,
+    /// The first version with these statements. Each version that a request may require needs a dialect.
+    pub(super) version: i32,
     /// Whether `acquire` and `release` serve more than their first request.
     pub(super) has_batches: bool,
     pub(super) acquire: &'static str,
@@ -39,10 +37,10 @@ impl Dialect {
     }
 }
 
-const VERSION_6: Dialect = Dialect { has_values: true, ..VERSION_5 };
+const VERSION_6: Dialect = Dialect { version: 6, ..VERSION_5 };
 
 const VERSION_5: Dialect = Dialect {
-    has_groups: true,
+    version: 5,
     renew: "SELECT * FROM lock_runtime.renew_all(\
             CASE WHEN $4 THEN lock_runtime.await_leases($1, $5) ELSE $1 END, $2, $3, $4)",
     // A sweep stays at its first page until the expired members and records are gone.
@@ -53,8 +51,7 @@ const VERSION_5: Dialect = Dialect {
 };
 
 const VERSION_4: Dialect = Dialect {
-    has_groups: false,
-    has_values: false,
+    version: 4,
     has_batches: true,
     acquire: "SELECT * FROM lock_runtime.acquire_all($1, $2, $3, $4, $5, $6, $7, '200ms')",
     release: "SELECT * FROM lock_runtime.release_all($1, $2, $3, $4, $5)",
@@ -77,8 +74,7 @@ macro_rules! durable_if {
 
 /// Version 3 serves one request at a time, so these statements take the first element of each array.
 const VERSION_3: Dialect = Dialect {
-    has_groups: false,
-    has_values: false,
+    version: 3,
     has_batches: false,
     acquire: concat!(
         "SELECT $2[1] AS claimant, *, NULL::integer AS keeper, \

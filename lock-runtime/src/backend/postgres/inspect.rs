@@ -8,10 +8,9 @@ use std::time::Duration;
 use tokio_postgres::{Client, Row};
 
 use super::connection::Connection;
+use super::dialect::GROUPS_SINCE;
 use super::error::StatementError;
-use super::statement::{
-    Statement, duration, only_row, read, read_fence, read_open_transaction, unexpected,
-};
+use super::statement::{Statement, duration, read, read_fence, read_open_transaction, unexpected};
 use crate::backend::remote::sender::Lane;
 use crate::key::Key;
 use crate::store::{Holder, Limit, StoreError};
@@ -33,7 +32,7 @@ pub(super) async fn holder(
 }
 
 pub(super) async fn members(connection: &Connection, key: &Key) -> Result<Vec<Holder>, StoreError> {
-    if !connection.has_groups().await? {
+    if !connection.has_version(GROUPS_SINCE).await? {
         return Ok(Vec::new());
     }
     let rows =
@@ -111,14 +110,7 @@ pub(super) async fn records(
     connection: &Connection,
     prefix: &str,
 ) -> Result<Vec<(Key, Duration)>, StoreError> {
-    let version =
-        connection.query(Lane::Other, Statement::new("SELECT lock_runtime.version()")).await?;
-    if read::<i32>(only_row(&version)?, "version")? < LISTING_SINCE {
-        return Err(StoreError::refused(format!(
-            "listing records needs version {LISTING_SINCE} of the schema `lock_runtime`; connect once as its owner, or \
-             run the SQL of `postgres::SCHEMA` as that owner"
-        )));
-    }
+    connection.require(LISTING_SINCE, "listing records needs").await?;
     let mut records = Vec::new();
     let mut previous = String::new();
     loop {

@@ -6,6 +6,7 @@ use tokio::time::sleep;
 
 use super::call::Call;
 use super::connection::Connection;
+use super::dialect::GROUPS_SINCE;
 use super::error::StatementError;
 use super::statement::{read, read_open_transaction, unexpected};
 use crate::backend::remote::sender::Lane;
@@ -28,7 +29,7 @@ pub(super) async fn release_on(
     release: &Release,
 ) -> Result<Owned, StoreError> {
     // A schema without groups has no members, and lacks the function that would release one.
-    if release.limit != Limit::ONE && !connection.has_groups().await? {
+    if release.limit != Limit::ONE && !connection.has_version(GROUPS_SINCE).await? {
         return Ok(Owned::No);
     }
     // A forced release needs a statement of its own. An operator's script with hundreds of them would hold up the

@@ -22,7 +22,7 @@ use std::time::Instant;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use super::dialect::Dialect;
+use super::dialect::{Dialect, GROUPS_SINCE};
 use super::error::{explain, is_missing, text};
 use super::statement::{only_row, read, unexpected};
 use crate::backend::remote::latency::{Latency, Purpose};
@@ -128,7 +128,7 @@ impl Migrator {
                     database.retry_at =
                         now().checked_add(self.latency.limit(Purpose::NextMigration));
                 } else if !self.has_given_up.swap(true, Ordering::Relaxed) {
-                    let limits = if database.dialect.has_groups {
+                    let limits = if database.version >= GROUPS_SINCE {
                         ""
                     } else {
                         ", without `once`, `permits` and `shared`,"
