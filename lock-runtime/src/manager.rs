@@ -67,7 +67,6 @@ pub struct LockManager(Arc<ManagerParts>);
 
 struct ManagerParts {
     store: Arc<dyn Store>,
-    store_name: Arc<str>,
     watchdog: Watchdog,
     meter: Arc<Meter>,
     timeout: Duration,
@@ -82,7 +81,6 @@ struct ManagerParts {
 impl LockManager {
     pub(crate) fn new(store: Arc<dyn Store>, timeout: Duration, key_prefix: Box<str>) -> Self {
         Self(Arc::new_cyclic(|parts: &Weak<ManagerParts>| ManagerParts {
-            store_name: store.name().into(),
             meter: Arc::new(Meter::new(store.name())),
             watchdog: Watchdog::new(Arc::clone(&store), Clock::of_runtime()),
             // Without a queue in the store, requests of one process would only take votes from each other.
@@ -157,7 +155,7 @@ impl LockManager {
     }
 
     pub(crate) fn store_name(&self) -> Arc<str> {
-        Arc::clone(&self.0.store_name)
+        Arc::clone(&self.0.meter.store)
     }
 
     /// The error of a request that the store did not carry out.
@@ -201,6 +199,6 @@ impl LockManager {
 
 impl fmt::Debug for LockManager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LockManager").field("store", &self.0.store_name).finish_non_exhaustive()
+        f.debug_struct("LockManager").field("store", &self.0.meter.store).finish_non_exhaustive()
     }
 }

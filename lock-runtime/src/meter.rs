@@ -71,10 +71,6 @@ struct Counts {
 #[derive(Debug)]
 pub(crate) struct Meter {
     /// The name of the manager's store.
-    #[cfg_attr(
-        not(feature = "postgres"),
-        allow(dead_code, reason = "only `postgres::hold` asks for it")
-    )]
     pub(crate) store: Arc<str>,
     counts: Counts,
     facade: Facade,

@@ -16,6 +16,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::ops::ControlFlow;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
@@ -311,9 +312,9 @@ impl Worker {
         }
     }
 
-    /// Starts the renewals and the tasks that are due. Returns when to wake next, or `None` when
-    /// the manager is gone.
-    fn start_due(self: &Arc<Self>) -> Option<Wake> {
+    /// Starts the renewals and the tasks that are due. Returns when to wake next, which is `None` if only a
+    /// notification should wake the thread. Breaks when the manager is gone.
+    fn start_due(self: &Arc<Self>) -> ControlFlow<(), Option<Instant>> {
         let Due { renewals, lost } = self.due(self.clock.now());
         for (lease, cause) in lost {
             // In a task of its own, because dropping the last reference to a lease closes its span. That runs a
@@ -332,7 +333,7 @@ impl Worker {
         let (tasks, next) = {
             let mut agenda = self.agenda();
             if agenda.closed {
-                return None;
+                return ControlFlow::Break(());
             }
             // Keep the planned wake-up even if its lease has been released. Short locks would otherwise leave the
             // thread without a plan, and each new lock would have to wake it, at the cost of a thread switch.
@@ -343,25 +344,7 @@ impl Worker {
         for task in tasks {
             tokio::spawn(catch_panic("clean-up", task));
         }
-        Some(Wake { next, clock: self.clock })
-    }
-}
-
-/// When the thread wakes next; `None`: when it is notified.
-struct Wake {
-    next: Option<Instant>,
-    clock: Clock,
-}
-
-impl Wake {
-    async fn sleep(self) {
-        match self.next {
-            Some(next) => {
-                let left = next.saturating_duration_since(self.clock.now());
-                tokio::time::sleep(left).await;
-            }
-            None => pending().await,
-        }
+        ControlFlow::Continue(next)
     }
 }
 
@@ -484,11 +467,12 @@ async fn probe(worker: Arc<Worker>) {
 /// Runs until the manager is gone and no release is pending.
 async fn run(worker: &Arc<Worker>) {
     let leases = async {
-        while let Some(next) = worker.start_due() {
+        while let ControlFlow::Continue(next) = worker.start_due() {
+            let left = next.map(|next| next.saturating_duration_since(worker.clock.now()));
             tokio::select! {
                 biased;
                 () = worker.wake.notified() => {}
-                () = next.sleep() => {}
+                () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {}
             }
         }
         worker.backlog.emptied().await;

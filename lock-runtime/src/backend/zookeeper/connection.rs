@@ -61,7 +61,6 @@ impl Connection {
             client: Client(Arc::clone(&socket)),
             tree: Arc::clone(&tree),
             heartbeat: heartbeat.clone(),
-            stop: socket.stop.clone(),
         };
         let sender = Sender::new(pipeline, latency);
         Self { socket, host, logins, sender, tree, heartbeat, listing: AsyncMutex::new(()) }

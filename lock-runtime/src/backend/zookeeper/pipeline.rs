@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
 use super::client::{Client, Mode, Write, Written};
 use super::error::{Error, Found, classify, found};
@@ -59,7 +58,6 @@ pub(super) struct Pipeline {
     pub(super) tree: Arc<Tree>,
     /// The path of the session's heartbeat node.
     pub(super) heartbeat: String,
-    pub(super) stop: CancellationToken,
 }
 
 /// A node to create.
@@ -89,26 +87,26 @@ impl Transport for Pipeline {
         tokio::select! {
             biased;
             // On a stopped connection, no creation is marked as sent, so none has to be looked for afterwards.
-            () = self.stop.cancelled() => {}
+            () = self.client.0.stop.cancelled() => {}
             () = self.execute(batch) => {}
         }
         replies
     }
 
     fn is_from_server(&self, (): &()) -> bool {
-        !self.stop.is_cancelled()
+        !self.client.0.stop.is_cancelled()
     }
 
     /// Stops a connection that was given up, so that the session can move to another server before it expires.
     fn health_changed(&self, health: Health) {
         self.client.0.silence.share(health);
         if health == Health::GivenUp {
-            self.stop.cancel();
+            self.client.0.stop.cancel();
         }
     }
 
     fn ended(&self) {
-        self.stop.cancel();
+        self.client.0.stop.cancel();
     }
 }
 

@@ -98,7 +98,7 @@ fn leases_that_are_due_soon_are_renewed_together() {
 #[test]
 fn keeps_its_plan_when_a_lease_ends_early() {
     let (watchdog, leases, _) = watched(1, MS * 30_000);
-    let planned = || watchdog.0.start_due().and_then(|wake| wake.next);
+    let planned = || watchdog.0.start_due().continue_value().flatten();
     assert_eq!(planned(), leases[0].next_tick());
     watchdog.forget(&leases[0]);
     assert_eq!(planned(), leases[0].next_tick());
