@@ -13,11 +13,15 @@ use crate::error::LossCause;
 use crate::fence::Fence;
 use crate::store::StoreError;
 
-impl GrantedLease {
-    fn held_for(&self) -> Duration {
-        now() - self.granted
-    }
+/// Logs an event with the fields that describe a hold.
+macro_rules! log {
+    ($level:ident, $lease:expr, $($rest:tt)+) => {{
+        let GrantedLease { key, template, waited, granted, .. } = $lease;
+        tracing::$level!(key = %key.logged(), template, ?waited, held = ?(now() - *granted), $($rest)+)
+    }};
+}
 
+impl GrantedLease {
     /// Enters the span of the hold, until the returned value is dropped.
     pub(crate) fn enter(&self) -> Option<Entered<'_>> {
         self.span.get().map(Span::enter)
@@ -50,46 +54,37 @@ impl GrantedLease {
 
     /// `margin` is what was left of the lease when the renewal was confirmed.
     pub(crate) fn report_renewal(&self, margin: Duration) {
-        let Self { key, template, waited, .. } = self;
-        let held = self.held_for();
         self.report(|| {
             self.is_failing.store(false, Ordering::Relaxed);
-            self.meter.renewed(*template, Some(margin));
+            self.meter.renewed(self.template, Some(margin));
             // A healthy renewal has about a third of the ttl left. This one was close to a loss, so the operator should
             // know.
             if margin < self.terms.ttl / 10 {
-                tracing::warn!(key = %key.logged(), template, ?waited, ?held, ?margin, "renewed late");
+                log!(warn, self, ?margin, "renewed late");
             } else {
-                tracing::debug!(key = %key.logged(), template, ?waited, ?held, ?margin, "renewed");
+                log!(debug, self, ?margin, "renewed");
             }
         });
     }
 
     pub(crate) fn report_failed_renewal(&self, error: &StoreError, store: &str) {
-        let Self { key, template, waited, .. } = self;
-        let held = self.held_for();
         self.report(|| {
-            self.meter.renewed(*template, None);
+            self.meter.renewed(self.template, None);
             if self.is_failing.swap(true, Ordering::Relaxed) {
-                tracing::debug!(key = %key.logged(), template, ?waited, ?held, store, %error, "renewal failed again");
+                log!(debug, self, store, %error, "renewal failed again");
                 return;
             }
-            tracing::warn!(
-                key = %key.logged(), template, ?waited, ?held, store, %error,
-                "renewal failed, will be retried"
-            );
+            log!(warn, self, store, %error, "renewal failed, will be retried");
         });
     }
 
     /// Stops the holder and logs the loss.
     pub(crate) fn stop_holder(&self, cause: LossCause) {
-        let Self { key, template, waited, .. } = self;
-        let held = self.held_for();
         contain_panic(|| self.ended.notify_waiters());
         self.report(|| {
-            self.meter.lost(*template, cause);
+            self.meter.lost(self.template, cause);
             self.count_end();
-            tracing::warn!(key = %key.logged(), template, ?waited, ?held, %cause, "lost");
+            log!(warn, self, %cause, "lost");
         });
     }
 
@@ -102,38 +97,22 @@ impl GrantedLease {
     }
 
     pub(crate) fn report_release(&self) {
-        let Self { key, template, waited, .. } = self;
-        self.report(|| {
-            tracing::debug!(key = %key.logged(), template, ?waited, held = ?self.held_for(), "released");
-        });
+        self.report(|| log!(debug, self, "released"));
     }
 
     pub(crate) fn report_passing_on(&self) {
-        let Self { key, template, waited, .. } = self;
-        self.report(|| {
-            tracing::debug!(key = %key.logged(), template, ?waited, held = ?self.held_for(), "passed on");
-        });
+        self.report(|| log!(debug, self, "passed on"));
     }
 
     pub(crate) fn report_unconfirmed_release(&self) {
-        let Self { key, template, waited, .. } = self;
-        let held = self.held_for();
         self.report(|| {
-            tracing::warn!(
-                key = %key.logged(), template, ?waited, ?held,
-                "released, but whether the lock was held to the end is unknown"
-            );
+            log!(warn, self, "released, but whether the lock was held to the end is unknown");
         });
     }
 
     pub(crate) fn report_failed_release(&self, error: &StoreError, store: &str) {
-        let Self { key, template, waited, .. } = self;
-        let held = self.held_for();
         self.report(|| {
-            tracing::warn!(
-                key = %key.logged(), template, ?waited, ?held, store, %error,
-                "release failed, will be retried in the background"
-            );
+            log!(warn, self, store, %error, "release failed, will be retried in the background");
         });
     }
 }
