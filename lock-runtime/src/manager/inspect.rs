@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use futures_util::stream::{self, StreamExt as _};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::clock::runtime_with_timers;
@@ -404,33 +404,18 @@ impl LockManager {
             Ok(_) => repeat_once(|| self.store().keys(&prefix)).await,
             Err(why) => Err(StoreError::Refused(why.into())),
         };
-        let mut keys =
-            found.map_err(|source| self.unavailable(None, Step::Inspect, source))?.into_iter();
-        let mut look_ups = JoinSet::new();
+        let keys = found.map_err(|source| self.unavailable(None, Step::Inspect, source))?;
+        let look_up = |key| async move { (repeat_once(|| self.store().holder(&key)).await, key) };
+        let mut look_ups = stream::iter(keys).map(look_up).buffer_unordered(AT_ONCE);
         let mut held = BTreeMap::new();
-        loop {
-            for key in keys.by_ref().take(AT_ONCE - look_ups.len()) {
-                let manager = self.clone();
-                look_ups.spawn(
-                    async move { (repeat_once(|| manager.store().holder(&key)).await, key) },
-                );
-            }
-            match look_ups.join_next().await {
-                None => return Ok(held.into_iter().collect()),
-                // Released since the keys were listed.
-                Some(Ok((Ok(None), _))) => {}
-                Some(Err(interrupted)) => {
-                    let source = StoreError::Unknown(interrupted.into());
-                    return Err(self.unavailable(None, Step::Inspect, source));
-                }
-                Some(Ok((Ok(Some(holder)), key))) => {
-                    held.insert(key.as_str()[own.as_str().len()..].into(), holder);
-                }
-                Some(Ok((Err(source), key))) => {
-                    return Err(self.unavailable(Some(key), Step::Inspect, source));
-                }
-            }
+        while let Some((holder, key)) = look_ups.next().await {
+            let name = Key::from(&key.as_str()[own.as_str().len()..]);
+            let holder =
+                holder.map_err(|source| self.unavailable(Some(key), Step::Inspect, source))?;
+            // A lock without a holder was released since the keys were listed.
+            held.extend(holder.map(|holder| (name, holder)));
         }
+        Ok(held.into_iter().collect())
     }
 
     /// Takes a lock away from the holder with this token, as [`holder`](Self::holder) returned it, and returns
