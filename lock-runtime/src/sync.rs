@@ -1,4 +1,4 @@
-//! Mutexes that survive a panic.
+//! Mutexes and clean-ups that survive a panic.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -6,4 +6,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// renewed. Such a panic may lose the change that was being made.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Calls a closure when it is dropped. That includes a panic, and a future that is dropped at an await.
+#[must_use = "the closure is called when this is dropped"]
+pub(crate) struct OnDrop<F: FnMut()>(pub(crate) F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
 }

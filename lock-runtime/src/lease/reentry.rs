@@ -9,6 +9,7 @@
 use std::cell::RefCell;
 
 use crate::key::Key;
+use crate::sync::OnDrop;
 
 thread_local! {
     /// The locks whose bodies are being polled on this thread, outermost first.
@@ -21,19 +22,12 @@ pub(crate) fn while_holding<'a, T>(
     keys: impl IntoIterator<Item = &'a Key>,
     poll: impl FnOnce() -> T,
 ) -> T {
-    /// Removes the entries from this index on, even if the poll panics.
-    struct Leave(usize);
-    impl Drop for Leave {
-        fn drop(&mut self) {
-            let _ = HELD.try_with(|held| held.borrow_mut().truncate(self.0));
-        }
-    }
-
     let _leave = HELD.try_with(|held| {
         let mut held = held.borrow_mut();
         let outer = held.len();
         held.extend(keys.into_iter().map(|key| (manager, key.clone())));
-        Leave(outer)
+        // Removes these entries again, even if the poll panics.
+        OnDrop(move || _ = HELD.try_with(|held| held.borrow_mut().truncate(outer)))
     });
     poll()
 }

@@ -20,7 +20,7 @@ use tokio::time::timeout_at;
 
 use crate::clock::{noting_polls, now};
 use crate::key::Key;
-use crate::sync::lock;
+use crate::sync::{OnDrop, lock};
 
 /// How long the requests whose turn it is may go without a poll before more are let in.
 const MAX_UNPOLLED: Duration = Duration::from_secs(2);
@@ -33,16 +33,6 @@ pub(crate) struct Turns {
     width: usize,
     /// How many requests the manager has under way, for all keys together.
     under_way: AtomicUsize,
-}
-
-/// Counts a request as under way until this is dropped.
-#[derive(Debug)]
-pub(crate) struct UnderWay<'a>(&'a Turns);
-
-impl Drop for UnderWay<'_> {
-    fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 #[derive(Debug)]
@@ -93,10 +83,10 @@ impl Turns {
         Self { queues: Mutex::default(), width: width.max(1), under_way: AtomicUsize::new(0) }
     }
 
-    /// Counts a request for [`are_needed`](Self::are_needed).
-    pub(crate) fn count_request(&self) -> UnderWay<'_> {
+    /// Counts a request for [`are_needed`](Self::are_needed), until the returned guard is dropped.
+    pub(crate) fn count_request(&self) -> OnDrop<impl FnMut()> {
         self.under_way.fetch_add(1, Ordering::Relaxed);
-        UnderWay(self)
+        OnDrop(|| _ = self.under_way.fetch_sub(1, Ordering::Relaxed))
     }
 
     /// Whether a request needs a turn. While the manager has fewer requests under way than one key has turns, none can

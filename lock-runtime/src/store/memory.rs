@@ -25,7 +25,7 @@ use super::{
 use crate::clock::{now, runtime_with_timers};
 use crate::fence::Fence;
 use crate::key::Key;
-use crate::sync::lock;
+use crate::sync::{OnDrop, lock};
 use crate::token::Token;
 
 /// Keeps locks in the memory of this process, each with a fair queue, on the clock of Tokio's timers.
@@ -164,6 +164,13 @@ impl MemoryStore {
     /// Polls until the lock is granted or the wait is over. The last poll passes no `wake`, and so leaves the queue.
     async fn take(&self, claim: &Claim) -> Result<Acquired, StoreError> {
         let wake = Arc::new(Notify::new());
+        // Takes a waiter out of the queue when its call is dropped. The manager releases the token as well, but
+        // only later and on its own thread, and the lock could be handed to the dropped call meanwhile.
+        let leave = || {
+            if let Some(queued) = lock(&self.0).by_key.get_mut(&claim.key) {
+                queued.leave(claim.token);
+            }
+        };
         let mut position = None;
         loop {
             let sent = now();
@@ -175,28 +182,12 @@ impl MemoryStore {
                 Reply::Busy(busy) => return Ok(busy),
                 Reply::Queued { poll_at } => poll_at,
             };
-            position.get_or_insert_with(|| QueuePosition { store: self, claim });
+            position.get_or_insert_with(|| OnDrop(leave));
             claim.note_reply();
             // Without timers, `timeout_at` would panic.
             runtime_with_timers().map_err(StoreError::refused)?;
             let until = claim.wait_until.map_or(poll_at, |until| until.min(poll_at));
             let _ = timeout_at(until.into(), wake.notified()).await;
-        }
-    }
-}
-
-/// Takes a waiter out of the queue when its call is dropped. The manager releases the token as well, but only later
-/// and on its own thread, and the lock could be handed to the dropped call meanwhile.
-struct QueuePosition<'a> {
-    store: &'a MemoryStore,
-    claim: &'a Claim,
-}
-
-impl Drop for QueuePosition<'_> {
-    fn drop(&mut self) {
-        let Self { store, claim } = self;
-        if let Some(queued) = lock(&store.0).by_key.get_mut(&claim.key) {
-            queued.leave(claim.token);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::error::LockError;
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::manager::LockManager;
-use crate::sync::lock;
+use crate::sync::{OnDrop, lock};
 
 /// The future of [`LockManager::lead`]. Set its options, and then spawn or await it.
 ///
@@ -263,7 +263,11 @@ async fn stand_for_election<E: Display>(
                 // Reset, so that a failed term always gets its warning. Only the retries in an outage are throttled.
                 warnings = Throttle::default();
                 let term = Term { lease: guard.lease(), locks: locks.clone() };
-                let logged = LoggedTerm::begin(key, template);
+                tracing::info!(key = %key.logged(), template, "this instance has become the leader");
+                // A guard, so that the end of the term is logged even if this future is dropped.
+                let logged = OnDrop(|| {
+                    tracing::info!(key = %key.logged(), template, "this instance has stepped down");
+                });
                 let outcome = guard.run(catch_failure(locks, async { work(term).await })).await;
                 drop(logged);
                 // The work has ended, so a failure of the release changes nothing. The guard logs it.
@@ -289,23 +293,4 @@ async fn stand_for_election<E: Display>(
         );
     }
     Ok(())
-}
-
-/// Logs the beginning of a term, and its end, even if the program drops the leader.
-struct LoggedTerm<'a> {
-    key: &'a Key,
-    template: &'static str,
-}
-
-impl<'a> LoggedTerm<'a> {
-    fn begin(key: &'a Key, template: &'static str) -> Self {
-        tracing::info!(key = %key.logged(), template, "this instance has become the leader");
-        Self { key, template }
-    }
-}
-
-impl Drop for LoggedTerm<'_> {
-    fn drop(&mut self) {
-        tracing::info!(key = %self.key.logged(), template = self.template, "this instance has stepped down");
-    }
 }

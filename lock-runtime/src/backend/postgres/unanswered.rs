@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -30,7 +31,7 @@ use crate::backend::remote::pool::Pool;
 use crate::background::Throttle;
 use crate::backoff::Backoff;
 use crate::store::{Claim, Owned, Release, StoreError};
-use crate::sync::lock;
+use crate::sync::{OnDrop, lock};
 use crate::token::Token;
 
 /// The delays between the repetitions of a release. An acquire usually runs soon or never, so they grow quickly.
@@ -131,14 +132,12 @@ impl Unanswered {
         }
         // The repetitions begin only when this release has ended or is dropped. If one of them came first, this one
         // would find the lock gone, and report a loss to a holder that has lost nothing.
-        let mut repeat = RepeatOnDrop {
-            unanswered: self,
-            release,
-            may_run_until: at + LATE_ACQUIRE,
-            has_freed: false,
-        };
+        let may_hold = AtomicBool::new(true);
+        let _repeat = OnDrop(|| {
+            self.repeat(release.clone(), at + LATE_ACQUIRE, may_hold.load(Ordering::Relaxed));
+        });
         let released = release_on(&pool.connection().await?, release).await;
-        repeat.has_freed = matches!(released, Ok(Owned::Yes));
+        may_hold.store(!matches!(released, Ok(Owned::Yes)), Ordering::Relaxed);
         released
     }
 
@@ -200,18 +199,5 @@ impl Unanswered {
                 repeated.awaited = None;
             }
         }
-    }
-}
-
-struct RepeatOnDrop<'a> {
-    unanswered: &'a Unanswered,
-    release: &'a Release,
-    may_run_until: Instant,
-    has_freed: bool,
-}
-
-impl Drop for RepeatOnDrop<'_> {
-    fn drop(&mut self) {
-        self.unanswered.repeat(self.release.clone(), self.may_run_until, !self.has_freed);
     }
 }

@@ -24,7 +24,7 @@ use crate::backend::remote::in_flight::InFlight;
 use crate::backend::waiter::Message;
 use crate::fence::Fence;
 use crate::store::Claim;
-use crate::sync::lock;
+use crate::sync::{OnDrop, lock};
 use crate::token::Token;
 
 /// The pending acquires of one manager, by token. An entry ends with the grant, with a final reply, or with the
@@ -65,8 +65,12 @@ impl PendingAcquires {
 
     /// Returns a guard that removes the entry of a claim if none of its requests was ever sent. The manager does not
     /// release such a claim, so the entry would stay for ever.
-    pub(super) fn end_if_unsent<'a>(&'a self, claim: &'a Claim) -> EndIfUnsent<'a> {
-        EndIfUnsent { pending: self, claim }
+    pub(super) fn end_if_unsent(&self, claim: &Claim) -> OnDrop<impl FnMut()> {
+        OnDrop(|| {
+            if claim.internals.send_report.is_all_withdrawn() {
+                self.end(claim.token);
+            }
+        })
     }
 
     /// Records the reply that the token is in the queue.
@@ -133,21 +137,6 @@ impl PendingAcquires {
                 drop(all);
                 waker.wake();
             }
-        }
-    }
-}
-
-/// The guard of [`PendingAcquires::end_if_unsent`].
-#[derive(Debug)]
-pub(super) struct EndIfUnsent<'a> {
-    pending: &'a PendingAcquires,
-    claim: &'a Claim,
-}
-
-impl Drop for EndIfUnsent<'_> {
-    fn drop(&mut self) {
-        if self.claim.internals.send_report.is_all_withdrawn() {
-            self.pending.end(self.claim.token);
         }
     }
 }
