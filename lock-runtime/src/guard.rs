@@ -110,7 +110,7 @@ impl LockGuard {
     /// polled. If that stops for a ttl, the watchdog releases the lock.
     pub(crate) async fn keep_while_polled<F: Future>(&self, step: F) -> F::Output {
         // The watchdog need not be woken, because it looks at each lease within a ttl anyway.
-        noting_polls(self.lease.terms.ttl / 4, || self.lease.note_poll(), step).await
+        noting_polls(self.lease.spec.terms.ttl / 4, || self.lease.note_poll(), step).await
     }
 
     /// Begins the hold, and fills in the view of the lease that the body already has. Until now, the request could
@@ -124,8 +124,8 @@ impl LockGuard {
 
     /// Restarts `max_hold`, so that it counts from now plus `delay`. Only for a guard with a single key.
     pub(crate) fn restart_max_hold(&self, delay: Duration) {
-        let max_hold = self.lease.terms.max_hold.map(|limit| limit + delay);
-        self.lease.limit_hold(Terms { max_hold, ..self.lease.terms });
+        let max_hold = self.lease.spec.terms.max_hold.map(|limit| limit + delay);
+        self.lease.limit_hold(Terms { max_hold, ..self.lease.spec.terms });
         self.manager.watchdog().reschedule(&self.lease);
     }
 
@@ -260,8 +260,8 @@ impl LockGuard {
     /// # }
     /// ```
     pub fn mark_done(&self) {
-        self.lease.set_owed_record(self.lease.once.map(|keep| Record::new(keep, None)));
-        if self.lease.once.is_none() {
+        self.lease.set_owed_record(self.lease.spec.once.map(|keep| Record::new(keep, None)));
+        if self.lease.spec.once.is_none() {
             tracing::error!(key = %self.key().logged(), "nothing is recorded; request the lock with `.once(…)`");
         }
     }
@@ -324,8 +324,8 @@ impl LockGuard {
     pub(crate) fn mark_done_encoded(&self, encode: impl FnOnce() -> Result<RecordValue, String>) {
         // First, so that the work is recorded even if the application's `Serialize` panics.
         self.mark_done();
-        let Some(keep) = self.lease.once else { return };
-        let value = if self.lease.replays {
+        let Some(keep) = self.lease.spec.once else { return };
+        let value = if self.lease.spec.replays {
             encode()
         } else {
             Err("the lock was requested without `.replay()`".to_owned())

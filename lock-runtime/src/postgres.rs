@@ -178,13 +178,13 @@ impl Hold {
             );
             return Err(LockError::invalid_option(key, reason));
         }
-        if first.limit != Limit::ONE {
+        if first.spec.limit != Limit::ONE {
             let reason = "`postgres::hold` needs a single holder; remove `permits` or `shared`";
             return Err(LockError::invalid_option(key, reason));
         }
         // The next call of a run would begin without asking the database, and so beside a transaction that is still
         // open.
-        if first.is_hot {
+        if first.spec.is_hot {
             let reason = "`postgres::hold` needs a grant of the call's own; remove `hot`";
             return Err(LockError::invalid_option(key, reason));
         }

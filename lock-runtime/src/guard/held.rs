@@ -41,7 +41,7 @@ impl HeldKeys {
     /// Awaits a step of the call, and keeps the keys for as long as it is polled.
     pub(crate) async fn keep_during<F: Future>(&mut self, step: F) -> F::Output {
         let Some(first) = self.guards.first() else { return step.await };
-        let interval = first.lease.terms.ttl / 4;
+        let interval = first.lease.spec.terms.ttl / 4;
         let note_poll = || {
             if now() >= self.noted + interval / 8 {
                 self.noted = now();

@@ -40,7 +40,7 @@ impl LockGuard {
         self,
         items: impl Stream<Item = Result<T, E>>,
     ) -> impl Stream<Item = Result<T, E>> + Unpin {
-        let records = self.lease.once.is_some();
+        let records = self.lease.spec.once.is_some();
         let held = Some(Held { items: Box::pin(items.peekable()), guard: self, records });
         let items = unfold(held, |held| async {
             let mut held = held?;

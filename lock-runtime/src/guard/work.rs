@@ -54,7 +54,7 @@ impl LockGuard {
     }
 
     pub(crate) fn on_loss(&self) -> OnLoss {
-        self.lease.on_loss
+        self.lease.spec.on_loss
     }
 
     /// Fails if work that has begun has to stop.
@@ -82,7 +82,7 @@ impl LockGuard {
         let (manager, lease) = (self.manager.clone(), Arc::clone(&self.lease));
         Box::pin(async move {
             let cause = lost.await;
-            if lease.on_loss.stops_at(cause) {
+            if lease.spec.on_loss.stops_at(cause) {
                 return cause;
             }
             tokio::select! {

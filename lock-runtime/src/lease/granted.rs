@@ -23,7 +23,7 @@ use crate::error::{LockError, LossCause};
 use crate::fence::Fence;
 use crate::key::Key;
 use crate::meter::Meter;
-use crate::store::{Limit, Record, Release, Renewal, Standing};
+use crate::store::{Record, Release, Renewal, Standing};
 use crate::sync::lock;
 use crate::token::Token;
 
@@ -47,19 +47,10 @@ pub(crate) struct GrantedLease {
     /// schedule.
     pub(crate) id: usize,
     pub(crate) key: Key,
-    /// The template of the key, such as `order:<id>`.
-    pub(crate) template: Option<&'static str>,
     pub(crate) token: Token,
     pub(crate) fence: Option<Fence>,
-    pub(crate) terms: Terms,
-    pub(crate) limit: Limit,
-    /// For how long a success is recorded.
-    pub(crate) once: Option<Duration>,
-    /// Whether the record may have a value.
-    pub(crate) replays: bool,
-    /// Whether other calls of a `hot` run use the same token, before or after this one.
-    pub(crate) is_hot: bool,
-    pub(crate) on_loss: OnLoss,
+    /// The options of the request. With `is_hot`, other calls of the run use the same token, before or after this one.
+    pub(crate) spec: Spec,
     /// When `max_hold` stops a body that outlasts its lease; set only with [`OnLoss::Finish`].
     finish_by: OnceLock<Instant>,
     /// The record of finished work that is still to be written.
@@ -102,20 +93,13 @@ impl GrantedLease {
     ) -> Self {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let Grant { token, fence, contended, sent, arrived, clock } = grant;
-        let Spec { template, terms, limit, once, replays, is_hot, on_loss, has_span, .. } = *spec;
         let granted = now();
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
             key,
-            template,
             token,
             fence,
-            terms,
-            limit,
-            once,
-            replays,
-            is_hot,
-            on_loss,
+            spec: *spec,
             finish_by: OnceLock::new(),
             owed_record: Mutex::default(),
             keep_until: OnceLock::new(),
@@ -125,9 +109,9 @@ impl GrantedLease {
             meter,
             is_counted: AtomicBool::new(false),
             is_failing: AtomicBool::new(false),
-            span: if has_span { OnceLock::new() } else { Span::none().into() },
+            span: if spec.has_span { OnceLock::new() } else { Span::none().into() },
             contended: contended.into(),
-            state: Mutex::new(LeaseState::granted(terms, sent, arrived, token.seed())),
+            state: Mutex::new(LeaseState::granted(spec.terms, sent, arrived, token.seed())),
             scheduled: Mutex::default(),
             ended: Notify::new(),
             renewed: Notify::new(),
@@ -237,11 +221,11 @@ impl GrantedLease {
     /// Begins the hold: the caller now has the lock. `max_hold` is that of the request, because with `once` or several
     /// keys, the lease was granted without one.
     pub(crate) fn begin(&self, max_hold: Option<Duration>) {
-        if let (OnLoss::Finish, Some(max_hold)) = (self.on_loss, max_hold) {
+        if let (OnLoss::Finish, Some(max_hold)) = (self.spec.on_loss, max_hold) {
             let _ = self.finish_by.set(self.clock.now() + max_hold);
         }
-        if !self.terms.min_hold.is_zero() {
-            let _ = self.keep_until.set(now() + self.terms.min_hold);
+        if !self.spec.terms.min_hold.is_zero() {
+            let _ = self.keep_until.set(now() + self.spec.terms.min_hold);
         }
         self.report_grant();
     }
@@ -273,7 +257,7 @@ impl GrantedLease {
     /// The record that has to be written before the release, if there is one.
     pub(crate) fn owed_record(&self) -> Option<Record> {
         // A plain lock saves the mutex.
-        self.once.and_then(|_| lock(&self.owed_record).clone())
+        self.spec.once.and_then(|_| lock(&self.owed_record).clone())
     }
 
     pub(crate) fn note_contention(&self) {
@@ -290,7 +274,7 @@ impl GrantedLease {
             token: *token,
             keep_until: self.keep_until.get().copied(),
             standing,
-            limit: self.limit,
+            limit: self.spec.limit,
         }
     }
 
@@ -311,9 +295,9 @@ impl GrantedLease {
         Renewal {
             key: self.key.clone(),
             token: self.token,
-            ttl: self.terms.ttl,
+            ttl: self.spec.terms.ttl,
             patience: self.state().reply_timeout(),
-            limit: self.limit,
+            limit: self.spec.limit,
         }
     }
 

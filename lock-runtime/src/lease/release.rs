@@ -9,6 +9,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 
 use super::granted::GrantedLease;
+use super::spec::Spec;
 use crate::backoff::Backoff;
 use crate::clock::now;
 use crate::store::reconnect::repeat_once;
@@ -46,7 +47,7 @@ impl ReleaseJob {
 
     /// The release of a lease that has ended.
     pub(crate) fn of(lease: &GrantedLease) -> Self {
-        let GrantedLease { template, waited, terms, .. } = *lease;
+        let GrantedLease { spec: Spec { template, terms, .. }, waited, .. } = *lease;
         let job = Self::new(lease.release_request(), template, terms.ttl);
         Self { record: lease.owed_record(), waited, ..job }
     }

@@ -101,7 +101,7 @@ impl Schedule {
         divisor: u32,
         renewals: &mut Vec<Arc<GrantedLease>>,
     ) {
-        let longest = renewals.iter().map(|lease| lease.terms.ttl).max().unwrap_or_default();
+        let longest = renewals.iter().map(|lease| lease.spec.terms.ttl).max().unwrap_or_default();
         let soon = now + longest / divisor;
         let is_soon = |(tick, _): &(&(Instant, usize), _)| divisor == 1 || tick.0 < soon;
         let mut early: Vec<_> =

@@ -11,12 +11,13 @@ use super::GrantedLease;
 use crate::clock::now;
 use crate::error::LossCause;
 use crate::fence::Fence;
+use crate::lease::spec::Spec;
 use crate::store::StoreError;
 
 /// Logs an event with the fields that describe a hold.
 macro_rules! log {
     ($level:ident, $lease:expr, $($rest:tt)+) => {{
-        let GrantedLease { key, template, waited, granted, .. } = $lease;
+        let GrantedLease { key, spec: Spec { template, .. }, waited, granted, .. } = $lease;
         tracing::$level!(key = %key.logged(), template, ?waited, held = ?(now() - *granted), $($rest)+)
     }};
 }
@@ -30,16 +31,16 @@ impl GrantedLease {
     /// Counts the lock as no longer held, once.
     pub(super) fn count_end(&self) {
         if self.is_counted.swap(false, Ordering::Relaxed) {
-            self.meter.hold_ended(self.template, self.granted);
+            self.meter.hold_ended(self.spec.template, self.granted);
         }
     }
 
     pub(super) fn report_grant(&self) {
         self.is_counted.store(true, Ordering::Relaxed);
         // A lease without a span has `Span::none()` here already.
-        self.span.get_or_init(|| tracing::info_span!("lock.hold", template = self.template));
-        self.meter.hold_began(self.template);
-        let Self { key, template, waited, token, fence, .. } = self;
+        self.span.get_or_init(|| tracing::info_span!("lock.hold", template = self.spec.template));
+        self.meter.hold_began(self.spec.template);
+        let Self { key, spec: Spec { template, .. }, waited, token, fence, .. } = self;
         let fence = fence.map(Fence::get);
         tracing::debug!(key = %key.logged(), template, ?waited, %token, fence, "acquired");
     }
@@ -56,10 +57,10 @@ impl GrantedLease {
     pub(crate) fn report_renewal(&self, margin: Duration) {
         self.report(|| {
             self.is_failing.store(false, Ordering::Relaxed);
-            self.meter.renewed(self.template, Some(margin));
+            self.meter.renewed(self.spec.template, Some(margin));
             // A healthy renewal has about a third of the ttl left. This one was close to a loss, so the operator should
             // know.
-            if margin < self.terms.ttl / 10 {
+            if margin < self.spec.terms.ttl / 10 {
                 log!(warn, self, ?margin, "renewed late");
             } else {
                 log!(debug, self, ?margin, "renewed");
@@ -69,7 +70,7 @@ impl GrantedLease {
 
     pub(crate) fn report_failed_renewal(&self, error: &StoreError, store: &str) {
         self.report(|| {
-            self.meter.renewed(self.template, None);
+            self.meter.renewed(self.spec.template, None);
             if self.is_failing.swap(true, Ordering::Relaxed) {
                 log!(debug, self, store, %error, "renewal failed again");
                 return;
@@ -82,7 +83,7 @@ impl GrantedLease {
     pub(crate) fn stop_holder(&self, cause: LossCause) {
         contain_panic(|| self.ended.notify_waiters());
         self.report(|| {
-            self.meter.lost(self.template, cause);
+            self.meter.lost(self.spec.template, cause);
             self.count_end();
             log!(warn, self, %cause, "lost");
         });
@@ -90,7 +91,7 @@ impl GrantedLease {
 
     /// Logs the stop of a body that had kept running after losing its lock. The loss is not counted again.
     pub(crate) fn report_stop_after_loss(&self, cause: LossCause) {
-        let Self { key, template, .. } = self;
+        let Self { key, spec: Spec { template, .. }, .. } = self;
         self.report(|| {
             tracing::warn!(key = %key.logged(), template, %cause, "stopped a body that had lost its lock");
         });
