@@ -95,15 +95,14 @@ impl LockBackend for Etcd {
     }
 
     fn close_connections(&self) {
-        self.close_pool();
+        self.pool.close();
     }
 
     fn acquire(
         sessions: &Sessions<Self>,
         claim: &Claim,
-        store: &str,
     ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
-        acquire::acquire(sessions, claim, store)
+        acquire::acquire(sessions, claim)
     }
 
     async fn keep_released(&self, entry: &Entry<Self>, keep: Duration) -> Result<bool, StoreError> {

@@ -88,16 +88,16 @@ impl LockBackend for ZooKeeper {
         .await
     }
 
+    /// Makes the current runtime the one on which sessions run.
     fn start(&self) {
-        self.run_sessions_on_current_runtime();
+        self.runtime.send_replace(tokio::runtime::Handle::try_current().ok());
     }
 
     fn acquire(
         sessions: &Sessions<Self>,
         claim: &Claim,
-        store: &str,
     ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
-        acquire::acquire(sessions, claim, store)
+        acquire::acquire(sessions, claim)
     }
 
     /// Writes into the node how long it is kept. If this process exits, the next claim deletes the node after that

@@ -24,7 +24,6 @@ use crate::store::{Acquired, Claim, Limit, StoreError};
 pub(super) async fn acquire(
     sessions: &Sessions<Etcd>,
     claim: &Claim,
-    store: &str,
 ) -> Result<Acquired, StoreError> {
     let etcd = &*sessions.backend;
     let key = etcd.keys.assign(&etcd.directory(claim.key.as_str()), claim.limit);
@@ -58,7 +57,7 @@ pub(super) async fn acquire(
     let queued =
         QueuedKey { etcd, entry: &pending.entry, limit: claim.limit, revision: reply.revision() };
     let (sent, position) =
-        queue::wait(&queued, claim, store, (sent, Ok(queued.position_in(reply)))).await?;
+        queue::wait(&queued, claim, &sessions.store, (sent, Ok(queued.position_in(reply)))).await?;
     if position == Position::Admitted {
         return pending.grant(claim, sent, queued.revision);
     }

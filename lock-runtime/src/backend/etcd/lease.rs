@@ -48,7 +48,7 @@ const WATCH_DELAY: Duration = Duration::from_millis(500);
 /// The connections to a cluster of etcd.
 #[derive(Debug)]
 pub(super) struct Etcd {
-    pool: Pool<Connector>,
+    pub(super) pool: Pool<Connector>,
     /// The beginning of all keys.
     prefix: String,
     pub(super) keys: Arc<KeyNames>,
@@ -75,10 +75,6 @@ impl Etcd {
 
     pub(super) async fn client(&self) -> Result<Arc<Client>, StoreError> {
         self.pool.connection().await
-    }
-
-    pub(super) fn close_pool(&self) {
-        self.pool.close();
     }
 
     /// The beginning of the keys of all locks that begin with `key`.

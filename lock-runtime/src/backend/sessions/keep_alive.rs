@@ -23,6 +23,7 @@ const REFRESHES_PER_LIFETIME: u32 = 5;
 const REFRESH_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Logs the failures of the background work. The throttles are shared, because an outage hits all sessions at once.
+#[derive(Default)]
 struct Failures {
     store: String,
     refreshes: Throttle,
@@ -51,13 +52,8 @@ impl Failures {
 }
 
 /// Runs until the manager's thread ends. Calls `alarm` when a session with entries has ended.
-pub(super) async fn run<B: SessionBackend>(sessions: Arc<Sessions<B>>, store: &str, alarm: Alarm) {
-    let failures = Arc::new(Failures {
-        store: store.to_owned(),
-        refreshes: Throttle::default(),
-        elections: Throttle::default(),
-        deletions: Throttle::default(),
-    });
+pub(super) async fn run<B: SessionBackend>(sessions: Arc<Sessions<B>>, alarm: Alarm) {
+    let failures = Arc::new(Failures { store: sessions.store.clone(), ..Failures::default() });
     let adopt_sessions = async {
         loop {
             sleep(TICK).await;
@@ -216,10 +212,10 @@ mod tests {
     }
 
     fn start() -> (Arc<Sessions<Unwatched>>, Arc<Notify>) {
-        let sessions = Arc::new(Sessions::new(Arc::<Unwatched>::default()));
+        let sessions = Arc::new(Sessions::new("test".to_owned(), Arc::<Unwatched>::default()));
         let alarmed = Arc::new(Notify::new());
         let notify = Arc::clone(&alarmed);
-        tokio::spawn(run(Arc::clone(&sessions), "test", Arc::new(move || notify.notify_one())));
+        tokio::spawn(run(Arc::clone(&sessions), Arc::new(move || notify.notify_one())));
         (sessions, alarmed)
     }
 

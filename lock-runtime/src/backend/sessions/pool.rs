@@ -24,7 +24,7 @@ type SessionOf<B> = Arc<Session<<B as SessionBackend>::Handle>>;
 
 /// Distributes entries over sessions.
 #[derive(Debug)]
-pub(super) struct SessionPool<B: SessionBackend> {
+pub(crate) struct SessionPool<B: SessionBackend> {
     slots: Mutex<Vec<Arc<SessionSlot<B>>>>,
     /// The sessions that have begun, but that the manager's thread does not keep alive yet.
     new_sessions: Arc<Mutex<Vec<SessionOf<B>>>>,
@@ -101,7 +101,7 @@ impl<B: SessionBackend> SessionPool<B> {
     }
 
     /// Returns a ttl for which there is a fresh session, if there is any.
-    pub(super) fn ttl_in_use(&self) -> Option<Duration> {
+    pub(crate) fn ttl_in_use(&self) -> Option<Duration> {
         let slots = lock(&self.slots);
         slots.iter().find_map(|slot| slot.session.value()?.is_fresh().then_some(slot.ttl))
     }

@@ -36,8 +36,10 @@ const MAX_DELETIONS: usize = 256;
 /// The sessions of a manager, and the entries in them.
 #[derive(Debug)]
 pub(crate) struct Sessions<B: SessionBackend> {
+    /// The name of the store.
+    pub(crate) store: String,
     pub(crate) backend: Arc<B>,
-    pub(super) pool: SessionPool<B>,
+    pub(crate) pool: SessionPool<B>,
     entries: Mutex<HashMap<Token, Arc<Entry<B>>>>,
 }
 
@@ -77,8 +79,8 @@ pub(crate) struct PendingEntry<'a, B: SessionBackend> {
 }
 
 impl<B: SessionBackend> Sessions<B> {
-    pub(super) fn new(backend: Arc<B>) -> Self {
-        Self { backend, pool: SessionPool::new(), entries: Mutex::default() }
+    pub(super) fn new(store: String, backend: Arc<B>) -> Self {
+        Self { store, backend, pool: SessionPool::new(), entries: Mutex::default() }
     }
 
     /// Reserves `size` bytes of the [capacity](super::pool::CAPACITY) of a session for locks with this ttl.
@@ -88,11 +90,6 @@ impl<B: SessionBackend> Sessions<B> {
         size: usize,
     ) -> Result<Reservation<B>, StoreError> {
         self.pool.reserve(&self.backend, ttl, size).await
-    }
-
-    /// Returns a ttl for which [`reserve`](Self::reserve) probably needs no new session.
-    pub(crate) fn ttl_in_use(&self) -> Option<Duration> {
-        self.pool.ttl_in_use()
     }
 
     /// Registers the entry of a claim. Call this before the request that creates the entry is sent.

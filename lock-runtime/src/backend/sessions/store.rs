@@ -46,12 +46,10 @@ pub(crate) trait LockBackend: SessionBackend + Sized {
     /// Closes the connections that have not ended with the manager's thread.
     fn close_connections(&self) {}
 
-    /// Creates the entry of a claim, and waits until it holds the lock or has no time left. `store` is the name for
-    /// logs.
+    /// Creates the entry of a claim, and waits until it holds the lock or has no time left.
     fn acquire(
         sessions: &Sessions<Self>,
         claim: &Claim,
-        store: &str,
     ) -> impl Future<Output = Result<Acquired, StoreError>> + Send;
 
     /// Tells the server that a released entry stays for `keep`, the rest of its `min_hold`. That time then holds even
@@ -82,7 +80,6 @@ pub(crate) trait RecordStore: Debug + Send + Sync {
 /// Keeps locks in a cluster of etcd, or in an ensemble of ZooKeeper.
 #[derive(Debug)]
 pub(crate) struct SessionStore<B: LockBackend> {
-    name: String,
     sessions: Arc<Sessions<B>>,
     records: Option<Box<dyn RecordStore>>,
 }
@@ -93,7 +90,7 @@ impl<B: LockBackend> SessionStore<B> {
         backend: Arc<B>,
         records: Option<Box<dyn RecordStore>>,
     ) -> Self {
-        Self { name, sessions: Arc::new(Sessions::new(backend)), records }
+        Self { sessions: Arc::new(Sessions::new(name, backend)), records }
     }
 
     /// Releases a lock, and returns whether the token had an entry.
@@ -134,7 +131,7 @@ impl<B: LockBackend> SessionStore<B> {
 
 impl<B: LockBackend> Store for SessionStore<B> {
     fn name(&self) -> &str {
-        &self.name
+        &self.sessions.store
     }
 
     fn max_waiters(&self) -> usize {
@@ -163,12 +160,12 @@ impl<B: LockBackend> Store for SessionStore<B> {
 
     fn start(&self, alarm: Alarm) -> BoxFuture<'_, ()> {
         self.sessions.backend.start();
-        Box::pin(keep_alive::run(Arc::clone(&self.sessions), &self.name, alarm))
+        Box::pin(keep_alive::run(Arc::clone(&self.sessions), alarm))
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         // Boxed, or the future around it would store it several times.
-        let acquire = Box::pin(B::acquire(&self.sessions, claim, &self.name));
+        let acquire = Box::pin(B::acquire(&self.sessions, claim));
         Box::pin(self.sessions.keep_while_polled(claim, acquire))
     }
 

@@ -43,7 +43,6 @@ const MAX_REPEATS: u32 = 2;
 pub(super) async fn acquire(
     sessions: &Sessions<ZooKeeper>,
     claim: &Claim,
-    store: &str,
 ) -> Result<Acquired, StoreError> {
     let zookeeper = &sessions.backend;
     let tree = &zookeeper.connector.tree;
@@ -82,7 +81,7 @@ pub(super) async fn acquire(
     }
     let queued = QueuedNode { session, claim, path: node::path(&entry.name, node.number) };
     let polled = (sent, queue.map(|queue| queue.position(node::name(&queued.path))));
-    let (sent, position) = queue::wait(&queued, claim, store, polled).await?;
+    let (sent, position) = queue::wait(&queued, claim, &sessions.store, polled).await?;
     if position == Position::Admitted {
         return pending.grant(claim, sent, node.zxid);
     }

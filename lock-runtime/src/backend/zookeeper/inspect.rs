@@ -49,7 +49,8 @@ pub(super) enum NodeState {
 impl NodeInspector {
     /// Returns an inspector on an existing session if possible, because each new one costs a connection.
     pub(super) async fn new(sessions: &Sessions<ZooKeeper>) -> Result<Self, StoreError> {
-        let reservation = sessions.reserve(sessions.ttl_in_use().unwrap_or(SESSION_TTL), 1).await?;
+        let ttl = sessions.pool.ttl_in_use().unwrap_or(SESSION_TTL);
+        let reservation = sessions.reserve(ttl, 1).await?;
         Self::synced(&sessions.backend, connection(&reservation.session).await?).await
     }
 

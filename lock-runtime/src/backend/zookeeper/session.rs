@@ -32,7 +32,7 @@ pub(super) struct ZooKeeper {
     pub(super) connector: Arc<Connector>,
     /// The runtime of the manager's own thread, once that has started. All sessions run there. On a caller's runtime, a
     /// body that blocks the thread would stop the pings, and the session would expire with all its locks.
-    runtime: watch::Sender<Option<Handle>>,
+    pub(super) runtime: watch::Sender<Option<Handle>>,
     longest_session: SingleFlight<Duration>,
 }
 
@@ -44,11 +44,6 @@ impl ZooKeeper {
             runtime: watch::Sender::new(None),
             longest_session: SingleFlight::default(),
         }
-    }
-
-    /// Makes the current runtime the one on which sessions run.
-    pub(super) fn run_sessions_on_current_runtime(&self) {
-        self.runtime.send_replace(Handle::try_current().ok());
     }
 
     /// Waits until the manager's thread has started, and returns its runtime.
