@@ -305,7 +305,8 @@ impl Store for Redlock {
 
 impl StoreInternals for Redlock {
     fn allowance(&self) -> Duration {
-        self.nodes.iter().map(|(_, node)| node.allowance()).max().unwrap_or_default()
+        let allowances = self.nodes.iter().map(|(_, node)| node.pool.latency().allowance());
+        allowances.max().unwrap_or_default()
     }
 
     /// A minority of the servers may still hold the token of a lost lease. The guard releases those votes. If the
@@ -315,6 +316,6 @@ impl StoreInternals for Redlock {
     }
 
     fn close_connections(&self) {
-        self.nodes.iter().for_each(|(_, node)| node.close());
+        self.nodes.iter().for_each(|(_, node)| node.pool.close());
     }
 }

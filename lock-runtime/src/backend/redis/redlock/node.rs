@@ -135,7 +135,7 @@ impl Nodes {
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) name: Arc<str>,
-    pool: Pool,
+    pub(super) pool: Pool,
     /// The server process at the other end of each connection, once it has identified itself.
     identities: PerConnection<SingleFlight<Identity>>,
     floor: Floor,
@@ -170,11 +170,6 @@ impl Node {
         }
     }
 
-    /// Returns the connection of the current runtime.
-    pub(super) async fn connection(&self) -> Result<Connection, StoreError> {
-        self.pool.connection().await
-    }
-
     /// Records what the outcome of a request says about the silence of the server.
     pub(super) fn note_outcome<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
         match &outcome {
@@ -183,15 +178,6 @@ impl Node {
             Err(_) => {}
         }
         outcome
-    }
-
-    pub(super) fn allowance(&self) -> Duration {
-        self.pool.latency().allowance()
-    }
-
-    /// Closes the connections for good.
-    pub(super) fn close(&self) {
-        self.pool.close();
     }
 
     /// Checks the server, and identifies it.

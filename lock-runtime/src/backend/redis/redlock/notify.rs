@@ -123,7 +123,7 @@ impl Subscription {
     async fn set_subscribed(&self, nodes: &Nodes, is_wanted: bool) {
         let changes = nodes.iter().map(|(_, node)| async move {
             let change = async {
-                match node.connection().await {
+                match node.pool.connection().await {
                     Ok(connection) if is_wanted => {
                         connection.subscribe_if_possible(&self.name).await;
                     }

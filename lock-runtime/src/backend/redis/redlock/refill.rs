@@ -119,7 +119,7 @@ impl Refill {
             if self.release().is_some() {
                 return;
             }
-            let connection = node.connection().await.inspect_err(|error| node.warn(error));
+            let connection = node.pool.connection().await.inspect_err(|error| node.warn(error));
             let Ok(connection) = connection else { return };
             let left = self.expires_at.saturating_duration_since(Instant::now());
             if left.is_zero() || self.release().is_some() {
