@@ -164,14 +164,17 @@ impl HealthState {
     }
 
     /// Applies an event, and returns what has to be done.
+    #[inline]
     pub(super) fn handle(&mut self, event: Event, now: Instant) -> &'static [Action] {
         let before = self.health;
         match event {
-            Event::Resumed => self.gap.may_be_stale |= now - self.gap.since >= self.usual.timeout,
+            Event::Resumed => self.gap.may_be_stale |= now >= self.gap.since + self.usual.timeout,
             Event::Queued => self.gap.last_queued = now,
             Event::Sent(number) => {
                 self.gap.first_send.get_or_insert(now);
-                self.batches.extend(number.map(|number| (number, now)));
+                if let Some(number) = number {
+                    self.batches.insert(number, now);
+                }
             }
             Event::Replied(number) => self.on_reply(number, now),
             Event::TimerFired { waiting, silent_since, wakeup, limits } => {
@@ -229,6 +232,7 @@ impl HealthState {
         self.change(Health::Suspect, Health::Healthy);
     }
 
+    #[cold]
     fn on_timer(&mut self, waiting: Waiting, since: Instant, wakeup: Wakeup, limits: Limits) {
         if self.deadline(since, limits) > wakeup.at
             || self.gap.extend(since, wakeup, limits.timeout)

@@ -71,6 +71,7 @@ impl Progress {
         self.note_at(event, now());
     }
 
+    #[inline]
     pub(super) fn note_at(&self, event: Event, at: Instant) {
         let actions = lock(&self.state).handle(event, at);
         self.carry_out(actions);
@@ -153,8 +154,9 @@ impl Progress {
             if lost.is_zero() { now() - checked } else { Duration::ZERO }
         };
         let (mut checked, mut due, mut delay) = (sent, sent, Duration::ZERO);
-        while due < sent + timeout {
-            due = (checked + step).min(sent + timeout);
+        let late_from = sent + timeout;
+        while due < late_from {
+            due = (checked + step).min(late_from);
             if let Ok(replies) = timeout_at(due.into(), &mut replies).await {
                 return Ok((replies, Duration::ZERO));
             }
