@@ -55,7 +55,9 @@ async fn read_and_acquire(
         // A call with a wait has to outlast a short outage, so it goes on without this read. The attempts to take the
         // lock retry during the outage, and the read after the grant then shows whether the work is done.
         Err(LockError::Unavailable { source, .. })
-            if !source.is_refused() && attempts.can_wait() =>
+            if !source.is_refused()
+                && attempts.can_wait()
+                && !attempts.patience().has_waited_out(&source, now()) =>
         {
             false
         }

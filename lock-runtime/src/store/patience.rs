@@ -189,11 +189,13 @@ impl Patience {
     /// Whether the first failure of a call is followed by another attempt at once, even without a `wait`. An idle
     /// connection may have been dead for an hour, and only a new one shows whether the server is dead as well.
     pub(crate) fn may_reconnect(&self, error: &StoreError, now: Instant) -> bool {
-        // A call that has waited a whole outage for one reply needs no reconnect, because the pool has tried new
-        // connections all that time. That does not apply to a call whose `wait` is over, or that has none.
-        let has_waited_out =
-            error.is_timeout() && self.has_time_to_retry(now) && now >= self.outage_end(now);
-        error.is_disconnected() && !has_waited_out
+        error.is_disconnected() && !self.has_waited_out(error, now)
+    }
+
+    /// Whether a caller with time left has waited a whole outage for one reply. Another request would only keep it
+    /// beyond its limit, because the pool has tried new connections all that time.
+    pub(crate) fn has_waited_out(&self, error: &StoreError, now: Instant) -> bool {
+        error.is_timeout() && self.has_time_to_retry(now) && now >= self.outage_end(now)
     }
 
     /// Returns when the outage reaches its limit.

@@ -26,7 +26,7 @@ Wait3s  fail 3.0 22  fail 3.0 2   fail 3.0 2   ok 1.0 1     fail 3.0 2   ok 2.0 
 Forever fail 5.2 39  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
 Ttl1s   fail 5.1 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.2 2     fail 12.3 1  fail 9.0 2   ok 3.2 0     ok 3.0 0
 Queued  fail 5.1 38  fail 7.0 6   fail 7.1 6   ok 20.1 1    ok 20.4 2    ok 22.0 1    fail 11.5 2  ok 20.4 0    ok 20.3 0
-Once    fail 5.1 38  fail 5.4 4   fail 5.4 4   ok 1.0 1     ok 3.0 2     ok 6.0 1     fail 12.1 2  ok 3.0 0     ok 3.0 0
+Once    fail 5.1 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 6.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
 TwoKeys fail 5.1 39  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
 Holder  fail 28.2 12 fail 28.2 8  fail 23.2 8  ok 40.0 1    ok 40.0 0    ok 40.0 1    fail 26.2 2  ok 40.0 0    ok 40.0 0
 Release fail 0.1 1   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 0.0 0
