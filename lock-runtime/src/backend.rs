@@ -16,13 +16,17 @@
 //! `url`, which names all of them. `tests/guide/imports.rs` checks these rules.
 
 #[cfg(feature = "etcd")]
+#[path = "../../lock-stores/etcd/src/lib.rs"]
 mod etcd;
 pub(crate) mod options;
 #[cfg(feature = "postgres")]
+#[path = "../../lock-stores/postgres/src/lib.rs"]
 pub(crate) mod postgres;
 #[cfg(feature = "redis")]
+#[path = "../../lock-stores/redis/src/lib.rs"]
 pub(crate) mod redis;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "etcd", feature = "zookeeper"))]
+#[path = "../../lock-stores/transport/src/lib.rs"]
 mod remote;
 #[cfg(any(feature = "etcd", feature = "zookeeper"))]
 pub(crate) mod sessions;
@@ -30,4 +34,5 @@ pub(crate) mod url;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) mod waiter;
 #[cfg(feature = "zookeeper")]
+#[path = "../../lock-stores/zookeeper/src/lib.rs"]
 mod zookeeper;
