@@ -1,6 +1,6 @@
 //! [`Builder`]: the options of a manager, and [`Endpoint`]: where its locks are kept.
 //!
-//! This is where the core meets the built-in stores: `backend/url.rs` turns a URL into a `dyn Store`, and the manager
+//! This is where the core meets the built-in stores: `url.rs` turns a URL into a `dyn Store`, and the manager
 //! sees only that trait. The ways to create a manager differ in where the store comes from, and in whether it is
 //! checked first:
 //!
@@ -14,15 +14,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::backend::options::{Credentials, Options};
-use crate::backend::url;
-use crate::clock::now;
+use contract::internal::patience::{self, Caller, Event, Patience};
+use contract::internal::{Credentials, Options, StoreErrorExt as _, now};
+use contract::{Store, StoreError};
+
 use crate::error::{LockError, Step};
 use crate::manager::LockManager;
 use crate::store::memory::MemoryStore;
-use crate::store::patience::{self, Caller, Event, Patience};
-use crate::store::{Store, StoreError};
-use crate::token;
+use crate::url;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -407,10 +406,11 @@ impl Builder {
 
     fn open(&mut self, endpoint: Endpoint) -> Result<LockManager, LockError> {
         let store = match endpoint.0 {
-            Location::Url(url) => url::open(&url, &mut self.options)?,
+            Location::Url(url) => url::open(&url, &mut self.options),
             #[cfg(feature = "redis")]
-            Location::Client(client) => url::open_client(&client, &self.options)?,
+            Location::Client(client) => url::open_client(&client, &self.options),
         };
+        let store = store.map_err(LockError::not_configured)?;
         Ok(LockManager::new(store, self.options.timeout, self.key_prefix.clone()))
     }
 
@@ -491,7 +491,7 @@ async fn verify_and_start(manager: LockManager, limit: Duration) -> Result<LockM
 /// an operator searches the logs for them.
 fn log_process(manager: &LockManager) {
     let store = manager.store_name();
-    let name = token::names::connection_name();
+    let name = contract::internal::connection_name();
     let process = name.rsplit(':').next().unwrap_or_default();
     tracing::info!(%store, %process, "the tokens of this process begin with these digits");
 }

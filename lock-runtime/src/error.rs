@@ -1,7 +1,5 @@
 //! [`LockError`]: why a lock could not be taken or kept.
 
-pub(crate) mod store;
-
 use std::borrow::Cow;
 use std::error::Error;
 use std::fmt;
@@ -9,11 +7,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::store::StoreError;
-use crate::key::Key;
-use crate::text::{SHOWN, printable};
-use crate::token::Token;
-use crate::value::RecordValue;
+use contract::internal::{KeyExt as _, SHOWN, TokenExt as _, printable};
+use contract::{Key, RecordValue, StoreError, Token};
 
 /// Why a lock could not be taken or kept.
 ///
@@ -266,7 +261,7 @@ impl LockError {
         let warn = |reason: &String| {
             tracing::warn!(key = %key.logged(), reason, "the recorded result cannot be replayed");
         };
-        value.decode().inspect_err(warn).ok()
+        crate::json::decode(value).inspect_err(warn).ok()
     }
 
     /// Whether the store could not be used.

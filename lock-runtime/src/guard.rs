@@ -20,21 +20,19 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{fmt, iter};
 
+#[cfg(feature = "serde")]
+use contract::RecordValue;
+use contract::internal::{KeyExt as _, noting_polls};
+use contract::{Fence, Key, Record};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::work::StopSignal;
-use crate::clock::noting_polls;
 use crate::error::{LockError, LossCause};
-use crate::fence::Fence;
-use crate::key::Key;
 use crate::lease::Lease;
 use crate::lease::granted::GrantedLease;
 use crate::lease::terms::Terms;
 use crate::manager::LockManager;
 use crate::manager::hot::Place;
-use crate::store::Record;
-#[cfg(feature = "serde")]
-use crate::value::RecordValue;
 
 /// A held lock, or [several](LockManager::lock_all).
 ///
@@ -291,7 +289,7 @@ impl LockGuard {
     /// ```
     #[cfg(feature = "serde")]
     pub fn mark_done_with<T: serde::Serialize + ?Sized>(&self, result: &T) {
-        self.mark_done_encoded(|| RecordValue::encode(result));
+        self.mark_done_encoded(|| crate::json::encode(result));
     }
 
     /// Declares the work done as [`mark_done_with`](Self::mark_done_with) does, and first reads the JSON back. If that
@@ -317,7 +315,7 @@ impl LockGuard {
     /// ```
     #[cfg(feature = "serde")]
     pub fn mark_done_checked<T: serde::Serialize + serde::de::DeserializeOwned>(&self, result: &T) {
-        self.mark_done_encoded(|| RecordValue::encode_checked(result));
+        self.mark_done_encoded(|| crate::json::encode_checked(result));
     }
 
     #[cfg(feature = "serde")]

@@ -32,13 +32,12 @@ use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use contract::internal::KeyExt as _;
+use contract::{Fence, Key, Token};
 use futures_util::future::select_all;
 
 use self::granted::GrantedLease;
 use crate::error::LossCause;
-use crate::fence::Fence;
-use crate::key::Key;
-use crate::token::Token;
 
 /// A view of a lease: cheap to clone, and without control over the lock.
 ///

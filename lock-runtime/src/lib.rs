@@ -24,8 +24,6 @@
     not(all(
         feature = "redis",
         feature = "postgres",
-        feature = "etcd",
-        feature = "zookeeper",
         feature = "axum",
         feature = "actix-web",
         feature = "serde",
@@ -35,15 +33,12 @@
 )]
 
 mod attribute;
-mod backend;
-mod background;
-mod backoff;
 mod builder;
-mod clock;
 mod error;
 pub mod fence;
 mod guard;
-mod jitter;
+#[cfg(feature = "serde")]
+mod json;
 mod key;
 mod lease;
 mod manager;
@@ -56,13 +51,11 @@ mod run_to_end;
 #[cfg(any(test, feature = "internals"))]
 mod simulated;
 pub mod store;
-mod sync;
 pub mod tasks;
 #[cfg(feature = "test-util")]
 pub mod testing;
-mod text;
-mod token;
-mod value;
+mod url;
+mod wall_clock;
 
 #[doc(hidden)]
 pub use attribute::private as __private;
@@ -71,11 +64,12 @@ pub use attribute::private as __private;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::backend::redis::reply::{Acquisition, NodeEpoch};
+    pub use crate::simulated::set_wall_clock;
+    pub use contract::internal::Jitter;
+    pub use contract::internal::seed_random_bits;
+    pub use lock_runtime_redis::internals::{Acquisition, NodeEpoch};
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
-    pub use crate::backend::sessions::blockers::Blockers;
-    pub use crate::jitter::Jitter;
-    pub use crate::simulated::{seed_random_bits, set_wall_clock};
+    pub use transport::sessions::Blockers;
 
     /// Reads the reply of a script that acquires a lock.
     pub fn read_acquisition(reply: &redis::Value) -> Result<Acquisition, crate::store::StoreError> {
@@ -86,12 +80,12 @@ pub mod internals {
     pub fn read_owned(
         reply: &redis::Value,
     ) -> Result<crate::store::Owned, crate::store::StoreError> {
-        crate::backend::redis::reply::owned(reply)
+        lock_runtime_redis::internals::owned(reply)
     }
 
     /// Fails if a value of the key's template was invalid.
     pub fn check_values(key: crate::Key) -> Result<crate::Key, String> {
-        key.value_error().map_or(Ok(key), Err)
+        contract::internal::KeyExt::value_error(&key).map_or(Ok(key), Err)
     }
 
     pub mod hot {
@@ -102,16 +96,16 @@ pub mod internals {
         pub use crate::lease::terms::{Terms, validity};
     }
     pub mod quorum {
-        pub use crate::backend::redis::redlock::quorum::{Action, Event, Round, quorum};
+        pub use lock_runtime_redis::internals::{Action, Event, Round, quorum};
     }
     pub mod scripts {
-        pub use crate::backend::redis::leases::RENEW;
-        pub use crate::backend::redis::queue::lua::{
+        pub use lock_runtime_redis::internals::RENEW;
+        pub use lock_runtime_redis::internals::{
             ACQUIRE, GROUP_ACQUIRE, GROUP_RELEASE, GROUP_RENEW, GROUP_UNLOCK, RELEASE, UNLOCK,
         };
     }
     pub mod waiter {
-        pub use crate::backend::waiter::{Message, Queued, WaitTerms, Waiter};
+        pub use transport::waiter::{Message, Queued, WaitTerms, Waiter};
     }
 }
 
@@ -120,10 +114,10 @@ pub use lock_macros::redis_lock;
 
 pub use attribute::outcome::Outcome;
 pub use builder::{Builder, Endpoint};
+pub use contract::{Key, Token, hide_keys};
 pub use error::{LockError, LossCause, Step};
 pub use fence::Fence;
 pub use guard::LockGuard;
-pub use key::{Key, hide_keys};
 pub use lease::Lease;
 pub use manager::LockManager;
 pub use manager::inspect::Inspection;
@@ -132,4 +126,3 @@ pub use request::LockRequest;
 #[cfg(any(feature = "tower", feature = "actix-web"))]
 pub use run_to_end::{RunToEnd, RunToEndService};
 pub use store::Holder;
-pub use token::Token;

@@ -30,17 +30,17 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use contract::internal::{Clock, KeyExt as _};
+use contract::{Key, Store, StoreError};
+
 use self::duplicates::Duplicates;
 use self::hot::HotLines;
 use self::shutdown::Activity;
 use self::try_budget::TryBudget;
 use self::turns::Turns;
-use crate::clock::lease::Clock;
 use crate::error::{LockError, Step};
-use crate::key::Key;
 use crate::lease::watchdog::Watchdog;
 use crate::meter::{Meter, Stats};
-use crate::store::{Store, StoreError};
 
 /// Takes locks in one store, and keeps held locks alive.
 ///

@@ -14,10 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use contract::Key;
+
 use self::facade::Facade;
 pub(crate) use self::facade::{Candidate, JobMeter};
 use crate::error::{LockError, LossCause};
-use crate::key::Key;
 
 /// What a manager has done with its locks, as [`LockManager::stats`](crate::LockManager::stats) returns it.
 ///

@@ -54,21 +54,21 @@
 use std::error::Error;
 use std::sync::Arc;
 
+use contract::internal::StoreErrorExt as _;
+use contract::{Key, Limit, StoreError};
+use lock_runtime_postgres::GRANT_ADVICE;
 use tokio_postgres::Transaction;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
-use crate::backend::postgres::GRANT_ADVICE;
 use crate::error::{LockError, LossCause, Step};
-use crate::key::Key;
 use crate::lease::Lease;
-use crate::store::{Limit, StoreError};
 
 /// The SQL that creates or upgrades the schema `lock_runtime`, with the tables and functions that keep the locks.
 ///
 /// It can run at any time, also while locks are held and older processes work. It does nothing if the database already
 /// has this version or a later one. An upgrade keeps the owners and privileges of what exists.
-pub const SCHEMA: &str = crate::backend::postgres::SCHEMA;
+pub const SCHEMA: &str = lock_runtime_postgres::SCHEMA;
 
 /// The statement of [`hold`], with the key and the token of the lease as parameters.
 pub const HOLD: &str = "SELECT lock_runtime.hold($1, $2)";

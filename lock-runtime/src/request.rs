@@ -27,15 +27,16 @@ use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::time::Duration;
 
+use contract::internal::KeyExt as _;
+use contract::{Key, Limit};
+
 use self::acquire::RequestOptions;
 use self::keys::MAX_KEYS;
 use crate::error::LockError;
 use crate::guard::LockGuard;
-use crate::key::Key;
 use crate::lease::Lease;
 use crate::lease::spec::{OnLoss, Spec};
 use crate::manager::LockManager;
-use crate::store::Limit;
 
 /// A request for a lock: set its options, then `.await` it.
 ///

@@ -114,11 +114,11 @@ async fn join<T>(task: JoinHandle<T>) -> T {
 mod tower {
     use std::task::{Context, Poll};
 
+    use contract::BoxFuture;
     use tower_layer::Layer;
     use tower_service::Service;
 
     use super::{RunToEnd, RunToEndService, join};
-    use crate::store::BoxFuture;
 
     impl<S> Layer<S> for RunToEnd {
         type Service = RunToEndService<S>;

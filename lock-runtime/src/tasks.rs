@@ -39,15 +39,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::time::Duration;
 
+use contract::Key;
+use contract::internal::{Backoff, KeyExt as _, panic_text, runtime_with_timers};
 use futures_util::FutureExt as _;
 
 pub use self::job::{Job, Run};
 pub use self::leader::{Lead, Term};
-use crate::background::panic_text;
-use crate::backoff::Backoff;
-use crate::clock::runtime_with_timers;
 use crate::error::LockError;
-use crate::key::Key;
 use crate::manager::LockManager;
 
 /// The delay after a failure. It does not grow, because the work stands still until an instance tries again.

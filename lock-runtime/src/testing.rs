@@ -51,17 +51,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use contract::{
+    Acquired, Alarm, BoxFuture, Claim, Holder, Key, Owned, Record, RecordValue, Release, Renewal,
+    Report, Store, StoreError,
+};
 use tokio::select;
 use tokio::sync::watch;
 
 pub use self::history::{History, Work};
-use crate::key::Key;
 use crate::manager::LockManager;
 use crate::store::memory::MemoryStore;
-use crate::store::{
-    Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Record, RecordValue, Release, Renewal,
-    Report, Store, StoreError,
-};
 
 const OUTAGE: &str = "the test has disconnected the store";
 
@@ -410,7 +409,11 @@ impl TestStore {
         let Some(value) = self.locks.memory.recorded(&key).and_then(|record| record.value) else {
             panic!("{key:?} has no recorded result");
         };
-        assert_eq!(value.decode::<T>().as_ref(), Ok(expected), "the recorded result of {key:?}");
+        assert_eq!(
+            crate::json::decode::<T>(&value).as_ref(),
+            Ok(expected),
+            "the recorded result of {key:?}"
+        );
     }
 
     /// Checks that no success is recorded, so that a call with `once` would run.

@@ -88,9 +88,14 @@ impl Function {
 fn functions() -> BTreeSet<Function> {
     let root = root();
     let mut functions = BTreeSet::new();
-    for folder in
-        ["lock-macros/src", "lock-runtime/src", "lock-store-tests/src", "lockctl/tests", "tests"]
-    {
+    for folder in [
+        "lock-macros/src",
+        "lock-runtime/src",
+        "lock-stores",
+        "lock-store-tests/src",
+        "lockctl/tests",
+        "tests",
+    ] {
         for path in rust_files(&root.join(folder)) {
             let text = fs::read_to_string(&path).unwrap();
             let file = path.strip_prefix(&root).unwrap().display().to_string();

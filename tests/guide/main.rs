@@ -1,7 +1,6 @@
-//! The guide in `docs`, and all other Markdown files, are up to date, and the source has the layers that they describe.
+//! The guide in `docs`, and all other Markdown files, are up to date.
 
 mod failures;
-mod imports;
 mod pages;
 
 use std::path::{Path, PathBuf};

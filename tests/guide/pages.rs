@@ -24,6 +24,7 @@ fn pages() -> Vec<(PathBuf, String)> {
         "examples",
         "fuzz",
         "lock-macros",
+        "lock-stores",
         "lock-runtime",
         "lock-store-tests",
         "lockctl",

@@ -9,6 +9,8 @@
 //! | [`link`] | the connection of an instance to the store, with its latency and its faults |
 //! | [`history`] | what the application and the store have seen |
 //! | [`promises`] | checks a history |
+//!
+//! [`time_limits`] uses the paused clock for another question: when each kind of caller gives up.
 
 mod fleet;
 mod history;
@@ -16,6 +18,7 @@ mod link;
 mod promises;
 mod service;
 mod story;
+mod time_limits;
 
 use std::collections::BTreeMap;
 use std::env;

@@ -1,5 +1,7 @@
 //! HTTP responses to a lock failure (features `axum` and `actix-web`). The guide lists them.
 
+use contract::internal::StoreErrorExt as _;
+
 use crate::error::LockError;
 
 /// The `Retry-After` of a busy lock, in seconds. The end of the holder's lease would be the worst case of a

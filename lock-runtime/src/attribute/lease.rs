@@ -5,7 +5,8 @@
 
 use std::ops::Deref;
 
-use crate::fence::Fence;
+use contract::Fence;
+
 use crate::lease::Lease;
 use crate::request::LockRequest;
 

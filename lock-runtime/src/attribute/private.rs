@@ -8,12 +8,9 @@ use std::num::{
 };
 use std::pin::Pin;
 
-use crate::attribute::run::{Acquiring, Run};
-use crate::error::LockError;
-use crate::guard::LockGuard;
-use crate::lease::spec::OnLoss;
-use crate::manager::LockManager;
-
+pub use contract::Key;
+use contract::internal::KeyExt as _;
+pub use contract::internal::KeyParts;
 #[cfg(feature = "macros")]
 pub use lock_macros::key_template;
 
@@ -23,11 +20,14 @@ pub use crate::attribute::outcome::Outcome;
 pub use crate::attribute::output_probe::{AnyOutput, KnownOutput, Probe};
 pub use crate::attribute::replay::{ByEquality, Requested, WithoutEquality, replay};
 pub use crate::attribute::run::OnFailure;
+use crate::attribute::run::{Acquiring, Run};
 pub use crate::attribute::success::{
     ByActixType, ByAxumType, ByInnerError, ByOutcome, ByResult, ByStatus, SuccessProbe,
 };
-pub use crate::key::Key;
-pub use crate::key::escaping::KeyParts;
+use crate::error::LockError;
+use crate::guard::LockGuard;
+use crate::lease::spec::OnLoss;
+use crate::manager::LockManager;
 pub use crate::request::LockRequest;
 
 /// A request to the installed manager.

@@ -69,7 +69,7 @@ where
     fn recorder(&self) -> Option<Recorder<Result<T, E>>> {
         Some(|output, guard| {
             if let Ok(value) = output {
-                guard.mark_done_encoded(|| crate::store::RecordValue::encode_compared(value));
+                guard.mark_done_encoded(|| crate::json::encode_compared(value));
             }
         })
     }

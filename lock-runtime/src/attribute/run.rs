@@ -13,11 +13,12 @@ use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use contract::BoxFuture;
+
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::guard::work::{PollWork, StopSignal};
 use crate::lease::spec::OnLoss;
-use crate::store::BoxFuture;
 
 /// What a function returns on a lock failure.
 #[derive(Debug)]

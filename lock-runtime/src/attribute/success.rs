@@ -12,9 +12,10 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 
+use contract::internal::lock;
+
 use crate::attribute::outcome::Outcome;
 use crate::attribute::output_probe::Probe;
-use crate::sync::lock;
 
 /// A [`Probe`] with room for three more rules.
 #[derive(Debug)]

@@ -7,9 +7,10 @@
 
 use std::time::Instant;
 
+use contract::Key;
+use contract::internal::{noting_polls, now};
+
 use super::LockGuard;
-use crate::clock::{noting_polls, now};
-use crate::key::Key;
 
 /// The guards of a call whose work has not begun.
 #[derive(Debug)]

@@ -8,14 +8,15 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::{iter, mem};
 
+use contract::Record;
+use contract::internal::runtime_with_timers;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{Extras, LockGuard};
-use crate::clock::runtime_with_timers;
 use crate::error::{LockError, LossCause, Step};
 use crate::lease::release::ReleaseJob;
-use crate::store::{Record, reconnect};
+use crate::store::reconnect;
 
 impl LockGuard {
     /// Releases the lock, and reports whether it was held until now.
@@ -62,7 +63,7 @@ impl LockGuard {
     async fn record_and_release(&mut self, record: Record) -> Result<(), LockError> {
         let held = self.check_held();
         let key = self.key();
-        let write = record.write(self.manager.store(), key);
+        let write = reconnect::write_record(self.manager.store(), key, &record);
         if let Err(source) = self.keep_while_polled(write).await {
             self.lease.report_failed_release(&source, &self.manager.store_name());
             return held.and(Err(self.manager.unavailable(

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use contract::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -22,7 +23,6 @@ use crate::error::{LockError, LossCause};
 use crate::lease::reentry;
 use crate::lease::spec::OnLoss;
 use crate::lease::watchdog::Watchdog;
-use crate::store::BoxFuture;
 
 /// Wakes the work's task when the work has to stop; `None` until the work has been polled once.
 pub(crate) type StopSignal = Option<BoxFuture<'static, LossCause>>;

@@ -8,13 +8,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::Store;
+use contract::internal::{catch_panic, lock};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
 use super::release::ReleaseJob;
-use crate::background::catch_panic;
-use crate::store::Store;
-use crate::sync::lock;
 
 /// How many first tries are in flight at a time for one shard. Retries have as many slots of their own, or the releases
 /// of an outage would hold up every new one.
@@ -177,11 +176,12 @@ impl Drop for PendingRelease {
 mod tests {
     use std::future::pending;
 
-    use super::*;
-    use crate::store::memory::MemoryStore;
-    use crate::store::{
+    use contract::{
         Acquired, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, StoreError,
     };
+
+    use super::*;
+    use crate::store::memory::MemoryStore;
     use crate::{Key, LockManager};
 
     /// A store whose second shard never replies to a release.

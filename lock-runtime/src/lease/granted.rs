@@ -11,21 +11,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use contract::internal::{Clock, TokenExt as _, lock, now};
+use contract::{Fence, Key, Record, Release, Renewal, Standing, Token};
 use tokio::sync::Notify;
 use tracing::Span;
 
 use super::renewal::{Action, Event, LeaseState};
 use super::spec::{OnLoss, Spec};
 use super::terms::Terms;
-use crate::clock::lease::Clock;
-use crate::clock::now;
 use crate::error::{LockError, LossCause};
-use crate::fence::Fence;
-use crate::key::Key;
 use crate::meter::Meter;
-use crate::store::{Record, Release, Renewal, Standing};
-use crate::sync::lock;
-use crate::token::Token;
 
 /// The grant of a request.
 #[derive(Debug, Clone, Copy)]
@@ -268,14 +263,10 @@ impl GrantedLease {
     pub(crate) fn release_request(&self) -> Release {
         let contended = self.contended.load(Ordering::Relaxed);
         let standing = if contended { Standing::Contended } else { Standing::Uncontended };
-        let Self { key, token, .. } = self;
-        Release {
-            key: key.clone(),
-            token: *token,
-            keep_until: self.keep_until.get().copied(),
-            standing,
-            limit: self.spec.limit,
-        }
+        let mut release = Release::new(self.key.clone(), self.token, standing);
+        release.keep_until = self.keep_until.get().copied();
+        release.limit = self.spec.limit;
+        release
     }
 
     /// Returns the grant under which the next call of a `hot` run can go on; `None` if the lease needs a renewal first.
@@ -292,13 +283,10 @@ impl GrantedLease {
     }
 
     pub(crate) fn renewal(&self) -> Renewal {
-        Renewal {
-            key: self.key.clone(),
-            token: self.token,
-            ttl: self.spec.terms.ttl,
-            patience: self.state().reply_timeout(),
-            limit: self.spec.limit,
-        }
+        let mut renewal = Renewal::new(self.key.clone(), self.token, self.spec.terms.ttl);
+        renewal.patience = self.state().reply_timeout();
+        renewal.limit = self.spec.limit;
+        renewal
     }
 
     pub(crate) fn lost_error(&self, cause: LossCause) -> LockError {

@@ -8,8 +8,8 @@
 
 use std::cell::RefCell;
 
-use crate::key::Key;
-use crate::sync::OnDrop;
+use contract::Key;
+use contract::internal::OnDrop;
 
 thread_local! {
     /// The locks whose bodies are being polled on this thread, outermost first.

@@ -5,15 +5,15 @@
 
 use std::time::{Duration, Instant};
 
+use contract::internal::{Backoff, KeyExt as _, now};
+use contract::{Owned, Record, Release, Store, StoreError};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 
 use super::granted::GrantedLease;
 use super::spec::Spec;
-use crate::backoff::Backoff;
-use crate::clock::now;
+use crate::store::reconnect;
 use crate::store::reconnect::repeat_once;
-use crate::store::{Owned, Record, Release, Store, StoreError};
 
 /// The delays between the tries of a release. The first is short, because waiters are held up meanwhile.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(20), Duration::from_secs(1));
@@ -84,7 +84,7 @@ impl ReleaseJob {
 
     async fn write_record(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         if let Some(record) = &self.record {
-            record.write(store, &self.release.key).await?;
+            reconnect::write_record(store, &self.release.key, record).await?;
             self.record = None;
         }
         Ok(())

@@ -14,9 +14,10 @@
 
 use std::time::{Duration, Instant};
 
+use contract::internal::Jitter;
+
 use super::terms::{Terms, validity};
 use crate::error::LossCause;
-use crate::jitter::Jitter;
 
 /// How many round trips must still fit into the lease when a renewal is due, so that a slow link leaves time for a
 /// retry.
@@ -296,6 +297,8 @@ fn renewal_due(
 
 #[cfg(test)]
 mod tests {
+    use contract::internal::{Clock, Moment};
+
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
@@ -315,6 +318,25 @@ mod tests {
         lease.note_poll(granted);
         lease.step(Event::Renewed { sent: granted + MS * 600 }, granted + MS * 600);
         (lease, granted + MS * 1_000)
+    }
+
+    #[test]
+    fn lease_ends_during_a_suspension() {
+        let sent = Moment::now(Clock::Machine).convert(Instant::now() + MS * 1_000);
+        let mut lease = LeaseState::granted(terms(MS * 30_000), sent, sent, 7);
+        // An hour later, of which `Instant` has counted nothing.
+        let now = Clock::Machine.now() + MS * 3_600_000;
+        assert_eq!(lease.remaining(now), Duration::ZERO);
+        assert_eq!(lease.step(Event::Check, now), Action::Stop(LossCause::Expired));
+    }
+
+    #[test]
+    fn grant_does_not_outlive_a_suspension() {
+        let sent = Moment::now(Clock::Machine).convert(Instant::now());
+        // The machine was suspended for an hour while the request was in flight.
+        let arrived = Clock::Machine.now() + MS * 3_600_000;
+        let lease = LeaseState::granted(terms(MS * 30_000), sent, arrived, 7);
+        assert!(lease.remaining(arrived).is_zero());
     }
 
     #[test]

@@ -8,10 +8,11 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
+use contract::internal::lock;
+
 use super::granted::GrantedLease;
 use super::renewal::{Action, Event};
 use crate::error::LossCause;
-use crate::sync::lock;
 
 /// The leases of a manager, in the order of their next ticks.
 #[derive(Debug, Default)]

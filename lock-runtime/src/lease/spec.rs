@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use contract::{Limit, Store};
+
 use super::terms::Terms;
 use crate::error::LossCause;
-use crate::store::{Limit, Store};
 
 pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// The longest time for which `once` keeps a record: enough for a yearly job, with some margin.
@@ -25,7 +26,7 @@ pub(crate) struct Spec {
     pub(crate) replays: bool,
     /// Whether the lock is passed on to other calls of the manager; see `manager/hot.rs`.
     pub(crate) is_hot: bool,
-    /// See [`ClaimInternals::checks_record`](crate::store::internals::ClaimInternals::checks_record).
+    /// See [`ClaimInternals::checks_record`](contract::internal::ClaimInternals::checks_record).
     pub(crate) checks_record: bool,
     pub(crate) on_loss: OnLoss,
     /// Whether the hold has the span `lock.hold`.

@@ -6,16 +6,15 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use contract::{
+    Acquired, Batching, BoxFuture, Claim, Holder, Key, Owned, Release, Renewal, Report, Store,
+    StoreError,
+};
 use futures_util::FutureExt as _;
 use tokio::time::sleep;
 
-use crate::key::Key;
 use crate::manager::LockManager;
 use crate::store::memory::MemoryStore;
-use crate::store::{
-    Acquired, Batching, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store,
-    StoreError,
-};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -66,7 +65,9 @@ impl Store for OddStore {
 
 #[tokio::test(start_paused = true)]
 async fn renews_with_a_batching_of_zero() {
-    for batching in [Batching { size: 0, early: 10 }, Batching { size: 10, early: 0 }] {
+    for zeros in [(0, 10), (10, 0)] {
+        let mut batching = Batching::default();
+        (batching.size, batching.early) = zeros;
         let locks = LockManager::builder().store(OddStore { batching, ..OddStore::default() });
         let guard = locks.lock("a").ttl(SECOND).await.unwrap();
         sleep(SECOND * 5).await;

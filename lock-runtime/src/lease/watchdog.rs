@@ -23,6 +23,11 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::{Duration, Instant};
 use std::{io, mem, process, thread};
 
+use contract::internal::{
+    Clock, IS_MANAGER_THREAD, StoreErrorExt as _, catch_panic, lock, log_panic, patience,
+    restart_after_panic,
+};
+use contract::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store, StoreError};
 use tokio::runtime;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -32,12 +37,7 @@ use super::granted::GrantedLease;
 use super::release::ReleaseJob;
 use super::renewal::{Action, Event};
 use super::schedule::{Due, Schedule};
-use crate::background::{IS_MANAGER_THREAD, catch_panic, log_panic, restart_after_panic};
-use crate::clock::lease::Clock;
 use crate::error::LossCause;
-use crate::store::patience;
-use crate::store::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store, StoreError};
-use crate::sync::lock;
 
 /// How often the store is probed while locks are held. Without probes, a holder would learn only at its next renewal
 /// that a restarted server has forgotten its lock, which is 19 s later with a ttl of 30 s.
@@ -229,8 +229,10 @@ impl Worker {
     /// Returns how the store wants its renewals batched. A zero from a custom store counts as one, because it would
     /// otherwise make this thread panic at each renewal.
     fn batching(&self) -> Batching {
-        let Batching { size, early } = self.store.batching();
-        Batching { size: size.max(1), early: early.max(1) }
+        let mut batching = self.store.batching();
+        batching.size = batching.size.max(1);
+        batching.early = batching.early.max(1);
+        batching
     }
 
     /// Returns the leases to renew now, and those that have run out.

@@ -6,17 +6,16 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use contract::internal::patience::{self, Caller, Patience};
+use contract::internal::{ClaimExt as _, StoreErrorExt as _, now, retry, runtime_with_timers};
+use contract::{Acquired, Claim, Release, Standing, StoreError, Token};
 use tokio::time::timeout_at;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::clock::{now, runtime_with_timers};
 use crate::error::{LockError, Step};
 use crate::lease::spec::DEFAULT_TTL;
 use crate::manager::LockManager;
-use crate::store::patience::{self, Caller, Patience};
 use crate::store::reconnect::repeat_once;
-use crate::store::{Acquired, Claim, Release, Standing, StoreError, retry};
-use crate::token::Token;
 
 /// Begins the key of each check. A token follows, so that checks never find each other's lock busy: a refusal would
 /// prove nothing, because PostgreSQL only reads to find it.

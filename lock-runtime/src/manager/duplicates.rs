@@ -9,11 +9,9 @@ use std::future::pending;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use contract::internal::lock;
+use contract::{Key, Record};
 use tokio::sync::oneshot;
-
-use crate::key::Key;
-use crate::store::Record;
-use crate::sync::lock;
 
 /// The calls with `once` that a manager has under way.
 #[derive(Debug, Default)]

@@ -18,17 +18,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::{lock, now};
+use contract::{Key, Release, Standing};
 use tokio::sync::Notify;
 
 use self::line::{Line, Step, Ticket};
 use super::LockManager;
-use crate::clock::now;
-use crate::key::Key;
 use crate::lease::granted::Grant;
 use crate::lease::release::ReleaseJob;
 use crate::lease::spec::Spec;
-use crate::store::{Release, Standing};
-use crate::sync::lock;
 
 /// The line of each key for which a manager has `hot` calls.
 #[derive(Debug, Default)]

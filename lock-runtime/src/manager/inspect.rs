@@ -5,18 +5,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use contract::internal::{
+    KeyExt as _, TokenExt as _, named_connection_of, quoted, runtime_with_timers,
+};
+use contract::{Holder, Key, RecordValue, Release, Standing, StoreError, Token};
 use futures_util::stream::{self, StreamExt as _};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::clock::runtime_with_timers;
 use crate::error::{LockError, Step};
-use crate::key::Key;
 use crate::manager::LockManager;
 use crate::store::reconnect::{self, repeat_once};
-use crate::store::{Holder, RecordValue, Release, Standing, StoreError};
-use crate::text::quoted;
-use crate::token::Token;
-use crate::token::names::named_connection_of;
 
 /// How many holders [`LockManager::list`] looks up at the same time. One by one would cost a round trip for each lock,
 /// and all at once would delay the requests of the application on the same connection.
@@ -474,7 +472,7 @@ impl LockManager {
 
     /// Revokes a holder, a group, or else a member of one. The result is that of [`reconnect::release`].
     async fn revoke(&self, key: &Key, token: Token) -> Result<Option<bool>, StoreError> {
-        let release = Release::new(key.clone(), token, Standing::Revoked);
+        let mut release = Release::new(key.clone(), token, Standing::Revoked);
         let released = reconnect::release(self.store(), &release).await?;
         if released == Some(true) {
             return Ok(released);
@@ -484,7 +482,8 @@ impl LockManager {
         let members = self.members(key).await?;
         match members.iter().find(|member| member.token.as_bytes() == token.as_bytes()) {
             Some(member) => {
-                reconnect::release(self.store(), &Release { limit: member.limit, ..release }).await
+                release.limit = member.limit;
+                reconnect::release(self.store(), &release).await
             }
             None => Ok(released),
         }

@@ -3,9 +3,10 @@
 
 use std::sync::Mutex;
 
+use contract::internal::lock;
+
 use crate::error::LockError;
 use crate::manager::LockManager;
-use crate::sync::lock;
 
 /// For the whole process.
 static INSTALLED: Mutex<Option<LockManager>> = Mutex::new(None);

@@ -22,13 +22,13 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use contract::internal::now;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::clock::now;
 use crate::error::LockError;
 use crate::lease::reentry;
 use crate::lease::release::ReleaseJob;

@@ -15,12 +15,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::Key;
+use contract::internal::{OnDrop, lock, noting_polls, now};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout_at;
-
-use crate::clock::{noting_polls, now};
-use crate::key::Key;
-use crate::sync::{OnDrop, lock};
 
 /// How long the requests whose turn it is may go without a poll before more are let in.
 const MAX_UNPOLLED: Duration = Duration::from_secs(2);

@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use contract::Key;
+use contract::internal::{KeyExt as _, lock, now};
 use metrics::{
     Gauge, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
 
 use super::{RunOutcome, Template};
-use crate::clock::now;
 use crate::error::LossCause;
-use crate::key::Key;
-use crate::sync::lock;
 
 /// How many keys of jobs become labels in one process. A service may have a job for each of its customers.
 const MAX_JOB_LABELS: usize = 100;

@@ -4,9 +4,10 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use contract::Key;
+
 use super::{RunOutcome, Template};
 use crate::error::LossCause;
-use crate::key::Key;
 
 #[derive(Debug)]
 pub(super) struct Facade;

@@ -3,20 +3,18 @@
 use std::slice;
 use std::time::Duration;
 
+use contract::internal::{KeyExt as _, TokenExt as _, now};
+use contract::{Key, Limit, Token};
 use tracing::Instrument as _;
 use tracing::field::display;
 
 use super::attempts::Attempts;
 use super::{keys, once};
-use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
-use crate::key::Key;
 use crate::lease::spec::Spec;
 use crate::lease::{Lease, reentry};
 use crate::manager::LockManager;
-use crate::store::Limit;
-use crate::token::Token;
 
 /// Everything that the builder has collected.
 pub(super) struct RequestOptions {

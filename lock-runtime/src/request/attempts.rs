@@ -25,20 +25,20 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use contract::internal::patience::{self, Caller, Event, Patience};
+use contract::internal::{
+    Backpressure, ClaimExt as _, KeyExt as _, Moment, StoreErrorExt as _, TokenExt as _, now,
+    runtime_with_timers,
+};
+use contract::{Acquired, Claim, Key, StoreError, Token};
+
 use self::clean_up::OpenAttempt;
 use self::recovery::FailedAttempt;
-use crate::clock::lease::Moment;
-use crate::clock::{now, runtime_with_timers};
 use crate::error::{LockError, Step};
 use crate::guard::LockGuard;
-use crate::key::Key;
 use crate::lease::granted::{Grant, GrantedLease};
 use crate::lease::spec::Spec;
 use crate::manager::LockManager;
-use crate::store::backpressure::Backpressure;
-use crate::store::patience::{self, Caller, Event, Patience};
-use crate::store::{Acquired, Claim, StoreError};
-use crate::token::Token;
 
 /// A valid request, and the attempts that it makes.
 #[derive(Clone, Copy)]
@@ -144,7 +144,7 @@ impl Attempts<'_> {
             Ok(Acquired::NotALock { kind }) => {
                 Some(LockError::KeyOccupied { key: self.key.clone(), kind: kind.into() })
             }
-            Err(error) => match claim.internals.key_error.get() {
+            Err(error) => match claim.internals().key_error.get() {
                 Some(reason) => Some(LockError::invalid_key(self.key.clone(), reason.clone())),
                 None => return Err(NotGranted::Failed(attempt.fail(error))),
             },
@@ -163,7 +163,7 @@ impl Attempts<'_> {
         claim.attempt = earlier_attempts;
         claim.fenced = spec.fenced;
         claim.limit = spec.limit;
-        claim.internals.checks_record = spec.checks_record;
+        claim.internals_mut().checks_record = spec.checks_record;
         Ok(claim)
     }
 
@@ -192,10 +192,10 @@ impl Attempts<'_> {
             let waited = now() - started;
             tracing::debug!(key = %key.logged(), template = spec.template, ?waited, "handed over");
         }
-        let backpressure = spec.once.and(claim.internals.send_report.backpressure()).cloned();
+        let backpressure = spec.once.and(claim.internals().send_report.backpressure()).cloned();
         Ok(Granted {
             guard,
-            is_unrecorded: claim.internals.unrecorded.get().is_some(),
+            is_unrecorded: claim.internals().unrecorded.get().is_some(),
             backpressure,
         })
     }
@@ -208,7 +208,7 @@ impl Attempts<'_> {
     ) -> LockError {
         let has_wait = self.wait_until.is_none_or(|until| until > self.started);
         let waited = if has_wait { now() - self.started } else { Duration::ZERO };
-        let kept_by = claim.internals.keeper.get().cloned();
+        let kept_by = claim.internals().keeper.get().cloned();
         // A lock that a transaction keeps beyond its lease has no known end.
         let retry_after = expires_in.filter(|_| kept_by.is_none());
         LockError::Busy { key: self.key.clone(), waited, holder, retry_after, kept_by }

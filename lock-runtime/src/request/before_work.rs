@@ -4,17 +4,17 @@
 //! body. And a key may be lost in it, which is no reason to fail, because no work has begun: the call releases what it
 //! holds, and begins again.
 
+use contract::StoreError;
+use contract::internal::patience::{self, Event};
+use contract::internal::{StoreErrorExt as _, now, retry};
 use futures_util::future::join_all;
 
 use super::attempts::Attempts;
-use crate::clock::now;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::guard::held::HeldKeys;
 use crate::lease::spec::Spec;
 use crate::lease::terms::Terms;
-use crate::store::patience::{self, Event};
-use crate::store::{StoreError, retry};
 
 /// Returns what a call asks of its leases until the work begins: they are renewed for as long as the call is polled.
 pub(super) fn spec(requested: &Spec) -> Spec {

@@ -11,6 +11,7 @@
 //! A key may be lost before the last one is granted. Taking it again while holding later keys would break the order,
 //! so all keys are released, and the request begins again.
 
+use contract::Key;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
@@ -19,7 +20,6 @@ use super::before_work;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::guard::held::HeldKeys;
-use crate::key::Key;
 
 /// The most keys of one request. Each is a lease to renew, and the list often comes from a client, as a cart does.
 pub(super) const MAX_KEYS: usize = 256;

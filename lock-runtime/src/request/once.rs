@@ -17,19 +17,19 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use contract::internal::patience::{self, Event, OVERLOAD_TIMEOUTS};
+use contract::internal::{Backpressure, StoreErrorExt as _, now, retry};
+use contract::{Record, StoreError};
 use futures_util::FutureExt as _;
 
 use super::attempts::{Attempts, Granted};
 use super::before_work;
-use crate::clock::now;
 use crate::error::{LockError, Step};
 use crate::guard::LockGuard;
 use crate::guard::held::HeldKeys;
 use crate::lease::spec::Spec;
 use crate::manager::duplicates::Duplicate;
-use crate::store::backpressure::Backpressure;
-use crate::store::patience::{self, Event, OVERLOAD_TIMEOUTS};
-use crate::store::{Record, StoreError, retry};
+use crate::store::reconnect::read_record;
 
 /// Takes the lock, or fails with [`LockError::Done`] if its key has a record.
 pub(super) async fn acquire(attempts: &Attempts<'_>) -> Result<LockGuard, LockError> {
@@ -134,7 +134,7 @@ fn may_retry(attempts: &Attempts<'_>, error: &LockError, failing_since: Instant)
 /// then unknown whether the work is done.
 async fn check_not_done(attempts: &Attempts<'_>, call: &Duplicate<'_>) -> Result<(), LockError> {
     let Attempts { manager, key, spec, .. } = *attempts;
-    match call.share(Record::read(manager.store(), key, spec.replays)).await {
+    match call.share(read_record(manager.store(), key, spec.replays)).await {
         Ok(None) => Ok(()),
         Ok(Some(record)) => Err(done(attempts, record)),
         Err(source) => Err(manager.unavailable(Some(key.clone()), Step::Record, source)),

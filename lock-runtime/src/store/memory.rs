@@ -14,19 +14,17 @@ use std::future::ready;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use contract::internal::{
+    OnDrop, StoreErrorExt as _, TokenExt as _, lock, now, runtime_with_timers,
+};
+use contract::{
+    Acquired, BoxFuture, Claim, Fence, Holder, Key, Limit, Owned, Record, RecordValue, Release,
+    Renewal, Report, Standing, Store, StoreError, Token,
+};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
 use self::entry::LockEntry;
-use super::{
-    Acquired, BoxFuture, Claim, Holder, Limit, Owned, Record, RecordValue, Release, Renewal,
-    Report, Standing, Store, StoreError,
-};
-use crate::clock::{now, runtime_with_timers};
-use crate::fence::Fence;
-use crate::key::Key;
-use crate::sync::{OnDrop, lock};
-use crate::token::Token;
 
 /// Keeps locks in the memory of this process, each with a fair queue, on the clock of Tokio's timers.
 #[derive(Debug, Default)]

@@ -2,9 +2,10 @@
 //!
 //! A connection may have been dead for an hour without anybody noticing, for example because a firewall has forgotten
 //! it. Only a new connection shows whether the server is dead as well. Acquires follow the same rule in
-//! [`patience`](super::patience), but cannot simply be sent again, because each attempt needs a new token.
+//! [`patience`](contract::internal::patience), but cannot simply be sent again, because each attempt needs a new token.
 
-use super::{BoxFuture, Owned, Release, Store, StoreError};
+use contract::internal::{KeyExt as _, StoreErrorExt as _};
+use contract::{BoxFuture, Key, Owned, Record, Release, Store, StoreError};
 
 /// Makes a request, and repeats it once if the connection broke. It must be safe to execute the request twice.
 pub(crate) async fn repeat_once<'a, T>(
@@ -36,4 +37,35 @@ pub(crate) async fn release(
 pub(crate) fn unconfirmed() -> StoreError {
     let what = "the connection broke; the token no longer holds the lock, and whether it did until now is unknown";
     StoreError::unknown(what)
+}
+
+/// Reads the record of a lock. Without `with_value`, this needs no permission for values, and transfers none.
+pub(crate) async fn read_record(
+    store: &dyn Store,
+    key: &Key,
+    with_value: bool,
+) -> Result<Option<Record>, StoreError> {
+    if with_value {
+        return repeat_once(|| store.record_with_value(key)).await;
+    }
+    Ok(repeat_once(|| store.record(key)).await?.map(|keep| Record::new(keep, None)))
+}
+
+/// Writes the record of a lock. If the store refuses the value, the record is written without it, because the work
+/// would otherwise run again.
+pub(crate) async fn write_record(
+    store: &dyn Store,
+    key: &Key,
+    record: &Record,
+) -> Result<(), StoreError> {
+    let without_value = || store.set_record(key, record.keep);
+    let Some(value) = &record.value else { return repeat_once(without_value).await };
+    match repeat_once(|| store.set_record_with_value(key, record.keep, value)).await {
+        Err(error) if error.is_refused() => {
+            repeat_once(without_value).await?;
+            tracing::error!(key = %key.logged(), %error, "the work is recorded without its result");
+            Ok(())
+        }
+        written => written,
+    }
 }

@@ -24,12 +24,13 @@ use std::fmt::{self, Display};
 use std::iter;
 use std::time::{Duration, SystemTime};
 
+use contract::Key;
+use contract::internal::{KeyExt as _, Throttle};
+
 use self::runner::Runner;
 use self::times::Times;
 use super::{End, Failure, run_loop};
-use crate::background::Throttle;
 use crate::error::LockError;
-use crate::key::Key;
 use crate::lease::Lease;
 use crate::manager::LockManager;
 

@@ -9,15 +9,14 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use contract::Key;
+use contract::internal::{KeyExt as _, OnDrop, Throttle, lock};
 use tokio::time::sleep;
 
 use super::{BACKOFF, End, Failure, catch_failure, end_at_mistake, run_loop, unless_stopping};
-use crate::background::Throttle;
 use crate::error::LockError;
-use crate::key::Key;
 use crate::lease::Lease;
 use crate::manager::LockManager;
-use crate::sync::{OnDrop, lock};
 
 /// The future of [`LockManager::lead`]. Set its options, and then spawn or await it.
 ///

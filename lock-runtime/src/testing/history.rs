@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::clock::now;
-use crate::sync::lock;
+use contract::internal::{lock, now};
 
 /// Records when work begins and ends, and finds work on the same subject that overlapped.
 ///

@@ -6,19 +6,18 @@
 
 use std::time::Instant;
 
+use contract::internal::{ClaimExt as _, busy};
+use contract::{Acquired, Claim, Limit, StoreError};
+use transport::Lane;
+use transport::sessions::queue::{self, Position, QueuedEntry};
+use transport::sessions::{Blockers, CAPACITY, Entry, Sessions, session_ended};
+
 use super::batches::Write;
 use super::error::{is_full, is_lease_gone, refuse_if_full};
 use super::inspect;
 use super::lease::Etcd;
 use super::messages::{KeyValue, PutRequest, RangeRequest, end};
 use super::txn::{Request, TxnRequest, TxnResponse};
-use crate::backend::remote::sender::Lane;
-use crate::backend::sessions::blockers::Blockers;
-use crate::backend::sessions::pool::CAPACITY;
-use crate::backend::sessions::queue::{self, Position, QueuedEntry};
-use crate::backend::sessions::registry::{Entry, Sessions};
-use crate::backend::sessions::session::session_ended;
-use crate::store::{Acquired, Claim, Limit, StoreError};
 
 /// Takes the lock, or waits for it as long as the claim allows.
 pub(super) async fn acquire(
@@ -34,7 +33,7 @@ pub(super) async fn acquire(
         let ahead = RangeRequest::ahead(key.directory(), claim.limit);
         let ahead = etcd.client().await?.range(Lane::Poll, ahead).await?.kvs;
         if blockers(&ahead, claim.limit).is_some() {
-            return Ok(Acquired::busy(inspect::holder(etcd, &claim.key).await?));
+            return Ok(busy(inspect::holder(etcd, &claim.key).await?));
         }
     }
     // Each key counts as at least this size, so that the one capacity also limits the number of keys in a lease.
@@ -50,9 +49,7 @@ pub(super) async fn acquire(
         created => created?,
     };
     if !reply.has_put() {
-        return Ok(Acquired::busy(
-            inspect::holder_from_oldest(etcd, reply.into_keys().pop()).await?,
-        ));
+        return Ok(busy(inspect::holder_from_oldest(etcd, reply.into_keys().pop()).await?));
     }
     let queued =
         QueuedKey { etcd, entry: &pending.entry, limit: claim.limit, revision: reply.revision() };
@@ -67,7 +64,7 @@ pub(super) async fn acquire(
     if position == Position::Gone {
         return Ok(Acquired::Again);
     }
-    Ok(Acquired::busy(inspect::holder(etcd, &claim.key).await?))
+    Ok(busy(inspect::holder(etcd, &claim.key).await?))
 }
 
 /// Sends the transaction that creates the key. If the lock is busy, the reply has the keys ahead of the new one, or the
@@ -89,7 +86,7 @@ async fn create_key(
     };
     let write =
         Write::new(TxnRequest::if_free(directory, put, or_else), Some(entry.creation.clone()));
-    match etcd.client().await?.write(Lane::Acquire(&claim.internals.send_report), write).await {
+    match etcd.client().await?.write(Lane::Acquire(&claim.internals().send_report), write).await {
         Err(error) if is_lease_gone(&error) => {
             // Without this, each claim would get the same dead lease until a refresh noticed its end. But if the
             // session has moved to a new lease meanwhile, its locks are intact, and only this claim has to start again.

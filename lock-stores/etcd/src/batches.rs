@@ -5,19 +5,18 @@
 //! the same sender, although they are not combined. A read that waited unseen behind a burst of writes would take a
 //! busy connection for a dead one.
 
+use contract::internal::StoreErrorExt as _;
+use contract::{BoxFuture, StoreError};
 use futures_util::future::join_all;
 use prost::Message as _;
 use tokio::sync::oneshot;
+use transport::sessions::Creation;
+use transport::socket::Sockets;
+use transport::{Health, Progress, SilenceWatch, Transport};
 
 use super::error::{classify, is_lease_gone, require_own};
 use super::grpc::{Grpc, TXN};
 use super::txn::{TxnRequest, TxnResponse};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::sender::{Progress, Transport};
-use crate::backend::remote::silence::SilenceWatch;
-use crate::backend::remote::socket::Sockets;
-use crate::backend::sessions::creation::Creation;
-use crate::store::{BoxFuture, StoreError};
 
 /// How many bytes of writes a batch may have. etcd accepts 1.5 MiB by default, and [`TxnRequest::all`] sends the
 /// changes twice.

@@ -7,9 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use contract::internal::{StoreErrorExt as _, TokenExt as _};
+use contract::{StoreError, Token};
 use prost::Message;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
+use transport::{Health, Lane, Latency, Progress, Sender, SilenceWatch};
 
 use super::batches::{Batches, Operation, Write};
 use super::error::{classify, is_denied, needs_new_connection, require_own};
@@ -20,12 +23,6 @@ use super::messages::{
     WatchRequest, WatchResponse,
 };
 use super::txn::{Request, TxnRequest, TxnResponse};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::sender::{Lane, Progress, Sender};
-use crate::backend::remote::silence::SilenceWatch;
-use crate::store::StoreError;
-use crate::token::Token;
 
 const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 /// How often one of the waiters of a client polls, to find out whether its member still replies.

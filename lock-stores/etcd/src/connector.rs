@@ -9,7 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{Credentials, Jitter, Options, StoreErrorExt as _, now};
 use tonic::transport::Endpoint;
+use transport::address::ServerList;
+use transport::reply_timer::timeout;
+use transport::socket::Sockets;
+use transport::{
+    Connect, Lane, Latency, Progress, Purpose, ReplyTimer, Silence, SilenceWatch, authority,
+    first_to_connect, first_to_succeed, in_order, rejects_certificate, resolve, trust_advice,
+};
 
 use super::batches::Batches;
 use super::client::{Client, random_lease_id};
@@ -20,21 +29,6 @@ use super::login::{Login, Logins};
 use super::messages::{RangeRequest, RangeResponse, StatusResponse};
 use super::socket::SocketOpener;
 use super::version::VersionCheck;
-use crate::backend::options::Credentials;
-use crate::backend::options::Options;
-use crate::backend::remote::address::ServerList;
-use crate::backend::remote::fallback::{first_to_succeed, resolve};
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::members::{first_to_connect, in_order};
-use crate::backend::remote::pool::Connect;
-use crate::backend::remote::reply_timer::{ReplyTimer, timeout};
-use crate::backend::remote::sender::{Lane, Progress};
-use crate::backend::remote::silence::{Silence, SilenceWatch};
-use crate::backend::remote::socket::Sockets;
-use crate::backend::remote::{authority, rejects_certificate, trust_advice};
-use crate::clock::now;
-use crate::jitter::Jitter;
-use crate::store::StoreError;
 
 /// etcd closes a connection that pings more often than once in five seconds.
 const SHORTEST_PING_INTERVAL: Duration = Duration::from_secs(6);
@@ -233,25 +227,26 @@ impl Connector {
     }
 }
 
-#[cfg(feature = "etcd-tls")]
+#[cfg(feature = "tls")]
 fn secure(scheme: &str, endpoint: Endpoint, options: &Options) -> Result<Endpoint, String> {
     use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+    use transport::certificates::{client_pem, roots_pem};
 
     if scheme != "etcds" {
         return Ok(endpoint);
     }
-    let tls = match options.certificates.roots_pem() {
+    let tls = match roots_pem(&options.certificates) {
         Some(pem) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem.text())),
         None => ClientTlsConfig::new().with_native_roots(),
     };
-    let tls = match options.certificates.client_pem() {
+    let tls = match client_pem(&options.certificates) {
         Some((pem, key)) => tls.identity(Identity::from_pem(pem.text(), key.text())),
         None => tls,
     };
     endpoint.tls_config(tls).map_err(|error| format!("the certificates cannot be used ({error})"))
 }
 
-#[cfg(not(feature = "etcd-tls"))]
+#[cfg(not(feature = "tls"))]
 #[expect(clippy::unnecessary_wraps, reason = "there are no certificates")]
 fn secure(_scheme: &str, endpoint: Endpoint, _options: &Options) -> Result<Endpoint, String> {
     Ok(endpoint)
@@ -268,7 +263,7 @@ impl Connect for Connector {
     /// were tried one after another, a silent member would use up the timeout.
     async fn connect(&self, timer: &ReplyTimer) -> Result<Arc<Client>, StoreError> {
         let login = &match &self.credentials {
-            Some(provider) => Some(provider.provide(timer).await?),
+            Some(provider) => Some(timer.ask(provider).await?),
             None => self.login.clone(),
         };
         let first = usize::from(Jitter::random().number());

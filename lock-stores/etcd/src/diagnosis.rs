@@ -6,11 +6,11 @@
 //! what the server sends. They carry no login, and only a reply counts as evidence: a load balancer whose members are
 //! down also closes connections without a word.
 
-#[cfg(feature = "etcd-tls")]
+#[cfg(feature = "tls")]
 use std::sync::Arc;
 
-use crate::backend::options::Options;
-use crate::backend::remote::port_probe::{is_tls_alert, reply_to, speaks_tls};
+use contract::internal::Options;
+use transport::port_probe::{is_tls_alert, reply_to, speaks_tls};
 
 /// What a client of HTTP/2 sends first: the preface, and a `SETTINGS` frame without settings.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -21,18 +21,18 @@ type Address<'a> = (&'a str, u16);
 /// Looks for a permanent mistake.
 pub(super) enum Diagnosis {
     Plain,
-    #[cfg(feature = "etcd-tls")]
+    #[cfg(feature = "tls")]
     Tls(Arc<rustls::ClientConfig>),
 }
 
 impl Diagnosis {
-    #[cfg(not(feature = "etcd-tls"))]
+    #[cfg(not(feature = "tls"))]
     #[expect(clippy::unnecessary_wraps, reason = "there are no certificates")]
     pub(super) fn new(_scheme: &str, _options: &Options) -> Result<Self, String> {
         Ok(Self::Plain)
     }
 
-    #[cfg(feature = "etcd-tls")]
+    #[cfg(feature = "tls")]
     pub(super) fn new(scheme: &str, options: &Options) -> Result<Self, String> {
         if scheme != "etcds" {
             return Ok(Self::Plain);
@@ -44,7 +44,7 @@ impl Diagnosis {
     pub(super) async fn find_mistake(&self, address: Address<'_>) -> Option<String> {
         match self {
             Self::Plain => mistake_without_tls(address).await.map(str::to_owned),
-            #[cfg(feature = "etcd-tls")]
+            #[cfg(feature = "tls")]
             Self::Tls(config) => tls::mistake(Arc::clone(config), address).await,
         }
     }
@@ -64,29 +64,29 @@ fn is_http2(reply: &[u8]) -> bool {
     matches!(reply, [0, _, _, 4, ..])
 }
 
-#[cfg(feature = "etcd-tls")]
+#[cfg(feature = "tls")]
 mod tls {
     use std::io;
     use std::sync::Arc;
 
+    use contract::internal::Certificates;
     use rustls::pki_types::ServerName;
     use rustls::{ClientConfig, ProtocolVersion};
     use tokio::io::AsyncReadExt as _;
     use tokio::net::TcpStream;
     use tokio_rustls::TlsConnector;
+    use transport::certificates::verifier::Roots;
+    use transport::certificates::{check, client_config, roots_pem, system_roots, tls_error};
+    use transport::port_probe::reply_to;
+    use transport::rejects_certificate;
 
     use super::{Address, HTTP2_PREFACE, is_http2};
-    use crate::backend::options::Certificates;
-    use crate::backend::remote::certificates::verifier::Roots;
-    use crate::backend::remote::certificates::{system_roots, tls_error};
-    use crate::backend::remote::port_probe::reply_to;
-    use crate::backend::remote::rejects_certificate;
 
     /// Returns the same settings as those of the real connections, which tonic keeps to itself.
     pub(super) fn config(given: &Certificates) -> Result<Arc<ClientConfig>, String> {
-        given.check()?;
-        let roots = given.roots_pem().map_or_else(system_roots, |pem| pem.certificates())?;
-        let mut config = given.client_config(Some(Roots::new(roots, true)))?;
+        check(given)?;
+        let roots = roots_pem(given).map_or_else(system_roots, |pem| pem.certificates())?;
+        let mut config = client_config(given, Some(Roots::new(roots, true)))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Arc::new(config))
     }

@@ -16,14 +16,14 @@ use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, lock};
 use futures_util::future::try_join_all;
 use tokio::sync::{Notify, Semaphore};
+use transport::Lane;
 
 use super::client::{Client, random_lease_id};
 use super::messages::{LeaseResponse, RangeRequest};
-use crate::backend::remote::sender::Lane;
-use crate::store::StoreError;
-use crate::sync::lock;
 
 /// With this many old leases, a session has to finish its move before it gets another lease.
 const MAX_OLD_LEASES: usize = 2;

@@ -7,9 +7,9 @@
 
 use std::error::Error;
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 use tonic::{Code, Status};
-
-use crate::store::StoreError;
 
 /// The typed cause of an error that comes from the connection, and is no reply of the server.
 pub(super) struct BrokenConnection;

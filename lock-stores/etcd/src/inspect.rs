@@ -8,15 +8,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::{Holder, Key, StoreError};
+use transport::Lane;
+use transport::sessions::names::decode_key;
+use transport::sessions::{Inspector, ListedEntry, group};
+
 use super::keys::is_assigned;
 use super::lease::Etcd;
 use super::messages::{KeyValue, RangeRequest};
-use crate::backend::remote::sender::Lane;
-use crate::backend::sessions::group;
-use crate::backend::sessions::inspect::{Inspector, ListedEntry};
-use crate::backend::sessions::names::decode_key;
-use crate::key::Key;
-use crate::store::{Holder, StoreError};
 
 /// How many keys one request lists. Pages keep the replies small, however many locks there are.
 const PAGE: i64 = 1_000;

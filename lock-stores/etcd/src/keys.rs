@@ -9,9 +9,9 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::backend::sessions::names;
-use crate::store::Limit;
-use crate::sync::lock;
+use contract::Limit;
+use contract::internal::lock;
+use transport::sessions::names;
 
 /// The names that a manager's claims are using.
 #[derive(Debug)]

@@ -12,8 +12,13 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::internal::{Clock, StoreErrorExt as _, lock};
+use contract::{StoreError, Token};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
+use transport::sessions::names::encode_key;
+use transport::sessions::{Session, SessionBackend};
+use transport::{Lane, Latency, Pool};
 
 use super::client::{Client, random_lease_id};
 use super::connector::Connector;
@@ -22,15 +27,6 @@ use super::error::{is_lease_gone, is_login_stale};
 use super::keys::{AssignedKey, KeyNames};
 use super::messages::{LeaseResponse, PutRequest, RangeRequest};
 use super::txn::Request;
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::pool::Pool;
-use crate::backend::remote::sender::Lane;
-use crate::backend::sessions::names::encode_key;
-use crate::backend::sessions::session::{Session, SessionBackend};
-use crate::clock::lease::Clock;
-use crate::store::StoreError;
-use crate::sync::lock;
-use crate::token::Token;
 
 /// How many keys share a lease at most. etcd deletes them in one step when the lease ends, and other writes wait
 /// meanwhile.

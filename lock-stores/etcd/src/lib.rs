@@ -1,4 +1,5 @@
-//! Locks in etcd. Read [`sessions`](super::sessions) first: it has the design that etcd shares with ZooKeeper.
+//! The etcd store of `lock-runtime`. Read [`transport::sessions`] first: it has the design that etcd
+//! shares with ZooKeeper. `docs/maintainers/etcd-and-zookeeper-protocol.md` describes what is stored.
 //!
 //! An entry is a key below `<prefix>/<lock>/` whose value is the token, and a session is one of etcd's leases. The key
 //! with the lowest create revision holds the lock, and that revision is the fence. `etcdctl lock` follows the same
@@ -6,17 +7,19 @@
 //!
 //! | part | job |
 //! | --- | --- |
-//! | [`acquire`] | creates the key of a claim, and waits; start here |
-//! | [`lease`] | begins and refreshes sessions, and knows the layout of the keys |
-//! | [`election`] | gives a session a new lease after each election |
-//! | [`keys`] | chooses the name of a claim's key |
-//! | [`records`], [`inspect`] | the records of `once`, and the locks of other processes |
-//! | [`connector`], [`client`], [`batches`] | find a working member, send requests to it, and combine writes |
-//! | [`login`] | keeps one token for all connections |
-//! | [`version`], [`diagnosis`] | check a member's version, and find out why it breaks new connections |
-//! | [`socket`], [`grpc`], [`messages`], [`txn`], [`error`] | the wire format, and what etcd's errors mean |
+//! | `acquire` | creates the key of a claim, and waits; start here |
+//! | `lease` | begins and refreshes sessions, and knows the layout of the keys |
+//! | `election` | gives a session a new lease after each election |
+//! | `keys` | chooses the name of a claim's key |
+//! | `records`, `inspect` | the records of `once`, and the locks of other processes |
+//! | `connector`, `client`, `batches` | find a working member, send requests to it, and combine writes |
+//! | `login` | keeps one token for all connections |
+//! | `version`, `diagnosis` | check a member's version, and find out why it breaks new connections |
+//! | `socket`, `grpc`, `messages`, `txn`, `error` | the wire format, and what etcd's errors mean |
 //!
 //! The client is our own, on top of tonic, because the `etcd-client` crate needs `protoc` to build.
+
+#![allow(clippy::missing_errors_doc, reason = "each error is a message for the user of the URL")]
 
 mod acquire;
 mod batches;
@@ -39,21 +42,16 @@ mod version;
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::internal::{Options, StoreErrorExt as _, TokenExt as _, now};
+use contract::{Acquired, Claim, Store, StoreError, Token};
 use tokio::time::sleep;
+use transport::address::ServerList;
+use transport::sessions::{Entry, LockBackend, SessionBackend as _, SessionStore, Sessions};
 
 use self::connector::Connector;
 use self::inspect::KeyInspector;
 use self::lease::Etcd;
 use self::records::Records;
-use super::options::Options;
-use super::remote::address::ServerList;
-use super::sessions::registry::{Entry, Sessions};
-use super::sessions::session::SessionBackend as _;
-use super::sessions::store::{LockBackend, SessionStore};
-use crate::clock::now;
-use crate::error::LockError;
-use crate::store::{Acquired, Claim, Store, StoreError};
-use crate::token::Token;
 
 /// The port of a member if the URL names none.
 const DEFAULT_PORT: u16 = 2_379;
@@ -64,13 +62,12 @@ const DEFAULT_PREFIX: &str = "lock-runtime";
 const ELECTION_DELAY: Duration = Duration::from_millis(100);
 
 /// Opens the store of a URL, without connecting.
-pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+pub fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
     let scheme = url.split(':').next().unwrap_or_default();
-    let servers = ServerList::parse(url, DEFAULT_PORT).map_err(LockError::not_configured)?;
-    let connector = Connector::new(scheme, &servers, options).map_err(LockError::not_configured)?;
+    let servers = ServerList::parse(url, DEFAULT_PORT)?;
+    let connector = Connector::new(scheme, &servers, options)?;
     let prefix = if servers.path.is_empty() { DEFAULT_PREFIX } else { &servers.path };
-    let manager_id =
-        Token::random().map_err(|error| LockError::not_configured(error.to_string()))?.seed();
+    let manager_id = Token::random().map_err(|error| error.to_string())?.seed();
     let etcd = Arc::new(Etcd::new(connector, prefix.to_owned(), manager_id));
     let records = Box::new(Records::new(Arc::clone(&etcd)));
     Ok(Arc::new(SessionStore::new(servers.name(scheme), etcd, Some(records))))

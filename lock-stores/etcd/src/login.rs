@@ -10,17 +10,16 @@
 
 use std::time::Instant;
 
+use contract::StoreError;
+use contract::internal::{Backoff, StoreErrorExt as _, now};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 use tonic::metadata::AsciiMetadataValue;
+use transport::{Limits, Purpose};
 
 use super::error::{are_logins_off, classify};
 use super::grpc::Grpc;
 use super::messages::{AuthenticateRequest, AuthenticateResponse};
-use crate::backend::remote::latency::{Limits, Purpose};
-use crate::backoff::Backoff;
-use crate::clock::now;
-use crate::store::StoreError;
 
 /// A user and a password.
 pub(super) type Login = (String, String);

@@ -3,11 +3,11 @@
 //! They are written by hand, so that the build needs no `protoc`. The tags are the field numbers of etcd's `rpc.proto`
 //! and `kv.proto`. Fields that we do not use are left out, and protobuf skips them in replies.
 
+use contract::internal::TokenExt as _;
+use contract::{Limit, Token};
 use prost::Message;
 
 use super::keys::{is_assigned, limit};
-use crate::store::Limit;
-use crate::token::Token;
 
 /// What every reply begins with.
 #[derive(Clone, PartialEq, Message)]

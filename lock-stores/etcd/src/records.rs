@@ -11,19 +11,15 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::{Clock, StoreErrorExt as _, lock};
+use contract::{BoxFuture, Key, Record, StoreError};
+use transport::sessions::{RecordStore, SessionBackend as _};
+use transport::{Lane, Purpose, SingleFlight};
+
 use super::error::is_lease_gone;
 use super::lease::Etcd;
 use super::messages::{DeleteRequest, PutRequest, RangeRequest};
 use super::txn::{Request, TxnRequest};
-use crate::backend::remote::latency::Purpose;
-use crate::backend::remote::sender::Lane;
-use crate::backend::remote::single_flight::SingleFlight;
-use crate::backend::sessions::session::SessionBackend as _;
-use crate::backend::sessions::store::RecordStore;
-use crate::clock::lease::Clock;
-use crate::key::Key;
-use crate::store::{BoxFuture, Record, StoreError};
-use crate::sync::lock;
 
 /// The content of a record that was written together with a value.
 const HAS_VALUE: &[u8] = b"value";

@@ -1,20 +1,19 @@
-//! [`SocketOpener`]: opens the sockets of a gRPC channel, so that they can be [reset](crate::backend::remote::socket).
+//! [`SocketOpener`]: opens the sockets of a gRPC channel, so that they can be [reset](transport::socket).
 
 use std::io;
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use contract::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use socket2::TcpKeepalive;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tower_service::Service;
-
-use crate::backend::remote::KEEP_ALIVE;
-use crate::backend::remote::socket::{Socket, Sockets, configure};
-use crate::store::BoxFuture;
+use transport::KEEP_ALIVE;
+use transport::socket::{Socket, Sockets, configure};
 
 /// Connects to one address, and adds each socket to those of a client. The host in tonic's URI may have several
 /// addresses, and the watches have to reach the member that has passed the checks.

@@ -1,11 +1,11 @@
 //! The transactions of etcd's API. The field numbers are those of etcd's `rpc.proto`; see [`super::messages`].
 
+use contract::Token;
 use prost::{Message, Oneof};
 
 use super::messages::{
     DeleteRequest, Header, KeyValue, PutRequest, RangeRequest, RangeResponse, end,
 };
-use crate::token::Token;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct TxnRequest {

@@ -1,7 +1,7 @@
 //! [`VersionCheck`]: refuses the versions of etcd that cannot keep a lock, and warns about those that may lose one.
 
-use crate::background::Throttle;
-use crate::store::StoreError;
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, Throttle};
 
 /// Checks the version of each member that a manager connects to.
 #[derive(Debug)]

@@ -11,8 +11,12 @@
 
 use std::time::{Duration, Instant};
 
+use contract::internal::{ClaimExt as _, Jitter, TokenExt as _};
+use contract::{Acquired, Claim, Fence, Limit, StoreError};
 use tokio::time::{sleep_until, timeout_at};
 use tokio_postgres::Row;
+use transport::waiter::{Message, Queued, WaitTerms, Waiter};
+use transport::{Lane, Pool, Sent};
 
 use super::call::{Acquire, Call};
 use super::connector::Connector;
@@ -20,12 +24,6 @@ use super::error::StatementError;
 use super::listener::Listener;
 use super::statement::{duration, read, read_fence, read_open_transaction, unexpected};
 use super::unanswered::Unanswered;
-use crate::backend::remote::pool::Pool;
-use crate::backend::remote::sender::{Lane, Sent};
-use crate::backend::waiter::{Message, Queued, WaitTerms, Waiter};
-use crate::fence::Fence;
-use crate::jitter::Jitter;
-use crate::store::{Acquired, Claim, Limit, StoreError};
 
 /// The poll interval of the first waiter while notifications do not arrive, as behind a pooler. With the usual
 /// interval, a released lock would stay unused for up to a second.
@@ -39,7 +37,7 @@ pub(super) async fn take(
     claim: &Claim,
 ) -> Result<Acquired, StoreError> {
     let Claim { token, ttl, wait_until, fenced: is_fenced, limit, .. } = *claim;
-    let checks_record = claim.internals.checks_record;
+    let checks_record = claim.internals().checks_record;
     let fence_above = is_fenced.then_some(Fence::new(0));
     // A notification proves no grant, because any role can send one. Also, until the waiter confirms a hand-over, it is
     // not durable, has only a short lease, and has no fence.
@@ -68,7 +66,7 @@ pub(super) async fn take(
         match read(&reply, "outcome")? {
             "granted" => {
                 if checks_record && read(&reply, "is_unrecorded")? {
-                    let _ = claim.internals.unrecorded.set(());
+                    let _ = claim.internals().unrecorded.set(());
                 }
                 return Ok(Acquired::Granted {
                     sent,
@@ -146,10 +144,11 @@ async fn request(
         connection.require_groups().await?;
     }
     let in_flight = unanswered.track(claim, &connection);
-    let reply =
-        connection.call(Lane::Acquire(&claim.internals.send_report), Call::Acquire(acquire)).await;
+    let reply = connection
+        .call(Lane::Acquire(&claim.internals().send_report), Call::Acquire(acquire))
+        .await;
     if let Err(StatementError::InvalidKey(reason)) = &reply {
-        let _ = claim.internals.key_error.set(reason.clone());
+        let _ = claim.internals().key_error.set(reason.clone());
     }
     let reply = reply.map_err(StoreError::from);
     if !reply.as_ref().is_err_and(StoreError::may_have_run) {

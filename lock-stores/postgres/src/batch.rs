@@ -13,18 +13,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::iter;
 use std::sync::Arc;
 
+use contract::Key;
 use futures_util::future::join_all;
 use tokio_postgres::Row;
+use transport::{Event, Health, Lane, Latency, Progress, Transport};
 
 use super::call::{self, Acquire, BatchRules, Call};
 use super::dialect::Dialect;
 use super::error::StatementError;
 use super::session::Session;
 use super::statement::{Statement, claimant};
-use crate::backend::remote::health::{Event, Health};
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::sender::{Lane, Progress, Transport};
-use crate::key::Key;
 
 /// The most requests in a batch if each needs a statement of its own. Each may wait for the disk, and the whole batch
 /// has to finish within one timeout.

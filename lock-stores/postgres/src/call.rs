@@ -5,13 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::{Key, Limit, RecordValue, Release, Standing, Token};
 use tokio_postgres::types::Type;
 
 use super::dialect::Dialect;
 use super::statement::{Statement, millis};
-use crate::key::Key;
-use crate::store::{Limit, RecordValue, Release, Standing};
-use crate::token::Token;
 
 const ACQUIRE_MEMBERS: &str =
     "SELECT * FROM lock_runtime.acquire_members($1, $2, $3, $4, $5, $6, $7)";

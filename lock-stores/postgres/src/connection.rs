@@ -16,8 +16,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use contract::StoreError;
+use contract::internal::{Backoff, StoreErrorExt as _, now};
 use tokio::time::sleep;
 use tokio_postgres::Row;
+use transport::{
+    Health, Lane, Latency, Progress, Purpose, Sender, Sent, SilenceWatch, Transport as _,
+};
 
 use super::batch::{Batcher, Reply, Request};
 use super::call::{BatchRules, Call};
@@ -26,13 +31,6 @@ use super::error::StatementError;
 use super::schema::Database;
 use super::session::Session;
 use super::statement::{Statement, only_row, read};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::sender::{Lane, Progress, Sender, Sent, Transport as _};
-use crate::backend::remote::silence::SilenceWatch;
-use crate::backoff::Backoff;
-use crate::clock::now;
-use crate::store::StoreError;
 
 /// The delays while a row stays locked. Usually that lasts for one commit of another client, so they begin short.
 const LOCKED_ROW: Backoff = Backoff::doubling(Duration::from_millis(5), Duration::from_millis(50));

@@ -8,10 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{Credentials, Options, StoreErrorExt as _, connection_name};
 use futures_util::future::join;
 use tokio_postgres::Config;
 use tokio_postgres::config::{SslMode as Encryption, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
+use transport::{
+    Connect, KEEP_ALIVE, Lane, Latency, Progress, Purpose, ReplyTimer, Silence, SilenceWatch,
+    first_to_succeed,
+};
 
 use super::connection::Connection;
 use super::dialect::GROUPS_SINCE;
@@ -24,17 +30,6 @@ use super::statement::Statement;
 use super::tls::Tls;
 use super::url::{PasswordSource, SslMode, Url, UrlOptions, is_tcp};
 use super::{inspect, login};
-use crate::backend::options::Credentials;
-use crate::backend::options::Options;
-use crate::backend::remote::KEEP_ALIVE;
-use crate::backend::remote::fallback::first_to_succeed;
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::pool::Connect;
-use crate::backend::remote::reply_timer::ReplyTimer;
-use crate::backend::remote::sender::{Lane, Progress};
-use crate::backend::remote::silence::{Silence, SilenceWatch};
-use crate::store::StoreError;
-use crate::token::names::connection_name;
 
 /// Connects to a database.
 pub(super) struct Connector {
@@ -118,7 +113,7 @@ impl Connector {
             host.connect_timeout(self.latency.limit(Purpose::TcpHandshake));
         }
         if let Some(credentials) = &self.credentials {
-            let (user, password) = credentials.provide(timer).await?;
+            let (user, password) = timer.ask(credentials).await?;
             for host in &mut hosts {
                 host.user(&user).password(&password);
             }
@@ -176,7 +171,7 @@ impl Connector {
     ) -> Result<Opened, OpenError> {
         // The server has no line in `pg_hba.conf` for this connection. It may have one with or without TLS.
         const NO_RULE: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
-        let has_tls = cfg!(feature = "postgres-tls") && is_tcp(&host);
+        let has_tls = cfg!(feature = "tls") && is_tcp(&host);
         let mode = if has_tls { self.settings.url.ssl_mode } else { SslMode::Disable };
         host.ssl_mode(match mode {
             SslMode::Disable | SslMode::Allow => Encryption::Disable,
@@ -281,7 +276,7 @@ mod tests {
         assert_eq!(idle("postgres://db?keepalives_idle=7"), Duration::from_secs(7));
     }
 
-    #[cfg(feature = "postgres-tls")]
+    #[cfg(feature = "tls")]
     #[test]
     fn refuses_a_damaged_authority_only_if_tls_is_required() {
         let mut options = Options::new(Duration::from_secs(1));

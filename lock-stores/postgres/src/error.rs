@@ -5,14 +5,13 @@
 
 use std::error::Error as _;
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, Variant};
 use tokio_postgres::Error;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
-use crate::error::store::Variant;
-use crate::store::StoreError;
-
 /// What to append to the message of a missing privilege.
-pub(crate) const GRANT_ADVICE: &str = "; run `GRANT USAGE ON SCHEMA lock_runtime TO` this user, and, if `PUBLIC` may \
+pub const GRANT_ADVICE: &str = "; run `GRANT USAGE ON SCHEMA lock_runtime TO` this user, and, if `PUBLIC` may \
     not execute functions, `GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA lock_runtime TO` this user";
 
 /// Why a statement failed.

@@ -5,16 +5,15 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use contract::internal::{connection_name, connection_name_of};
+use contract::{Holder, Key, Limit, StoreError};
 use tokio_postgres::{Client, Row};
+use transport::Lane;
 
 use super::connection::Connection;
 use super::dialect::GROUPS_SINCE;
 use super::error::StatementError;
 use super::statement::{Statement, duration, read, read_fence, read_open_transaction, unexpected};
-use crate::backend::remote::sender::Lane;
-use crate::key::Key;
-use crate::store::{Holder, Limit, StoreError};
-use crate::token::names::{connection_name, connection_name_of};
 
 /// The first version of the schema with `list_records`.
 const LISTING_SINCE: i32 = 6;

@@ -1,18 +1,19 @@
-//! Locks in PostgreSQL: a row for each held lock, and a fair queue.
+//! The PostgreSQL store of `lock-runtime`: a row for each held lock, and a fair queue.
+//! `docs/maintainers/postgresql-protocol.md` describes what is stored.
 //!
 //! The protocol is the SQL functions in `schema/`. Start with `schema/tables/3.sql` and `schema/functions/common.sql`,
-//! and then follow a request from [`acquire`]. The Rust code carries requests to those functions, in these layers:
+//! and then follow a request from `acquire`. The Rust code carries requests to those functions, in these layers:
 //!
 //! | layer | modules | job |
 //! | --- | --- | --- |
-//! | operations | [`acquire`], [`renew`], [`release`], [`record`], [`inspect`] | turn outcomes into results |
-//! | retries | [`connection`] | repeats a request while another transaction is in its way |
-//! | batches | [`batch`], [`call`], [`dialect`] | make one statement of the requests that arrive together |
-//! | transactions | [`session`], [`statement`], [`error`] | execute a statement, and classify its failure |
-//! | connecting | [`connector`], [`socket`], [`login`], [`url`], `tls`, [`schema`] | connect, and upgrade the schema |
+//! | operations | `acquire`, `renew`, `release`, `record`, `inspect` | turn outcomes into results |
+//! | retries | `connection` | repeats a request while another transaction is in its way |
+//! | batches | `batch`, `call`, `dialect` | make one statement of the requests that arrive together |
+//! | transactions | `session`, `statement`, `error` | execute a statement, and classify its failure |
+//! | connecting | `connector`, `socket`, `login`, `url`, `tls`, `schema` | connect, and upgrade the schema |
 //!
-//! Three tasks run on the manager's thread: [`listener`] wakes waiters, [`sweeper`] deletes expired rows, and
-//! [`unanswered`] cleans up after acquires whose reply was lost.
+//! Three tasks run on the manager's thread: `listener` wakes waiters, `sweeper` deletes expired rows, and
+//! `unanswered` cleans up after acquires whose reply was lost.
 //!
 //! All parts follow these rules:
 //!
@@ -20,6 +21,8 @@
 //! - A grant, a renewal or a record counts only when its commit is durable. That commit is the main cost, which is why
 //!   requests share statements.
 //! - Many locks share a connection, so no statement waits long for a row.
+
+#![allow(clippy::missing_errors_doc, reason = "each error is a message for the user of the URL")]
 
 mod acquire;
 mod batch;
@@ -32,7 +35,7 @@ mod inspect;
 mod listener;
 mod loaded_certificates;
 mod login;
-#[cfg(not(feature = "postgres-tls"))]
+#[cfg(not(feature = "tls"))]
 mod no_tls;
 mod record;
 mod release;
@@ -43,7 +46,7 @@ mod settings;
 mod socket;
 mod statement;
 mod sweeper;
-#[cfg(feature = "postgres-tls")]
+#[cfg(feature = "tls")]
 mod tls;
 mod unanswered;
 mod url;
@@ -53,32 +56,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::internal::{Options, StoreInternals, Throttle, lock};
+use contract::{
+    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Key, Owned, Record, RecordValue, Release,
+    Renewal, Report, Store, StoreError,
+};
 use tokio::join;
+use transport::{Lane, Pool};
 
 use self::connection::Connection;
 use self::connector::Connector;
-pub(crate) use self::error::GRANT_ADVICE;
+pub use self::error::GRANT_ADVICE;
 use self::listener::Listener;
-#[cfg(not(feature = "postgres-tls"))]
+#[cfg(not(feature = "tls"))]
 use self::no_tls as tls;
 use self::renew::Renewer;
-pub(crate) use self::schema::SCHEMA;
+pub use self::schema::SCHEMA;
 use self::statement::Statement;
 use self::sweeper::Sweeper;
 use self::unanswered::Unanswered;
-pub(crate) use self::url::connect_timeout;
-use super::options::Options;
-use super::remote::pool::Pool;
-use super::remote::sender::Lane;
-use crate::background::Throttle;
-use crate::error::LockError;
-use crate::key::Key;
-use crate::store::internals::StoreInternals;
-use crate::store::{
-    Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Owned, Record, RecordValue, Release,
-    Renewal, Report, Store, StoreError,
-};
-use crate::sync::lock;
+pub use self::url::connect_timeout;
 
 /// Keeps locks in a database.
 #[derive(Debug)]
@@ -97,8 +94,8 @@ struct PostgresStore {
 }
 
 /// Opens the store of a URL.
-pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    let open = |url: &str| Connector::new(url, options).map_err(LockError::not_configured);
+pub fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
+    let open = |url: &str| Connector::new(url, options);
     let connector = open(url)?;
     if let Some(option) = connector.url_options().schema_option()
         && !options.has_key_prefix
@@ -164,7 +161,10 @@ impl Store for PostgresStore {
 
     /// Each statement that writes costs a flush of the server's disk, so renewals are sent early and in large batches.
     fn batching(&self) -> Batching {
-        Batching { size: 2_000, early: 10 }
+        let mut batching = Batching::default();
+        batching.size = 2_000;
+        batching.early = 10;
+        batching
     }
 
     fn start(&self, _alarm: Alarm) -> BoxFuture<'_, ()> {

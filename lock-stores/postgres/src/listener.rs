@@ -12,27 +12,22 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::{
+    StoreErrorExt as _, Throttle, TokenExt as _, connection_name, lock, patience,
+};
+use contract::{Fence, StoreError, Token};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout_at};
 use tokio_postgres::{AsyncMessage, Client, Row};
+use transport::reply_timer::timeout;
+use transport::waiter::Message;
+use transport::{Connect as _, Lane, Pool, Purpose};
 
 use super::connection::Connection;
 use super::connector::Connector;
 use super::error::explain;
 use super::socket::Opened;
 use super::statement::{Statement, only_row, read};
-use crate::backend::remote::latency::Purpose;
-use crate::backend::remote::pool::{Connect as _, Pool};
-use crate::backend::remote::reply_timer::timeout;
-use crate::backend::remote::sender::Lane;
-use crate::backend::waiter::Message;
-use crate::background::Throttle;
-use crate::fence::Fence;
-use crate::store::StoreError;
-use crate::store::patience;
-use crate::sync::lock;
-use crate::token::Token;
-use crate::token::names::connection_name;
 
 /// The payload of the notification that shows whether notifications arrive.
 const PROBE: &str = "probe";

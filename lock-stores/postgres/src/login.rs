@@ -5,16 +5,17 @@
 
 use std::io;
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 use tokio_postgres::Config;
 use tokio_postgres::error::SqlState;
+use transport::rejects_certificate;
 
 use super::error::text;
 use super::loaded_certificates::LoadedCertificates;
 use super::socket::OpenError;
 use super::tls;
 use super::url::PasswordSource;
-use crate::backend::remote::rejects_certificate;
-use crate::store::StoreError;
 
 /// [`explain`] adds where the password has come from.
 const CHECK_LOGIN: &str = "; check the user and the password";

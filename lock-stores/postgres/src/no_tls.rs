@@ -1,8 +1,9 @@
 //! Stands in for the module `tls` in a build without the feature `postgres-tls`.
 
+use contract::internal::Certificates;
+
 use super::loaded_certificates::LoadedCertificates;
 use super::url::{SslMode, Url, UrlOptions};
-use crate::backend::options::Certificates;
 
 pub(super) type Tls = tokio_postgres::NoTls;
 

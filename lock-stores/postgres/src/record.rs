@@ -4,15 +4,14 @@
 
 use std::time::Duration;
 
+use contract::{Key, Record, RecordValue, StoreError};
 use tokio_postgres::Row;
+use transport::Lane;
 
 use super::call::Call;
 use super::connection::Connection;
 use super::error::StatementError;
 use super::statement::{duration, read};
-use crate::backend::remote::sender::Lane;
-use crate::key::Key;
-use crate::store::{Record, RecordValue, StoreError};
 
 /// Returns how long the record of a key is still kept. Fails on a schema without records, so that no body runs whose
 /// success could not be recorded.

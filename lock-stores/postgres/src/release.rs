@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use contract::internal::{Backoff, StoreErrorExt as _};
+use contract::{Limit, Owned, Release, Standing, StoreError};
 use tokio::time::sleep;
+use transport::Lane;
 
 use super::call::Call;
 use super::connection::Connection;
 use super::dialect::GROUPS_SINCE;
 use super::error::StatementError;
 use super::statement::{read, read_open_transaction, unexpected};
-use crate::backend::remote::sender::Lane;
-use crate::backoff::Backoff;
-use crate::store::{Limit, Owned, Release, Standing, StoreError};
 
 /// The delays while a transaction keeps the lock, 63 ms in all. That is enough for a rollback that is on its way. A
 /// transaction that is really open may last for any time, so the caller gets an error instead of a longer wait.

@@ -5,19 +5,17 @@
 
 use std::time::Duration;
 
+use contract::{Limit, Owned, Renewal, Report, StoreError};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio_postgres::types::Type;
+use transport::{Lane, Pool, Purpose};
 
 use super::batch::{Reply, distribute};
 use super::connection::Connection;
 use super::connector::Connector;
 use super::error::StatementError;
 use super::statement::{Statement, millis, only_row, read, unexpected};
-use crate::backend::remote::latency::Purpose;
-use crate::backend::remote::pool::Pool;
-use crate::backend::remote::sender::Lane;
-use crate::store::{Limit, Owned, Renewal, Report, StoreError};
 
 /// The longest wait for locked rows. All other renewals on the connection wait behind it.
 const MAX_WAIT: Duration = Duration::from_millis(200);

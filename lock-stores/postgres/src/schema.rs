@@ -19,17 +19,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, now};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
+use transport::reply_timer::timeout;
+use transport::{Latency, Purpose, ReplyTimer};
 
 use super::dialect::{Dialect, GROUPS_SINCE};
 use super::error::{explain, is_missing, text};
 use super::statement::{only_row, read, unexpected};
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::reply_timer::ReplyTimer;
-use crate::backend::remote::reply_timer::timeout;
-use crate::clock::now;
-use crate::store::StoreError;
 
 /// Joins files of `schema/`, with an empty line after each.
 macro_rules! script {
@@ -42,7 +41,7 @@ macro_rules! script {
 ///
 /// The tables come before the functions, which use their row types. `groups.sql` comes before `inspect.sql`, because
 /// the server checks the body of a `LANGUAGE sql` function when it creates that function.
-pub(crate) const SCHEMA: &str = script![
+pub const SCHEMA: &str = script![
     "begin.sql",
     "tables/3.sql",
     "tables/5.sql",

@@ -13,20 +13,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, lock, process_label};
 use futures_util::future::join3;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row};
+use transport::socket::Sockets;
+use transport::{Health, SilenceWatch};
 
 use super::error::{StatementError, explain, is_stale, refuse_if_read_only};
 use super::socket::{Driver, Opened, Route};
 use super::statement::{Statement, unexpected};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::silence::SilenceWatch;
-use crate::backend::remote::socket::Sockets;
-use crate::store::StoreError;
-use crate::sync::lock;
-use crate::token::names::process_label;
 
 /// The functions need `read committed`: after locking a row, their next statement has to see what was committed
 /// meanwhile. The timeout frees the rows if the network fails just before the `COMMIT`.

@@ -6,13 +6,12 @@
 use std::mem;
 use std::sync::Mutex;
 
+use contract::internal::{Certificates, lock};
 use tokio_postgres::Config;
 
 use super::loaded_certificates::LoadedCertificates;
 use super::tls::{self, SystemRoots, Tls};
 use super::url::Url;
-use crate::backend::options::Certificates;
-use crate::sync::lock;
 
 /// The settings of a URL, with the contents of its files at one moment.
 #[derive(Clone)]

@@ -1,12 +1,13 @@
 //! [`Route`]: opens the socket to one host, and lets the driver log in on it.
 //!
 //! The driver could do both, but it keeps its socket to itself, and a connection that is given up has to be
-//! [reset](crate::backend::remote::socket). So the options of a URL that concern the socket are applied here, as is
+//! [reset](transport::socket). So the options of a URL that concern the socket are applied here, as is
 //! `target_session_attrs`.
 
 use std::io;
 use std::net::SocketAddr;
 
+use contract::internal::Jitter;
 use socket2::TcpKeepalive;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -15,12 +16,10 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{CancelToken, Client, Config, SimpleQueryMessage};
 use tokio_util::either::Either;
+use transport::socket::{self, Socket, Sockets};
+use transport::{ReplyTimer, first_to_succeed, resolve};
 
 use super::tls::Tls;
-use crate::backend::remote::fallback::{first_to_succeed, resolve};
-use crate::backend::remote::reply_timer::ReplyTimer;
-use crate::backend::remote::socket::{self, Socket, Sockets};
-use crate::jitter::Jitter;
 
 /// A TCP socket or a Unix socket.
 #[cfg(unix)]

@@ -3,11 +3,10 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use contract::internal::StoreErrorExt as _;
+use contract::{Fence, StoreError};
 use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, ToSql, Type};
-
-use crate::fence::Fence;
-use crate::store::StoreError;
 
 /// How many bytes of parameters fit into one packet with their statement.
 const PACKET_BYTES: usize = 1_000;

@@ -10,18 +10,15 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use contract::StoreError;
+use contract::internal::{Throttle, lock, now};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
+use transport::{Lane, Pool};
 
 use super::connection::Connection;
 use super::connector::Connector;
 use super::statement::{Statement, only_row, read};
-use crate::backend::remote::pool::Pool;
-use crate::backend::remote::sender::Lane;
-use crate::background::Throttle;
-use crate::clock::now;
-use crate::store::StoreError;
-use crate::sync::lock;
 
 /// The rest after a sweep, for each of its pages. A larger table is swept less often, so the load stays the same.
 const REST: Duration = Duration::from_secs(5);

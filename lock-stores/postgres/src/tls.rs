@@ -6,21 +6,21 @@
 use std::sync::Arc;
 use std::{env, fs, io};
 
+use contract::internal::Certificates;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, InconsistentKeys, SupportedProtocolVersion};
 use tokio_postgres_rustls::MakeRustlsConnect;
+use transport::Pem;
+pub(super) use transport::certificates::verifier::SystemRoots;
+use transport::certificates::verifier::{Roots, SignatureCheck, Verifier};
+use transport::certificates::{
+    client_pem, is_for_another_name, provider, roots_pem, system_roots, tls_error,
+};
 
 use super::loaded_certificates::LoadedCertificates;
 use super::url::{SslMode, Url, UrlOptions};
-use crate::backend::options::Certificates;
-pub(super) use crate::backend::remote::certificates::verifier::SystemRoots;
-use crate::backend::remote::certificates::verifier::{Roots, SignatureCheck, Verifier};
-use crate::backend::remote::certificates::{
-    is_for_another_name, provider, system_roots, tls_error,
-};
-use crate::backend::remote::pem::Pem;
 
 pub(super) type Tls = MakeRustlsConnect;
 
@@ -50,7 +50,7 @@ pub(super) fn connector(
         let identity = SingleCertAndKey::from(identity(&pem, &key, &provider)?);
         Ok::<_, String>(config.clone().with_client_cert_resolver(Arc::new(identity)))
     };
-    let identified = if let Some(client) = given.client_pem() {
+    let identified = if let Some(client) = client_pem(given) {
         Some(identify(client)?)
     } else {
         let key = file(url, "sslkey")?.or_else(|| default_file("postgresql.key").ok());
@@ -133,7 +133,7 @@ fn roots(
         why_untrusted = Some(why);
         Roots::new(certificates, url.ssl_mode == SslMode::VerifyFull)
     };
-    let roots = if let Some(pem) = &given.roots_pem() {
+    let roots = if let Some(pem) = &roots_pem(given) {
         // Unlike a file, this text never changes, so a URL that requires TLS could never work.
         if url.ssl_mode >= SslMode::Require {
             pem.certificates()?;

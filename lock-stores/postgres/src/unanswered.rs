@@ -17,22 +17,18 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use contract::internal::{Backoff, ClaimExt as _, OnDrop, Throttle, lock};
+use contract::{Claim, Owned, Release, StoreError, Token};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use transport::{InFlight, Pool};
 
 use super::connection::Connection;
 use super::connector::Connector;
 use super::release::release_on;
-use crate::backend::remote::in_flight::InFlight;
-use crate::backend::remote::pool::Pool;
-use crate::background::Throttle;
-use crate::backoff::Backoff;
-use crate::store::{Claim, Owned, Release, StoreError};
-use crate::sync::{OnDrop, lock};
-use crate::token::Token;
 
 /// The delays between the repetitions of a release. An acquire usually runs soon or never, so they grow quickly.
 const REPEAT_RELEASE: Backoff =
@@ -90,7 +86,7 @@ impl Unanswered {
     pub(super) fn track(&self, claim: &Claim, connection: &Connection) -> InFlight<impl FnOnce()> {
         InFlight::new(move || {
             // An acquire that never left the sender's queue cannot run.
-            if !claim.internals.send_report.is_all_withdrawn() {
+            if !claim.internals().send_report.is_all_withdrawn() {
                 let (connection, at) = (Some(connection.clone()), Instant::now());
                 lock(&self.acquires)
                     .entry(claim.token)

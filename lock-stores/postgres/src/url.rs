@@ -14,11 +14,11 @@ use std::time::Duration;
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
 use tokio_postgres::config::{self, TargetSessionAttrs};
+use transport::address::{UrlParts, contains_password, decode, explain};
+use transport::authority;
 
 use self::hosts::Host;
 pub(super) use self::options::{SslMode, UrlOptions};
-use crate::backend::remote::address::{UrlParts, contains_password, decode, explain};
-use crate::backend::remote::authority;
 
 /// Where and how to connect.
 pub(super) struct Url {
@@ -46,7 +46,8 @@ pub(super) enum PasswordSource {
 }
 
 /// Returns the `connect_timeout` of a PostgreSQL URL, if it has one.
-pub(crate) fn connect_timeout(url: &str) -> Option<Duration> {
+#[must_use]
+pub fn connect_timeout(url: &str) -> Option<Duration> {
     let options = UrlOptions::read(&UrlParts::split(url).ok()?).ok()?;
     options.config().ok()?.get_connect_timeout().copied()
 }

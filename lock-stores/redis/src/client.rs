@@ -49,8 +49,8 @@ pub(super) mod url;
 mod wire;
 mod write;
 
-use self::connector::Connector;
-use crate::backend::remote::pool;
-pub(super) use crate::backend::remote::single_flight::SingleFlight;
+pub(super) use transport::SingleFlight;
 
-pub(super) type Pool = pool::Pool<Connector>;
+use self::connector::Connector;
+
+pub(super) type Pool = transport::Pool<Connector>;

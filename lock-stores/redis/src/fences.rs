@@ -4,15 +4,15 @@
 
 use std::sync::OnceLock;
 
+use contract::StoreError;
 use redis::Value;
+use transport::Lane;
 
 use super::client::connection::Connection;
 use super::client::error::{Cause, ErrorReply as _, unexpected};
 use super::client::script::{Call, Script};
 use super::keys::LEGACY_COUNTER;
 use super::reply::NodeEpoch;
-use crate::backend::remote::sender::Lane;
-use crate::store::StoreError;
 
 static LEGACY_FENCE: Script =
     Script::new(concat!(include_str!("lua/counter.lua"), include_str!("lua/legacy_fence.lua")));

@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
+use contract::internal::StoreErrorExt as _;
+use contract::{Key, StoreError};
 use redis::{Cmd, FromRedisValue, Value, from_redis_value};
+use transport::Lane;
 
 use super::client::connection::Connection;
 use super::client::error::{Cause, ErrorReply as _};
 use super::client::script::{Call, Script};
 use super::keys::{Keys, recorded_lock};
-use crate::backend::remote::sender::Lane;
-use crate::key::Key;
-use crate::store::StoreError;
 
 static CONTENT: Script = Script::new(include_str!("lua/content.lua"));
 

@@ -6,10 +6,9 @@
 //!
 //! These names are a stored format: a process with other names would not see the waiters or fences of older ones.
 
+use contract::{Key, Limit, Token};
+
 use super::topology::slot::{self, Slot};
-use crate::key::Key;
-use crate::store::Limit;
-use crate::token::Token;
 
 /// The prefix of the fence counters, which a tag of the slot follows. There is one for each slot. A counter has to
 /// outlive its locks, so one for each lock would pile up for ever, and a single one would be in the wrong slot.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use contract::{Owned, Renewal, StoreError};
 use redis::Value;
 
 use super::client::connection::Connection;
@@ -9,7 +10,6 @@ use super::client::error::{ErrorReply as _, Reply, unexpected};
 use super::client::replication::Written;
 use super::client::script::{Call, Script, millis};
 use super::reply::renewed;
-use crate::store::{Owned, Renewal, StoreError};
 
 /// The code of the script that renews leases.
 #[allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]

@@ -1,37 +1,42 @@
-//! Locks in Redis. This file opens the store for each kind of URL; `docs/maintainers/redis-protocol.md` describes what
-//! is stored.
+//! The Redis store of `lock-runtime`. This file opens the store for each kind of URL, and
+//! `docs/maintainers/redis-protocol.md` describes what is stored.
 //!
 //! There are two protocols, which know nothing of each other:
 //!
-//! - [`queue`]: one server decides about a lock, and waiters stand in a fair queue. It serves a single server, Sentinel
+//! - `queue`: one server decides about a lock, and waiters stand in a fair queue. It serves a single server, Sentinel
 //!   and Cluster. Start reading there.
-//! - [`redlock`]: a majority of independent servers decides, and waiters retry at random.
+//! - `redlock`: a majority of independent servers decides, and waiters retry at random.
 //!
 //! Both are built from the same parts:
 //!
-//! - [`client`] has the connections to a server, and [`topology`] finds the server that keeps a key.
-//! - [`keys`] names the keys of a lock, and [`reply`] reads the replies of the scripts.
-//! - [`leases`] renews on one server, and [`unanswered`] cleans up after an acquire without a reply.
-//! - [`fences`] has the inputs of the next fence, and [`inspect`] looks locks up for operators.
+//! - `client` has the connections to a server, and `topology` finds the server that keeps a key.
+//! - `keys` names the keys of a lock, and `reply` reads the replies of the scripts.
+//! - `leases` renews on one server, and `unanswered` cleans up after an acquire without a reply.
+//! - `fences` has the inputs of the next fence, and `inspect` looks locks up for operators.
 //!
 //! One rule holds everywhere: a client holds a lock only while the key holds its token. Every renewal and release
 //! compares the token in the same atomic step, so a client whose lease has ended cannot touch the next holder's lock.
+
+#![allow(clippy::missing_errors_doc, reason = "each error is a message for the user of the URL")]
 
 mod client;
 mod fences;
 mod inspect;
 mod keys;
-pub(crate) mod leases;
-pub(crate) mod queue;
-pub(crate) mod redlock;
-pub(crate) mod reply;
+mod leases;
+mod queue;
+mod redlock;
+mod reply;
 mod topology;
 mod unanswered;
 
 use std::sync::Arc;
 
+use contract::Store;
+use contract::internal::{Options, Throttle};
 use redis::{Client, ConnectionInfo};
 use tokio::sync::{Notify, watch};
+use transport::Limits;
 
 use self::client::certificate_names::names_in_url;
 use self::client::config::{Config, Epoch};
@@ -42,18 +47,24 @@ use self::client::url;
 use self::queue::QueueStore;
 use self::redlock::Redlock;
 use self::topology::router::Router;
-use super::options::Options;
-use crate::backend::remote::latency::Limits;
-use crate::background::Throttle;
-use crate::error::LockError;
-use crate::store::Store;
-use crate::token;
+
+/// What the model and the fuzzers of this repository need.
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::leases::RENEW;
+    pub use crate::queue::lua::{
+        ACQUIRE, GROUP_ACQUIRE, GROUP_RELEASE, GROUP_RENEW, GROUP_UNLOCK, RELEASE, UNLOCK,
+    };
+    pub use crate::redlock::quorum::{Action, Event, Round, quorum};
+    pub use crate::reply::{Acquisition, NodeEpoch, owned};
+}
 
 /// Adds the certificates of the options to the settings of a server.
 #[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "there are none"))]
-fn secure(options: &Options, info: ConnectionInfo) -> Result<ConnectionInfo, LockError> {
+fn secure(options: &Options, info: ConnectionInfo) -> Result<ConnectionInfo, String> {
     #[cfg(feature = "tls")]
-    let info = tls::apply(&options.certificates, info).map_err(LockError::not_configured)?;
+    let info = tls::apply(&options.certificates, info)?;
     let _ = options;
     Ok(info)
 }
@@ -61,7 +72,7 @@ fn secure(options: &Options, info: ConnectionInfo) -> Result<ConnectionInfo, Loc
 fn secure_all(
     options: &Options,
     infos: Vec<ConnectionInfo>,
-) -> Result<Vec<ConnectionInfo>, LockError> {
+) -> Result<Vec<ConnectionInfo>, String> {
     infos.into_iter().map(|info| secure(options, info)).collect()
 }
 
@@ -78,7 +89,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
         tls: Some(tls::Tls::new(options.certificates.clone())),
         has_own_roots: options.certificates.roots.is_some(),
         credentials: options.credentials.clone(),
-        client_name: token::names::connection_name(),
+        client_name: contract::internal::connection_name(),
         is_named: Arc::default(),
         on_push: Arc::new(|_, _| {}),
         newest_epoch,
@@ -89,13 +100,13 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
 }
 
 /// Opens the store of a URL with one server.
-pub(crate) fn open_server(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    let info = url::server(url).map_err(LockError::not_configured)?;
+pub fn open_server(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
+    let info = url::server(url)?;
     open_info(info, options, config(options, no_epoch()))
 }
 
 /// Opens the store of a client that the application has created.
-pub(crate) fn open_client(client: &Client, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+pub fn open_client(client: &Client, options: &Options) -> Result<Arc<dyn Store>, String> {
     let config = config(options, no_epoch());
     // The client's own TLS settings apply, unless the options replace them.
     #[cfg(feature = "tls")]
@@ -107,7 +118,7 @@ fn open_info(
     info: ConnectionInfo,
     options: &Options,
     config: Config,
-) -> Result<Arc<dyn Store>, LockError> {
+) -> Result<Arc<dyn Store>, String> {
     let info = secure(options, info)?;
     let name = url::name(&info);
     let router = |config| Router::server(info, config);
@@ -115,8 +126,8 @@ fn open_info(
 }
 
 /// Opens the store of a URL with sentinels.
-pub(crate) fn open_sentinel(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    let mut settings = url::sentinels(url).map_err(LockError::not_configured)?;
+pub fn open_sentinel(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
+    let mut settings = url::sentinels(url)?;
     settings.sentinels = secure_all(options, settings.sentinels)?;
     settings.master = secure(options, settings.master)?;
     let sentinels = url::names("redis-sentinel", &settings.sentinels);
@@ -129,8 +140,8 @@ pub(crate) fn open_sentinel(url: &str, options: &Options) -> Result<Arc<dyn Stor
 }
 
 /// Opens the store of a URL with the nodes of a cluster.
-pub(crate) fn open_cluster(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    let seeds = url::servers(url).map_err(LockError::not_configured)?;
+pub fn open_cluster(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
+    let seeds = url::servers(url)?;
     let seeds = secure_all(options, seeds)?;
     let name = url::names("redis-cluster", &seeds);
     let config = Config { names_in_url: names_in_url(&seeds), ..config(options, no_epoch()) };
@@ -139,12 +150,12 @@ pub(crate) fn open_cluster(url: &str, options: &Options) -> Result<Arc<dyn Store
 }
 
 /// Opens the store of a URL with independent servers.
-pub(crate) fn open_redlock(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
+pub fn open_redlock(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
     options.refuse_replicas("redlock://")?;
-    let servers = url::servers(url).map_err(LockError::not_configured)?;
+    let servers = url::servers(url)?;
     let servers = secure_all(options, servers)?;
     let store = Redlock::new(servers, options.fence_floor, config(options, no_epoch()));
-    Ok(Arc::new(store.map_err(LockError::not_configured)?))
+    Ok(Arc::new(store?))
 }
 
 /// Returns an epoch that never changes, for servers without sentinels.

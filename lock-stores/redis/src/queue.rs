@@ -45,6 +45,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::internal::{
+    ClaimExt as _, StoreErrorExt as _, StoreInternals, Throttle, connection_name_of, lock,
+};
+use contract::{
+    Acquired, Alarm, BoxFuture, Claim, Holder, Key, Limit, Owned, Record, RecordValue, Release,
+    Renewal, Report, Standing, Store, StoreError,
+};
+
 use self::contention::Contention;
 use self::pending::PendingAcquires;
 use self::shard_probe::ShardProbe;
@@ -59,15 +67,6 @@ use super::keys::{Keys, key_error};
 use super::reply::NodeEpoch;
 use super::topology::monitor::Monitor;
 use super::topology::router::Router;
-use crate::background::Throttle;
-use crate::key::Key;
-use crate::store::internals::StoreInternals;
-use crate::store::{
-    Acquired, Alarm, BoxFuture, Claim, Holder, Limit, Owned, Record, RecordValue, Release, Renewal,
-    Report, Standing, Store, StoreError,
-};
-use crate::sync::lock;
-use crate::token::names::connection_name_of;
 
 static ACQUIRE: Script = Script::new(lua::ACQUIRE);
 static UNLOCK: Script = Script::new(lua::UNLOCK);
@@ -240,7 +239,7 @@ impl Store for QueueStore {
             // `SET NX` can neither draw a fence nor join a group, nor look for a record.
             let is_plain = !claim.fenced && claim.limit == Limit::ONE;
             if is_plain
-                && !claim.internals.checks_record
+                && !claim.internals().checks_record
                 && !self.contention.is_recent(claim.key.as_str())
                 && let Some(granted) = self.take_free(claim).await?
             {
@@ -251,7 +250,7 @@ impl Store for QueueStore {
                 // keys of the queue.
                 Err(error)
                     if is_plain
-                        && claim.internals.checks_record
+                        && claim.internals().checks_record
                         && !claim.has_waited()
                         && (error.is_slot_moving() || error.is_refused()) =>
                 {

@@ -47,9 +47,15 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use contract::internal::{StoreErrorExt as _, StoreInternals, TokenExt as _, lock};
+use contract::{
+    Acquired, Alarm, BoxFuture, Claim, Holder, Key, Owned, Release, Renewal, Renewed, Report,
+    Store, StoreError,
+};
 use futures_util::future::join_all;
 use redis::ConnectionInfo;
 use tokio::time::{sleep_until, timeout_at};
+use transport::current_runtime;
 
 use self::acquire::Acquire;
 use self::eligibility::Voters;
@@ -63,14 +69,6 @@ use super::client::config::{Config, PushHandler};
 use super::client::url;
 use super::keys::{DURABLE_SINCE, key_error};
 use super::leases::RenewReply;
-use crate::backend::remote::current_runtime;
-use crate::key::Key;
-use crate::store::internals::StoreInternals;
-use crate::store::{
-    Acquired, Alarm, BoxFuture, Claim, Holder, Owned, Release, Renewal, Renewed, Report, Store,
-    StoreError,
-};
-use crate::sync::lock;
 
 /// With fewer servers, a majority tolerates no failure.
 const MIN_SERVERS: usize = 3;

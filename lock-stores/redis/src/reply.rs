@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
+use contract::internal::StoreErrorExt as _;
+use contract::{Fence, Owned, StoreError};
 use redis::Value;
+use transport::waiter::Queued;
 
 use super::client::error::unexpected;
-use crate::backend::waiter::Queued;
-use crate::fence::Fence;
-use crate::store::{Owned, StoreError};
 
 /// The reply of a script that acquires a lock.
 #[derive(Debug, PartialEq)]
@@ -57,7 +57,7 @@ impl Acquisition {
     /// # Errors
     ///
     /// An error about a reply that no script sends.
-    pub(crate) fn read(reply: &Value) -> Result<Self, StoreError> {
+    pub fn read(reply: &Value) -> Result<Self, StoreError> {
         let acquisition = match reply {
             Value::Array(parts) => Self::from_parts(parts),
             _ => None,
@@ -110,7 +110,7 @@ fn text(value: &Value) -> Option<Option<Box<str>>> {
 }
 
 /// Reads the reply of a script that releases or confirms a lock.
-pub(crate) fn owned(reply: &Value) -> Result<Owned, StoreError> {
+pub fn owned(reply: &Value) -> Result<Owned, StoreError> {
     match reply {
         Value::Int(1) => Ok(Owned::Yes),
         Value::Int(0) => Ok(Owned::No),

@@ -4,11 +4,11 @@
 //! takes a lock that stays held for its whole ttl. So [`release_after`] sends the release on the connection of the
 //! acquire. If that connection has ended, no order can be enforced, and the release is sent twice on another.
 
+use contract::{Owned, StoreError};
 use tokio::time::timeout;
+use transport::Purpose;
 
 use super::client::connection::Connection;
-use crate::backend::remote::latency::Purpose;
-use crate::store::{Owned, StoreError};
 
 /// Releases a lock whose acquire may still be on its way, on the connection `unanswered`.
 ///

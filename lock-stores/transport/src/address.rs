@@ -13,18 +13,18 @@ use super::authority;
 /// The parts of `scheme://user:password@host:port,host:port/path?query`, still encoded. Missing ones are empty.
 ///
 /// Errors quote none of them: after an unencoded delimiter in a password, any part may be the rest of it.
-pub(crate) struct UrlParts<'a> {
-    pub(crate) user: &'a str,
-    pub(crate) password: Option<&'a str>,
-    pub(crate) hosts: &'a str,
+pub struct UrlParts<'a> {
+    pub user: &'a str,
+    pub password: Option<&'a str>,
+    pub hosts: &'a str,
     /// With its leading slash.
-    pub(crate) path: &'a str,
-    pub(crate) query: &'a str,
+    pub path: &'a str,
+    pub query: &'a str,
 }
 
 impl<'a> UrlParts<'a> {
     /// Splits a URL, and fails if a part of the password seems to have ended up in the path.
-    pub(crate) fn split(url: &'a str) -> Result<Self, &'static str> {
+    pub fn split(url: &'a str) -> Result<Self, &'static str> {
         let (_, rest) = url.split_once("://").ok_or("it has no scheme")?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -44,7 +44,7 @@ impl<'a> UrlParts<'a> {
     }
 
     /// Returns each host, without brackets, and its port.
-    pub(crate) fn hosts(&self) -> Result<Vec<(&'a str, Option<u16>)>, &'static str> {
+    pub fn hosts(&self) -> Result<Vec<(&'a str, Option<u16>)>, &'static str> {
         let split = |text: &'a str| {
             let bracketed = text.strip_prefix('[').and_then(|text| text.split_once(']'));
             let (host, rest) =
@@ -61,7 +61,7 @@ impl<'a> UrlParts<'a> {
     ///
     /// Hosts appear in errors and in the name of the store. Without the check of their characters, text after a wrong
     /// delimiter, as in `host&password=secret`, would pass as a host and be logged.
-    pub(crate) fn servers(&self, default_port: u16) -> Result<Vec<(String, u16)>, &'static str> {
+    pub fn servers(&self, default_port: u16) -> Result<Vec<(String, u16)>, &'static str> {
         let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
         let server = |(host, port): (&str, Option<u16>)| match host.parse::<IpAddr>() {
             _ if host.is_empty() => Err("it has an empty host"),
@@ -73,7 +73,7 @@ impl<'a> UrlParts<'a> {
     }
 
     /// Returns the decoded options in order. The error for an unknown option ends with `help`.
-    pub(crate) fn options(
+    pub fn options(
         &self,
         known: &[&'static str],
         help: &str,
@@ -103,13 +103,13 @@ impl<'a> UrlParts<'a> {
 }
 
 /// Whether a wrong delimiter has put a password option into a part that errors and logs show.
-pub(crate) fn contains_password(part: &str) -> bool {
+pub fn contains_password(part: &str) -> bool {
     let part = part.to_ascii_lowercase();
     part.contains("pass=") || part.contains("password=")
 }
 
 /// Describes the problem of a URL, and the form that should follow its `://`.
-pub(crate) fn explain(url: &str, problem: &str, form: &str) -> String {
+pub fn explain(url: &str, problem: &str, form: &str) -> String {
     let scheme = url.split(':').next().unwrap_or_default();
     let encode = ", with special characters of user and password percent-encoded (`%23` for `#`)";
     let encode = if url.contains('@') { encode } else { "" };
@@ -119,29 +119,29 @@ pub(crate) fn explain(url: &str, problem: &str, form: &str) -> String {
 }
 
 /// Parses a port, which may be empty.
-pub(crate) fn port(text: &str) -> Result<Option<u16>, &'static str> {
+pub fn port(text: &str) -> Result<Option<u16>, &'static str> {
     let text = decode(text).map_err(|_| "invalid port")?;
     (!text.is_empty()).then(|| text.parse().map_err(|_| "invalid port")).transpose()
 }
 
 /// Decodes `%41`. A `%` without two hexadecimal digits stands for itself.
-pub(crate) fn decode(text: &str) -> Result<String, String> {
+pub fn decode(text: &str) -> Result<String, String> {
     let decoded = percent_decode_str(text).decode_utf8();
     Ok(decoded.map_err(|_| "a percent-encoded part is not UTF-8")?.into_owned())
 }
 
 /// A URL of etcd or ZooKeeper, which lists the servers: `scheme://user:password@host:port,host:port/path`.
 #[derive(Debug)]
-pub(crate) struct ServerList {
-    pub(crate) login: Option<(String, String)>,
-    pub(crate) hosts: Vec<(String, u16)>,
+pub struct ServerList {
+    pub login: Option<(String, String)>,
+    pub hosts: Vec<(String, u16)>,
     /// Without slashes at both ends.
-    pub(crate) path: String,
+    pub path: String,
 }
 
 impl ServerList {
     /// Parses a URL, or describes what is wrong with it, without any part of a login.
-    pub(crate) fn parse(url: &str, default_port: u16) -> Result<Self, String> {
+    pub fn parse(url: &str, default_port: u16) -> Result<Self, String> {
         let form = format!("user:password@host:{default_port},host:{default_port}/prefix");
         Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))
     }
@@ -169,7 +169,7 @@ impl ServerList {
     }
 
     /// Returns the URL without user and password, for errors and logs.
-    pub(crate) fn name(&self, scheme: &str) -> String {
+    pub fn name(&self, scheme: &str) -> String {
         let path = if self.path.is_empty() { String::new() } else { format!("/{}", self.path) };
         format!("{scheme}://{}{path}", self.addresses())
     }

@@ -1,11 +1,12 @@
 //! What the TLS connections of all stores share: checking certificates, choosing algorithms, and reading errors.
 
-pub(crate) mod verifier;
+pub mod verifier;
 
 use std::error::Error;
 use std::sync::Arc;
 use std::{io, iter};
 
+use contract::internal::Certificates;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
@@ -13,73 +14,71 @@ use rustls::{AlertDescription, CertificateError, ClientConfig};
 
 use self::verifier::{Roots, SignatureCheck, Verifier};
 use super::pem::Pem;
-use crate::backend::options::Certificates;
 
 // `lockctl` looks for the three names below in an error, to add the name of the file.
-impl Certificates {
-    pub(crate) fn roots_pem(&self) -> Option<Pem> {
-        self.roots.as_ref().map(|roots| Pem::new("the PEM of the CA", roots))
-    }
 
-    /// Returns the client's certificate and its key.
-    pub(crate) fn client_pem(&self) -> Option<(Pem, Pem)> {
-        let (certificate, key) = self.client.as_ref()?;
-        Some((
-            Pem::new("the PEM of the client certificate", certificate),
-            Pem::new("the PEM of the private key", key),
-        ))
-    }
+pub fn roots_pem(given: &Certificates) -> Option<Pem> {
+    given.roots.as_ref().map(|roots| Pem::new("the PEM of the CA", roots))
+}
 
-    /// Returns the TLS settings for Redis or etcd, with the client's certificate. **Without `roots`, they accept any
-    /// server.**
-    pub(crate) fn client_config(&self, roots: Option<Roots>) -> Result<ClientConfig, String> {
-        let builder = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| format!("TLS cannot be set up: {error}"))?;
-        let builder = if let Some(roots) = roots {
-            builder.with_root_certificates(roots.store)
-        } else {
-            let algorithms = builder.crypto_provider().signature_verification_algorithms;
-            let verifier = Verifier { roots: Vec::new(), check: SignatureCheck::Never, algorithms };
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
-        };
-        let Some((client, key)) = self.client_pem() else {
-            return Ok(builder.with_no_client_auth());
-        };
-        builder
-            .with_client_auth_cert(client.certificates()?, key.private_key()?)
-            .map_err(|error| key.explain_rejected_key(&error))
-    }
+/// Returns the client's certificate and its key.
+pub fn client_pem(given: &Certificates) -> Option<(Pem, Pem)> {
+    let (certificate, key) = given.client.as_ref()?;
+    Some((
+        Pem::new("the PEM of the client certificate", certificate),
+        Pem::new("the PEM of the private key", key),
+    ))
+}
 
-    /// Fails unless the libraries for Redis and etcd can parse the certificates. Their own errors may quote a key.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        if let Some(roots) = self.roots_pem() {
-            roots.check_syntax()?;
-            roots.certificates()?;
-        }
-        let Some((client, key)) = self.client_pem() else { return Ok(()) };
-        client.check_syntax()?;
-        let chain = client.certificates()?;
-        key.private_key()?;
-        // rustls would report "invalid peer certificate", which seems to blame the server.
-        if chain.first().is_some_and(|own| ParsedCertificate::try_from(own).is_err()) {
-            return Err(client.error(
+/// Returns the TLS settings for Redis or etcd, with the client's certificate. **Without `roots`, they accept any
+/// server.**
+pub fn client_config(given: &Certificates, roots: Option<Roots>) -> Result<ClientConfig, String> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| format!("TLS cannot be set up: {error}"))?;
+    let builder = if let Some(roots) = roots {
+        builder.with_root_certificates(roots.store)
+    } else {
+        let algorithms = builder.crypto_provider().signature_verification_algorithms;
+        let verifier = Verifier { roots: Vec::new(), check: SignatureCheck::Never, algorithms };
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+    };
+    let Some((client, key)) = client_pem(given) else {
+        return Ok(builder.with_no_client_auth());
+    };
+    builder
+        .with_client_auth_cert(client.certificates()?, key.private_key()?)
+        .map_err(|error| key.explain_rejected_key(&error))
+}
+
+/// Fails unless the libraries for Redis and etcd can parse the certificates. Their own errors may quote a key.
+pub fn check(given: &Certificates) -> Result<(), String> {
+    if let Some(roots) = roots_pem(given) {
+        roots.check_syntax()?;
+        roots.certificates()?;
+    }
+    let Some((client, key)) = client_pem(given) else { return Ok(()) };
+    client.check_syntax()?;
+    let chain = client.certificates()?;
+    key.private_key()?;
+    // rustls would report "invalid peer certificate", which seems to blame the server.
+    if chain.first().is_some_and(|own| ParsedCertificate::try_from(own).is_err()) {
+        return Err(client.error(
                 "needs X.509 version 3, and this one is older or damaged; sign it again with an extension, as by \
                  `openssl x509 -req -extfile FILE` with the line `extendedKeyUsage=clientAuth` in FILE",
             ));
-        }
-        Ok(())
     }
+    Ok(())
 }
 
 /// Returns the provider that the application has installed, such as a certified one, or else ring.
 #[allow(deprecated, reason = "`ring` lacks post-quantum algorithms, but is a much smaller build")]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| ring::default_provider().into())
 }
 
 /// Reads the CA certificates of the system. Fails with advice if there are none, as in a minimal image.
-pub(crate) fn system_roots() -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn system_roots() -> Result<Vec<CertificateDer<'static>>, String> {
     let found = rustls_native_certs::load_native_certs();
     if !found.certs.is_empty() {
         return Ok(found.certs);
@@ -93,7 +92,7 @@ pub(crate) fn system_roots() -> Result<Vec<CertificateDer<'static>>, String> {
 
 /// Returns what to append to the message of an `error` if no trusted CA vouches for a server of Redis or etcd, and
 /// otherwise an empty text. `has_own_roots` says whether the application has replaced the system's CAs.
-pub(crate) fn trust_advice(error: &(dyn Error + 'static), has_own_roots: bool) -> String {
+pub fn trust_advice(error: &(dyn Error + 'static), has_own_roots: bool) -> String {
     let is_untrusted = matches!(
         tls_error(error),
         Some(rustls::Error::InvalidCertificate(
@@ -119,7 +118,7 @@ pub(crate) fn trust_advice(error: &(dyn Error + 'static), has_own_roots: bool) -
 }
 
 /// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
-pub(crate) fn rejects_certificate(error: &(dyn Error + 'static)) -> bool {
+pub fn rejects_certificate(error: &(dyn Error + 'static)) -> bool {
     match tls_error(error) {
         // We reject the certificate of the server.
         Some(rustls::Error::InvalidCertificate(_)) => true,
@@ -143,7 +142,7 @@ pub(crate) fn rejects_certificate(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Whether an error says that the server's certificate lacks the name or the address that we have connected to.
-pub(crate) fn is_for_another_name(error: &(dyn Error + 'static)) -> bool {
+pub fn is_for_another_name(error: &(dyn Error + 'static)) -> bool {
     matches!(
         tls_error(error),
         Some(rustls::Error::InvalidCertificate(
@@ -153,7 +152,7 @@ pub(crate) fn is_for_another_name(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Returns the error of rustls among the causes of `error`, if there is one.
-pub(crate) fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     causes(error).find_map(|cause| cause.downcast_ref())
 }
 

@@ -14,7 +14,7 @@ use tokio::net::{ToSocketAddrs, lookup_host};
 use tokio::time::sleep;
 
 /// Returns the addresses of a host, at least one.
-pub(crate) async fn resolve(host: impl ToSocketAddrs) -> io::Result<Vec<SocketAddr>> {
+pub async fn resolve(host: impl ToSocketAddrs) -> io::Result<Vec<SocketAddr>> {
     let addresses: Vec<_> = lookup_host(host).await?.collect();
     if addresses.is_empty() {
         return Err(io::Error::other("the host has no address"));
@@ -28,7 +28,7 @@ pub(crate) async fn resolve(host: impl ToSocketAddrs) -> io::Result<Vec<SocketAd
 /// This fails only when every attempt has failed, so the timeout is the caller's job. It then returns the first error
 /// that `is_from_server`, and otherwise the last: a wrong password says more than the fact that another address is
 /// down.
-pub(crate) async fn first_to_succeed<C, E>(
+pub async fn first_to_succeed<C, E>(
     attempts: Vec<(impl Future<Output = Result<C, E>>, Duration)>,
     is_from_server: impl Fn(&E) -> bool,
 ) -> Result<C, E> {

@@ -40,7 +40,7 @@ const AWAIT_TEST_WRITE: u32 = 2;
 
 /// The state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Health {
+pub enum Health {
     Healthy,
     /// A reply is overdue. The connection is still read, and a replacement is tried alongside it.
     Suspect,
@@ -50,7 +50,7 @@ pub(crate) enum Health {
 
 /// What happens to a connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Event {
+pub enum Event {
     /// A request has come while no other was under way.
     Resumed,
     /// A request has joined the send queue.
@@ -107,7 +107,7 @@ pub(super) enum Action {
 
 /// What waits for a reply. That decides from when its silence counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Waiting {
+pub enum Waiting {
     /// A caller. It counts from the last reply.
     Caller,
     /// A caller whose request is in the send queue of its own runtime. It counts from the first batch after the last

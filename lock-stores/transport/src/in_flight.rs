@@ -5,15 +5,15 @@
 
 /// An acquire on its way. Dropping this without [`replied`](Self::replied) calls `if_unanswered`.
 #[must_use = "the acquire counts as unanswered when this is dropped"]
-pub(crate) struct InFlight<F: FnOnce()>(Option<F>);
+pub struct InFlight<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> InFlight<F> {
-    pub(crate) fn new(if_unanswered: F) -> Self {
+    pub fn new(if_unanswered: F) -> Self {
         Self(Some(if_unanswered))
     }
 
     /// Ends the acquire with a known outcome.
-    pub(crate) fn replied(mut self) {
+    pub fn replied(mut self) {
         self.0 = None;
     }
 }

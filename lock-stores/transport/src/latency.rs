@@ -10,16 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::{lock, now};
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::limits::{Limits, Purpose};
+pub use self::limits::{Limits, Purpose};
 use self::slow_period::SlowPeriod;
-use crate::clock::now;
-use crate::sync::lock;
 
 /// The reply times of a server. All connections to it share them through clones.
 #[derive(Debug, Clone)]
-pub(crate) struct Latency {
+pub struct Latency {
     /// The name of the server, for the log.
     server: Arc<str>,
     shard: Option<Arc<str>>,
@@ -28,7 +27,7 @@ pub(crate) struct Latency {
 
 /// A time limit, which may grow while it is awaited, if its server turns out to be slow.
 #[derive(Debug, Clone)]
-pub(crate) struct TimeLimit(Duration, Option<Latency>);
+pub struct TimeLimit(Duration, Option<Latency>);
 
 #[derive(Debug)]
 struct Measurements {
@@ -41,19 +40,19 @@ struct Measurements {
 }
 
 impl Latency {
-    pub(crate) fn new(server: &str, usual: Limits) -> Self {
+    pub fn new(server: &str, usual: Limits) -> Self {
         let (is_slow, slow, overdue) = Default::default();
         let shared = Measurements { usual, is_slow, slow, overdue };
         Self { server: server.into(), shard: None, shared: Arc::new(shared) }
     }
 
     /// Returns the same measurements under the name of one member, for servers that can take each other's place.
-    pub(crate) fn of_member(&self, member: &str) -> Self {
+    pub fn of_member(&self, member: &str) -> Self {
         Self { server: member.into(), ..self.clone() }
     }
 
     /// Returns the same measurements for one of several servers that are in use at the same time.
-    pub(crate) fn of_shard(&self, address: &Arc<str>) -> Self {
+    pub fn of_shard(&self, address: &Arc<str>) -> Self {
         Self { shard: Some(Arc::clone(address)), ..self.of_member(address) }
     }
 
@@ -63,12 +62,12 @@ impl Latency {
     }
 
     /// Returns the manager's `timeout`.
-    pub(crate) fn timeout(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         self.shared.usual.timeout
     }
 
     /// Returns the limits as they are now.
-    pub(crate) fn limits(&self) -> Limits {
+    pub fn limits(&self) -> Limits {
         let usual = self.shared.usual;
         if !self.shared.is_slow.load(Ordering::Relaxed) {
             return usual;
@@ -78,21 +77,21 @@ impl Latency {
         slow.as_ref().filter(|slow| !slow.is_over(now())).map_or(usual, |slow| slow.raise(usual))
     }
 
-    pub(crate) fn limit(&self, purpose: Purpose) -> Duration {
+    pub fn limit(&self, purpose: Purpose) -> Duration {
         self.limits().of(purpose)
     }
 
-    pub(crate) fn allowance(&self) -> Duration {
+    pub fn allowance(&self) -> Duration {
         self.limits().allowance
     }
 
     /// Like [`limit`](Self::limit), for a wait during which the first late reply may arrive.
-    pub(crate) fn growing(&self, purpose: Purpose) -> TimeLimit {
+    pub fn growing(&self, purpose: Purpose) -> TimeLimit {
         self.scale(self.shared.usual.of(purpose))
     }
 
     /// Returns a limit that is `usual` for a healthy server, and grows in proportion to that for a reply.
-    pub(crate) fn scale(&self, usual: Duration) -> TimeLimit {
+    pub fn scale(&self, usual: Duration) -> TimeLimit {
         TimeLimit(usual, Some(self.clone()))
     }
 
@@ -134,7 +133,7 @@ impl Latency {
     /// Lets an attempt to connect go on after its caller has gone, where there is no pool to do that. If each were
     /// cancelled at the limit, no late reply would ever raise the limit. Only one attempt is kept, because the server
     /// may be silent.
-    pub(crate) fn keep_measuring(&self, attempt: impl Future + Send + 'static) {
+    pub fn keep_measuring(&self, attempt: impl Future + Send + 'static) {
         let mut overdue = lock(&self.shared.overdue);
         if overdue.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
             let attempt = tokio::time::timeout(self.limit(Purpose::Silence), attempt);
@@ -145,7 +144,7 @@ impl Latency {
 
 impl TimeLimit {
     /// Returns the length of the limit now.
-    pub(crate) fn get(&self) -> Duration {
+    pub fn get(&self) -> Duration {
         let Self(usual, Some(latency)) = self else { return self.0 };
         usual.mul_f64(latency.limit(Purpose::Reply).div_duration_f64(latency.timeout()))
     }

@@ -1,24 +1,27 @@
-//! What every store needs to talk to a server: addresses, connections, batches and timeouts.
+//! What the built-in stores of `lock-runtime` share to talk to a server: addresses, connections, batches and timeouts.
 //!
-//! A backend implements two traits. [`Connect`](pool::Connect) opens a connection, and [`Transport`](sender::Transport)
+//! A backend implements two traits. [`Connect`] opens a connection, and [`Transport`]
 //! sends a batch of requests over it. A request then takes this way, which is also the order in which to read:
 //!
 //! | part | job |
 //! | --- | --- |
-//! | [`pool`] | returns the connection of the current runtime, and replaces it when it is broken or suspect |
-//! | [`sender`] | queues the requests of one connection, batches them, and notices when the server is silent |
-//! | [`health`] | decides when another connection is tried, and when this one is closed |
-//! | [`latency`] | measures how late a server replies, and has the time limit for each purpose |
-//! | [`single_flight`] | runs work that many callers need, such as connecting, once and in a task of its own |
-//! | [`reply_timer`] | limits the steps of connecting, where there is no sender yet |
-//! | [`stall`] | measures the time that our own runtime has lost, which no timeout counts |
-//! | [`silence`] | lets all connections to a server know that one of them has found it silent |
+//! | `pool` | returns the connection of the current runtime, and replaces it when it is broken or suspect |
+//! | `sender` | queues the requests of one connection, batches them, and notices when the server is silent |
+//! | `health` | decides when another connection is tried, and when this one is closed |
+//! | `latency` | measures how late a server replies, and has the time limit for each purpose |
+//! | `single_flight` | runs work that many callers need, such as connecting, once and in a task of its own |
+//! | `reply_timer` | limits the steps of connecting, where there is no sender yet |
+//! | `stall` | measures the time that our own runtime has lost, which no timeout counts |
+//! | `silence` | lets all connections to a server know that one of them has found it silent |
 //! | `socket` | resets a connection that was given up, so that its last requests do not arrive later |
 //! | `in_flight` | notices that an acquire has ended without a reply; for Redis and PostgreSQL |
-//! | [`fallback`] | tries the addresses of a name, or the hosts of PostgreSQL, in order, without waiting out a silent one |
+//! | `fallback` | tries the addresses of a name, or the hosts of PostgreSQL, in order, without waiting out a silent one |
 //! | `members` | tries the members of a cluster side by side; for etcd and ZooKeeper |
 //! | `port_probe` | finds out what a port speaks, so that a wrong URL is not taken for an outage |
-//! | [`address`], `pem`, `certificates` | split URLs; read and check certificates |
+//! | `address`, `pem`, `certificates` | split URLs; read and check certificates |
+//!
+//! Two parts are about locks: `waiter` decides when a waiter in Redis or PostgreSQL polls, and `sessions` is the lock
+//! that etcd and ZooKeeper share.
 //!
 //! Four rules explain most of the code:
 //!
@@ -30,54 +33,72 @@
 //! 3. **A timeout measures the server, not us.** In a burst, replies may lie unread while the runtime works through its
 //!    tasks. Counting that time would fail requests, and replace a healthy connection, just when the load is highest.
 //! 4. **A timeout raises a suspicion, and closes nothing.** The server may only be slow. The caller's
-//!    [`patience`](crate::store::patience) decides how long it waits, and [`health`] what becomes of the connection.
+//!    `patience` decides how long it waits, and `health` what becomes of the connection.
 
-pub(crate) mod address;
+#![allow(
+    missing_debug_implementations,
+    missing_docs,
+    clippy::missing_errors_doc,
+    clippy::must_use_candidate,
+    clippy::return_self_not_must_use,
+    reason = "only our own stores use this crate"
+)]
+
+pub mod address;
 #[cfg(feature = "tls")]
-pub(crate) mod certificates;
-pub(crate) mod fallback;
-pub(crate) mod health;
-#[cfg(any(feature = "redis", feature = "postgres"))]
-pub(crate) mod in_flight;
-pub(crate) mod latency;
-#[cfg(any(feature = "etcd", feature = "zookeeper"))]
-pub(crate) mod members;
+pub mod certificates;
+mod fallback;
+mod health;
+mod in_flight;
+mod latency;
+#[cfg(feature = "sessions")]
+mod members;
 #[cfg(feature = "tls")]
-pub(crate) mod pem;
-pub(crate) mod pool;
-#[cfg(any(feature = "redis", feature = "etcd", feature = "zookeeper"))]
-pub(crate) mod port_probe;
-pub(crate) mod reply_timer;
-pub(crate) mod sender;
-pub(crate) mod silence;
-pub(crate) mod single_flight;
-#[cfg(any(feature = "redis", feature = "etcd", feature = "postgres"))]
-pub(crate) mod socket;
+mod pem;
+mod pool;
+pub mod port_probe;
+pub mod reply_timer;
+mod sender;
+#[cfg(feature = "sessions")]
+pub mod sessions;
+mod silence;
+mod single_flight;
+pub mod socket;
 mod stall;
-#[cfg(test)]
-mod tests;
+pub mod waiter;
 
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, runtime_with_timers};
 use tokio::runtime;
 
 #[cfg(feature = "tls")]
-pub(crate) use self::certificates::{is_for_another_name, rejects_certificate, trust_advice};
-use self::reply_timer::ReplyTimer;
-use super::options::Credentials;
-use crate::clock::runtime_with_timers;
-use crate::store::StoreError;
+pub use self::certificates::{is_for_another_name, rejects_certificate, trust_advice};
+pub use self::fallback::{first_to_succeed, resolve};
+pub use self::health::{Event, Health};
+pub use self::in_flight::InFlight;
+pub use self::latency::{Latency, Limits, Purpose, TimeLimit};
+#[cfg(feature = "sessions")]
+pub use self::members::{first_to_connect, in_order};
+#[cfg(feature = "tls")]
+pub use self::pem::Pem;
+pub use self::pool::{Connect, Pool};
+pub use self::reply_timer::ReplyTimer;
+pub use self::sender::{Lane, MAX_SMALL, Progress, Sender, Sent, Transport};
+pub use self::silence::{Silence, SilenceWatch};
+pub use self::single_flight::SingleFlight;
 
 /// How long a connection is idle before TCP keep-alive begins. Some load balancers silently drop a connection after a
 /// minute without traffic, and the next request would then wait for a whole timeout.
-pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(30);
+pub const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
 ///
 /// Our feature `tls` is off, so rustls' error type cannot be named, and only its text is left. The error can still
 /// occur: an application may turn on TLS in the `redis` crate itself, and pass us its own client.
 #[cfg(not(feature = "tls"))]
-pub(crate) fn rejects_certificate(error: &(dyn std::error::Error + 'static)) -> bool {
+pub fn rejects_certificate(error: &(dyn std::error::Error + 'static)) -> bool {
     let text = error.to_string();
     let alert = text.split_once("received fatal alert: ").map_or("", |(_, alert)| alert);
     text.contains("invalid peer certificate")
@@ -86,56 +107,24 @@ pub(crate) fn rejects_certificate(error: &(dyn std::error::Error + 'static)) -> 
 }
 
 /// Whether an error says that the server's certificate lacks the name or the address that we have connected to.
-/// Like [`rejects_certificate`], this has only the text to go by.
-#[cfg(all(feature = "redis", not(feature = "tls")))]
-pub(crate) fn is_for_another_name(error: &(dyn std::error::Error + 'static)) -> bool {
+/// Like `rejects_certificate`, this has only the text to go by.
+#[cfg(not(feature = "tls"))]
+pub fn is_for_another_name(error: &(dyn std::error::Error + 'static)) -> bool {
     error.to_string().contains("not valid for name")
 }
 
 /// Without our feature `tls`, the CAs are those of the application's own client, so there is no advice to give.
-#[cfg(all(any(feature = "redis", feature = "etcd"), not(feature = "tls")))]
-pub(crate) fn trust_advice(_: &(dyn std::error::Error + 'static), _: bool) -> String {
+#[cfg(not(feature = "tls"))]
+pub fn trust_advice(_: &(dyn std::error::Error + 'static), _: bool) -> String {
     String::new()
 }
 
 /// Returns `host:port` as a URL has it, with brackets around an IPv6 address.
-pub(crate) fn authority(host: &str, port: u16) -> String {
+pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Returns the current runtime. Call it before using a timer or a socket, because Tokio panics if there is no runtime.
-pub(crate) fn current_runtime() -> Result<runtime::Handle, StoreError> {
+pub fn current_runtime() -> Result<runtime::Handle, StoreError> {
     runtime_with_timers().map_err(StoreError::refused)
-}
-
-impl Credentials {
-    /// The message of a timeout that expires while the callback runs.
-    const TOO_SLOW: &str = "the application did not provide credentials in time";
-
-    /// Asks the application for the user and the password of a new connection.
-    ///
-    /// A slow callback counts as a slow server: callers fail when `timer` expires, but the attempt to connect goes on.
-    /// If the callback were cancelled then, one that always needs longer would keep the manager from ever connecting.
-    pub(crate) async fn provide(&self, timer: &ReplyTimer) -> Result<(String, String), StoreError> {
-        timer.step(Self::TOO_SLOW, self.ask()).await
-    }
-
-    /// Like [`provide`](Self::provide), but cancels the callback after `limit`. ZooKeeper needs this, because it
-    /// connects without a pool, and so has no attempt that goes on in the background.
-    #[cfg(feature = "zookeeper")]
-    pub(crate) async fn provide_within(
-        &self,
-        limit: Duration,
-    ) -> Result<(String, String), StoreError> {
-        let provided = reply_timer::timeout(limit, self.ask()).await;
-        provided.map_err(|_| StoreError::not_executed(Self::TOO_SLOW))?
-    }
-
-    /// Runs the callback. A failure is temporary, not a refusal: the callback may fetch a token from a service that is
-    /// briefly down.
-    async fn ask(&self) -> Result<(String, String), StoreError> {
-        (self.0)()
-            .await
-            .map_err(|error| StoreError::not_executed(format!("no credentials: {error}")))
-    }
 }

@@ -3,18 +3,15 @@
 use std::future::ready;
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::reply_timer::timeout;
-use crate::store::StoreError;
 
 /// Returns the numbers of `count` members in the order in which to try them: beginning with `first`, but with the
 /// silent ones last. Each member has a head start over the next, which a silent one would use up.
-pub(crate) fn in_order(
-    first: usize,
-    count: usize,
-    is_silent: impl Fn(usize) -> bool,
-) -> Vec<usize> {
+pub fn in_order(first: usize, count: usize, is_silent: impl Fn(usize) -> bool) -> Vec<usize> {
     let all = (first..first + count).map(|member| member % count);
     let (silent, others): (Vec<_>, Vec<_>) = all.partition(|member| is_silent(*member));
     [others, silent].concat()
@@ -25,7 +22,7 @@ pub(crate) fn in_order(
 /// A refusal by a minority may be a fault of those members, such as an expired certificate, so it must not end a call
 /// that could outlast the outage of the others. Once half of the members have refused, the others get only `grace` to
 /// connect. Otherwise, one member that is down would make a wrong password look like an outage.
-pub(crate) async fn first_to_connect<C>(
+pub async fn first_to_connect<C>(
     attempts: impl Iterator<Item = impl Future<Output = Result<C, StoreError>>>,
     grace: Duration,
 ) -> Result<C, StoreError> {

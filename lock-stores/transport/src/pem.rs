@@ -13,7 +13,7 @@ const SEQUENCE: u8 = 0x30;
 const DAMAGED: &str = "is damaged between its `BEGIN` and `END` lines";
 
 /// A text that should be PEM. This has no `Debug`, because it may contain a key.
-pub(crate) struct Pem {
+pub struct Pem {
     /// What errors call it, such as "the file ca.pem".
     name: String,
     text: String,
@@ -21,14 +21,14 @@ pub(crate) struct Pem {
 }
 
 impl Pem {
-    pub(crate) fn new(name: impl Into<String>, content: &[u8]) -> Self {
+    pub fn new(name: impl Into<String>, content: &[u8]) -> Self {
         let is_der = content.starts_with(&[SEQUENCE]) && str::from_utf8(content).is_err();
         Self { name: name.into(), text: repair(content), is_der }
     }
 
     /// Returns the repaired text, for a library that parses it itself. Call [`Self::check_syntax`] or
     /// [`Self::private_key`] first, so that the library has no line to quote.
-    pub(crate) fn text(&self) -> &[u8] {
+    pub fn text(&self) -> &[u8] {
         self.text.as_bytes()
     }
 
@@ -45,7 +45,7 @@ impl Pem {
 
     /// Returns the certificates that can be decoded. One intact certificate is enough, because a bundle of authorities
     /// is still useful if another is damaged.
-    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
         let all: Vec<_> = CertificateDer::pem_slice_iter(self.text()).flatten().collect();
         if all.is_empty() {
             Err(self.explain_missing("certificate"))
@@ -57,7 +57,7 @@ impl Pem {
     }
 
     /// Returns the first private key.
-    pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
+    pub fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
         match PrivateKeyDer::from_pem_slice(self.text()) {
             Ok(key) if is_complete(key.secret_der()) => Ok(key),
             Ok(_) => Err(self.error(DAMAGED)),
@@ -70,7 +70,7 @@ impl Pem {
     }
 
     /// Explains why rustls has rejected this key for a client certificate.
-    pub(crate) fn explain_rejected_key(&self, error: &rustls::Error) -> String {
+    pub fn explain_rejected_key(&self, error: &rustls::Error) -> String {
         self.error(match error {
             rustls::Error::InconsistentKeys(_) => "does not belong to the client certificate",
             _ => "is damaged, or has a kind of key that is not supported",
@@ -78,7 +78,7 @@ impl Pem {
     }
 
     /// Returns a message that begins with the name of this text.
-    pub(crate) fn error(&self, problem: &str) -> String {
+    pub fn error(&self, problem: &str) -> String {
         format!("{} {problem}", self.name)
     }
 

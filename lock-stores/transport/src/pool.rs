@@ -10,20 +10,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{IS_MANAGER_THREAD, StoreErrorExt as _, Throttle, lock};
 use tokio::runtime;
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::dialer::Connect;
+pub use self::dialer::Connect;
 use self::dialer::Dialer;
 use super::current_runtime;
 use super::latency::Latency;
-use crate::background::{IS_MANAGER_THREAD, Throttle};
-use crate::store::StoreError;
-use crate::sync::lock;
 
 /// The connections to one server.
 #[derive(Debug)]
-pub(crate) struct Pool<C: Connect> {
+pub struct Pool<C: Connect> {
     connector: Arc<C>,
     /// A `Vec`, because there are few runtimes.
     by_runtime: Mutex<Vec<(runtime::Id, Arc<RuntimeConnection<C>>)>>,
@@ -32,7 +31,7 @@ pub(crate) struct Pool<C: Connect> {
 }
 
 impl<C: Connect> Pool<C> {
-    pub(crate) fn new(connector: C) -> Self {
+    pub fn new(connector: C) -> Self {
         Self {
             connector: Arc::new(connector),
             by_runtime: Mutex::default(),
@@ -41,12 +40,12 @@ impl<C: Connect> Pool<C> {
         }
     }
 
-    pub(crate) fn latency(&self) -> &Latency {
+    pub fn latency(&self) -> &Latency {
         self.connector.latency()
     }
 
     /// Returns a healthy connection for the current runtime, connecting if necessary.
-    pub(crate) async fn connection(&self) -> Result<C::Connection, StoreError> {
+    pub async fn connection(&self) -> Result<C::Connection, StoreError> {
         self.of_current_runtime()?
             .dialer
             .connection()
@@ -60,7 +59,7 @@ impl<C: Connect> Pool<C> {
     /// there is no better one.
     ///
     /// With `Duration::MAX`, this is the same as [`connection`](Self::connection).
-    pub(crate) async fn connection_within(
+    pub async fn connection_within(
         &self,
         retry_after: Duration,
     ) -> Result<C::Connection, StoreError> {
@@ -97,12 +96,12 @@ impl<C: Connect> Pool<C> {
     }
 
     /// Whether the connection of any runtime is suspect.
-    pub(crate) fn has_suspect(&self) -> bool {
+    pub fn has_suspect(&self) -> bool {
         lock(&self.by_runtime).iter().any(|(_, entry)| entry.dialer.suspect().is_some())
     }
 
     /// Records that another server has taken this one's place, so that no request goes on waiting for a late reply.
-    pub(crate) fn abandon(&self) {
+    pub fn abandon(&self) {
         let entries = lock(&self.by_runtime).clone();
         for (_, entry) in entries {
             entry.dialer.abandon();
@@ -110,7 +109,7 @@ impl<C: Connect> Pool<C> {
     }
 
     /// Drops all connections, and opens no new ones. A request that is in flight keeps its connection until it ends.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         let _dropped_unlocked = std::mem::take(&mut *lock(&self.by_runtime));
     }

@@ -11,7 +11,7 @@ use tokio::net::{TcpStream, ToSocketAddrs};
 
 /// Sends `request` on a new connection, and returns the beginning of the reply. The reply is empty if the server closes
 /// or resets the connection instead. Only a failure to connect is an error.
-pub(crate) async fn reply_to(request: &[u8], address: impl ToSocketAddrs) -> io::Result<Vec<u8>> {
+pub async fn reply_to(request: &[u8], address: impl ToSocketAddrs) -> io::Result<Vec<u8>> {
     let mut socket = TcpStream::connect(address).await?;
     let mut reply = Vec::with_capacity(4_096);
     if socket.write_all(request).await.is_ok() {
@@ -21,13 +21,12 @@ pub(crate) async fn reply_to(request: &[u8], address: impl ToSocketAddrs) -> io:
 }
 
 /// Whether a reply is a TLS alert. A server that requires TLS may send one in reply to anything else.
-pub(crate) fn is_tls_alert(reply: &[u8]) -> bool {
+pub fn is_tls_alert(reply: &[u8]) -> bool {
     reply.starts_with(&[21, 3])
 }
 
 /// Whether a port speaks TLS. Try the plain protocol first, because a plain server may leave this probe unanswered.
-#[cfg(any(feature = "redis", feature = "etcd"))]
-pub(crate) async fn speaks_tls(address: impl ToSocketAddrs) -> bool {
+pub async fn speaks_tls(address: impl ToSocketAddrs) -> bool {
     /// A TLS record with an empty `ClientHello`, which every TLS server rejects with an alert.
     const EMPTY_HELLO: &[u8] = &[22, 3, 1, 0, 4, 1, 0, 0, 0];
     reply_to(EMPTY_HELLO, address).await.is_ok_and(|reply| is_tls_alert(&reply))

@@ -11,11 +11,12 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{Credentials, lock};
 use tokio::time::{Instant, sleep_until};
 
 use super::latency::{Latency, Purpose, TimeLimit};
 use super::stall::Wakeup;
-use crate::sync::lock;
 
 /// Into how many intervals the limit is divided. A single sleep would miss a stall that ends before the deadline.
 const CHECKS: u32 = 10;
@@ -25,7 +26,7 @@ const MAX_EXTENSION: u32 = 10;
 
 /// Limits the wait for the next reply of a server.
 #[derive(Debug)]
-pub(crate) struct ReplyTimer {
+pub struct ReplyTimer {
     limit: TimeLimit,
     interval: Duration,
     /// Where the times of the replies are recorded.
@@ -54,10 +55,10 @@ impl Wait {
 
 /// The error of [`timeout`].
 #[derive(Debug)]
-pub(crate) struct Elapsed;
+pub struct Elapsed;
 
 /// Awaits `future` for `limit`, plus the time in which the runtime is behind with its tasks.
-pub(crate) async fn timeout<F: Future>(
+pub async fn timeout<F: Future>(
     limit: impl Into<TimeLimit>,
     future: F,
 ) -> Result<F::Output, Elapsed> {
@@ -70,7 +71,7 @@ pub(crate) async fn timeout<F: Future>(
 }
 
 /// Awaits one `reply` without a limit, and records how long it has taken unless it is an error.
-pub(crate) async fn measure<T, E>(
+pub async fn measure<T, E>(
     latency: &Latency,
     reply: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
@@ -85,7 +86,7 @@ pub(crate) async fn measure<T, E>(
 
 impl ReplyTimer {
     /// Returns a timer that follows the limit of a server, and records the times of its replies.
-    pub(crate) fn new(latency: &Latency) -> Self {
+    pub fn new(latency: &Latency) -> Self {
         Self { latency: Some(latency.clone()), ..Self::with_limit(latency.growing(Purpose::Reply)) }
     }
 
@@ -95,7 +96,7 @@ impl ReplyTimer {
     }
 
     /// Records a reply, after which the limit starts again.
-    pub(crate) fn restart(&self) {
+    pub fn restart(&self) {
         let delay = self.end_wait();
         // A quick step of a handshake does not show that the server has recovered: its kernel or a proxy may answer it.
         if let Some(latency) = self.latency.as_ref().filter(|latency| delay >= latency.timeout()) {
@@ -113,7 +114,7 @@ impl ReplyTimer {
     }
 
     /// Stops the timer during a step that has a limit of its own, and restarts it afterwards.
-    pub(crate) async fn suspend<F: Future>(&self, step: F) -> F::Output {
+    pub async fn suspend<F: Future>(&self, step: F) -> F::Output {
         *lock(&self.wait) = None;
         let output = step.await;
         self.restart();
@@ -130,18 +131,26 @@ impl ReplyTimer {
         output
     }
 
+    /// Asks the application for the user and the password of a new connection.
+    ///
+    /// A slow callback counts as a slow server: callers fail when this timer expires, but the attempt to connect goes
+    /// on. If the callback were cancelled then, one that always needs longer would keep the manager from connecting.
+    pub async fn ask(&self, credentials: &Credentials) -> Result<(String, String), StoreError> {
+        self.step(Credentials::TOO_SLOW, credentials.ask()).await
+    }
+
     /// Returns the `cause` of the step in progress, or `None` while the server is awaited.
     pub(super) fn cause(&self) -> Option<&'static str> {
         *lock(&self.cause)
     }
 
     /// Completes when the server has been silent for the limit.
-    pub(crate) async fn expired(&self) {
+    pub async fn expired(&self) {
         self.silent_for(self.limit.clone()).await;
     }
 
     /// Completes when the server has been silent for another limit than the timer's own.
-    pub(crate) async fn silent_for(&self, limit: TimeLimit) {
+    pub async fn silent_for(&self, limit: TimeLimit) {
         let interval = self.interval;
         let mut extension_left = limit.get() * MAX_EXTENSION;
         loop {

@@ -15,7 +15,7 @@
 //!   caller has gone. Once the connection [is closed](Transport::is_closed), all queued requests fail unsent.
 //! - **A request times out only when the whole connection is silent**; see [`health`](super::health). While other replies
 //!   arrive, the server is only busy, and the request may wait for
-//!   [`OVERLOAD_TIMEOUTS`](crate::store::patience::OVERLOAD_TIMEOUTS) timeouts. Where replies come in any order, that
+//!   [`OVERLOAD_TIMEOUTS`](contract::internal::patience::OVERLOAD_TIMEOUTS) timeouts. Where replies come in any order, that
 //!   holds only until the request is sent; see [`Transport::REPLIES_IN_ORDER`].
 
 mod error;
@@ -33,33 +33,30 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use contract::BoxFuture;
+use contract::internal::{Backpressure, lock, now};
 use tokio::runtime::{self, Handle};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::{AbortHandle, unconstrained};
 
 pub(crate) use self::error::SendError;
-pub(crate) use self::lane::Lane;
-#[cfg(feature = "redis")]
-pub(crate) use self::lane::MAX_SMALL;
+pub use self::lane::Lane;
+pub use self::lane::MAX_SMALL;
 use self::lane::{RecordAccess, Track};
-pub(crate) use self::progress::Progress;
+pub use self::progress::Progress;
 use self::queue::{EntryId, Queue};
 use self::task::SenderTask;
 use super::health::{Event, Health, Waiting};
 use super::latency::Latency;
-use crate::clock::now;
-use crate::store::BoxFuture;
-use crate::store::backpressure::Backpressure;
-use crate::sync::lock;
 
 /// How many requests may wait in one lane; this bounds the memory under overload. Each lane counts for itself, so that
 /// a flood of one kind of request does not get the others refused. Renewals, releases and small records are accepted
 /// beyond that, because refusing them would lose locks or leave them held. The held locks bound their number, and
-/// [`OVERLOAD_TIMEOUTS`](crate::store::patience::OVERLOAD_TIMEOUTS) their age.
+/// [`OVERLOAD_TIMEOUTS`](contract::internal::patience::OVERLOAD_TIMEOUTS) their age.
 const MAX_QUEUED: usize = 100_000;
 
 /// Carries batches of requests to a server.
-pub(crate) trait Transport: Send + Sync + 'static {
+pub trait Transport: Send + Sync + 'static {
     type Request: Send + 'static;
     type Reply: Send + 'static;
 
@@ -108,11 +105,11 @@ pub(crate) trait Transport: Send + Sync + 'static {
 
 /// The reply to a request.
 #[derive(Debug)]
-pub(crate) struct Sent<R> {
+pub struct Sent<R> {
     /// An instant after the request's time in the queue, and before it was sent. A lease can safely be counted from
     /// here, because the server cannot have started it earlier.
-    pub(crate) at: Instant,
-    pub(crate) reply: R,
+    pub at: Instant,
+    pub reply: R,
 }
 
 type Outcome<T> = Result<Sent<<T as Transport>::Reply>, SendError>;
@@ -121,7 +118,7 @@ type Outcome<T> = Result<Sent<<T as Transport>::Reply>, SendError>;
 type Caller<T> = oneshot::Sender<Outcome<T>>;
 
 /// Sends the requests of one connection. Dropping it drops those in flight.
-pub(crate) struct Sender<T: Transport> {
+pub struct Sender<T: Transport> {
     inner: Arc<SenderInner<T>>,
     task: AbortHandle,
     runtime: runtime::Id,
@@ -157,7 +154,7 @@ type PendingBatch<T> = BoxFuture<'static, Result<Vec<<T as Transport>::Reply>, S
 
 impl<T: Transport> Sender<T> {
     /// Starts the sender's task on the current runtime.
-    pub(crate) fn new(transport: T, latency: Latency) -> Self {
+    pub fn new(transport: T, latency: Latency) -> Self {
         let state = Mutex::new(SenderState {
             queue: Queue::default(),
             in_flight: Default::default(),
@@ -186,11 +183,11 @@ impl<T: Transport> Sender<T> {
         Self { inner, task, runtime: Handle::current().id() }
     }
 
-    pub(crate) fn progress(&self) -> &Arc<Progress> {
+    pub fn progress(&self) -> &Arc<Progress> {
         &self.inner.progress
     }
 
-    pub(crate) fn health(&self) -> Health {
+    pub fn health(&self) -> Health {
         self.inner.progress.health()
     }
 
@@ -200,7 +197,7 @@ impl<T: Transport> Sender<T> {
     ///
     /// A request that is still in the queue is withdrawn, unless its [`Lane`] says otherwise. Any other request runs
     /// to its end.
-    pub(crate) async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
+    pub async fn send(&self, lane: Lane<'_>, request: T::Request) -> Outcome<T> {
         let is_local = Handle::try_current().is_ok_and(|current| current.id() == self.runtime);
         match &mut self.inner.admit(lane, request, is_local)? {
             Admitted::Direct(direct) => {

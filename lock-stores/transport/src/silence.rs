@@ -15,7 +15,7 @@ use super::health::Health;
 
 /// Whether a server is known to be silent.
 #[derive(Debug, Default)]
-pub(crate) struct Silence(watch::Sender<SilenceState>);
+pub struct Silence(watch::Sender<SilenceState>);
 
 #[derive(Debug, Default)]
 struct SilenceState {
@@ -28,7 +28,7 @@ struct SilenceState {
 
 impl Silence {
     /// Records that the server has not replied in time.
-    pub(crate) fn report(&self) {
+    pub fn report(&self) {
         if !self.is_known() {
             self.0.send_modify(|state| {
                 (state.is_known, state.found_at) = (true, Some(Instant::now()));
@@ -37,50 +37,50 @@ impl Silence {
     }
 
     /// Records that the silence that was last reported has made us leave the server, or a connection to it.
-    pub(crate) fn confirm(&self) {
+    pub fn confirm(&self) {
         self.0.send_modify(|state| state.move_before = state.found_at);
     }
 
     /// Records that the server has replied.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         if self.is_known() {
             self.0.send_modify(|state| state.is_known = false);
         }
     }
 
     /// Whether the server was found silent, and has not replied since.
-    pub(crate) fn is_known(&self) -> bool {
+    pub fn is_known(&self) -> bool {
         self.0.borrow().is_known
     }
 
     /// Waits until the server is known to be silent.
-    pub(crate) async fn known(&self) {
+    pub async fn known(&self) {
         let _ = self.0.subscribe().wait_for(|state| state.is_known).await;
     }
 }
 
 /// The [`Silence`] of a server, as one of its connections sees it.
 #[derive(Debug, Clone)]
-pub(crate) struct SilenceWatch {
+pub struct SilenceWatch {
     silence: Arc<Silence>,
     opened: Instant,
 }
 
 impl SilenceWatch {
     /// Records that the server has completed the handshake of a new connection.
-    pub(crate) fn connected(silence: &Arc<Silence>) -> Self {
+    pub fn connected(silence: &Arc<Silence>) -> Self {
         silence.clear();
         Self { silence: Arc::clone(silence), opened: Instant::now() }
     }
 
     /// Returns a watch that ignores all silences reported so far.
-    pub(crate) fn renewed(&self) -> Self {
+    pub fn renewed(&self) -> Self {
         Self { opened: Instant::now(), ..self.clone() }
     }
 
     /// Shares a change of this connection's health, unless the connection is out of date already. The server may be
     /// back by then, and a second report would move the connections that have replaced this one.
-    pub(crate) fn share(&self, health: Health) {
+    pub fn share(&self, health: Health) {
         match health {
             Health::Healthy => self.silence.clear(),
             _ if self.should_move() => {}
@@ -90,18 +90,18 @@ impl SilenceWatch {
     }
 
     /// Whether a connection fell silent while this one was open, and has since been given up.
-    pub(crate) fn should_move(&self) -> bool {
+    pub fn should_move(&self) -> bool {
         self.silence.0.borrow().move_before > Some(self.opened)
     }
 
     /// Waits until any connection finds a reply overdue, while this one is open.
-    pub(crate) async fn suspected(&self) {
+    pub async fn suspected(&self) {
         let _ =
             self.silence.0.subscribe().wait_for(|state| state.found_at > Some(self.opened)).await;
     }
 
     /// Waits until this connection [should move](Self::should_move).
-    pub(crate) async fn moved(&self) {
+    pub async fn moved(&self) {
         let _ = self
             .silence
             .0

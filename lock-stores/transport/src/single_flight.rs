@@ -8,6 +8,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, lock};
 use tokio::runtime;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -15,12 +17,10 @@ use tokio::time::{Instant, sleep_until};
 use super::current_runtime;
 use super::latency::TimeLimit;
 use super::reply_timer::timeout;
-use crate::store::StoreError;
-use crate::sync::lock;
 
 /// Runs one attempt at a time to produce a value, and keeps the last value.
 #[derive(Debug)]
-pub(crate) struct SingleFlight<T>(Arc<Mutex<FlightState<T>>>);
+pub struct SingleFlight<T>(Arc<Mutex<FlightState<T>>>);
 
 #[derive(Debug)]
 struct FlightState<T> {
@@ -47,7 +47,7 @@ impl<T> Default for SingleFlight<T> {
 
 impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
     /// Returns the value of the last attempt that succeeded.
-    pub(crate) fn value(&self) -> Option<T> {
+    pub fn value(&self) -> Option<T> {
         lock(&self.0).value.clone()
     }
 
@@ -57,7 +57,7 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
     /// # Cancel safety
     ///
     /// Cancel safe: the attempt goes on.
-    pub(crate) async fn run<F>(
+    pub async fn run<F>(
         &self,
         limit: impl Into<TimeLimit>,
         attempt: impl FnOnce() -> F,
@@ -89,7 +89,7 @@ impl<T: Clone + Send + Sync + 'static> SingleFlight<T> {
     }
 
     /// Starts an attempt unless there is one in progress.
-    pub(crate) fn start<F>(&self, limit: impl Into<TimeLimit>, attempt: impl FnOnce() -> F)
+    pub fn start<F>(&self, limit: impl Into<TimeLimit>, attempt: impl FnOnce() -> F)
     where
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {

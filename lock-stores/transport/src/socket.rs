@@ -14,17 +14,17 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use contract::internal::lock;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::health::Health;
 use super::reply_timer::ReplyTimer;
-use crate::sync::lock;
 
 /// The sockets of one connection. A gRPC client has several, and opens them by itself.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sockets(Arc<Mutex<SocketsState>>);
+pub struct Sockets(Arc<Mutex<SocketsState>>);
 
 #[derive(Debug, Default)]
 struct SocketsState {
@@ -35,7 +35,7 @@ struct SocketsState {
 
 /// A TCP socket that fails once its [`Sockets`] are reset. One task has to do all reads and writes.
 #[derive(Debug)]
-pub(crate) struct Socket(Arc<Mutex<SocketState>>);
+pub struct Socket(Arc<Mutex<SocketState>>);
 
 #[derive(Debug)]
 struct SocketState {
@@ -52,7 +52,7 @@ struct SocketState {
 impl Sockets {
     /// Adds the socket that `connect` opens. Fails at once after a reset, or a client library that reconnects by itself
     /// would wait for the silent server again.
-    pub(crate) async fn open(
+    pub async fn open(
         &self,
         connect: impl Future<Output = io::Result<TcpStream>>,
     ) -> io::Result<Socket> {
@@ -80,7 +80,7 @@ impl Sockets {
 
     /// Closes the sockets, and discards what they have not delivered. This is not left to the task of a socket, because
     /// its runtime may not run again before the network has healed.
-    pub(crate) fn reset(&self) {
+    pub fn reset(&self) {
         let mut state = lock(&self.0);
         state.is_reset = true;
         let open = std::mem::take(&mut state.open);
@@ -98,7 +98,7 @@ impl Sockets {
 
     /// Decides whether closing a socket discards what it has not delivered. The sockets stay open. The kernel keeps
     /// this setting, so it also holds if the runtime or the process ends first.
-    pub(crate) fn reset_on_close(&self, resets: bool) {
+    pub fn reset_on_close(&self, resets: bool) {
         let mut state = lock(&self.0);
         if std::mem::replace(&mut state.resets_on_close, resets) == resets {
             return;
@@ -111,7 +111,7 @@ impl Sockets {
     }
 
     /// Follows the health of the connection. A suspect one stays open, but its process may end before it is given up.
-    pub(crate) fn follow(&self, health: Health) {
+    pub fn follow(&self, health: Health) {
         match health {
             Health::GivenUp => self.reset(),
             _ => self.reset_on_close(health == Health::Suspect),
@@ -120,7 +120,7 @@ impl Sockets {
 
     /// Awaits a `handshake` that reads these sockets itself, and restarts `timer` at each reply. A library makes
     /// several round trips in one step, which would otherwise have to fit into a single timeout.
-    pub(crate) async fn timing<F: Future>(&self, timer: &ReplyTimer, handshake: F) -> F::Output {
+    pub async fn timing<F: Future>(&self, timer: &ReplyTimer, handshake: F) -> F::Output {
         let mut handshake = pin!(handshake);
         poll_fn(|cx| {
             let polled = handshake.as_mut().poll(cx);
@@ -134,16 +134,13 @@ impl Sockets {
         .await
     }
 
-    pub(crate) fn is_reset(&self) -> bool {
+    pub fn is_reset(&self) -> bool {
         lock(&self.0).is_reset
     }
 }
 
 /// Turns Nagle's algorithm off, because requests are batched already, and sets keep-alive where the system has it.
-pub(crate) fn configure(
-    stream: &TcpStream,
-    keep_alive: Option<&socket2::TcpKeepalive>,
-) -> io::Result<()> {
+pub fn configure(stream: &TcpStream, keep_alive: Option<&socket2::TcpKeepalive>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     match keep_alive.map_or(Ok(()), |times| SockRef::from(stream).set_tcp_keepalive(times)) {
         // Keep-alive is on by default, and a connection works without it. Only an invalid value is the user's mistake.
@@ -156,9 +153,8 @@ pub(crate) fn configure(
 }
 
 /// Sets `TCP_USER_TIMEOUT` only on request. A kernel that lacks it, such as WSL 1, refuses even to clear it.
-#[cfg(any(feature = "redis", feature = "postgres"))]
 #[cfg(any(target_os = "android", target_os = "fuchsia", target_os = "linux"))]
-pub(crate) fn set_user_timeout(stream: &TcpStream, limit: Option<Duration>) -> io::Result<()> {
+pub fn set_user_timeout(stream: &TcpStream, limit: Option<Duration>) -> io::Result<()> {
     limit.map_or(Ok(()), |limit| SockRef::from(stream).set_tcp_user_timeout(Some(limit)))
 }
 
@@ -168,7 +164,7 @@ fn set_zero_linger(stream: &TcpStream, is_zero: bool) {
 }
 
 fn given_up() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, crate::clock::timed_out("no reply"))
+    io::Error::new(io::ErrorKind::ConnectionAborted, contract::internal::timed_out("no reply"))
 }
 
 impl Socket {

@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use contract::internal::now;
 use tokio::runtime::Handle;
-
-use crate::clock::now;
 
 /// Above how many tasks in its global queue a runtime counts as behind. Timers still fire on time then, so their
 /// lateness does not show it, but the task that reads replies may wait behind all of these.
@@ -12,7 +11,7 @@ const BACKLOG: usize = 64;
 
 /// The end of a sleep.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wakeup {
+pub struct Wakeup {
     pub(super) due: Instant,
     pub(super) at: Instant,
     pub(super) has_backlog: bool,

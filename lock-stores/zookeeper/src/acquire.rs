@@ -11,8 +11,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use contract::internal::{ClaimExt as _, Clock, Moment, StoreErrorExt as _, busy};
+use contract::{Acquired, Claim, StoreError};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
+use transport::sessions::queue::{self, Position, QueuedEntry};
+use transport::sessions::{Blockers, Entry, Session, Sessions, group, session_ended};
+use transport::{Health, Lane};
 
 use super::client::Client;
 use super::connection::Connection;
@@ -22,15 +27,6 @@ use super::node::{self, Ahead, Content};
 use super::pipeline::{Created, Request};
 use super::reconnect::ReconnectingClient;
 use super::session::{ZooKeeper, connection};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::sender::Lane;
-use crate::backend::sessions::blockers::Blockers;
-use crate::backend::sessions::group;
-use crate::backend::sessions::queue::{self, Position, QueuedEntry};
-use crate::backend::sessions::registry::{Entry, Sessions};
-use crate::backend::sessions::session::{Session, session_ended};
-use crate::clock::lease::{Clock, Moment};
-use crate::store::{Acquired, Claim, StoreError};
 
 /// A waiter accepts a lease that is shorter by up to `ttl / MAX_SHORTFALL`. On a busy lock, where the session has
 /// written recently, that saves one write for each hand-over.
@@ -58,7 +54,7 @@ pub(super) async fn acquire(
         let inspector = NodeInspector::synced(zookeeper, connection(session).await?).await?;
         if let Some(holder) = inspector.holder_against(&claim.key, claim.limit).await? {
             tree.note_busy(directory);
-            return Ok(Acquired::busy(Some(holder)));
+            return Ok(busy(Some(holder)));
         }
     }
     let (sent, node, queue) = match create(zookeeper, entry, claim).await? {
@@ -103,7 +99,7 @@ pub(super) async fn acquire(
     };
     let tries_again = holder.is_none() && claim.attempt < MAX_REPEATS;
     tree.note_busy(directory);
-    Ok(if tries_again { Acquired::Again } else { Acquired::busy(holder) })
+    Ok(if tries_again { Acquired::Again } else { busy(holder) })
 }
 
 /// Creates the node of a claim. Returns when the request was sent, and its reply.
@@ -117,7 +113,7 @@ async fn create(
     let prefix = entry.name.clone();
     let creation = entry.creation.clone();
     let request = |caller| Request::Create(prefix, Content::Ttl(claim.ttl), creation, caller);
-    let reply = connection.send(Lane::Acquire(&claim.internals.send_report), request).await;
+    let reply = connection.send(Lane::Acquire(&claim.internals().send_report), request).await;
     match &reply {
         Ok((sent, Created::Node(..))) => entry.session().confirm(begun.convert(*sent)),
         // The password was changed, and this connection has only the old one. Dropping the connection resumes the

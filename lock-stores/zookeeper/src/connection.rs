@@ -8,9 +8,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
+use contract::StoreError;
+use contract::internal::{Clock, StoreErrorExt as _};
 use futures_util::FutureExt as _;
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tokio::task::unconstrained;
+use transport::{Health, Lane, Latency, Progress, Sender};
 
 use super::client::{Client, Mode};
 use super::error::{Error, Found, disconnected, found};
@@ -19,11 +22,6 @@ use super::pipeline::{Caller, Pipeline, Request};
 use super::socket::Socket;
 use super::tree::{SIGNATURE, Tree};
 use super::wire::Stat;
-use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::sender::{Lane, Progress, Sender};
-use crate::clock::lease::Clock;
-use crate::store::StoreError;
 
 /// A connection, which is not used again after it was lost.
 pub(super) struct Connection {

@@ -16,32 +16,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{Backoff, Credentials, Jitter, Options, StoreErrorExt as _, lock, now};
 use futures_util::future::select_all;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use transport::address::ServerList;
+use transport::reply_timer::timeout;
+use transport::{
+    Health, Latency, Progress, Purpose, Silence, TimeLimit, authority, first_to_connect,
+    first_to_succeed, in_order, resolve,
+};
 
 use super::connection::Connection;
 use super::diagnosis::{diagnose, may_be_serving};
 use super::error::{Error, classify};
 use super::socket::{Socket, Ticket};
 use super::tree::Tree;
-use crate::backend::options::Credentials;
-use crate::backend::options::Options;
-use crate::backend::remote::address::ServerList;
-use crate::backend::remote::authority;
-use crate::backend::remote::fallback::{first_to_succeed, resolve};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::{Latency, Purpose, TimeLimit};
-use crate::backend::remote::members::{first_to_connect, in_order};
-use crate::backend::remote::reply_timer::timeout;
-use crate::backend::remote::sender::Progress;
-use crate::backend::remote::silence::Silence;
-use crate::backoff::Backoff;
-use crate::clock::now;
-use crate::jitter::Jitter;
-use crate::store::StoreError;
-use crate::sync::lock;
 
 /// How many round trips it takes to connect. Each of them may take a timeout.
 const ROUND_TRIPS: u32 = 3;
@@ -96,7 +88,11 @@ impl Connector {
     /// Returns the current login, as `user:password`. The application has `limit` to provide it.
     pub(super) async fn login(&self, limit: Duration) -> Result<Option<String>, StoreError> {
         let login = match &self.credentials {
-            Some(credentials) => Some(credentials.provide_within(limit).await?),
+            Some(credentials) => {
+                // The callback is cancelled, because there is no pool in which the attempt could go on.
+                let login = timeout(limit, credentials.ask()).await;
+                Some(login.map_err(|_| StoreError::not_executed(Credentials::TOO_SLOW))??)
+            }
             None => self.login.clone(),
         };
         Ok(login.map(|(user, password)| format!("{user}:{password}")))

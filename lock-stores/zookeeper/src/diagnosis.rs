@@ -5,8 +5,9 @@
 
 use std::net::SocketAddr;
 
-use crate::backend::remote::port_probe::{is_tls_alert, reply_to};
-use crate::store::StoreError;
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
+use transport::port_probe::{is_tls_alert, reply_to};
 
 /// ZooKeeper reads only the first four letters. The rest makes Redis and HTTP servers, such as etcd, reply too.
 const REQUEST: &[u8] = b"srvr / HTTP/1.0\r\n\r\n";

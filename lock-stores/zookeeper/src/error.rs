@@ -1,6 +1,7 @@
 //! [`Error`]: why a request to ZooKeeper has failed, and what that means as a [`StoreError`].
 
-use crate::store::StoreError;
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 
 /// Why a request has failed. From `Unimplemented` on, these are the server's own error codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -7,8 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::internal::TokenExt as _;
+use contract::{Holder, Key, Limit, StoreError, Token};
 use futures_util::stream::{self, StreamExt as _};
 use tokio_util::task::AbortOnDropHandle;
+use transport::Lane;
+use transport::sessions::names::decode_key;
+use transport::sessions::{Inspector, ListedEntry, Sessions, group, session_ended};
 
 use super::client::Client;
 use super::connection::Connection;
@@ -16,15 +21,6 @@ use super::error::{Error, Found, disconnected};
 use super::node::{self, Content, Queue};
 use super::session::{ZooKeeper, connection};
 use super::wire::Stat;
-use crate::backend::remote::sender::Lane;
-use crate::backend::sessions::group;
-use crate::backend::sessions::inspect::{Inspector, ListedEntry};
-use crate::backend::sessions::names::decode_key;
-use crate::backend::sessions::registry::Sessions;
-use crate::backend::sessions::session::session_ended;
-use crate::key::Key;
-use crate::store::{Holder, Limit, StoreError};
-use crate::token::Token;
 
 /// The ttl of the session that is begun if the manager has none. It is short, so that any server accepts it.
 const SESSION_TTL: Duration = Duration::from_secs(2);

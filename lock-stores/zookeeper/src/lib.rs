@@ -1,4 +1,5 @@
-//! Locks in ZooKeeper. Read [`sessions`](super::sessions) first: it has the design that ZooKeeper shares with etcd.
+//! The ZooKeeper store of `lock-runtime`. Read [`transport::sessions`] first: it has the design that ZooKeeper
+//! shares with etcd. `docs/maintainers/etcd-and-zookeeper-protocol.md` describes what is stored.
 //!
 //! An entry is an ephemeral sequential node below `<root>/<lock>`. The node with the lowest number holds the lock, and
 //! the number of the transaction that created it (its zxid) is the fence. The nodes are named as Curator names them, so
@@ -10,17 +11,19 @@
 //!
 //! | part | job |
 //! | --- | --- |
-//! | [`acquire`] | creates the node of a claim, and waits; start here |
-//! | [`session`] | begins and refreshes sessions |
-//! | [`reconnect`] | notices that the connection of a session is lost, and replaces it |
-//! | [`connector`] | chooses a server, to begin a session or to resume one |
-//! | [`diagnosis`] | finds out whether a server accepts sessions, and why it does not |
-//! | [`own_thread`] | runs the first check of the servers, before the manager's thread exists |
-//! | [`connection`], [`pipeline`] | send requests, and combine them into transactions |
-//! | [`client`], [`watches`] | the operations of ZooKeeper, and the events that it sends |
-//! | [`socket`], [`wire`] | the handshake and the task of one connection; the bytes of a message |
-//! | [`node`], [`tree`] | the names and contents of entries; the directories and their permissions |
-//! | [`inspect`], [`error`] | the locks of other processes; what ZooKeeper's errors mean |
+//! | `acquire` | creates the node of a claim, and waits; start here |
+//! | `session` | begins and refreshes sessions |
+//! | `reconnect` | notices that the connection of a session is lost, and replaces it |
+//! | `connector` | chooses a server, to begin a session or to resume one |
+//! | `diagnosis` | finds out whether a server accepts sessions, and why it does not |
+//! | `own_thread` | runs the first check of the servers, before the manager's thread exists |
+//! | `connection`, `pipeline` | send requests, and combine them into transactions |
+//! | `client`, `watches` | the operations of ZooKeeper, and the events that it sends |
+//! | `socket`, `wire` | the handshake and the task of one connection; the bytes of a message |
+//! | `node`, `tree` | the names and contents of entries; the directories and their permissions |
+//! | `inspect`, `error` | the locks of other processes; what ZooKeeper's errors mean |
+
+#![allow(clippy::missing_errors_doc, reason = "each error is a message for the user of the URL")]
 
 mod acquire;
 mod client;
@@ -42,19 +45,17 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::internal::patience::{self, Caller, Patience};
+use contract::internal::{Options, now};
+use contract::{Acquired, Claim, Store, StoreError};
+use transport::Lane;
+use transport::address::ServerList;
+use transport::sessions::{Entry, LockBackend, SessionStore, Sessions};
+
 use self::inspect::NodeInspector;
 use self::node::Content;
 use self::session::ZooKeeper;
 use self::socket::Ticket;
-use super::options::Options;
-use super::remote::address::ServerList;
-use super::remote::sender::Lane;
-use super::sessions::registry::{Entry, Sessions};
-use super::sessions::store::{LockBackend, SessionStore};
-use crate::clock::now;
-use crate::error::LockError;
-use crate::store::patience::{self, Caller, Patience};
-use crate::store::{Acquired, Claim, Store, StoreError};
 
 /// The port of a server if the URL names none.
 const DEFAULT_PORT: u16 = 2_181;
@@ -62,8 +63,8 @@ const DEFAULT_PORT: u16 = 2_181;
 const DEFAULT_ROOT: &str = "lock-runtime";
 
 /// Opens the store of a URL, without connecting.
-pub(crate) fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, LockError> {
-    let servers = ServerList::parse(url, DEFAULT_PORT).map_err(LockError::not_configured)?;
+pub fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
+    let servers = ServerList::parse(url, DEFAULT_PORT)?;
     let root = if servers.path.is_empty() { DEFAULT_ROOT } else { &servers.path };
     let zookeeper = Arc::new(ZooKeeper::new(&servers, format!("/{root}"), options));
     // There are no records, because ZooKeeper's nodes do not expire by default.

@@ -6,11 +6,10 @@
 
 use std::time::Duration;
 
-use crate::backend::sessions::blockers::Blockers;
-use crate::backend::sessions::names;
-use crate::backend::sessions::queue::Position;
-use crate::store::Limit;
-use crate::token::Token;
+use contract::internal::TokenExt as _;
+use contract::{Limit, Token};
+use transport::sessions::queue::Position;
+use transport::sessions::{Blockers, names};
 
 /// What stands before the sequence number, in Curator's locks as well.
 const MARK: &str = "-lock-";

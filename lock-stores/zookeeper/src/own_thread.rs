@@ -6,13 +6,13 @@
 use std::thread;
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::instrument::WithSubscriber as _;
-
-use crate::backend::remote::current_runtime;
-use crate::store::StoreError;
+use transport::current_runtime;
 
 /// How often the thread looks whether the connection of the check has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

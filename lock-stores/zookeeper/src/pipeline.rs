@@ -11,17 +11,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use contract::{BoxFuture, StoreError};
 use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::oneshot;
+use transport::sessions::{Creation, SentCreation};
+use transport::{Health, Progress, Transport};
 
 use super::client::{Client, Mode, Write, Written};
 use super::error::{Error, Found, classify, found};
 use super::node::{self, Content, Queue};
 use super::tree::{SIGNATURE, Tree};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::sender::{Progress, Transport};
-use crate::backend::sessions::creation::{Creation, SentCreation};
-use crate::store::{BoxFuture, StoreError};
 
 /// Receives a reply. It is dropped if the connection is lost.
 pub(super) type Caller<T> = oneshot::Sender<Result<T, StoreError>>;

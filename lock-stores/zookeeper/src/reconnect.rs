@@ -14,22 +14,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, patience, restart_after_panic};
 use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use transport::sessions::Session;
+use transport::{Event, Health, Lane, Latency, Purpose, current_runtime};
 
 use super::connection::Connection;
 use super::connector::{Connector, RECONNECT_BACKOFF};
 use super::error::Found;
 use super::socket::{MARGIN, Ticket};
-use crate::backend::remote::current_runtime;
-use crate::backend::remote::health::{Event, Health};
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::sender::Lane;
-use crate::backend::sessions::session::Session;
-use crate::background::restart_after_panic;
-use crate::store::StoreError;
-use crate::store::patience;
 
 /// How often a session sends a request at least, so that each of the follower's reports includes it.
 const PING_INTERVAL: Duration = Duration::from_millis(300);

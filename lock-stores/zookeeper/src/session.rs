@@ -6,8 +6,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::internal::{Options, StoreErrorExt as _, TokenExt as _};
+use contract::{StoreError, Token};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use transport::address::ServerList;
+use transport::sessions::{Session, SessionBackend, session_ended};
+use transport::{Latency, Purpose, SingleFlight};
 
 use super::connection::Connection;
 use super::connector::Connector;
@@ -15,13 +20,6 @@ use super::error::Found;
 use super::node;
 use super::reconnect::ReconnectingClient;
 use super::socket::Ticket;
-use crate::backend::options::Options;
-use crate::backend::remote::address::ServerList;
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::single_flight::SingleFlight;
-use crate::backend::sessions::session::{Session, SessionBackend, session_ended};
-use crate::store::StoreError;
-use crate::token::Token;
 
 /// The session timeout that is requested to learn the longest one allowed.
 const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);

@@ -22,14 +22,11 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use transport::{Health, Latency, Silence, SilenceWatch, reply_timer};
 
 use super::error::Error;
 use super::watches::Watches;
 use super::wire::{Reader, Writer, op};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::reply_timer;
-use crate::backend::remote::silence::{Silence, SilenceWatch};
 
 /// The `xid`s that the protocol reserves. Those of other requests are positive.
 const EVENT_XID: i32 = -1;
@@ -289,9 +286,9 @@ async fn write(writer: &mut OwnedWriteHalf, frames: &Writer) -> Result<(), Error
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
+    use transport::Limits;
 
     use super::*;
-    use crate::backend::remote::latency::Limits;
 
     /// Returns a socket, and the server's end of it after the handshake.
     async fn open() -> (Socket, TcpStream) {

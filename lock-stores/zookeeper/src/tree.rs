@@ -9,10 +9,10 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::{lock, now};
+use transport::sessions::names::encode_key;
+
 use super::wire::Acl;
-use crate::backend::sessions::names::encode_key;
-use crate::clock::now;
-use crate::sync::lock;
 
 /// The content of the directories that this crate creates. It deletes no others.
 pub(super) const SIGNATURE: &[u8] = b"lock-runtime";

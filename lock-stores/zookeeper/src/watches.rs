@@ -8,10 +8,10 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
+use contract::internal::lock;
 use tokio::sync::broadcast;
 
 use super::node;
-use crate::sync::lock;
 
 /// The kind of event that reports a deletion.
 const NODE_DELETED: i32 = 2;

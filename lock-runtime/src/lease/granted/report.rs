@@ -4,15 +4,14 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use contract::internal::{KeyExt as _, now};
+use contract::{Fence, StoreError};
 use tracing::Span;
 use tracing::span::Entered;
 
 use super::GrantedLease;
-use crate::clock::now;
 use crate::error::LossCause;
-use crate::fence::Fence;
 use crate::lease::spec::Spec;
-use crate::store::StoreError;
 
 /// Logs an event with the fields that describe a hold.
 macro_rules! log {

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use contract::Token;
+
 use super::*;
 use crate::error::LossCause;
 use crate::lease::granted::Grant;
@@ -9,7 +11,6 @@ use crate::lease::spec::Spec;
 use crate::lease::terms::{Terms, validity};
 use crate::meter::Meter;
 use crate::store::memory::MemoryStore;
-use crate::token::Token;
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -6,14 +6,14 @@
 
 use std::sync::atomic::Ordering;
 
+use contract::internal::{ClaimExt as _, KeyExt as _, now};
+use contract::{Claim, StoreError};
 use tokio::sync::oneshot;
 
 use super::Attempts;
 use super::recovery::FailedAttempt;
-use crate::clock::now;
 use crate::lease::release::ReleaseJob;
 use crate::lease::spec::Spec;
-use crate::store::{Claim, StoreError};
 
 /// An attempt that may have taken the lock. If it is dropped before it is settled, it starts the clean-up.
 pub(super) struct OpenAttempt<'a> {
@@ -45,7 +45,7 @@ impl<'a> OpenAttempt<'a> {
         });
         let (token, is_released) = (
             self.claim.token,
-            clean_up.is_none() || self.claim.internals.send_report.is_all_withdrawn(),
+            clean_up.is_none() || self.claim.internals().send_report.is_all_withdrawn(),
         );
         FailedAttempt { error, token, is_late: false, clean_up, is_released }
     }
@@ -53,7 +53,7 @@ impl<'a> OpenAttempt<'a> {
     fn release(&self, first_try: Option<oneshot::Sender<()>>) {
         // When a burst of calls times out in the send queue, a release for each of them would double the load on a
         // store that is already behind.
-        if self.claim.internals.send_report.is_all_withdrawn() {
+        if self.claim.internals().send_report.is_all_withdrawn() {
             return;
         }
         let Attempts { manager, key, spec: &Spec { template, terms, .. }, started, .. } =

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use contract::internal::patience::{self, Event};
+use contract::internal::{KeyExt as _, noting_polls, now};
 use tokio::time::timeout_at;
 
 use super::{Attempts, Granted};
-use crate::clock::{noting_polls, now};
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::lease::granted::{Grant, GrantedLease};
@@ -14,7 +15,6 @@ use crate::lease::spec::Spec;
 use crate::lease::terms::Terms;
 use crate::manager::hot::line::CHECK_IN;
 use crate::manager::hot::{Next, Place};
-use crate::store::patience::{self, Event};
 
 impl Attempts<'_> {
     /// Waits until the call before this one passes the lock on, or until this one has to ask the store.

@@ -1,10 +1,11 @@
 //! The attempts of a call that has to respect the queue inside the process, which is `manager/turns.rs`.
 
+use contract::StoreError;
+use contract::internal::patience::{self, Event};
+use contract::internal::{StoreErrorExt as _, now};
+
 use super::{Attempts, Granted};
-use crate::clock::now;
 use crate::error::LockError;
-use crate::store::StoreError;
-use crate::store::patience::{self, Event};
 
 impl Attempts<'_> {
     /// Waits in the manager's own queue for this key, and then competes in the store.

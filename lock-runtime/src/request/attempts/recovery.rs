@@ -1,17 +1,16 @@
-//! What follows a failed attempt: further ones, as far as the call's [`patience`](crate::store::patience) allows.
+//! What follows a failed attempt: further ones, as far as the call's [`patience`](contract::internal::patience) allows.
 //!
 //! The failed attempt may have taken the lock, and the next one would then find it busy. So each retry first waits for
 //! the [clean-up](super::clean_up) of the attempt before it.
 
+use contract::internal::patience::MAX_LATE_GRANTS;
+use contract::internal::{StoreErrorExt as _, now, retry, runtime_with_timers};
+use contract::{Limit, StoreError, Token};
 use tokio::sync::oneshot;
 use tokio::time::{timeout, timeout_at};
 
 use super::{Attempts, Granted, NotGranted};
-use crate::clock::{now, runtime_with_timers};
 use crate::error::LockError;
-use crate::store::patience::MAX_LATE_GRANTS;
-use crate::store::{Limit, StoreError, retry};
-use crate::token::Token;
 
 /// Why an attempt failed.
 pub(super) struct FailedAttempt {

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Mutex};
 
+use contract::Token;
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 
 use super::*;
 use crate::manager::hot::line::{CHECK_IN, MAX_RUN, MAX_UNPOLLED};
-use crate::token::Token;
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -3,10 +3,12 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use super::*;
-use crate::store::{
+use contract::internal::StoreErrorExt as _;
+use contract::{
     Acquired, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store, StoreError,
 };
+
+use super::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 

@@ -7,11 +7,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use contract::internal::{TokenExt as _, now};
+use contract::{Claim, Holder, Limit, Owned, Record, RecordValue, Release, Token};
 use tokio::sync::Notify;
-
-use crate::clock::now;
-use crate::store::{Claim, Holder, Limit, Owned, Record, RecordValue, Release};
-use crate::token::Token;
 
 #[derive(Debug, Default)]
 pub(super) struct LockEntry {

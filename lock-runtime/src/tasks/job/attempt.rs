@@ -8,6 +8,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use contract::StoreError;
+use contract::internal::patience::{self, Caller, Patience};
+use contract::internal::{Backoff, KeyExt as _, StoreErrorExt as _, now, retry};
 use tokio::time::sleep;
 
 use super::note::{Note, Outcome};
@@ -15,14 +18,10 @@ use super::plan::{Attempt, Ending};
 use super::rules::{Verdict, decide};
 use super::times::unix_seconds;
 use super::{Job, Run};
-use crate::backoff::Backoff;
-use crate::clock;
 use crate::error::{LockError, LossCause, Step};
 use crate::guard::LockGuard;
 use crate::manager::LockManager;
 use crate::request::LockRequest;
-use crate::store::patience::{self, Caller, Patience};
-use crate::store::{StoreError, retry};
 use crate::tasks::{End, catch_failure, end_at_mistake, unless_stopping};
 
 /// How long an instance waits before it repeats a run that may have succeeded during an outage. The instance that did
@@ -301,8 +300,7 @@ where
         loop {
             match request().await {
                 Err(error)
-                    if patience::refresh_allowance(locks.store())
-                        .may_retry(&error, clock::now()) =>
+                    if patience::refresh_allowance(locks.store()).may_retry(&error, now()) =>
                 {
                     retry::delay().await;
                 }
@@ -310,6 +308,5 @@ where
             }
         }
     };
-    patience::scope(Patience::new(Caller::Job { timeout: locks.timeout() }, clock::now()), repeat)
-        .await
+    patience::scope(Patience::new(Caller::Job { timeout: locks.timeout() }, now()), repeat).await
 }

@@ -14,13 +14,14 @@
 use std::str;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use contract::{Key, RecordValue, StoreError};
+
 use super::times::unix_seconds;
-use crate::clock::wall::{self, MAX_STEP};
-use crate::key::Key;
 use crate::lease::spec::MAX_ONCE;
 use crate::manager::LockManager;
+use crate::store::reconnect::read_record;
 use crate::store::reconnect::repeat_once;
-use crate::store::{Record, RecordValue, StoreError};
+use crate::wall_clock::{self, MAX_STEP};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Note {
@@ -73,11 +74,11 @@ impl Note {
         match outcome {
             Outcome::Succeeded => {
                 // A time that has passed during the run is skipped, and is not owed.
-                let next = self.next.filter(|next| *next > wall::now());
+                let next = self.next.filter(|next| *next > wall_clock::now());
                 Some(Self { next, owed: next, outcome, ..self })
             }
             Outcome::Failed | Outcome::Stopped => {
-                let failed_at = (outcome == Outcome::Failed).then(wall::now);
+                let failed_at = (outcome == Outcome::Failed).then(wall_clock::now);
                 Some(Self { crashes: self.crashes - 1, outcome, failed_at, ..self })
             }
             Outcome::Unknown => None,
@@ -86,7 +87,7 @@ impl Note {
 
     /// Reads the note of a job. Returns `None` as well for a value that is not a note, which the next run replaces.
     pub(super) async fn read(locks: &LockManager, job: &Key) -> Result<Option<Self>, StoreError> {
-        let record = Record::read(locks.store(), &key_of(locks, job), true).await?;
+        let record = read_record(locks.store(), &key_of(locks, job), true).await?;
         Ok(record.and_then(|record| Self::parse(record.value?.as_bytes())))
     }
 

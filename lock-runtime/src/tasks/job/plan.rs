@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::time::{Duration, SystemTime};
 
+use contract::internal::Backoff;
+
 use super::note::Note;
 use super::rules::{Candidate, Policy, Verdict, decide};
 use super::times::unix_seconds;
-use crate::backoff::Backoff;
 use crate::error::LockError;
 use crate::tasks::Failure;
 

@@ -8,6 +8,8 @@ use std::pin::pin;
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
+use contract::Key;
+use contract::internal::{KeyExt as _, StoreErrorExt as _, lock};
 use tokio::time::timeout;
 
 use super::attempt::Try;
@@ -16,12 +18,10 @@ use super::plan::{Attempt, Ending, Plan, PlanStep};
 use super::rules::Verdict;
 use super::times::{Times, unix_seconds};
 use super::{Job, Run};
-use crate::clock::wall::{self, MAX_STEP, WallClock};
 use crate::error::{self, LockError};
-use crate::key::Key;
 use crate::meter::{JobMeter, RunOutcome};
-use crate::sync::lock;
 use crate::tasks::{BACKOFF, End, Failure, end_at_mistake, panic_message, unless_stopping};
+use crate::wall_clock::{self, MAX_STEP, WallClock};
 
 pub(super) struct Runner<'a, I: Iterator<Item = SystemTime>> {
     job: &'a Job,
@@ -238,8 +238,10 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
     async fn await_next_time(&mut self) {
         while !self.follow_clock().await {
             let Some(upcoming) = self.times.upcoming() else { return pending().await };
-            wall::sleep_at_most(upcoming.duration_since(self.clock.last()).unwrap_or_default())
-                .await;
+            wall_clock::sleep_at_most(
+                upcoming.duration_since(self.clock.last()).unwrap_or_default(),
+            )
+            .await;
         }
     }
 

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, UNIX_EPOCH};
 
+use contract::internal::now as timer_now;
 use futures_util::FutureExt as _;
 use tokio::spawn;
 use tokio::task::JoinHandle;
@@ -16,7 +17,6 @@ use tokio::time::{sleep, timeout};
 
 use super::times::unix_seconds;
 use super::*;
-use crate::clock;
 use crate::simulated::set_wall_clock;
 use crate::testing::TestStore;
 
@@ -35,13 +35,13 @@ fn time(seconds: u64) -> SystemTime {
 }
 
 fn set_clock(seconds: u64) {
-    SETTING.set(Some((time(seconds), clock::now())));
+    SETTING.set(Some((time(seconds), timer_now())));
     set_wall_clock(now);
 }
 
 fn now() -> SystemTime {
     let (shown, at) = SETTING.get().unwrap();
-    shown + (clock::now() - at)
+    shown + (timer_now() - at)
 }
 
 async fn sleep_until(seconds: u64) {

@@ -3,8 +3,9 @@
 use std::mem;
 use std::net::IpAddr;
 
+use transport::address::{UrlParts, decode, port};
+
 use super::options::UrlOptions;
-use crate::backend::remote::address::{UrlParts, decode, port};
 
 const PORT: u16 = 5_432;
 const AMBIGUOUS: &str = "it names different hosts before the path and in `host=`: `psql` uses only the option, and \

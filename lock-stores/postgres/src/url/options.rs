@@ -7,9 +7,9 @@ use std::env;
 use std::time::Duration;
 
 use tokio_postgres::Config;
+use transport::address::UrlParts;
 
-use crate::backend::postgres::error::text;
-use crate::backend::remote::address::UrlParts;
+use crate::error::text;
 
 /// The options that `tokio-postgres` reads.
 const PASSED_ON: &str = "user dbname options application_name connect_timeout keepalives \

@@ -3,13 +3,14 @@
 //! Users with few permissions and proxies refuse some of these commands, and work well nevertheless. So a check that
 //! cannot be made is skipped.
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 use redis::Value;
 
 use super::connection::Connection;
 use super::error::{Cause, ErrorReply as _, Reply, SEE_PERMISSIONS, unexpected};
 use super::eval::{CHECK, check_args, refused_commands};
 use super::script::Call;
-use crate::store::StoreError;
 
 /// The commands without which not even a plain lock can be taken, renewed and released.
 const ESSENTIAL: [&str; 4] = ["SET", "GET", "DEL", "PEXPIRE"];

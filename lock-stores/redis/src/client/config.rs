@@ -4,13 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use contract::internal::{Credentials, Throttle};
 use tokio::sync::{Notify, watch};
+use transport::{Latency, Limits};
 
 use super::pause::Pause;
 use super::replication::Replication;
-use crate::backend::options::Credentials;
-use crate::backend::remote::latency::{Latency, Limits};
-use crate::background::Throttle;
 
 /// The configuration that all connections of a manager share.
 pub(crate) struct Config {

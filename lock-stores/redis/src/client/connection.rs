@@ -10,21 +10,19 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::lock;
 use futures_util::FutureExt as _;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, Value};
 use tokio::task::unconstrained;
+use transport::{Health, Lane, Latency, Progress, Sender, Sent};
 
 use super::error::{Reply, unexpected};
 use super::replication::Replication;
 use super::socket::Driver;
 use super::state::{ConnectionState, ReservedWait};
 use super::wire::{Request, Wire};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::sender::{Lane, Progress, Sender, Sent};
-use crate::store::StoreError;
-use crate::sync::lock;
 
 /// For how long a reply proves that a connection is open. It spares a busy RESP2 connection the cost of
 /// [`Connection::has_ended`].

@@ -9,11 +9,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use contract::internal::StoreErrorExt as _;
+use contract::{BoxFuture, StoreError};
 use redis::aio::SendError;
 use redis::{
     AsyncConnectionConfig, ConnectionInfo, ProtocolVersion, PushInfo, PushKind,
     RedisConnectionInfo, RedisError,
 };
+use transport::{Connect, Latency, Progress, ReplyTimer, is_for_another_name, trust_advice};
 
 use super::certificate_names;
 use super::checks;
@@ -25,12 +28,6 @@ use super::pubsub;
 use super::socket::{Route, at_any_address};
 use super::state::ConnectionState;
 use super::tls_mismatch;
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::pool::Connect;
-use crate::backend::remote::reply_timer::ReplyTimer;
-use crate::backend::remote::sender::Progress;
-use crate::backend::remote::{is_for_another_name, trust_advice};
-use crate::store::{BoxFuture, StoreError};
 
 /// Finds the current master for each new connection. The sentinels implement it, so the client need not know them.
 pub(crate) trait Resolver: Send + Sync {
@@ -113,7 +110,7 @@ impl Connector {
     ) -> Result<Connection, StoreError> {
         let info = &match &self.config.credentials {
             Some(credentials) => {
-                let (user, password) = credentials.provide(timer).await?;
+                let (user, password) = timer.ask(credentials).await?;
                 let user = if user.is_empty() { "default" } else { &user };
                 let settings =
                     info.redis_settings().clone().set_username(user).set_password(password);

@@ -7,11 +7,9 @@
 //! Redis gives many errors the same code, `ERR`, and proxies do too. So this file has to search some texts. It does so
 //! once, where the reply is read, and attaches a [`Cause`] for the rest of the code.
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, Variant};
 use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisError, Value};
-
-use crate::backend::remote;
-use crate::error::store::Variant;
-use crate::store::StoreError;
 
 /// Codes of error replies to commands that were not executed; a retry may succeed.
 const TEMPORARY: [&str; 7] =
@@ -221,7 +219,7 @@ pub(crate) fn is_refusal(error: &RedisError) -> bool {
         || matches!(error.kind(), ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig)
         // A password was sent to a server that has none. This error has no code.
         || error.detail().is_some_and(|detail| detail.contains("AUTH"))
-        || remote::rejects_certificate(error)
+        || transport::rejects_certificate(error)
         // The crate reports a connection that ends in the middle of a reply in the same way as another protocol.
         || error.kind() == ErrorKind::Parse && !error.to_string().contains("end of input")
         || is_rejected(error)

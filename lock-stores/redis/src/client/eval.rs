@@ -3,15 +3,16 @@
 //! A script is called by its hash. The server forgets its scripts at a restart or a `SCRIPT FLUSH`, and then replies
 //! `NOSCRIPT` without executing anything. So it is safe to repeat the call with the script in full.
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 use redis::{Cmd, Value, from_redis_value_ref};
+use transport::{Lane, Sent};
 
 use super::connection::Connection;
 use super::error::{Cause, ErrorReply as _, Reply};
 use super::replication::Written;
 use super::script::{Call, Script, command};
 use super::wire::{Deletion, Request};
-use crate::backend::remote::sender::{Lane, Sent};
-use crate::store::StoreError;
 
 /// Lists the commands of a lock that scripts may not run.
 pub(super) static CHECK: Script = Script::new(include_str!("lua/check.lua"));

@@ -2,18 +2,17 @@
 
 use std::sync::atomic::Ordering;
 
+use contract::internal::process_label;
 use redis::aio::MultiplexedConnection;
 use redis::{
     Cmd, ErrorKind, Pipeline, RedisConnectionInfo, RedisError, Value, from_redis_value_ref,
 };
+use transport::{Purpose, ReplyTimer, reply_timer};
 
 use super::checks;
 use super::compare_delete::CompareDelete;
 use super::error::{self, Cause, ErrorReply as _};
 use super::state::ConnectionState;
-use crate::backend::remote::latency::Purpose;
-use crate::backend::remote::reply_timer::{self, ReplyTimer};
-use crate::token::names::process_label;
 
 /// The payload of the message that a new connection sends to itself.
 pub(super) const TRIAL: &[u8] = b"trial";

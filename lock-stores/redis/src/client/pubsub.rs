@@ -4,13 +4,12 @@
 //! without permission to subscribe, none arrive, and waiters poll. So a refused subscription is no error. A connection
 //! subscribes only if its [handshake](mod@super::handshake) has shown that messages cannot be mistaken for replies.
 
+use contract::StoreError;
 use redis::{PushInfo, PushKind, Value};
+use transport::{Lane, Purpose};
 
 use super::connection::Connection;
 use super::error::ErrorReply as _;
-use crate::backend::remote::latency::Purpose;
-use crate::backend::remote::sender::Lane;
-use crate::store::StoreError;
 
 /// Returns the channel and the payload of a published message, and `None` for any other push message.
 pub(crate) fn message(push: &PushInfo) -> Option<(&[u8], &[u8])> {

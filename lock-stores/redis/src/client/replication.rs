@@ -5,13 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 use redis::{Cmd, Value};
 use tokio::sync::oneshot;
+use transport::{Limits, Purpose, Sent};
 
 use super::error::{Reply, unexpected};
-use crate::backend::remote::latency::{Limits, Purpose};
-use crate::backend::remote::sender::Sent;
-use crate::store::StoreError;
 
 /// How many replicas have to acknowledge a write, and how long the server waits for them.
 #[derive(Debug, Clone, Copy)]

@@ -8,10 +8,11 @@ use std::borrow::Cow;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
 use redis::{Cmd, Value};
 
 use super::state::ConnectionState;
-use crate::store::StoreError;
 
 /// A script. Each call passes all keys that it uses, because clusters and proxies route it by them.
 #[derive(Debug)]

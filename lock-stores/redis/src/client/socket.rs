@@ -1,7 +1,7 @@
 //! [`Route`]: opens the socket to one server, and lets the `redis` crate speak on it.
 //!
 //! The crate could do both, but it keeps its socket to itself. A connection that is given up has to be
-//! [reset](crate::backend::remote::socket), and one that ends in order must not be. Redlock awaits only a majority of
+//! [reset](transport::socket), and one that ends in order must not be. Redlock awaits only a majority of
 //! its releases, so a reset would discard the release of a slower server, which would keep its vote for a ttl.
 //!
 //! The crate still opens Unix sockets, which cannot deliver late, and TLS connections whose settings only it can read.
@@ -21,12 +21,11 @@ use socket2::TcpKeepalive;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
+use transport::socket::{self, Socket};
+use transport::{KEEP_ALIVE, first_to_succeed, resolve};
 
 use super::error::{is_closed, is_refusal, is_resp3_unknown};
 use super::state::ConnectionState;
-use crate::backend::remote::KEEP_ALIVE;
-use crate::backend::remote::fallback::{first_to_succeed, resolve};
-use crate::backend::remote::socket::{self, Socket};
 
 /// The task that reads and writes a socket of ours. It has to be aborted with its connection, or it could wait for a
 /// silent server for ever, and keep the socket open. The crate does the same for its own sockets.

@@ -3,23 +3,23 @@
 //! It stands apart from `Connection`, because the handshake, the receiver of push messages and the transport all need
 //! it before the connection exists. Two things that make a connection unusable are recorded here: it is *broken*
 //! (closed, or a reply did not fit its request), or *stale* (its server is no longer the master). Its socket is then
-//! [reset](crate::backend::remote::socket) when it is closed.
+//! [reset](transport::socket) when it is closed.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, lock};
 use redis::RedisError;
 use tokio::sync::Notify;
+use transport::socket::Sockets;
 
 use super::SingleFlight;
 use super::compare_delete::CompareDelete;
 use super::config::{Config, Epoch};
 use super::error::{self, Cause, after_sending};
 use super::replication::Unacknowledged;
-use crate::backend::remote::socket::Sockets;
-use crate::store::StoreError;
-use crate::sync::lock;
 
 /// What all users of a connection share.
 #[derive(Debug)]

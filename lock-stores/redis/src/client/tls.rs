@@ -3,16 +3,15 @@
 
 use std::sync::Arc;
 
+use contract::internal::Certificates;
 use redis::{
     Client, ClientTlsConfig, ConnectionAddr, ConnectionInfo, ErrorKind, RedisResult,
     TlsCertificates,
 };
 use rustls::crypto::CryptoProvider;
 use tokio_rustls::TlsConnector;
-
-use crate::backend::options::Certificates;
-use crate::backend::remote::certificates::provider;
-use crate::backend::remote::certificates::verifier::{Roots, SystemRoots};
+use transport::certificates::verifier::{Roots, SystemRoots};
+use transport::certificates::{check, client_config, client_pem, provider, roots_pem};
 
 const UNUSABLE: &str = "the certificates cannot be used";
 
@@ -26,8 +25,7 @@ pub(crate) struct Tls {
 
 impl Tls {
     pub(crate) fn new(certificates: Certificates) -> Self {
-        let own_roots = certificates
-            .roots_pem()
+        let own_roots = roots_pem(&certificates)
             .map(|pem| Roots::new(pem.certificates().unwrap_or_default(), true));
         Self { certificates, own_roots, system_roots: SystemRoots::default() }
     }
@@ -43,7 +41,7 @@ impl Tls {
             return Ok(None);
         }
         let unusable = |why: String| (ErrorKind::InvalidClientConfig, UNUSABLE, why);
-        let mut config = self.certificates.client_config(roots).map_err(unusable)?;
+        let mut config = client_config(&self.certificates, roots).map_err(unusable)?;
         // As in the crate, so that a URL reaches the same server as it does with the application's client.
         config.enable_sni = !is_insecure;
         Ok(Some(Arc::new(config).into()))
@@ -64,16 +62,16 @@ pub(crate) fn apply(
     certificates: &Certificates,
     server: ConnectionInfo,
 ) -> Result<ConnectionInfo, String> {
-    certificates.check()?;
+    check(certificates)?;
     if certificates.is_empty() {
         return Ok(server);
     }
     if !matches!(server.addr(), ConnectionAddr::TcpTls { .. }) {
         return Err("certificates need TLS; write the URL as in rediss://host:6379/0".into());
     }
-    let roots = certificates.roots_pem();
+    let roots = roots_pem(certificates);
     let root_cert = roots.as_ref().map(|roots| roots.text().into());
-    let client_tls = certificates.client_pem().map(|(client, key)| ClientTlsConfig {
+    let client_tls = client_pem(certificates).map(|(client, key)| ClientTlsConfig {
         client_cert: client.text().into(),
         client_key: key.text().into(),
     });

@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use redis::{ConnectionAddr, ErrorKind, RedisError};
 use tokio::time::{sleep, timeout};
+use transport::{Limits, Purpose, port_probe};
 
 use super::error;
-use crate::backend::remote::latency::{Limits, Purpose};
-use crate::backend::remote::port_probe;
 
 /// Awaits a connection to `address`, and explains its failure if only one side uses TLS.
 pub(crate) async fn explain<T>(

@@ -3,9 +3,9 @@
 mod parts;
 
 use redis::{ConnectionAddr, ConnectionInfo};
+use transport::authority;
 
 use self::parts::{connection, login, read};
-use crate::backend::remote::authority;
 
 /// How to find the master of a service.
 #[derive(Debug)]

@@ -6,16 +6,15 @@
 
 use std::sync::Arc;
 
+use contract::StoreError;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, RedisResult, Value};
+use transport::{Health, Progress, Transport};
 
 use super::error::{Cause, ErrorReply as _, Reply, unexpected};
 use super::script::Script;
 use super::socket::Driver;
 use super::state::{ConnectionState, ReservedWait};
-use crate::backend::remote::health::Health;
-use crate::backend::remote::sender::{Progress, Transport};
-use crate::store::StoreError;
 
 static DELETE_ALL: Script = Script::new(include_str!("lua/delete_all.lua"));
 

@@ -8,15 +8,15 @@
 //! - Otherwise, the write goes alone. Its caller then calls [`Connection::acknowledged`], and shares the next `WAIT`
 //!   with all others that arrive in the meantime.
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, lock};
 use redis::{Cmd, Value};
 use tokio::sync::oneshot;
+use transport::{Lane, Sent};
 
 use super::connection::Connection;
 use super::error::{Reply, unexpected};
 use super::replication::{Acknowledgement, Replication, Written};
-use crate::backend::remote::sender::{Lane, Sent};
-use crate::store::StoreError;
-use crate::sync::lock;
 
 impl Connection {
     /// Sends a command that may write. If it did, the caller passes the result to [`acknowledged`](Self::acknowledged).

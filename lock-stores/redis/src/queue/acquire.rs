@@ -14,22 +14,21 @@
 
 use std::time::{Duration, Instant};
 
+use contract::internal::{ClaimExt as _, Jitter, KeyExt as _, TokenExt as _};
+use contract::{Acquired, Claim, Fence, Limit, StoreError};
 use redis::{Cmd, Value};
 use tokio::time::sleep_until;
+use transport::waiter::{Message, WaitTerms, Waiter};
+use transport::{Lane, Sent};
 
 use super::value::LockValue;
 use super::{ACQUIRE, QueueStore, group, record};
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::error::unexpected;
-use crate::backend::redis::client::replication::Written;
-use crate::backend::redis::client::script::{Call, Script, millis, whole_millis};
-use crate::backend::redis::keys::{self, Keys};
-use crate::backend::redis::reply::Acquisition;
-use crate::backend::remote::sender::{Lane, Sent};
-use crate::backend::waiter::{Message, WaitTerms, Waiter};
-use crate::fence::Fence;
-use crate::jitter::Jitter;
-use crate::store::{Acquired, Claim, Limit, StoreError};
+use crate::client::connection::Connection;
+use crate::client::error::unexpected;
+use crate::client::replication::Written;
+use crate::client::script::{Call, Script, millis, whole_millis};
+use crate::keys::{self, Keys};
+use crate::reply::Acquisition;
 
 /// The position of a waiter that could not join the queue, because the application uses one of its keys.
 const NO_POSITION: u64 = 0;
@@ -87,7 +86,7 @@ impl QueueStore {
         let mut command = Cmd::with_capacity(6, 64 + claim.key.as_str().len());
         command.arg("SET").arg(claim.key.as_str()).arg(LockValue::of(claim.token).as_ref());
         command.arg("NX").arg("PX").arg(whole_millis(claim.ttl));
-        let lane = Lane::Acquire(&claim.internals.send_report);
+        let lane = Lane::Acquire(&claim.internals().send_report);
         let reply = if connection.is_replicated() {
             Box::pin(async {
                 acknowledged(connection, connection.write(lane, command).await?).await
@@ -123,7 +122,7 @@ impl QueueStore {
         let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(claim.token.seed()));
         // A claim that `SET NX` can serve gets here only if the lock is contended. The others have not tried yet, and
         // will probably find it free.
-        let mut expects_grant = fenced || !is_plain || claim.internals.checks_record;
+        let mut expects_grant = fenced || !is_plain || claim.internals().checks_record;
         loop {
             let Polled { sent, reply, connection, has_inbox } =
                 self.poll(claim, &waiter, expects_grant).await?;
@@ -249,7 +248,7 @@ impl QueueStore {
         let [epoch, floor] = self.fence_args(&connection);
         let value = LockValue::of(claim.token);
         // In a cluster, the record is in the slot of its lock.
-        let checks_record = claim.internals.checks_record
+        let checks_record = claim.internals().checks_record
             && (self.router.is_cluster()
                 || self.shard_probe.proves_one_server(&connection, claim.token));
         let record = checks_record.then(|| keys::record_key(&claim.key));
@@ -276,7 +275,7 @@ impl QueueStore {
             let is_unrecorded = record::take_unrecorded(&mut reply);
             let acquisition = connection.read(&reply, Acquisition::read)?;
             if is_unrecorded {
-                let _ = claim.internals.unrecorded.set(());
+                let _ = claim.internals().unrecorded.set(());
             }
             Ok((at, acquisition))
         });
@@ -312,7 +311,7 @@ async fn call_acquire(
     call: Call<'_>,
     expects_grant: bool,
 ) -> Result<Sent<Value>, StoreError> {
-    let lane = Lane::Acquire(&claim.internals.send_report);
+    let lane = Lane::Acquire(&claim.internals().send_report);
     let written = if expects_grant {
         script.write(connection, lane, call).await?
     } else {

@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
+use contract::{Holder, Key, Limit, Renewal, StoreError};
+use transport::Lane;
+
 use super::lua;
 use super::value::LockValue;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::script::{Call, Script, millis};
-use crate::backend::redis::leases::{self, RenewReply};
-use crate::backend::redis::{inspect, keys};
-use crate::backend::remote::sender::Lane;
-use crate::key::Key;
-use crate::store::{Holder, Limit, Renewal, StoreError};
+use crate::client::connection::Connection;
+use crate::client::script::{Call, Script, millis};
+use crate::leases::{self, RenewReply};
+use crate::{inspect, keys};
 
 pub(super) static ACQUIRE: Script = Script::new(lua::GROUP_ACQUIRE);
 pub(super) static RELEASE: Script = Script::new(lua::GROUP_RELEASE);

@@ -16,16 +16,14 @@ use std::sync::Mutex;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
+use contract::internal::{ClaimExt as _, OnDrop, lock};
+use contract::{Claim, Fence, Token};
 use tokio::time::timeout_at;
+use transport::InFlight;
+use transport::waiter::Message;
 
 use super::value::LockValue;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::remote::in_flight::InFlight;
-use crate::backend::waiter::Message;
-use crate::fence::Fence;
-use crate::store::Claim;
-use crate::sync::{OnDrop, lock};
-use crate::token::Token;
+use crate::client::connection::Connection;
 
 /// The pending acquires of one manager, by token. An entry ends with the grant, with a final reply, or with the
 /// release.
@@ -67,7 +65,7 @@ impl PendingAcquires {
     /// release such a claim, so the entry would stay for ever.
     pub(super) fn end_if_unsent(&self, claim: &Claim) -> OnDrop<impl FnMut()> {
         OnDrop(|| {
-            if claim.internals.send_report.is_all_withdrawn() {
+            if claim.internals().send_report.is_all_withdrawn() {
                 self.end(claim.token);
             }
         })

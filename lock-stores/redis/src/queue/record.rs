@@ -6,17 +6,17 @@
 
 use std::time::Duration;
 
+use contract::internal::StoreErrorExt as _;
+use contract::{Key, Record, RecordValue, StoreError};
 use redis::Value;
+use transport::{Lane, MAX_SMALL};
 
 use super::lua;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::error::{Cause, ErrorReply as _, unexpected};
-use crate::backend::redis::client::replication::Written;
-use crate::backend::redis::client::script::{Call, Script, millis};
-use crate::backend::redis::keys;
-use crate::backend::remote::sender::{Lane, MAX_SMALL};
-use crate::key::Key;
-use crate::store::{Record, RecordValue, StoreError};
+use crate::client::connection::Connection;
+use crate::client::error::{Cause, ErrorReply as _, unexpected};
+use crate::client::replication::Written;
+use crate::client::script::{Call, Script, millis};
+use crate::keys;
 
 /// A script for one command, because a proxy is only required to forward `SET` and scripts.
 static READ: Script = Script::new(include_str!("lua/record.lua"));

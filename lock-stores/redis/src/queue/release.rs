@@ -7,15 +7,16 @@
 //! The first step is skipped where it cannot do the job: if waiters are known, if `min_hold` keeps the key, for a
 //! forced release, and for an abandoned token, which may still stand in the queue.
 
+use contract::{Limit, Owned, Release, Standing, StoreError};
+use transport::Lane;
+
 use super::value::LockValue;
 use super::{QueueStore, RELEASE, UNLOCK, group};
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::script::{Call, millis};
-use crate::backend::redis::keys::{self, Keys};
-use crate::backend::redis::reply::owned;
-use crate::backend::redis::unanswered::release_after;
-use crate::backend::remote::sender::Lane;
-use crate::store::{Limit, Owned, Release, Standing, StoreError};
+use crate::client::connection::Connection;
+use crate::client::script::{Call, millis};
+use crate::keys::{self, Keys};
+use crate::reply::owned;
+use crate::unanswered::release_after;
 
 impl QueueStore {
     /// Releases a lock that no client waits for, with one command. Returns `None` if the release script has
@@ -73,9 +74,9 @@ impl QueueStore {
             limit => group::argument(limit),
         };
         let mode = match release.standing {
-            Standing::Uncontended | Standing::Contended => "",
             Standing::Abandoned => "abandoned",
             Standing::Revoked => "revoked",
+            _ => "",
         };
         let inbox = connection.inbox_name();
         let [epoch, floor] = self.fence_args(connection);

@@ -1,14 +1,15 @@
 //! Renewing leases. The manager passes those of one server together, and they travel in one round trip. Plain holders
 //! and members of groups need different scripts.
 
+use contract::internal::StoreErrorExt as _;
+use contract::{Limit, Renewal, Report, StoreError};
 use futures_util::future::{join_all, try_join};
 
 use super::group;
 use super::value::LockValue;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::leases::{self, RenewReply};
-use crate::backend::redis::topology::router::Router;
-use crate::store::{Limit, Renewal, Report, StoreError};
+use crate::client::connection::Connection;
+use crate::leases::{self, RenewReply};
+use crate::topology::router::Router;
 
 /// Renews the leases of one server, and reports the result of each. If it returns an error, it has reported none.
 pub(super) async fn renew_all(

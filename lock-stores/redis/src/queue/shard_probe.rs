@@ -10,10 +10,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use contract::Token;
 use redis::Value;
 
-use crate::backend::redis::client::connection::{Connection, PerConnection};
-use crate::token::Token;
+use crate::client::connection::{Connection, PerConnection};
 
 /// How many scripts look for the key. With two shards, all would find it by chance once in four billion probes.
 const SCRIPTS: usize = 32;

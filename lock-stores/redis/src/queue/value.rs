@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use crate::store::Holder;
-use crate::token::{self, Token};
+use contract::internal::{TOKEN_LEN, TokenExt as _};
+use contract::{Holder, Token};
 
 /// Names the format. The scripts mark only values with this prefix. The prototype and Redlock store bare tokens and
 /// compare them exactly, so a mark would make their holders lose the lock.
@@ -17,11 +17,11 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// The value of a lock that a token holds: `w1<token>`. The queue and the messages name a waiter in the same form.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LockValue([u8; PREFIX.len() + token::LEN]);
+pub(super) struct LockValue([u8; PREFIX.len() + TOKEN_LEN]);
 
 impl LockValue {
     pub(super) fn of(token: Token) -> Self {
-        let mut value = [0; PREFIX.len() + token::LEN];
+        let mut value = [0; PREFIX.len() + TOKEN_LEN];
         let (prefix, rest) = value.split_at_mut(PREFIX.len());
         prefix.copy_from_slice(PREFIX);
         rest.copy_from_slice(token.as_bytes());

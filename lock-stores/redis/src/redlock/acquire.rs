@@ -13,6 +13,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use contract::internal::{ClaimExt as _, StoreErrorExt as _};
+use contract::{Acquired, Claim, Fence, Owned, StoreError};
 use futures_util::FutureExt as _;
 use tokio::time::timeout_at;
 
@@ -20,11 +22,9 @@ use super::node::Nodes;
 use super::pending::{Attempt, PendingAttempts, ReleaseOrder};
 use super::quorum::{Action, Event, Round};
 use super::refill::Refill;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::fan_out::FanOut;
-use crate::backend::redis::reply::Acquisition;
-use crate::fence::Fence;
-use crate::store::{Acquired, Claim, Owned, StoreError};
+use crate::client::connection::Connection;
+use crate::client::fan_out::FanOut;
+use crate::reply::Acquisition;
 
 /// An attempt for one claim.
 pub(super) struct Acquire<'a> {

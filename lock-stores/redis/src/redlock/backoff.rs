@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-use crate::backoff::Backoff;
-use crate::jitter::Jitter;
+use contract::internal::{Backoff, Jitter};
 
 /// The upper bounds of the delays after lost rounds. They grow so that a crowd of waiters thins out, and stop at a
 /// second so that a lost notification does not leave the lock idle for longer.

@@ -13,14 +13,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, lock};
 use redis::Value;
 
-use crate::backend::redis::client::checks;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::error::unexpected;
-use crate::backend::redis::keys::DURABLE_SINCE;
-use crate::store::StoreError;
-use crate::sync::lock;
+use crate::client::checks;
+use crate::client::connection::Connection;
+use crate::client::error::unexpected;
+use crate::keys::DURABLE_SINCE;
 
 /// A margin for the uptime, which servers report in whole seconds, and so up to a second too high.
 const ROUNDING: Duration = Duration::from_secs(1);

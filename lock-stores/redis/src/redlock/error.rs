@@ -3,9 +3,11 @@
 
 use std::fmt::Write as _;
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
+
 use super::quorum::quorum;
-use crate::backend::redis::client::error::{Cause, ErrorReply as _};
-use crate::store::StoreError;
+use crate::client::error::{Cause, ErrorReply as _};
 
 /// How many servers the message names.
 const NAMED: usize = 5;

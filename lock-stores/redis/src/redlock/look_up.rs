@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::{Holder, Key, StoreError};
+use transport::current_runtime;
+
 use super::node::{Node, Nodes};
 use super::replies::Replies;
-use crate::backend::redis::inspect::Content;
-use crate::backend::remote::current_runtime;
-use crate::key::Key;
-use crate::store::{Holder, StoreError};
+use crate::inspect::Content;
 
 /// Returns the locks whose keys begin with `prefix`. Any majority knows each lock that is held.
 pub(super) async fn keys(nodes: &Nodes, prefix: &str) -> Result<Vec<Key>, StoreError> {

@@ -8,13 +8,13 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::{StoreErrorExt as _, lock};
+use contract::{Owned, StoreError};
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::pending::ReleaseOrder;
-use crate::store::{Owned, StoreError};
-use crate::sync::lock;
 
 /// How many releases are kept for one server. While the server is down, it misses every release, so the list can fill
 /// up. Further releases are then dropped, and the oldest are kept: the server holds only the votes from before it

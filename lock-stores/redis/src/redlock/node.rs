@@ -6,38 +6,32 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::internal::{StoreErrorExt as _, Throttle, TokenExt as _, lock};
+use contract::{Fence, Key, Owned, Release, Renewal, Standing, StoreError, Token};
 use futures_util::future::join;
 use redis::ConnectionInfo;
+use transport::{Lane, Purpose, Silence};
 
 use super::eligibility::{Identity, LastServer, Voters};
 use super::error;
 use super::missed::MissedReleases;
 use super::pending::{Attempt, ReleaseOrder};
 use super::quorum::quorum;
-use crate::backend::redis::client::checks::{self, Role};
-use crate::backend::redis::client::config::Config;
-use crate::backend::redis::client::connection::{Connection, PerConnection};
-use crate::backend::redis::client::connector::Connector;
-use crate::backend::redis::client::error::{Cause, ErrorReply as _};
-use crate::backend::redis::client::fan_out::FanOut;
-use crate::backend::redis::client::script::{Call, Script, millis};
-use crate::backend::redis::client::url;
-use crate::backend::redis::client::{Pool, SingleFlight};
-use crate::backend::redis::fences::Floor;
-use crate::backend::redis::inspect::{self, Content};
-use crate::backend::redis::keys;
-use crate::backend::redis::leases::{self, RenewReply};
-use crate::backend::redis::reply::{Acquisition, owned};
-use crate::backend::redis::unanswered::release_after;
-use crate::backend::remote::latency::Purpose;
-use crate::backend::remote::sender::Lane;
-use crate::backend::remote::silence::Silence;
-use crate::background::Throttle;
-use crate::fence::Fence;
-use crate::key::Key;
-use crate::store::{Owned, Release, Renewal, Standing, StoreError};
-use crate::sync::lock;
-use crate::token::Token;
+use crate::client::checks::{self, Role};
+use crate::client::config::Config;
+use crate::client::connection::{Connection, PerConnection};
+use crate::client::connector::Connector;
+use crate::client::error::{Cause, ErrorReply as _};
+use crate::client::fan_out::FanOut;
+use crate::client::script::{Call, Script, millis};
+use crate::client::url;
+use crate::client::{Pool, SingleFlight};
+use crate::fences::Floor;
+use crate::inspect::{self, Content};
+use crate::keys;
+use crate::leases::{self, RenewReply};
+use crate::reply::{Acquisition, owned};
+use crate::unanswered::release_after;
 
 static ACQUIRE: Script = Script::new(concat!(
     include_str!("lua/holder.lua"),

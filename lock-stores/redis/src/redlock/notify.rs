@@ -10,6 +10,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::Key;
+use contract::internal::lock;
 use futures_util::future::join_all;
 use tokio::runtime;
 use tokio::sync::Notify;
@@ -17,8 +19,6 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::time::{sleep, timeout};
 
 use super::node::Nodes;
-use crate::key::Key;
-use crate::sync::lock;
 
 /// How often a channel is subscribed again, because a connection may have been replaced.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(1);

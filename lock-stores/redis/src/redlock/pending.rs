@@ -11,13 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::{SendReport, lock};
+use contract::{Claim, Release, Token};
+
 use super::eligibility::Voters;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::keys::Keys;
-use crate::store::send_report::SendReport;
-use crate::store::{Claim, Release};
-use crate::sync::lock;
-use crate::token::Token;
+use crate::client::connection::Connection;
+use crate::keys::Keys;
 
 /// The pending attempts of one manager, by token, from the first request until all replies have
 /// arrived or the lock is released.

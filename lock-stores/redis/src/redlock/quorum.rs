@@ -10,7 +10,7 @@
 
 #![allow(unreachable_pub, clippy::must_use_candidate, reason = "public for the model only")]
 
-use crate::store::Owned;
+use contract::Owned;
 
 /// Returns how many of `nodes` servers are a majority.
 pub fn quorum(nodes: usize) -> usize {

@@ -18,15 +18,12 @@ use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::{Backoff, lock};
+use contract::{Key, Owned, Token};
 use tokio::time::sleep;
 
 use super::node::{self, Nodes};
 use super::pending::ReleaseOrder;
-use crate::backoff::Backoff;
-use crate::key::Key;
-use crate::store::Owned;
-use crate::sync::lock;
-use crate::token::Token;
 
 /// The delays before the tries on one server. The first delay gives the clients that lost the round time to release
 /// their votes. Many locks are also released within it, and then need no refill at all. Further tries are needed

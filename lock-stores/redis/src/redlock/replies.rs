@@ -6,9 +6,11 @@
 
 use std::sync::Arc;
 
+use contract::StoreError;
+use contract::internal::StoreErrorExt as _;
+
 use super::node::{Node, Nodes};
-use crate::backend::redis::client::fan_out::FanOut;
-use crate::store::StoreError;
+use crate::client::fan_out::FanOut;
 
 /// The outcome of a request, with the number of its server.
 type Reply<T> = (usize, Result<T, StoreError>);

@@ -10,25 +10,21 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, mem};
 
+use contract::StoreError;
+use contract::internal::{Backoff, StoreErrorExt as _, Throttle, lock};
 use futures_util::future::join_all;
 use redis::{Cmd, ConnectionInfo, Value, from_redis_value};
 use tokio::time::{sleep, sleep_until, timeout};
+use transport::{Lane, Latency, Purpose, current_runtime};
 
 use super::slot::Slot;
 use super::slot_map::SlotMap;
-use crate::backend::redis::client::config::Config;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::connector::Connector;
-use crate::backend::redis::client::error::{Cause, unexpected, with_address};
-use crate::backend::redis::client::{Pool, SingleFlight};
-use crate::backend::redis::client::{checks, fan_out, url};
-use crate::backend::remote::current_runtime;
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::sender::Lane;
-use crate::background::Throttle;
-use crate::backoff::Backoff;
-use crate::store::StoreError;
-use crate::sync::lock;
+use crate::client::config::Config;
+use crate::client::connection::Connection;
+use crate::client::connector::Connector;
+use crate::client::error::{Cause, unexpected, with_address};
+use crate::client::{Pool, SingleFlight};
+use crate::client::{checks, fan_out, url};
 
 /// The delay after `TRYAGAIN`, which means that the slot is moving and the node lacks a key of the request. With
 /// the router's 50 redirections, the move gets about a second to finish.

@@ -7,13 +7,13 @@ use std::mem;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, lock};
 use futures_util::future::join_all;
+use transport::Lane;
 
 use super::router::Router;
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::remote::sender::Lane;
-use crate::store::StoreError;
-use crate::sync::lock;
+use crate::client::connection::Connection;
 
 /// How long a connection may be silent before it gets a `PING`. That can be rare, because a closed connection is
 /// noticed without a request. The `PING` is for a server that has vanished without closing it.

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use contract::StoreError;
 use futures_util::future::{join_all, try_join_all};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
+use transport::Latency;
 
 use super::cluster::Cluster;
 use super::sentinel::Sentinels;
-use crate::backend::redis::client::Pool;
-use crate::backend::redis::client::checks::{self, Role};
-use crate::backend::redis::client::config::{Config, Epoch};
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::connector::Connector;
-use crate::backend::redis::client::error::{Cause, ErrorReply as _, with_address};
-use crate::backend::redis::client::url::SentinelSettings;
-use crate::backend::remote::latency::Latency;
-use crate::store::StoreError;
+use crate::client::Pool;
+use crate::client::checks::{self, Role};
+use crate::client::config::{Config, Epoch};
+use crate::client::connection::Connection;
+use crate::client::connector::Connector;
+use crate::client::error::{Cause, ErrorReply as _, with_address};
+use crate::client::url::SentinelSettings;
 
 /// How many redirections a request follows. Nodes that disagree could send it back and forth for ever. The number is
 /// high, because each `TRYAGAIN` during the move of a slot counts as one.

@@ -19,24 +19,22 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fmt, mem};
 
+use contract::internal::{StoreErrorExt as _, Throttle, lock};
+use contract::{BoxFuture, StoreError};
 use redis::{AsyncConnectionConfig, ConnectionInfo, RedisError};
 use tokio::sync::watch;
+use transport::{Latency, Purpose, authority, current_runtime, reply_timer, trust_advice};
 
 use self::known::{KnownMaster, Master, elect};
 use self::query::{connect, in_time, query};
-use crate::backend::redis::client::Pool;
-use crate::backend::redis::client::config::{Config, Epoch};
-use crate::backend::redis::client::connection::Connection;
-use crate::backend::redis::client::connector::Resolver;
-use crate::backend::redis::client::error;
-use crate::backend::redis::client::fan_out;
-use crate::backend::redis::client::pause::Pause;
-use crate::backend::redis::client::url::{self, SentinelSettings};
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::{authority, current_runtime, reply_timer, trust_advice};
-use crate::background::Throttle;
-use crate::store::{BoxFuture, StoreError};
-use crate::sync::lock;
+use crate::client::Pool;
+use crate::client::config::{Config, Epoch};
+use crate::client::connection::Connection;
+use crate::client::connector::Resolver;
+use crate::client::error;
+use crate::client::fan_out;
+use crate::client::pause::Pause;
+use crate::client::url::{self, SentinelSettings};
 
 /// The sentinels of a service.
 pub(crate) struct Sentinels {

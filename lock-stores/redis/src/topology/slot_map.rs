@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::slot::Slot;
-use crate::backend::redis::client::Pool;
+use crate::client::Pool;
 
 /// The owners of the slots, as far as this client knows, and the connections to them.
 #[derive(Debug, Default)]

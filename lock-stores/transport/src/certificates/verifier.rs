@@ -7,6 +7,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use contract::internal::lock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
     verify_server_cert_signed_by_trust_anchor as verify_chain, verify_server_name,
@@ -17,20 +18,19 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::system_roots;
-use crate::sync::lock;
 
 #[derive(Debug)]
-pub(crate) struct Verifier {
+pub struct Verifier {
     /// The sets of trusted certificates. One set has to accept the server's certificate. Without any set, the
     /// connection is encrypted, but the server is not verified.
-    pub(crate) roots: Vec<Roots>,
-    pub(crate) check: SignatureCheck,
-    pub(crate) algorithms: WebPkiSupportedAlgorithms,
+    pub roots: Vec<Roots>,
+    pub check: SignatureCheck,
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// When the signature of the handshake has to be valid.
 #[derive(Debug)]
-pub(crate) enum SignatureCheck {
+pub enum SignatureCheck {
     Always,
     /// Unless rustls cannot parse the certificate, as with X.509 version 1, which `openssl x509 -req` can produce.
     IfReadable,
@@ -40,21 +40,21 @@ pub(crate) enum SignatureCheck {
 
 /// Trusted certificates.
 #[derive(Debug, Clone)]
-pub(crate) struct Roots {
+pub struct Roots {
     certificates: Arc<[CertificateDer<'static>]>,
-    pub(crate) store: Arc<RootCertStore>,
+    pub store: Arc<RootCertStore>,
     /// Whether the certificate also has to name the host: with `verify-full`, and always with the system's roots.
     checks_name: bool,
 }
 
 impl Roots {
-    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>, checks_name: bool) -> Self {
+    pub fn new(certificates: Vec<CertificateDer<'static>>, checks_name: bool) -> Self {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(certificates.iter().cloned());
         Self { certificates: certificates.into(), store: store.into(), checks_name }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.certificates.is_empty()
     }
 }
@@ -65,10 +65,10 @@ const KEEP_SYSTEM_ROOTS: Duration = Duration::from_secs(60);
 /// The system's authorities, and when they were read. Reading them parses more than a hundred certificates on the
 /// runtime's thread, which is too much for each of the many attempts to connect during an outage.
 #[derive(Default)]
-pub(crate) struct SystemRoots(Mutex<Option<(Instant, Roots)>>);
+pub struct SystemRoots(Mutex<Option<(Instant, Roots)>>);
 
 impl SystemRoots {
-    pub(crate) fn get(&self) -> Roots {
+    pub fn get(&self) -> Roots {
         let kept = lock(&self.0).clone();
         if let Some((_, roots)) = kept.filter(|(at, _)| at.elapsed() < KEEP_SYSTEM_ROOTS) {
             return roots;

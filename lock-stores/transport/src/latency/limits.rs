@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::backend::options::Options;
+use contract::internal::Options;
 
 /// What a time limit is for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// One reply. After that, the server counts as silent.
     Reply,
     /// This many requests, one after another.
@@ -46,13 +46,13 @@ pub(crate) enum Purpose {
 
 /// The times from which all limits of a server follow.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
+pub struct Limits {
     /// The manager's `timeout`.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
     /// How long an attempt to connect goes on without a reply.
-    pub(crate) connect: Duration,
+    pub connect: Duration,
     /// Twice the longest recent delay; zero if no recent reply was late.
-    pub(crate) allowance: Duration,
+    pub allowance: Duration,
     /// The timeout, or the allowance while the next reply is likely to be late.
     pub(crate) reply: Duration,
 }
@@ -65,11 +65,11 @@ impl From<&Options> for Limits {
 
 impl Limits {
     /// Returns the limits of a server that is not slow.
-    pub(crate) fn new(timeout: Duration, connect: Duration) -> Self {
+    pub fn new(timeout: Duration, connect: Duration) -> Self {
         Self { timeout, connect, allowance: Duration::ZERO, reply: timeout }
     }
 
-    pub(crate) fn of(self, purpose: Purpose) -> Duration {
+    pub fn of(self, purpose: Purpose) -> Duration {
         let Self { timeout, connect, allowance, reply } = self;
         match purpose {
             Purpose::Reply => reply,

@@ -16,20 +16,17 @@ use std::future::{pending, ready};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use contract::internal::{Backoff, StoreErrorExt as _, lock, now, patience};
+use contract::{BoxFuture, StoreError};
 use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::remote::health::{Event, Health, HealthState};
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::reply_timer::ReplyTimer;
-use crate::backend::remote::sender::Progress;
-use crate::backend::remote::single_flight::SingleFlight;
-use crate::backoff::Backoff;
-use crate::clock::now;
-use crate::store::patience;
-use crate::store::{BoxFuture, StoreError};
-use crate::sync::lock;
+use crate::health::{Event, Health, HealthState};
+use crate::latency::{Latency, Purpose};
+use crate::reply_timer::ReplyTimer;
+use crate::sender::Progress;
+use crate::single_flight::SingleFlight;
 
 /// The first delay is the shortest time between two attempts to connect. A server that drops connections, or refuses
 /// writes, would otherwise get a new connection with each request. The delays grow while no caller asks.
@@ -40,7 +37,7 @@ const RECONNECT_BACKOFF: Backoff =
 const MAX_ROUND_TRIPS: u32 = 10;
 
 /// Connects to one server.
-pub(crate) trait Connect: fmt::Debug + Send + Sync + 'static {
+pub trait Connect: fmt::Debug + Send + Sync + 'static {
     type Connection: Clone + fmt::Debug + Send + Sync + 'static;
 
     fn latency(&self) -> &Latency;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::clock::timed_out;
-use crate::store::StoreError;
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, timed_out};
 
 /// Why a request has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SendError {
+pub enum SendError {
     /// The connection is silent. The request may have been executed.
     #[error("{}", timed_out("no reply"))]
     NoReply,

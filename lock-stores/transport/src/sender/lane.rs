@@ -1,17 +1,16 @@
 //! [`Lane`]: the kinds of request, and the one table that says where each of them waits.
 
-use crate::store::RecordValue;
-use crate::store::backpressure::Backpressure;
-use crate::store::send_report::SendReport;
+use contract::RecordValue;
+use contract::internal::{Backpressure, SendReport};
 
 /// The size in bytes above which a value of `replay` has to use the [bulk lanes](Track::Bulk). A full window of Redis,
 /// with 2,048 requests, then carries at most 6 MiB of values. That has to stay below 8 MiB: Redis closes a connection
 /// that has subscribed to a channel if its unread replies exceed that size for a minute.
-pub(crate) const MAX_SMALL: usize = 3 * 1024;
+pub const MAX_SMALL: usize = 3 * 1024;
 
 /// The kind of a request, which decides where it waits, and what happens when it is dropped.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Lane<'a> {
+pub enum Lane<'a> {
     /// Keeps leases alive. It waits for no request of another kind, because a late renewal loses the lock.
     Renewal,
     /// Frees a lock, or deletes a record. It is sent even if its caller has gone.
@@ -74,7 +73,7 @@ pub(super) struct LaneSpec {
 
 impl Lane<'_> {
     /// Returns the lane in which a record with this value is written.
-    pub(crate) fn of_write(value: &RecordValue) -> Self {
+    pub fn of_write(value: &RecordValue) -> Self {
         if value.as_bytes().len() > MAX_SMALL { Self::LargeWrite } else { Self::WriteRecord }
     }
 

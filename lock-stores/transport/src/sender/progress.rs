@@ -4,26 +4,25 @@
 //! connection is given up, in [`Progress::await_batch`], so that a late reply is measured even if the caller has gone.
 //!
 //! A single operation such as connecting has no other replies to go by, and uses a
-//! [`ReplyTimer`](crate::backend::remote::reply_timer::ReplyTimer) instead.
+//! [`ReplyTimer`](crate::reply_timer::ReplyTimer) instead.
 
 use std::fmt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use contract::internal::patience::{self, OVERLOAD_TIMEOUTS};
+use contract::internal::{lock, now};
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout_at};
 
 use super::error::SendError;
-use crate::backend::remote::health::{Action, Event, Health, HealthState, Waiting};
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::stall::Wakeup;
-use crate::clock::now;
-use crate::store::patience::{self, OVERLOAD_TIMEOUTS};
-use crate::sync::lock;
+use crate::health::{Action, Event, Health, HealthState, Waiting};
+use crate::latency::Latency;
+use crate::stall::Wakeup;
 
 /// The replies of one connection.
-pub(crate) struct Progress {
-    pub(crate) latency: Latency,
+pub struct Progress {
+    pub latency: Latency,
     state: Mutex<HealthState>,
     /// Wakes the callers, and the task that opens a replacement.
     changed: Notify,
@@ -46,16 +45,16 @@ impl Progress {
         Self { latency, state, changed: Notify::new(), on_change: Box::new(on_change) }
     }
 
-    pub(crate) fn health(&self) -> Health {
+    pub fn health(&self) -> Health {
         self.read(HealthState::health)
     }
 
-    pub(in crate::backend::remote) fn read<T>(&self, read: impl FnOnce(&HealthState) -> T) -> T {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&HealthState) -> T) -> T {
         read(&lock(&self.state))
     }
 
     /// Waits until the connection is no longer in this state.
-    pub(crate) async fn leaves(&self, health: Health) {
+    pub async fn leaves(&self, health: Health) {
         loop {
             // This comes before the check, so that a change right after it is not missed.
             let changed = self.changed.notified();
@@ -67,7 +66,7 @@ impl Progress {
     }
 
     /// Records an event that happens now, and acts on it.
-    pub(crate) fn note(&self, event: Event) {
+    pub fn note(&self, event: Event) {
         self.note_at(event, now());
     }
 

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::time::Instant;
 use std::{mem, thread};
 
+use contract::internal::{lock, now};
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::task::yield_now;
 
 use super::lane::Track;
 use super::{Caller, PendingBatch, SendError, SenderInner, Sent, Transport};
-use crate::backend::remote::health::Event;
-use crate::clock::now;
-use crate::sync::lock;
+use crate::health::Event;
 
 /// How many requests of [`Track::Bulk`] may be in flight. With the largest results, that is 8 MiB.
 /// Redis closes a connection that has subscribed to a channel, as ours do, when 32 MiB of replies wait for it. It

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
+use contract::internal::SendReport;
+use contract::internal::patience::{self, Patience};
+use contract::{Claim, Token};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::*;
-use crate::backend::remote::latency::{Limits, Purpose};
-use crate::store::Claim;
-use crate::store::patience::{self, Patience};
-use crate::store::send_report::SendReport;
-use crate::token::Token;
+use crate::latency::{Limits, Purpose};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW: Duration = Duration::from_millis(400);

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use redis::{
     ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, ProtocolVersion, RedisConnectionInfo,
 };
-
-use crate::backend::remote::address::{UrlParts, decode, explain};
+use transport::address::{UrlParts, decode, explain};
 
 const PORT: u16 = 6_379;
 const SENTINEL_PORT: u16 = 26_379;

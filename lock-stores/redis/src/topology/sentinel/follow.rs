@@ -13,19 +13,19 @@
 
 use std::time::{Duration, Instant};
 
+use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, Throttle};
 use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ConnectionInfo, PushInfo, PushKind, RedisError};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use transport::reply_timer::measure;
+use transport::{Latency, ReplyTimer};
 
 use super::Sentinels;
 use super::query::{Report, connect, in_time, query};
-use crate::backend::redis::client::{error, pubsub};
-use crate::backend::remote::latency::Latency;
-use crate::backend::remote::reply_timer::{ReplyTimer, measure};
-use crate::background::Throttle;
-use crate::store::StoreError;
+use crate::client::{error, pubsub};
 
 /// The channel on which a sentinel announces a new master.
 const SWITCH: &str = "+switch-master";

@@ -15,7 +15,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::backend::redis::client::config::Epoch;
+use crate::client::config::Epoch;
 
 /// How long a majority has to report an older master before we believe it. Sentinels exchange what they know every two
 /// seconds, so by then they would have learned of a real failover.

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use contract::internal::timed_out;
 use redis::aio::MultiplexedConnection;
 use redis::{
     AsyncConnectionConfig, ConnectionInfo, ProtocolVersion, RedisError, Value, from_redis_value,
 };
+use transport::{Latency, Purpose, reply_timer};
 
 use super::known::Master;
-use crate::backend::redis::client::socket::{at_any_address, open_by_crate};
-use crate::backend::redis::client::tls_mismatch;
-use crate::backend::remote::latency::{Latency, Purpose};
-use crate::backend::remote::reply_timer;
-use crate::clock::timed_out;
+use crate::client::socket::{at_any_address, open_by_crate};
+use crate::client::tls_mismatch;
 
 /// What one sentinel reports about the service.
 #[derive(Debug)]

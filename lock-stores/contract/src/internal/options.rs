@@ -1,0 +1,145 @@
+//! [`Options`]: the settings of a `Builder`, on their way to the store that a URL names.
+//!
+//! They are plain data, and the same in every build. A setting whose Cargo feature is off simply keeps its default,
+//! because the builder then has no method for it.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::{StoreError, StoreErrorExt as _};
+use crate::store::BoxFuture;
+
+/// How long connecting may take by default, in multiples of the timeout. It needs several round trips, and a
+/// serverless database may have to wake up first.
+const CONNECT_TIMEOUTS: u32 = 10;
+/// The most that connecting may take. It also keeps `now() + limit` from overflowing for a huge setting.
+const MAX_CONNECT_LIMIT: Duration = Duration::from_secs(600);
+
+/// The options of all stores.
+#[derive(Clone, Default)]
+pub struct Options {
+    /// How long a caller waits for a server that does not reply.
+    pub timeout: Duration,
+    pub connect_timeout: Option<Duration>,
+    /// The login of each new connection, in place of that of the URL.
+    pub credentials: Option<Credentials>,
+    pub certificates: Certificates,
+    /// PostgreSQL: the URL of the connection that receives notifications, if it is not that of the store.
+    pub notifications: Option<String>,
+    /// Redis: how many replicas have to acknowledge a grant or a renewal.
+    pub replicas: u32,
+    /// Redis: every fence number is greater than this.
+    pub fence_floor: u64,
+    /// Whether the manager has a key prefix. The prefix itself is added above the store.
+    pub has_key_prefix: bool,
+}
+
+impl Options {
+    pub fn new(timeout: Duration) -> Self {
+        Self { timeout, ..Self::default() }
+    }
+
+    /// Returns how long connecting may take.
+    pub fn connect_limit(&self) -> Duration {
+        let limit = self.connect_timeout.unwrap_or(self.timeout * CONNECT_TIMEOUTS);
+        limit.min(MAX_CONNECT_LIMIT).max(self.timeout)
+    }
+
+    /// Logs a warning for each option that is set, and has no effect on this kind of store.
+    pub fn warn_about_ignored(&self, store: &str) {
+        let with_login = ["redis", "postgres", "etcd", "etcds", "zookeeper"];
+        let options: [(&str, bool, &[&str]); 5] = [
+            ("replicas", self.replicas > 0, &["redis"]),
+            ("fence_floor", self.fence_floor > 0, &["redis"]),
+            ("notifications", self.notifications.is_some(), &["postgres"]),
+            ("certificates", !self.certificates.is_empty(), &["redis", "postgres", "etcds"]),
+            ("credentials", self.credentials.is_some(), &with_login),
+        ];
+        for (option, is_set, stores) in options {
+            if is_set && !stores.contains(&store) {
+                tracing::warn!(option, store, "this store ignores the option");
+            }
+        }
+    }
+
+    /// Fails if replicas are required of a store that has none. A warning would not do: the application believes
+    /// that its locks survive a failover.
+    pub fn refuse_replicas(&self, store: &str) -> Result<(), String> {
+        if self.replicas > 0 {
+            return Err(format!("`replicas` cannot be used with {store}, which has none"));
+        }
+        Ok(())
+    }
+}
+
+/// Omits the URL for notifications, which may contain a password.
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options")
+            .field("timeout", &self.timeout)
+            .field("connect_timeout", &self.connect_timeout)
+            .field("replicas", &self.replicas)
+            .field("fence_floor", &self.fence_floor)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The application's function that provides a user and a password for each new connection.
+#[derive(Clone)]
+pub struct Credentials(Arc<dyn Fn() -> BoxFuture<'static, Login> + Send + Sync>);
+
+type Login = Result<(String, String), Box<dyn Error + Send + Sync>>;
+
+impl Credentials {
+    /// The message of a timeout that expires while the callback runs.
+    pub const TOO_SLOW: &str = "the application did not provide credentials in time";
+
+    pub fn new<F, E>(provide: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(String, String), E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        Self(Arc::new(move || {
+            let providing = provide();
+            Box::pin(async { providing.await.map_err(Into::into) })
+        }))
+    }
+
+    /// Runs the callback. A failure is temporary, not a refusal: the callback may fetch a token from a service that is
+    /// briefly down.
+    pub async fn ask(&self) -> Result<(String, String), StoreError> {
+        (self.0)()
+            .await
+            .map_err(|error| StoreError::not_executed(format!("no credentials: {error}")))
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+/// The certificates of TLS connections, in PEM.
+#[derive(Clone, Default)]
+pub struct Certificates {
+    /// The authorities to trust instead of the system's.
+    pub roots: Option<Vec<u8>>,
+    /// The certificate of this client, and its private key.
+    pub client: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Certificates {
+    pub fn is_empty(&self) -> bool {
+        self.roots.is_none() && self.client.is_none()
+    }
+}
+
+/// Omits the certificates, which include a private key.
+impl fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certificates").finish_non_exhaustive()
+    }
+}

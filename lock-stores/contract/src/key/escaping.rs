@@ -1,0 +1,153 @@
+//! [`KeyParts`]: how generated code builds a key, and escapes the values in it.
+//!
+//! Without escaping, `"<tenant>:<user>"` would give the same key for `("a:b", "c")` and `("a", "b:c")`, and one
+//! customer could block another. Braces are escaped because they choose the slot in a Redis Cluster, `%` because it is
+//! the escape character, and control characters because keys appear in logs and terminals.
+
+use std::fmt::{self, Write as _};
+
+use super::{InvalidValue, Key, MAX_VALUE, Problem};
+
+/// Room for most keys, such as one with three UUIDs, so that building one allocates only once.
+const USUAL_KEY: usize = 160;
+
+/// Builds a key from the text and the values of a template, one part after the other.
+///
+/// Values are escaped, so that two different lists of values never yield the same key.
+#[derive(Debug, Default)]
+pub struct KeyParts {
+    key: String,
+    invalid: Option<InvalidValue>,
+}
+
+impl KeyParts {
+    /// A key without parts.
+    #[must_use]
+    pub fn new() -> Self {
+        Self { key: String::with_capacity(USUAL_KEY), invalid: None }
+    }
+
+    /// Adds text of the template.
+    #[must_use]
+    pub fn text(mut self, text: &str) -> Self {
+        self.key.push_str(text);
+        self
+    }
+
+    /// Adds the value of the placeholder `name`, escaped.
+    #[must_use]
+    pub fn value(self, name: &str, value: fmt::Arguments<'_>) -> Self {
+        self.add(name, value, push_escaped)
+    }
+
+    /// Adds the value of the placeholder `name` as it is.
+    #[must_use]
+    pub fn raw(self, name: &str, value: fmt::Arguments<'_>) -> Self {
+        self.add(name, value, String::push_str)
+    }
+
+    fn add(mut self, name: &str, value: fmt::Arguments<'_>, push: fn(&mut String, &str)) -> Self {
+        let start = self.key.len();
+        let mut writer = Value { key: &mut self.key, bytes: 0, push };
+        let written = writer.write_fmt(value);
+        let length = writer.bytes;
+        let problem = match written {
+            _ if length > MAX_VALUE => Problem::TooLong,
+            Err(_) => Problem::Unformatted,
+            // An empty value is usually a missing id, and all such calls would share one lock.
+            Ok(()) if self.key.len() == start => Problem::Empty,
+            Ok(()) => return self,
+        };
+        // Errors quote the key: a rejected value appears there as its placeholder.
+        self.key.truncate(start);
+        let _ = write!(self.key, "<{name}>");
+        let at = u16::try_from(start).unwrap_or(u16::MAX);
+        self.invalid.get_or_insert(InvalidValue { at, problem });
+        self
+    }
+
+    /// The key. If a value was invalid, each use of it is an error.
+    #[must_use]
+    pub fn build(self) -> Key {
+        Key { invalid: self.invalid, ..Key::from(self.key) }
+    }
+}
+
+fn push_escaped(key: &mut String, text: &str) {
+    let is_special = |c: char| matches!(c, ':' | '{' | '}' | '%') || c.is_control();
+    // Most values are ids, which can be copied whole. That takes less than half the time of adding each character.
+    if text.bytes().all(|byte| byte.is_ascii() && !is_special(byte.into())) {
+        return key.push_str(text);
+    }
+    for c in text.chars() {
+        if is_special(c) { escape(key, c) } else { key.push(c) }
+    }
+}
+
+/// Percent-encodes the bytes of `c`.
+pub fn escape(key: &mut String, c: char) {
+    for byte in c.encode_utf8(&mut [0; 4]).bytes() {
+        let _ = write!(key, "%{byte:02X}");
+    }
+}
+
+/// Writes a value into a key, up to the longest value allowed.
+struct Value<'a> {
+    key: &'a mut String,
+    bytes: usize,
+    push: fn(&mut String, &str),
+}
+
+impl fmt::Write for Value<'_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.bytes += text.len();
+        if self.bytes > MAX_VALUE {
+            return Err(fmt::Error);
+        }
+        (self.push)(self.key, text);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyExt as _;
+
+    fn pair(a: &str, b: &str) -> String {
+        let parts = KeyParts::new().value("a", format_args!("{a}")).text(":");
+        parts.value("b", format_args!("{b}")).build().to_string()
+    }
+
+    #[test]
+    fn keeps_ordinary_values_readable() {
+        assert_eq!(
+            pair("42", "6fa459ea-ee8a-3ca4-894e-db77e160355e").as_str(),
+            "42:6fa459ea-ee8a-3ca4-894e-db77e160355e"
+        );
+        assert_eq!(pair("tag 7/é", "a@b.c"), "tag 7/é:a@b.c");
+    }
+
+    #[test]
+    fn escapes_values_that_reach_into_the_template() {
+        assert_eq!(pair("eu:1", "7"), "eu%3A1:7");
+        assert_eq!(pair("eu", "1:7"), "eu:1%3A7");
+        assert_eq!(pair("{a}", "%3A\n\u{85}"), "%7Ba%7D:%253A%0A%C2%85");
+    }
+
+    #[test]
+    fn keeps_raw_values() {
+        let key = KeyParts::new().raw("path", format_args!("a:{{b}}")).build();
+        assert_eq!(key.as_str(), "a:{b}");
+    }
+
+    #[test]
+    fn names_invalid_values() {
+        let key =
+            |value: &str| KeyParts::new().text("a:").value("id", format_args!("{value}")).build();
+        let error = |value: &str| key(value).with_prefix("<app>:").error().unwrap();
+        assert!(error("").contains("`<id>` is empty"), "{}", error(""));
+        assert!(error(&"x".repeat(513)).contains("`<id>` is longer than 512 bytes"));
+        assert!(key(&"x".repeat(512)).error().is_none());
+    }
+}
