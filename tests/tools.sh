@@ -11,8 +11,8 @@ main_tests=(
     -p attribute -p recipes -p shop -p simulation -p stores
 )
 
-# The three excluded packages need a browser, npm or a long build of their own, and run at night.
-all_tests=(--workspace --all-features --exclude browser --exclude edition-2021 --exclude interop)
+# The excluded packages need a browser, npm or a build of their own. The scripts in `.ci` run them.
+all_tests=(--workspace --all-features --exclude browser --exclude edition-2021 --exclude interop --exclude without-ring)
 
 # Makes a plugin of cargo available. If it is missing or too old, it is installed below `target`, which changes nothing
 # in the system.

@@ -329,7 +329,7 @@ impl Builder {
     /// # Ok(manager)
     /// # }
     /// ```
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-no-provider"))]
     pub fn root_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.options.certificates.roots = Some(pem.into());
         self
@@ -350,7 +350,7 @@ impl Builder {
     /// # Ok(())
     /// # }
     /// ```
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-no-provider"))]
     pub fn client_certificate(mut self, pem: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         self.options.certificates.client = Some((pem.into(), key.into()));
         self

@@ -17,9 +17,11 @@ type Open = fn(&str, &Options) -> Result<Arc<dyn Store>, String>;
 /// One kind of URL.
 struct Scheme {
     name: &'static str,
-    /// The Cargo feature that it needs. Empty for `memory://`, which is always there.
+    /// The Cargo feature of its store. Empty for `memory://`, which is always there.
     feature: &'static str,
-    /// `None` without the feature.
+    /// For a URL with TLS in a build without it: the feature to turn on.
+    missing_tls: Option<&'static str>,
+    /// `None` without the feature of its store.
     open: Option<Open>,
 }
 
@@ -28,19 +30,23 @@ impl Scheme {
     /// two kinds, because only `etcds` reads certificates.
     fn family(&self) -> &'static str {
         match self.feature {
-            "" | "etcd-tls" => self.name,
-            "tls" => "redis",
+            "" | "etcd" => self.name,
             feature => feature,
         }
     }
 }
 
-/// Describes a kind of URL. Without its feature, the path to its store is not compiled.
+/// Describes a kind of URL. Without its feature, the path to its store is not compiled. A URL with TLS
+/// also names the feature for that.
 macro_rules! scheme {
-    ($name:literal, $feature:literal, $open:path) => {
+    ($name:literal, $feature:literal, $open:path $(, $tls:literal)?) => {
         Scheme {
             name: $name,
             feature: $feature,
+            missing_tls: match () {
+                $(() if !cfg!(any(feature = $tls, feature = "tls-no-provider")) => Some($tls),)?
+                () => None,
+            },
             #[cfg(feature = $feature)]
             open: Some($open),
             #[cfg(not(feature = $feature))]
@@ -51,24 +57,24 @@ macro_rules! scheme {
 
 /// All stores: a new one is one more line here.
 const SCHEMES: &[Scheme] = &[
-    Scheme { name: "memory", feature: "", open: Some(memory) },
+    Scheme { name: "memory", feature: "", missing_tls: None, open: Some(memory) },
     scheme!("etcd", "etcd", lock_runtime_etcd::open),
-    scheme!("etcds", "etcd-tls", lock_runtime_etcd::open),
+    scheme!("etcds", "etcd", lock_runtime_etcd::open, "etcd-tls"),
     scheme!("postgres", "postgres", lock_runtime_postgres::open),
     scheme!("postgresql", "postgres", lock_runtime_postgres::open),
     scheme!("redis", "redis", lock_runtime_redis::open_server),
-    scheme!("rediss", "tls", lock_runtime_redis::open_server),
+    scheme!("rediss", "redis", lock_runtime_redis::open_server, "tls"),
     scheme!("redis+unix", "redis", lock_runtime_redis::open_server),
     scheme!("unix", "redis", lock_runtime_redis::open_server),
     scheme!("valkey", "redis", lock_runtime_redis::open_server),
-    scheme!("valkeys", "tls", lock_runtime_redis::open_server),
+    scheme!("valkeys", "redis", lock_runtime_redis::open_server, "tls"),
     scheme!("valkey+unix", "redis", lock_runtime_redis::open_server),
     scheme!("redis-sentinel", "redis", lock_runtime_redis::open_sentinel),
-    scheme!("rediss-sentinel", "tls", lock_runtime_redis::open_sentinel),
+    scheme!("rediss-sentinel", "redis", lock_runtime_redis::open_sentinel, "tls"),
     scheme!("redis-cluster", "redis", lock_runtime_redis::open_cluster),
-    scheme!("rediss-cluster", "tls", lock_runtime_redis::open_cluster),
+    scheme!("rediss-cluster", "redis", lock_runtime_redis::open_cluster, "tls"),
     scheme!("redlock", "redis", lock_runtime_redis::open_redlock),
-    scheme!("redlocks", "tls", lock_runtime_redis::open_redlock),
+    scheme!("redlocks", "redis", lock_runtime_redis::open_redlock, "tls"),
     scheme!("zookeeper", "zookeeper", lock_runtime_zookeeper::open),
 ];
 
@@ -92,8 +98,8 @@ pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, S
                     redis+unix://, postgres://, zookeeper:// or memory://";
         return Err(format!("unknown URL scheme {name}://; {help}"));
     };
-    let Some(open) = scheme.open else {
-        let feature = scheme.feature;
+    let (Some(open), None) = (scheme.open, scheme.missing_tls) else {
+        let feature = scheme.missing_tls.unwrap_or(scheme.feature);
         let what = format!("{name}:// needs the feature `{feature}` of lock-runtime");
         return Err(what);
     };
@@ -202,7 +208,7 @@ mod tests {
         }
     }
 
-    #[cfg(not(feature = "redis"))]
+    #[cfg(not(any(feature = "redis", feature = "tls-no-provider")))]
     #[test]
     fn names_the_missing_feature() {
         let mut options = Options::new(Duration::from_secs(1));

@@ -74,7 +74,8 @@ impl Connector {
         servers: &ServerList,
         options: &Options,
     ) -> Result<Self, String> {
-        // This checks the certificates, so it comes first. tonic would not say which of them it rejects.
+        // This checks the certificates and the crypto provider, so it comes first. tonic would not say which certificate
+        // it rejects, and would panic without a provider.
         let diagnosis = Diagnosis::new(scheme, options)?;
         let member = |(host, port): &(String, u16)| {
             let protocol = if scheme == "etcds" { "https" } else { "http" };

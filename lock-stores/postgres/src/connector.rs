@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(idle("postgres://db?keepalives_idle=7"), Duration::from_secs(7));
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "ring")]
     #[test]
     fn refuses_a_damaged_authority_only_if_tls_is_required() {
         let mut options = Options::new(Duration::from_secs(1));

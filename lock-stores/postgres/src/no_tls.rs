@@ -1,4 +1,4 @@
-//! Stands in for the module `tls` in a build without the feature `postgres-tls`.
+//! Stands in for the module `tls` in a build without TLS.
 
 use contract::internal::Certificates;
 

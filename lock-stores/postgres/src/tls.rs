@@ -3,6 +3,8 @@
 //! Certificates come from the builder, or else from the files that the URL or the environment names, or else from
 //! `~/.postgresql`. `sslmode` decides how much of the server's certificate is checked.
 
+mod optional;
+
 use std::sync::Arc;
 use std::{env, fs, io};
 
@@ -19,10 +21,11 @@ use transport::certificates::{
     client_pem, is_for_another_name, provider, roots_pem, system_roots, tls_error,
 };
 
+use self::optional::Optional;
 use super::loaded_certificates::LoadedCertificates;
-use super::url::{SslMode, Url, UrlOptions};
+use super::url::{SslMode, Url, UrlOptions, is_tcp};
 
-pub(super) type Tls = MakeRustlsConnect;
+pub(super) type Tls = Optional<MakeRustlsConnect>;
 
 /// Returns what makes the TLS connections of a URL, or explains why it cannot.
 pub(super) fn connector(
@@ -30,7 +33,12 @@ pub(super) fn connector(
     given: &Certificates,
     system: &SystemRoots,
 ) -> Result<(Tls, LoadedCertificates), String> {
-    let provider = provider();
+    let is_plain = url.ssl_mode == SslMode::Disable || !url.hosts.iter().any(is_tcp);
+    let provider = match provider() {
+        Err(_) if is_plain => return Ok((Optional(None), LoadedCertificates::default())),
+        // Even where TLS is only preferred. Going on without it would silently turn the encryption off.
+        provider => provider?,
+    };
     let (roots, why_untrusted) = roots(url, given, system)?;
     let authorities = roots.iter().filter(|roots| !roots.is_empty()).count();
     // With channel binding, the login relies on the certificate to identify the server, even without `roots`.
@@ -72,7 +80,7 @@ pub(super) fn connector(
         // The server accepts a direct TLS handshake only with this protocol name.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
     }
-    Ok((MakeRustlsConnect::new(config), found))
+    Ok((Optional(Some(MakeRustlsConnect::new(config))), found))
 }
 
 /// Reads the client's certificate and key.

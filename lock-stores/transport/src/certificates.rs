@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::{io, iter};
 
 use contract::internal::Certificates;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
 use rustls::{AlertDescription, CertificateError, ClientConfig};
@@ -33,7 +33,7 @@ pub fn client_pem(given: &Certificates) -> Option<(Pem, Pem)> {
 /// Returns the TLS settings for Redis or etcd, with the client's certificate. **Without `roots`, they accept any
 /// server.**
 pub fn client_config(given: &Certificates, roots: Option<Roots>) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(provider()?)
         .with_safe_default_protocol_versions()
         .map_err(|error| format!("TLS cannot be set up: {error}"))?;
     let builder = if let Some(roots) = roots {
@@ -71,10 +71,16 @@ pub fn check(given: &Certificates) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the provider that the application has installed, such as a certified one, or else ring.
+/// Returns the provider that the application has installed, such as a certified one, or else ring if we have it.
 #[allow(deprecated, reason = "`ring` lacks post-quantum algorithms, but is a much smaller build")]
-pub fn provider() -> Arc<CryptoProvider> {
-    CryptoProvider::get_default().cloned().unwrap_or_else(|| ring::default_provider().into())
+pub fn provider() -> Result<Arc<CryptoProvider>, &'static str> {
+    let provider = CryptoProvider::get_default().cloned();
+    #[cfg(feature = "ring")]
+    let provider = provider.or_else(|| Some(rustls::crypto::ring::default_provider().into()));
+    provider.ok_or(
+        "TLS needs a crypto provider, and the feature `tls-no-provider` brings none; install one before you connect, \
+         as with `rustls::crypto::aws_lc_rs::default_provider().install_default()`",
+    )
 }
 
 /// Reads the CA certificates of the system. Fails with advice if there are none, as in a minimal image.

@@ -2,9 +2,10 @@
 
 use std::any::Any;
 use std::env;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use harness::{Certificates, Child, Etcd, Sentinels, Server};
+use harness::{Certificates, Child, Etcd, Postgres, Sentinels, Server};
 use rustls::crypto::{CryptoProvider, GetRandomFailed, SecureRandom, ring};
 
 use super::libpq::Setup;
@@ -104,6 +105,32 @@ async fn uses_the_installed_provider(start: impl Future<Output = Secure>) {
     assert!(RANDOM.0.load(Ordering::Relaxed));
 }
 
+/// Runs the program in `tests/without-ring`. It has to succeed with a provider. Returns its outcome without one.
+async fn run_without_ring(arguments: &[&str]) -> String {
+    let program = env::var("WITHOUT_RING").expect("`.ci/run` builds the program, and sets this");
+    let child = Child::spawn(Command::new(program).args(arguments));
+    assert_eq!(child.line_matching("with a provider", LONG).await, "with a provider: Ok(())");
+    child.line_matching("without a provider", LONG).await
+}
+
+async fn needs_a_provider_without_ring(store: Secure) {
+    let authority = store.certificates.authority().display().to_string();
+    let outcome = run_without_ring(&[&store.url, &authority]).await;
+    assert!(outcome.contains("NotConfigured") && outcome.contains("install_default"), "{outcome}");
+}
+
+#[tokio::test]
+#[ignore = "needs a build of its own, which `.ci/run` makes"]
+async fn connects_in_plain_text_without_ring() {
+    let (redis, postgres, etcd) =
+        tokio::join!(Server::start(), Postgres::start(), Etcd::start_alone(&[]));
+    let postgres = format!("postgres://postgres@{}", postgres.addr());
+    for url in [redis.url(), format!("{postgres}?sslmode=disable"), etcd.url()] {
+        assert_eq!(run_without_ring(&[&url]).await, "without a provider: Ok(())");
+    }
+    assert!(run_without_ring(&[&postgres]).await.contains("install_default"), "it prefers TLS");
+}
+
 macro_rules! on_each_store {
     ($($store:ident)*) => {$(
         mod $store {
@@ -115,6 +142,12 @@ macro_rules! on_each_store {
             #[tokio::test]
             async fn uses_the_installed_provider() {
                 super::uses_the_installed_provider(super::$store()).await;
+            }
+
+            #[tokio::test]
+            #[ignore = "needs a build of its own, which `.ci/run` makes"]
+            async fn needs_a_provider_without_ring() {
+                super::needs_a_provider_without_ring(super::$store().await).await;
             }
         }
     )*};

@@ -63,10 +63,15 @@ pub(crate) fn apply(
     server: ConnectionInfo,
 ) -> Result<ConnectionInfo, String> {
     check(certificates)?;
+    let is_encrypted = matches!(server.addr(), ConnectionAddr::TcpTls { .. });
+    if is_encrypted {
+        // Without a provider, the `redis` crate would panic when it connects.
+        provider()?;
+    }
     if certificates.is_empty() {
         return Ok(server);
     }
-    if !matches!(server.addr(), ConnectionAddr::TcpTls { .. }) {
+    if !is_encrypted {
         return Err("certificates need TLS; write the URL as in rediss://host:6379/0".into());
     }
     let roots = roots_pem(certificates);
@@ -89,8 +94,11 @@ pub(crate) fn apply(
 /// only for TLS, because the application's own call to install one would fail afterwards.
 pub(crate) fn install_provider(address: &ConnectionAddr) {
     let is_encrypted = matches!(address, ConnectionAddr::TcpTls { .. });
-    if is_encrypted && CryptoProvider::get_default().is_none() {
+    if is_encrypted
+        && CryptoProvider::get_default().is_none()
+        && let Ok(provider) = provider()
+    {
         // An error means that another thread has just installed one, which is as good.
-        let _ = Arc::unwrap_or_clone(provider()).install_default();
+        let _ = Arc::unwrap_or_clone(provider).install_default();
     }
 }
