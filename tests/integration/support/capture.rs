@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use tracing::field::{Field, Visit};
 use tracing::{Level, Subscriber};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::registry::LookupSpan;
 
@@ -65,7 +66,9 @@ impl Capture {
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Capture {
     fn on_event(&self, event: &tracing::Event<'_>, context: Context<'_, S>) {
-        if !event.metadata().target().starts_with("lock_runtime") {
+        // The value of `RUST_LOG` in the manual. It has to match the events of all our crates.
+        let filter: Targets = "lock_runtime=debug".parse().unwrap();
+        if !filter.would_enable(event.metadata().target(), event.metadata().level()) {
             return;
         }
         let mut fields = Fields::default();
