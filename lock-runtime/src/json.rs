@@ -18,6 +18,7 @@ const MAX_BYTES: usize = 256 * 1024;
 
 /// Converts a value to JSON, or returns why it cannot be stored.
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<RecordValue, String> {
+    // Fails for a value that JSON would change, such as NaN or `Some(None)`.
     fingerprint::of(value)?;
     write(value)
 }
@@ -41,8 +42,8 @@ pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(
     Ok(json)
 }
 
-/// Like [`encode_checked`], but also accepts a value that comes back equal, whatever it shows
-/// to serde. Equal values may have different JSON, as a set that is joined into one text does, or a field that is
+/// Like [`encode_checked`], but also accepts a value that comes back equal by `PartialEq`, even if its fingerprint
+/// differs. Equal values may have different JSON, as a set that is joined into one text does, or a field that is
 /// encrypted with a fresh nonce.
 ///
 /// An unequal value is not refused for that alone. A field with `#[serde(skip)]`, or a time that is written in

@@ -55,7 +55,7 @@ macro_rules! scheme {
     };
 }
 
-/// All stores: a new one is one more line here.
+/// All stores: a new one needs a line here, and a mention in the help text of [`open`].
 const SCHEMES: &[Scheme] = &[
     Scheme { name: "memory", feature: "", missing_tls: None, open: Some(memory) },
     scheme!("etcd", "etcd", lock_runtime_etcd::open),
@@ -100,16 +100,14 @@ pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, S
     };
     let (Some(open), None) = (scheme.open, scheme.missing_tls) else {
         let feature = scheme.missing_tls.unwrap_or(scheme.feature);
-        let what = format!("{name}:// needs the feature `{feature}` of lock-runtime");
-        return Err(what);
+        return Err(format!("{name}:// needs the feature `{feature}` of lock-runtime"));
     };
     // A paused clock jumps to the next timer whenever the runtime is idle, as it is while it waits for a server.
     if !scheme.feature.is_empty() && is_paused() {
-        let what = format!(
+        return Err(format!(
             "{name}:// does not work while Tokio's clock is paused, because every timeout ends at once; \
              use memory://, or call `tokio::time::resume()`"
-        );
-        return Err(what);
+        ));
     }
     let url = format!("{name}:{rest}");
     options.connect_timeout = options.connect_timeout.or_else(|| connect_timeout(&url));

@@ -23,6 +23,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use contract::internal::now;
+use contract::internal::patience::last_releases;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -285,7 +286,7 @@ impl LockManager {
                 }
             }
         }
-        watchdog.backlog().drain(self.timeout() * 3).await;
+        watchdog.backlog().drain(last_releases(self.timeout())).await;
     }
 
     async fn close_after_handlers(&self, limit: Duration) {

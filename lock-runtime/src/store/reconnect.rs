@@ -1,4 +1,4 @@
-//! One more try after a broken connection, for every request except an acquire.
+//! Releases, lookups, and reads and writes of records, each with one more try after a broken connection.
 //!
 //! A connection may have been dead for an hour without anybody noticing, for example because a firewall has forgotten
 //! it. Only a new connection shows whether the server is dead as well. Acquires follow the same rule in

@@ -236,7 +236,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns why this store cannot keep a lock of this name, or `None` if it can. Calls then fail with
-    /// `InvalidKey`, without a request.
+    /// `LockError::InvalidKey`, without a request.
     fn key_error(&self, key: &Key) -> Option<String> {
         let _ = key;
         None
@@ -255,7 +255,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Checks that locks can be kept: that the servers reply, and accept what a lock needs. Called by
-    /// `connect` and `connect_store`, so that a wrong
+    /// `LockManager::connect` and `Builder::connect_store`, so that a wrong
     /// setting stops a service at its start. A manager that is created otherwise never calls it, so the other methods
     /// must not depend on it.
     ///

@@ -287,7 +287,7 @@ impl Connect for Connector {
     }
 
     /// Creates a lease, which needs a commit but no permission, and expires by itself.
-    async fn prove(client: &Arc<Client>) {
+    async fn test_write(client: &Arc<Client>) {
         let _ = async { client.grant(Lane::Renewal, random_lease_id()?, 1).await }.await;
     }
 

@@ -219,7 +219,7 @@ impl Connect for Connector {
         Ok(Connection::new(session, &database, self.latency.clone()))
     }
 
-    async fn prove(connection: &Connection) {
+    async fn test_write(connection: &Connection) {
         // Schemas without groups have no `flush()` either.
         if connection.dialect.version >= GROUPS_SINCE {
             let _ = connection

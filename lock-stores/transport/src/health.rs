@@ -3,19 +3,24 @@
 //! This reads no clock and does no I/O. The sender and the pool report [`Event`]s, and carry out the [`Action`]s.
 //!
 //! ```text
-//!          a reply is overdue             its replacement works, or it has been silent for ten timeouts
+//!          a reply is overdue             its replacement works, or it stays silent for too long
 //! Healthy --------------------> Suspect ---------------------------------------------------------------> GivenUp
 //!         <--------------------
 //!                a reply
 //! ```
 //!
-//! **A timeout alone never closes a connection.** On a slow server, it would be closed just before its reply, and so
-//! would each one after it.
+//! Too long is ten timeouts, or the limit for connecting if that is longer, plus the allowance. A replacement works
+//! once it is open and, in PostgreSQL and etcd, has made a test write. One is also tried if a renewal is repeated while
+//! the connection is silent, or if another connection to the server was given up.
+//!
+//! **One overdue reply does not close a connection.** On a slow server, it would be closed just before its reply, and
+//! so would each one after it.
 //!
 //! **A reply is overdue only if the whole connection is silent.** A fixed timeout for each request would fail the tail
 //! of every large burst, although the server works well. So when the timer of a request fires:
 //!
-//! 1. If any reply has arrived within the last timeout, the server is alive. A slow server gets its allowance instead.
+//! 1. If any reply has arrived within the last timeout, the server is alive. For a slow server, that period is its
+//!    allowance: twice the delay of its recent late replies.
 //! 2. If our own runtime was behind, the replies may only be unread, and the deadline is extended.
 //! 3. Otherwise, the connection becomes suspect.
 
@@ -57,7 +62,7 @@ pub enum Event {
     Queued,
     /// A batch was sent. It has a number if replies come in any order.
     Sent(Option<u64>),
-    /// That batch has its replies. Where they come in order, some of them are enough.
+    /// A batch has its replies. If replies come in order, a part of them counts too.
     Replied(Option<u64>),
     /// The timer of a request has fired, which has had no reply since `silent_since`.
     TimerFired {
@@ -70,16 +75,18 @@ pub enum Event {
     Renewing {
         retry_after: Duration,
     },
-    /// Another connection to the same server was given up.
+    /// Another connection to the same server was given up. Only ZooKeeper reports this. The pool passes `should_move`
+    /// to `takes_requests` instead.
     OtherGivenUp,
-    /// This connection takes the place of a suspect one, which had [done the same](HealthState::took_over_at) then.
+    /// This connection replaces a suspect one. If that had itself replaced a suspect one, `previous` says when.
     TookOver {
         previous: Option<Instant>,
     },
     /// A replacement is open, and makes a write to show that it is better than this connection.
     TestWriteBegan,
     TestWriteEnded,
-    /// No replacement could be opened. With `stays`, it was wanted only because another connection was given up.
+    /// No replacement could be opened. With `stays`, this connection takes requests again while it is healthy, although
+    /// another one to its server was given up.
     ReplacementFailed {
         stays: bool,
     },
@@ -191,7 +198,7 @@ impl HealthState {
             Event::TookOver { previous } => {
                 self.took_over_at = Some(now);
                 self.is_third_in_a_row =
-                    previous.is_some_and(|at| now - at < self.usual.of(Purpose::Silence));
+                    previous.is_some_and(|at| now - at < self.usual.of(Purpose::KeepConnection));
             }
             Event::TestWriteBegan => self.test_write_since = Some(now),
             Event::TestWriteEnded => self.test_write_since = None,
@@ -245,9 +252,10 @@ impl HealthState {
             self.overdue = Some((waiting, earliest));
         }
         self.change(Health::Healthy, Health::Suspect);
-        // Only a batch can tell. A caller may be on another runtime, while that of the connection is merely blocked.
+        // Only the timer of a batch may close the connection. A caller may be on another runtime, while that of the
+        // connection is merely blocked.
         if matches!(waiting, Waiting::Batch(_))
-            && wakeup.at - since >= limits.of(Purpose::Silence) + limits.allowance
+            && wakeup.at - since >= limits.of(Purpose::KeepConnection) + limits.allowance
         {
             self.health = Health::GivenUp;
         }

@@ -27,7 +27,10 @@ pub struct Latency {
 
 /// A time limit, which may grow while it is awaited, if its server turns out to be slow.
 #[derive(Debug, Clone)]
-pub struct TimeLimit(Duration, Option<Latency>);
+pub struct TimeLimit {
+    usual: Duration,
+    grows_with: Option<Latency>,
+}
 
 #[derive(Debug)]
 struct Measurements {
@@ -90,9 +93,9 @@ impl Latency {
         self.scale(self.shared.usual.of(purpose))
     }
 
-    /// Returns a limit that is `usual` for a healthy server, and grows in proportion to that for a reply.
+    /// Returns a limit that is `usual` for a healthy server, and grows by the same factor as the limit for one reply.
     pub fn scale(&self, usual: Duration) -> TimeLimit {
-        TimeLimit(usual, Some(self.clone()))
+        TimeLimit { usual, grows_with: Some(self.clone()) }
     }
 
     /// Records the reply to a request that left at `sent`. `delay` leaves out the time in which our runtime was
@@ -120,7 +123,7 @@ impl Latency {
         state.take_if(|slow| slow.is_over(now));
         let is_slow = state.is_some();
         let was_slow = self.shared.is_slow.swap(is_slow, Ordering::Relaxed);
-        // Outside the mutex, because a subscriber is the application's code.
+        // Outside the mutex, because logging runs the application's `tracing` subscriber.
         drop(state);
         let server = &*self.server;
         if is_slow && !was_slow {
@@ -136,7 +139,7 @@ impl Latency {
     pub fn keep_measuring(&self, attempt: impl Future + Send + 'static) {
         let mut overdue = lock(&self.shared.overdue);
         if overdue.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
-            let attempt = tokio::time::timeout(self.limit(Purpose::Silence), attempt);
+            let attempt = tokio::time::timeout(self.limit(Purpose::KeepConnection), attempt);
             *overdue = Some(AbortOnDropHandle::new(tokio::spawn(async { drop(attempt.await) })));
         }
     }
@@ -145,14 +148,14 @@ impl Latency {
 impl TimeLimit {
     /// Returns the length of the limit now.
     pub fn get(&self) -> Duration {
-        let Self(usual, Some(latency)) = self else { return self.0 };
-        usual.mul_f64(latency.limit(Purpose::Reply).div_duration_f64(latency.timeout()))
+        let Some(latency) = &self.grows_with else { return self.usual };
+        self.usual.mul_f64(latency.limit(Purpose::Reply).div_duration_f64(latency.timeout()))
     }
 }
 
 impl From<Duration> for TimeLimit {
     fn from(fixed: Duration) -> Self {
-        Self(fixed, None)
+        Self { usual: fixed, grows_with: None }
     }
 }
 

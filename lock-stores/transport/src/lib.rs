@@ -1,12 +1,13 @@
 //! What the built-in stores of `lock-runtime` share to talk to a server: addresses, connections, batches and timeouts.
 //!
 //! A backend implements two traits. [`Connect`] opens a connection, and [`Transport`]
-//! sends a batch of requests over it. A request then takes this way, which is also the order in which to read:
+//! sends a batch of requests over it. A request passes `pool` and `sender`, so start there. The other parts support
+//! them:
 //!
 //! | part | job |
 //! | --- | --- |
 //! | `pool` | returns the connection of the current runtime, and replaces it when it is broken or suspect |
-//! | `sender` | queues the requests of one connection, batches them, and notices when the server is silent |
+//! | `sender` | queues the requests of one connection, batches them, and runs their timers |
 //! | `health` | decides when another connection is tried, and when this one is closed |
 //! | `latency` | measures how late a server replies, and has the time limit for each purpose |
 //! | `single_flight` | runs work that many callers need, such as connecting, once and in a task of its own |

@@ -80,7 +80,7 @@ pub async fn measure<T, E>(
     tokio::select! {
         biased;
         reply = &mut reply => reply.inspect(|_| latency.record_reply(sent, timer.end_wait())),
-        () = timer.silent_for(latency.limit(Purpose::Silence).into()) => reply.await,
+        () = timer.silent_for(latency.limit(Purpose::KeepConnection).into()) => reply.await,
     }
 }
 

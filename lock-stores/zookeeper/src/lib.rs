@@ -48,9 +48,9 @@ use std::time::Duration;
 use contract::internal::patience::{self, Caller, Patience};
 use contract::internal::{Options, now};
 use contract::{Acquired, Claim, Store, StoreError};
-use transport::Lane;
 use transport::address::ServerList;
 use transport::sessions::{Entry, LockBackend, SessionStore, Sessions};
+use transport::{Lane, Purpose};
 
 use self::inspect::NodeInspector;
 use self::node::Content;
@@ -78,12 +78,13 @@ impl LockBackend for ZooKeeper {
     /// does not run yet, and the ttls of the locks are not known.
     async fn verify(&self) -> Result<(), StoreError> {
         let connector = Arc::clone(&self.connector);
-        let limit = self.connector.latency.limits().connect;
+        let limits = self.connector.latency.limits();
         own_thread::run(async move {
-            let ticket = Ticket::for_new_session(limit * 3, Duration::ZERO);
-            let connection = connector.begin_within(limit.into(), ticket).await?;
-            // The caller's patience does not reach this thread. Half of the limit leaves time to try another server.
-            let patience = Patience::new(Caller::Connect { limit: limit / 2 }, now());
+            let ticket = Ticket::for_new_session(limits.of(Purpose::CheckSession), Duration::ZERO);
+            let connection = connector.begin_within(limits.connect.into(), ticket).await?;
+            // The caller's patience does not reach this thread.
+            let limit = limits.of(Purpose::CheckOneServer);
+            let patience = Patience::new(Caller::Connect { limit }, now());
             patience::scope(patience, connection.set_up()).await.map(drop)
         })
         .await

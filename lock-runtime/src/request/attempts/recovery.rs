@@ -3,7 +3,7 @@
 //! The failed attempt may have taken the lock, and the next one would then find it busy. So each retry first waits for
 //! the [clean-up](super::clean_up) of the attempt before it.
 
-use contract::internal::patience::MAX_LATE_GRANTS;
+use contract::internal::patience::{MAX_LATE_GRANTS, clean_up_head_start};
 use contract::internal::{StoreErrorExt as _, now, retry, runtime_with_timers};
 use contract::{Limit, StoreError, Token};
 use tokio::sync::oneshot;
@@ -58,7 +58,7 @@ impl Attempts<'_> {
         // The clean-up should go first. But it may meet dead connections as well, and usually has nothing to release.
         // So it gets only a short head start.
         if runtime_with_timers().is_ok() {
-            let _ = timeout(self.manager.timeout() / 4, first.cleaned_up()).await;
+            let _ = timeout(clean_up_head_start(self.manager.timeout()), first.cleaned_up()).await;
         }
         loop {
             self.manager.check_open()?;

@@ -2,7 +2,8 @@
 //!
 //! This reads no clock and does no I/O: the code around it reports [`Event`]s, and asks questions. [`Caller::limits`]
 //! is the table of limits, and `docs/reference/time.md` says what they mean for a user. For example, a queued call that
-//! waits forever gives up seven timeouts after the store falls silent: two of grace, and five of outage.
+//! waits forever gives up seven timeouts after its first request without a reply: two of grace, and five of outage. If
+//! the store was slow before, its allowance of up to ten timeouts is added.
 //!
 //! | term | meaning |
 //! | --- | --- |
@@ -13,6 +14,8 @@
 //!
 //! Whatever its patience, a caller waits for each reply until the connection counts as silent. That takes one timeout,
 //! or longer on a slow server; see `health.rs` in the transport.
+//!
+//! The public field `Renewal::patience` is unrelated. Elsewhere, that time is called `retry_after`.
 
 mod current;
 #[cfg(test)]
@@ -52,7 +55,7 @@ pub enum Caller {
 
 /// One row of the table of limits. The one that is reached first applies.
 #[derive(Default)]
-struct Limits {
+struct CallerLimits {
     /// When the caller stops waiting for late replies, and stops retrying.
     give_up_at: Option<Instant>,
     /// The longest outage that it tolerates.
@@ -64,10 +67,10 @@ struct Limits {
 
 impl Caller {
     /// Returns the limits of a caller that has begun at `began`.
-    fn limits(self, began: Instant, allowance: Duration) -> Limits {
-        let none = Limits::default();
+    fn limits(self, began: Instant, allowance: Duration) -> CallerLimits {
+        let none = CallerLimits::default();
         match self {
-            Self::Call { timeout, wait_until } => Limits {
+            Self::Call { timeout, wait_until } => CallerLimits {
                 give_up_at: wait_until,
                 max_outage: max_outage(timeout),
                 // With `down-after-milliseconds 5000`, as in the tutorial of Redis Sentinel, a failover begins just
@@ -79,18 +82,22 @@ impl Caller {
             },
             Self::Job { timeout } => {
                 let outage = max_outage(timeout);
-                Limits { give_up_at: Some(began + outage), max_outage: outage, ..none }
+                CallerLimits { give_up_at: Some(began + outage), max_outage: outage, ..none }
             }
             // Three timeouts leave time to replace a broken connection. An allowance is twice a delay, so five of them
             // cover ten round trips. The first check in etcd or ZooKeeper needs nearly that many, to begin a session.
             Self::Check { timeout } => {
                 let outage = timeout * 3;
-                Limits { max_outage: outage, cut_off: Some(began + outage + allowance * 5), ..none }
+                CallerLimits {
+                    max_outage: outage,
+                    cut_off: Some(began + outage + allowance * 5),
+                    ..none
+                }
             }
-            Self::Connect { limit } => Limits { max_outage: limit, ..none },
+            Self::Connect { limit } => CallerLimits { max_outage: limit, ..none },
             // Longer than any connection is kept without a reply.
-            Self::Renewal => Limits { max_outage: Duration::from_secs(86_400), ..none },
-            Self::Other => Limits { give_up_at: Some(began), ..none },
+            Self::Renewal => CallerLimits { max_outage: Duration::from_secs(86_400), ..none },
+            Self::Other => CallerLimits { give_up_at: Some(began), ..none },
         }
     }
 }
@@ -99,6 +106,16 @@ impl Caller {
 /// requests of a service would pile up for as long as the store is down.
 pub fn max_outage(timeout: Duration) -> Duration {
     timeout * 5
+}
+
+/// Returns how long the retry after a broken connection waits for the clean-up of the attempt before it.
+pub fn clean_up_head_start(timeout: Duration) -> Duration {
+    timeout / 4
+}
+
+/// Returns how long a shutdown waits for its last releases: enough to replace a broken connection.
+pub fn last_releases(timeout: Duration) -> Duration {
+    timeout * 3
 }
 
 /// What happens to a caller.
@@ -136,8 +153,8 @@ pub struct Patience {
     caller: Caller,
     began: Instant,
     phase: Phase,
-    /// The largest allowance since the store last served the caller. That of the server can drop with the first quick
-    /// reply after a failover. If the caller's dropped too, it could give up just when the store works again.
+    /// The largest allowance since the store last served the caller. The server's allowance can drop after a failover.
+    /// If this value dropped with it, the caller could give up just when the store works again.
     allowance: Duration,
 }
 
@@ -168,7 +185,7 @@ impl Patience {
 
     /// Returns until when the caller waits for a reply on a silent connection.
     pub fn reply_deadline(&self, silent_since: Instant) -> Instant {
-        let Limits { give_up_at, max_outage, grace, .. } = self.limits();
+        let CallerLimits { give_up_at, max_outage, grace, .. } = self.limits();
         let outage_start = match self.phase {
             // Not the start of the call, which may have waited for long behind a burst while the server replied.
             Phase::Asking { .. } => silent_since,
@@ -226,7 +243,7 @@ impl Patience {
         }
     }
 
-    fn limits(&self) -> Limits {
+    fn limits(&self) -> CallerLimits {
         self.caller.limits(self.began, self.allowance)
     }
 }

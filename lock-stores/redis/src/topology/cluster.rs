@@ -120,7 +120,7 @@ impl Cluster {
         loop {
             self.config.suspected.notified().await;
             // The connection of a runtime that no longer runs stays suspect for ever.
-            let until = Instant::now() + self.latency.limit(Purpose::Silence);
+            let until = Instant::now() + self.latency.limit(Purpose::KeepConnection);
             while has_suspect() && Instant::now() < until {
                 self.refresh_soon();
                 sleep(OWNER_CHECK_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! [`Limits`]: how long each step of a backend may take. A backend names the [`Purpose`], and computes no limit itself.
+//! [`Limits`]: how long each step of a backend may take. A backend names the [`Purpose`], and adjusts the result only
+//! for what it alone knows, such as a ttl.
 
 use std::time::Duration;
 
@@ -28,19 +29,24 @@ pub enum Purpose {
     Diagnosis,
     /// The head start of a server over the next, where any of them will do.
     HeadStart,
-    /// The same among this many hosts in order of preference. Even the last one starts early enough to reply in time.
+    /// The head start of each host over the next, among this many in order of preference. Even the last one starts
+    /// early enough to reply in time.
     HeadStartAmong(u32),
     /// A TCP handshake. This leaves time for a second address.
     TcpHandshake,
     /// The three round trips in which ZooKeeper opens a session, while it is not known to be slow.
     SessionHandshake,
+    /// The length of the session in which `connect` checks the servers. It has to outlast that check.
+    CheckSession,
+    /// That check at one server. This leaves time to try another.
+    CheckOneServer,
     /// The time between two pings of a connection that only watches.
     NextPing,
     /// The reply to such a ping. The gRPC library takes a fixed time, so this has to cover a slow server too.
     Ping,
     /// How long an open connection is kept without any reply.
-    Silence,
-    /// How long a renewal waits before it tries another connection, if the manager repeats it after this time.
+    KeepConnection,
+    /// How long a renewal waits before it tries another connection. The argument is its `retry_after`.
     Renewal(Duration),
 }
 
@@ -85,11 +91,13 @@ impl Limits {
             Purpose::HeadStartAmong(hosts) => reply / hosts.saturating_add(1),
             Purpose::TcpHandshake => allowance.max(timeout / 2),
             Purpose::SessionHandshake => timeout * 3,
+            Purpose::CheckSession => connect * 3,
+            Purpose::CheckOneServer => connect / 2,
             Purpose::NextPing => timeout * 2,
             Purpose::Ping => timeout * 4,
             // A short `connect_timeout` is common in the URLs of PostgreSQL, and must not end a connection just before
             // its late reply.
-            Purpose::Silence => connect.max(timeout * 10),
+            Purpose::KeepConnection => connect.max(timeout * 10),
             // With more than twice the usual time, too little of the lease would be left for the other connection.
             Purpose::Renewal(usual) => allowance.clamp(usual, usual.saturating_mul(2)),
         }

@@ -5,8 +5,8 @@
 //! it gets no more time.
 //!
 //! After a quick reply, the timeout applies again, or a single stall would delay a failover that follows it. But on a
-//! slow disk, late writes alternate with quick reads. So if replies are late a second time, quick ones no longer count
-//! for a while.
+//! slow disk, late writes alternate with quick reads. So if a late reply follows a quick one, the limit stays raised
+//! until no reply has been late for ten timeouts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -59,6 +59,7 @@ impl SlowPeriod {
         self.shard = shard.cloned();
         self.last_late_reply = now;
         self.is_last_reply_late = true;
+        // The request left `delay` ago, so this asks whether it left after the first quick reply.
         self.alternates |= self.first_quick_reply.is_some_and(|quick| now - quick >= delay);
         self.next_peak = self.next_peak.max(delay);
         if delay >= self.peak || now - self.peak_at >= self.timeout * RECENT {

@@ -1,5 +1,5 @@
 //! [`Dialer`]: opens the connection of one runtime, and replaces it when it is broken or suspect.
-//! [`HealthState`] decides when that is.
+//! [`HealthState`] decides when a replacement is wanted. This file spaces the attempts, and picks the winner.
 //!
 //! If a reply is overdue, on the open connection or in an attempt to connect, there are two possible causes, which need
 //! opposite cures:
@@ -29,7 +29,8 @@ use crate::sender::Progress;
 use crate::single_flight::SingleFlight;
 
 /// The first delay is the shortest time between two attempts to connect. A server that drops connections, or refuses
-/// writes, would otherwise get a new connection with each request. The delays grow while no caller asks.
+/// writes, would otherwise get a new connection with each request. Only the background attempts of [`supervise`] use
+/// the longer delays.
 const RECONNECT_BACKOFF: Backoff =
     Backoff::doubling(Duration::from_millis(100), Duration::from_millis(500));
 /// For how many round trips callers wait for an attempt in total. Each step of connecting restarts the timer, so the
@@ -47,8 +48,9 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
     fn connect(&self, timer: &ReplyTimer) -> impl Future<Output = Outcome<Self>> + Send;
 
     /// Makes a write on a connection that is to replace a suspect one. On a slow disk, a handshake is quick, so it does
-    /// not show that the new connection is any better. An error does not matter unless it breaks the connection.
-    fn prove(_connection: &Self::Connection) -> impl Future<Output = ()> + Send {
+    /// not show that the new connection is any better. An error reply also shows that the server responds, so only a
+    /// broken connection fails the test.
+    fn test_write(_connection: &Self::Connection) -> impl Future<Output = ()> + Send {
         ready(())
     }
 
@@ -269,7 +271,7 @@ impl<C: Connect> Dialer<C> {
             if let Some(suspect) = this.upgrade().and_then(|this| this.suspect()) {
                 let began = now();
                 suspect.note(Event::TestWriteBegan);
-                C::prove(&connection).await;
+                C::test_write(&connection).await;
                 suspect.note(Event::TestWriteEnded);
                 if !C::is_usable(&connection) {
                     return Err(StoreError::no_connection());

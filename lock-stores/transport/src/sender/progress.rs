@@ -99,7 +99,7 @@ impl Progress {
         if let Ok(reply) = timeout_at(due.into(), &mut reply).await {
             return Ok(reply);
         }
-        let limit = self.latency.timeout() * OVERLOAD_TIMEOUTS;
+        let overload_limit = self.latency.timeout() * OVERLOAD_TIMEOUTS;
         let mut in_time_until = due;
         loop {
             let patience = patience::note(patience::Event::Slow(self.latency.allowance()));
@@ -126,10 +126,10 @@ impl Progress {
                     deadline
                 }
             };
-            if now() >= since + limit {
-                return Err(SendError::Overdue(limit));
+            if now() >= since + overload_limit {
+                return Err(SendError::Overdue(overload_limit));
             }
-            due = due.min(since + limit);
+            due = due.min(since + overload_limit);
             // Boxed, because few requests come here, and this would be part of the future of each.
             if let Some(reply) = Box::pin(self.wait(&mut reply, health, due)).await {
                 return Ok(reply);
@@ -189,7 +189,7 @@ impl Progress {
         }
     }
 
-    /// Reports the timer of a request that `began` then.
+    /// Reports that a request's timer has fired, carries out the actions, and returns whether its reply is overdue.
     fn check(&self, waiting: Waiting, began: Instant, due: Instant) -> Finding {
         let (wakeup, limits) = (Wakeup::now(due), self.latency.limits());
         let mut state = lock(&self.state);

@@ -71,7 +71,7 @@ impl<T: Transport> SenderTask<T> {
                 {
                     state.in_flight[track as usize] += 1;
                     // If the batch were sent, it would fail too, but with an unknown outcome. Each of its acquires would
-                    // then need a release and its repetitions, which multiplies the load after a cut during a burst.
+                    // then need at least one release, which multiplies the load after a cut during a burst.
                     let pending: PendingBatch<T> = if transport.is_closed() {
                         Box::pin(async move {
                             drop(batch); // not here, under the mutex, because requests have destructors

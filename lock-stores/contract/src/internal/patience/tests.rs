@@ -63,6 +63,12 @@ fn counts_an_outage_from_its_beginning() {
 }
 
 #[test]
+fn limits_the_wait_for_releases() {
+    assert_eq!(clean_up_head_start(TIMEOUT * 2), Duration::from_millis(500));
+    assert_eq!(last_releases(TIMEOUT * 2), Duration::from_secs(6));
+}
+
+#[test]
 fn gives_a_queued_call_grace() {
     assert_eq!(after(FOREVER, &[Event::Queued]).reply_deadline(at(60_000)), at(67_000));
 }
