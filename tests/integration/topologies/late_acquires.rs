@@ -152,7 +152,7 @@ async fn check_vote_queued_at_release(is_won: bool) {
     cut(&setup.entrances[0]);
 
     // The cut fails the first release, so `release_after` sends it twice on a new connection. `release_late_votes`
-    // sends a third when the acquire fails. Any further release would be a repetition.
+    // sends a third when the acquire fails.
     let releases = || log.count(is_release);
     wait_until("three releases have found nothing", async || releases() >= 3).await;
     sleep(ms(2_500)).await;
