@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use contract::internal::{KeyExt as _, SHOWN, TokenExt as _, printable};
+use contract::internal::{SHOWN, TokenExt as _, printable};
 use contract::{Key, RecordValue, StoreError, Token};
 
 /// Why a lock could not be taken or kept.
@@ -257,6 +257,8 @@ impl LockError {
     #[cfg(feature = "serde")]
     #[must_use]
     pub fn replayed<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
+        use contract::internal::KeyExt as _;
+
         let Self::Done { key, value: Some(value), .. } = self else { return None };
         let warn = |reason: &String| {
             tracing::warn!(key = %key.logged(), reason, "the recorded result cannot be replayed");

@@ -113,7 +113,8 @@ pub fn clean_up_head_start(timeout: Duration) -> Duration {
     timeout / 4
 }
 
-/// Returns how long a shutdown waits for its last releases: enough to replace a broken connection.
+/// Returns how long a shutdown waits while the store confirms none of its releases. That is enough to replace a broken
+/// connection.
 pub fn last_releases(timeout: Duration) -> Duration {
     timeout * 3
 }

@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn checks_each_command_of_the_scripts() {
         let checks = concat!(include_str!("lua/check.lua"), include_str!("lua/trial.lua"));
-        let mut used = commands(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/backend/redis"));
+        let mut used = commands(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
         assert!(used.contains("ZPOPMIN"));
         used.retain(|command| !checks.contains(&format!("'{command}'")));
         assert_eq!(used, BTreeSet::new());
