@@ -10,6 +10,7 @@ pub(super) struct LoadedCertificates {
     pub(super) authorities: usize,
     pub(super) has_identity: bool,
     /// The explanation to report if the application's own CAs do not vouch for the server; `None` if it has no CAs.
+    #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "only a TLS error reads it"))]
     pub(super) why_untrusted: Option<String>,
 }
 
