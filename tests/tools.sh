@@ -7,7 +7,8 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 # The main tests, which a newcomer runs first. Most of their time is the build, so keep heavy dependencies out of these
 # packages: TLS, gRPC, actix-web and sqlx.
 main_tests=(
-    -p lock-macros -p lock-runtime -p lock-runtime-{contract,transport,redis,postgres} -p lock-store-tests -p guide -p ui
+    -p lock-macros -p lock-runtime --package=lock-runtime-{contract,transport,redis,postgres}
+    -p lock-store-tests -p guide -p ui
     -p attribute -p recipes -p shop -p simulation -p stores
 )
 

@@ -24,7 +24,6 @@ fn pages() -> Vec<(PathBuf, String)> {
         "examples",
         "fuzz",
         "lock-macros",
-        "lock-stores",
         "lock-runtime",
         "lock-store-tests",
         "lockctl",
