@@ -8,12 +8,12 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 # packages: TLS, gRPC, actix-web and sqlx.
 main_tests=(
     -p lock-macros -p lock-runtime --package=lock-runtime-{contract,transport,redis,postgres}
-    -p lock-store-tests -p guide -p ui
-    -p attribute -p recipes -p shop -p simulation -p stores
+    -p lock-store-tests -p manual -p compile-fail
+    -p attribute -p recipes -p shop -p simulation -p every-store
 )
 
-# The excluded packages need a browser, npm or a build of their own. The scripts in `.ci` run them.
-all_tests=(--workspace --all-features --exclude browser --exclude edition-2021 --exclude interop --exclude without-ring)
+# The excluded packages need a browser, or a build of their own. The scripts in `.ci` run them.
+all_tests=(--workspace --all-features --exclude browser --exclude edition-2021 --exclude without-ring)
 
 # Makes a plugin of cargo available. If it is missing or too old, it is installed below `target`, which changes nothing
 # in the system.

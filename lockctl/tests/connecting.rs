@@ -6,9 +6,9 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use every_store::{Backend, backends};
 use harness::{Mode, Postgres, Proxy, Server, run};
 use lock_runtime::LockManager;
-use stores::{Backend, backends};
 use support::{LIMIT, lockctl, lockctl_at, output};
 
 const RUN_PATIENTLY: &[&str] = &["run", "--key", "k", "--wait", "forever", "--", "true"];

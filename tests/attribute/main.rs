@@ -1,4 +1,4 @@
-//! Functions with the attribute that compile, on a real server. `ui` has those that do not.
+//! Functions with the attribute that compile, on a real server. `compile-fail` has those that do not.
 
 #![deny(warnings, clippy::all, clippy::pedantic)]
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use every_store::Backend;
 use harness::eventually;
-use stores::Backend;
 use tempfile::NamedTempFile;
 use tokio::time::sleep;
 
@@ -16,7 +16,7 @@ macro_rules! stores {
             #[tokio::test]
             #[ignore = "nightly: 10,000 transfers, and deliveries a minute apart"]
             async fn nightly_serves_large_crowds() {
-                let store = <stores::backends::$backend as stores::Backend>::start().await;
+                let store = <every_store::backends::$backend as every_store::Backend>::start().await;
                 tokio::join!(super::run_opposite_transfers(&store), super::handle_an_event_once(&store));
             }
         }

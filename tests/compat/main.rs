@@ -8,8 +8,8 @@ mod process;
 mod promises;
 mod shapes;
 
-use stores::backends::{self, Postgres};
-use stores::{Backend as _, Restrict as _};
+use every_store::backends::{self, Postgres};
+use every_store::{Backend as _, Restrict as _};
 
 use process::Version::{Current, Released, ReleasedShapes, Shapes};
 use process::release_has_shapes;

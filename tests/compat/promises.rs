@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use stores::{Backend, is_exception};
+use every_store::{Backend, is_exception};
 use tempfile::NamedTempFile;
 
 use crate::process::Peer;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use every_store::Backend;
 use lock_runtime::LockManager;
-use stores::Backend;
 
 use crate::jobs::{share_a_job, share_a_note};
 use crate::process::Version::{Released, ReleasedShapes, Shapes};

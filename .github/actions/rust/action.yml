@@ -2,7 +2,7 @@ name: Rust
 description: Installs the pinned compiler, so that a new release of Clippy cannot break the checks, and caches builds.
 inputs:
   version:
-    description: The release of Rust. The default is the one that wrote the messages in tests/ui.
+    description: The release of Rust. The default is the one that wrote the messages in tests/attribute/compile-fail.
     default: "1.95"
   cache-key:
     description: Keeps apart the caches of a matrix whose jobs build different things.

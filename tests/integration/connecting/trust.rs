@@ -105,7 +105,8 @@ async fn uses_the_installed_provider(start: impl Future<Output = Secure>) {
     assert!(RANDOM.0.load(Ordering::Relaxed));
 }
 
-/// Runs the program in `tests/without-ring`. It has to succeed with a provider. Returns its outcome without one.
+/// Runs the program in `tests/integration/without-ring`. It has to succeed with a provider. Returns its outcome without
+/// one.
 async fn run_without_ring(arguments: &[&str]) -> String {
     let program = env::var("WITHOUT_RING").expect("`.ci/run` builds the program, and sets this");
     let child = Child::spawn(Command::new(program).args(arguments));

@@ -1,4 +1,4 @@
-//! Edge cases of the store in memory. `tests/stores` checks the promises that it shares with the servers.
+//! Edge cases of the store in memory. `tests/every-store` checks the promises that it shares with the servers.
 
 use std::pin::pin;
 use std::sync::mpsc;

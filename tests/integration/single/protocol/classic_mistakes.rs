@@ -57,7 +57,7 @@ async fn compares_the_token_before_the_delete() {
     assert_eq!(log.count(|entry| entry.is("DEL") && entry.has("classic:foreign")), 0);
 }
 
-/// Without an expiry, a holder that dies locks for ever. (`ui` tests that this does not compile.)
+/// Without an expiry, a holder that dies locks for ever. (`compile-fail` tests that this does not compile.)
 #[tokio::test]
 async fn never_leaves_a_key_without_ttl() {
     #[redis_lock(key = "classic:kept", ttl = "30s", min_hold = "300ms", manager = manager)]

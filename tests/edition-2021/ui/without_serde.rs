@@ -1,9 +1,0 @@
-// Here, and not in `tests/ui`, because this package builds the runtime without the feature.
-use lock_runtime::{redis_lock, LockError};
-
-#[redis_lock(key = "a", ttl = "5s", once = "1d", replay)]
-async fn charge() -> Result<u64, LockError> {
-    Ok(1)
-}
-
-fn main() {}
