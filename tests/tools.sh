@@ -5,7 +5,8 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 # Cargo builds the dependencies again for each selection of packages or features, so all scripts use one of these two.
 
 # The main tests, which a newcomer runs first. Most of their time is the build, so keep heavy dependencies out of these
-# packages: TLS, gRPC, actix-web and sqlx.
+# packages: TLS, gRPC, actix-web and sqlx. For the same reason, `Cargo.lock` has `idna_adapter` 1.0.0, which needs no
+# ICU crates. After a `cargo update`, restore that with `cargo update idna_adapter --precise 1.0.0`.
 main_tests=(
     -p lock-macros -p lock-runtime --package=lock-runtime-{contract,transport,redis,postgres}
     -p lock-store-tests -p manual -p compile-fail
