@@ -117,7 +117,7 @@ async fn run_without_ring(arguments: &[&str]) -> String {
 async fn needs_a_provider_without_ring(store: Secure) {
     let authority = store.certificates.authority().display().to_string();
     let outcome = run_without_ring(&[&store.url, &authority]).await;
-    assert!(outcome.contains("NotConfigured") && outcome.contains("install_default"), "{outcome}");
+    assert!(outcome.contains("no lock store") && outcome.contains("install_default"), "{outcome}");
 }
 
 #[tokio::test]
