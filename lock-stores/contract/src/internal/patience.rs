@@ -1,6 +1,6 @@
 //! [`Patience`]: when a caller gives up on a store that is slow or down.
 //!
-//! This reads no clock and does no I/O: the code around it reports [`Event`]s, and asks questions. [`Caller::limits`]
+//! This reads no clock and does no I/O: the code around it reports [`Event`]s, and asks questions. `Caller::limits`
 //! is the table of limits, and `docs/reference/time.md` says what they mean for a user. For example, a queued call that
 //! waits forever gives up seven timeouts after its first request without a reply: two of grace, and five of outage. If
 //! the store was slow before, its allowance of up to ten timeouts is added.

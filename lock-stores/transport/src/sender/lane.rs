@@ -3,7 +3,7 @@
 use contract::RecordValue;
 use contract::internal::{Backpressure, SendReport};
 
-/// The size in bytes above which a value of `replay` has to use the [bulk lanes](Track::Bulk). A full window of Redis,
+/// The size in bytes above which a value of `replay` has to use the bulk lanes. A full window of Redis,
 /// with 2,048 requests, then carries at most 6 MiB of values. That has to stay below 8 MiB: Redis closes a connection
 /// that has subscribed to a channel if its unread replies exceed that size for a minute.
 pub const MAX_SMALL: usize = 3 * 1024;
