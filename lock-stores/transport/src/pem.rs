@@ -26,7 +26,7 @@ impl Pem {
         Self { name: name.into(), text: repair(content), is_der }
     }
 
-    /// Returns the repaired text, for a library that parses it itself. Call [`Self::check_syntax`] or
+    /// Returns the repaired text, for a library that parses it itself. Call `check_syntax` or
     /// [`Self::private_key`] first, so that the library has no line to quote.
     pub fn text(&self) -> &[u8] {
         self.text.as_bytes()
