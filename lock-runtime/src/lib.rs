@@ -116,6 +116,7 @@ pub use attribute::outcome::Outcome;
 pub use builder::{Builder, Endpoint};
 pub use contract::{Key, Token, hide_keys};
 pub use error::{LockError, LossCause, Step};
+#[doc(no_inline)]
 pub use fence::Fence;
 pub use guard::LockGuard;
 pub use lease::Lease;
@@ -125,4 +126,5 @@ pub use meter::Stats;
 pub use request::LockRequest;
 #[cfg(any(feature = "tower", feature = "actix-web"))]
 pub use run_to_end::{RunToEnd, RunToEndService};
+#[doc(no_inline)]
 pub use store::Holder;

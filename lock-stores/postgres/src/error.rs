@@ -67,6 +67,7 @@ impl From<StoreError> for StatementError {
     }
 }
 
+#[doc(hidden)] // or the docs of `lock-runtime` would list it
 impl From<StatementError> for StoreError {
     fn from(failure: StatementError) -> Self {
         match failure {

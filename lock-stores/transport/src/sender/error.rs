@@ -53,6 +53,7 @@ impl SendError {
     }
 }
 
+#[doc(hidden)] // or the docs of `lock-runtime` would list it
 impl From<SendError> for StoreError {
     fn from(error: SendError) -> Self {
         use SendError::{

@@ -120,6 +120,7 @@ impl<B: LockBackend> SessionStore<B> {
     }
 }
 
+#[doc(hidden)] // or the docs of `lock-runtime` would list it
 impl<B: LockBackend> Store for SessionStore<B> {
     fn name(&self) -> &str {
         &self.sessions.store
