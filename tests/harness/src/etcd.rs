@@ -44,6 +44,9 @@ impl Etcd {
     /// The setting with which a login costs as much as in production: about a tenth of a second of a core.
     pub const DEFAULT_BCRYPT_COST: &str = "--bcrypt-cost=10";
 
+    /// The setting without which a member of etcd 3.4 begins an election after each stall.
+    pub const PRE_VOTE: &str = "--pre-vote";
+
     /// Starts three members on free ports.
     ///
     /// # Panics
@@ -99,7 +102,7 @@ impl Etcd {
         Self::create(disks.len(), disks, None, &[&[Self::FSYNC], settings].concat()).await
     }
 
-    async fn create(
+    pub(crate) async fn create(
         count: usize,
         disks: &[Disk],
         certificates: Option<Certificates>,
@@ -151,6 +154,10 @@ impl Etcd {
             command = disk.command(&command);
         }
         Child::spawn(command.args(&self.settings))
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.members.len()
     }
 
     /// Returns the address of a member for clients.

@@ -1,5 +1,7 @@
 //! Starts real servers for tests, watches them and disturbs them.
 //!
+//! - [`Deployment`] is all servers of any one store, with quick or with production settings. A test of one particular
+//!   store uses the types below, which have more ways to disturb it.
 //! - [`Server`] is a `redis-server` process for one test, [`Twemproxy`] a proxy in front of it.
 //! - [`Sentinels`] is a master with replicas and sentinels, [`Cluster`] a Redis Cluster.
 //! - [`Network`] gives each server a node of its own, and partitions them. A [`Relay`] puts any other server
@@ -16,7 +18,7 @@
 //! - [`c_program()`] and [`c_library()`] compile C, and [`resolver()`] changes how names are resolved.
 //! - [`pip()`] and [`npm()`] install packages of `PyPI` and npm.
 //! - [`locking()`] and [`holding()`] check that a call locks exactly one key.
-//! - [`run()`] runs a Redis command given as one line.
+//! - [`run()`] runs a Redis command given as one line, and [`run_on_all()`] does so on several servers.
 //! - [`program()`] finds an installed program, or names the package that has it.
 //! - [`free_address()`] returns an address for another program to listen on.
 //! - [`in_own_process()`] keeps a test apart from the others of its program.
@@ -33,6 +35,7 @@ mod clock;
 mod cluster;
 mod command;
 mod command_log;
+mod deployment;
 mod disk;
 mod entry;
 mod etcd;
@@ -63,6 +66,7 @@ pub use clock::Clock;
 pub use cluster::Cluster;
 pub use command::run;
 pub use command_log::CommandLog;
+pub use deployment::{Deployment, DeploymentBuilder, Layout};
 pub use disk::Disk;
 pub use entry::Entry;
 pub use etcd::Etcd;
@@ -80,7 +84,7 @@ pub use program::program;
 pub use proxy::{Mode, Proxy};
 pub use rustix::process::Signal;
 pub use sentinels::Sentinels;
-pub use server::{Server, ServerBuilder};
+pub use server::{Server, ServerBuilder, run_on_all};
 pub use twemproxy::Twemproxy;
 pub use url::redlock_url;
 pub use zookeeper::ZooKeeper;

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, RedisResult};
 use rustix::process::Signal;
@@ -374,6 +375,19 @@ impl ServerBuilder {
         let data = if self.is_sentinel { "" } else { "save \"\"\nrepl-diskless-sync-delay 0\n" };
         format!("bind {host}\nprotected-mode no\n{port}dir \"{dir}\"\n{data}{config}")
     }
+}
+
+/// Runs a command whose arguments contain no spaces, on all these servers at once.
+///
+/// # Panics
+///
+/// If a server refuses it.
+pub async fn run_on_all(servers: impl IntoIterator<Item = &Server>, line: &str) {
+    let mut runs = Vec::new();
+    for server in servers {
+        runs.push(async move { crate::run(&mut server.connection().await, line).await });
+    }
+    join_all(runs).await;
 }
 
 /// Starts a server and returns it once it is ready, or its output if it is not.

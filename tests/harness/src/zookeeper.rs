@@ -63,6 +63,12 @@ impl ZooKeeper {
     /// The setting with which servers wait for the disk, as they do in production.
     pub const FSYNC: &str = "forceSync=yes";
 
+    /// The times of `zoo_sample.cfg`. The harness has shorter ones, which hide a slow election.
+    pub const SAMPLE_TIMES: &str = "tickTime=2000\ninitLimit=10\nsyncLimit=5";
+
+    /// The setting that lifts the limit of 60 connections from one address, which all clients of a test would share.
+    pub const ANY_CONNECTIONS: &str = "maxClientCnxns=0";
+
     /// Starts one server, or several that elect a leader.
     ///
     /// # Panics
@@ -90,7 +96,7 @@ impl ZooKeeper {
         Self::create(disks.len(), disks, &format!("{}\n{settings}", Self::FSYNC)).await
     }
 
-    async fn create(count: usize, disks: &[Disk], settings: &str) -> Self {
+    pub(crate) async fn create(count: usize, disks: &[Disk], settings: &str) -> Self {
         find(&format!("{LIBRARIES}/zookeeper.jar"), "zookeeper");
         let dir = TempDir::with_prefix("zookeeper-").expect("a folder can be created");
         let mut members = String::new();
@@ -139,6 +145,10 @@ impl ZooKeeper {
                 && self.reconnect_and_close(server, 0).await.is_some_and(|granted| granted > 0)
         };
         settle("the server is ready", is_ready).await;
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.servers.len()
     }
 
     /// Returns the address of a server for clients.
