@@ -9,6 +9,8 @@ mod zookeeper;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use harness::Deployment;
+
 #[cfg(feature = "all")]
 pub use self::etcd::Etcd;
 pub use self::postgres::Postgres;
@@ -28,6 +30,10 @@ impl Backend for Memory {
     async fn start() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         Self(format!("memory://{}", NEXT.fetch_add(1, Ordering::Relaxed)))
+    }
+
+    fn servers(&self) -> &Deployment {
+        unreachable!("the store in memory has no servers")
     }
 
     fn url(&self) -> String {

@@ -30,6 +30,7 @@ mod store;
 
 use std::future::Future;
 
+use harness::Deployment;
 use lock_store_tests::steps::{self, DAY, SHORT, SOON, TIMEOUT, builder, ms, token};
 
 pub use connections::*;
@@ -78,8 +79,13 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// Starts the servers.
     fn start() -> impl Future<Output = Self>;
 
+    /// Returns the servers. It is not called for a store without [any](Self::HAS_SERVERS).
+    fn servers(&self) -> &Deployment;
+
     /// Returns the URL of the store.
-    fn url(&self) -> String;
+    fn url(&self) -> String {
+        self.servers().url()
+    }
 
     /// Returns the URL for a user that also has the permissions for records and groups.
     fn extended_url(&self) -> String {
@@ -89,18 +95,10 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// Returns the names of all keys, rows or nodes that the servers store for locks.
     fn stored(&self) -> impl Future<Output = Vec<String>>;
 
-    /// Puts proxies in front of the servers.
-    fn relay(&self) -> impl Future<Output = Relay> {
-        async { Relay::start(&self.url()) }
-    }
-
     /// Checks what has to be true at the end of a test.
     fn check(&self) -> impl Future<Output = ()> {
         async {}
     }
-
-    /// Stops the processes of all servers, so that nothing replies, or continues them.
-    fn set_paused(&self, _is_paused: bool) {}
 }
 
 /// Whether the store does not show this behaviour.

@@ -1,49 +1,50 @@
 //! Proxies in front of all servers of a store.
 
-use std::any::Any;
+use std::time::Duration;
 
-use harness::Proxy;
+use harness::{Deployment, Layout, Proxy};
 use lock_runtime::LockManager;
 
-/// A way to a store on which a test can disturb all connections.
+/// The silence after which a master is replaced. No case wants a failover, and a flood or a busy machine can keep a
+/// master silent for a second.
+pub(crate) const NO_FAILOVER: Duration = Duration::from_secs(30);
+
+/// A way to a store on which a case can disturb all its connections, and none of another case.
 #[derive(Debug)]
 pub struct Relay {
     pub(crate) url: String,
-    proxies: Vec<Proxy>,
-    servers: Option<Box<dyn Any + Send + Sync>>,
+    target: Target,
+}
+
+#[derive(Debug)]
+enum Target {
+    /// The servers that all cases share, behind these proxies.
+    Shared(Vec<Proxy>),
+    /// Servers for this relay alone. Sentinels and clusters announce their proxies to every client.
+    Own(Box<Deployment>),
 }
 
 impl Relay {
-    /// Starts a proxy for each address in `url`.
-    #[must_use]
-    pub fn start(url: &str) -> Self {
-        let mut relay = Self { url: url.to_owned(), proxies: Vec::new(), servers: None };
-        for server in url.split(['/', '@', ',']).filter_map(|part| part.parse().ok()) {
-            let proxy = Proxy::start(server);
-            relay.url = relay.url.replace(&server.to_string(), &proxy.addr().to_string());
-            relay.proxies.push(proxy);
+    pub(crate) async fn start(shared: &Deployment) -> Self {
+        if let layout @ (Layout::Sentinel | Layout::Cluster) = shared.layout() {
+            let own = Deployment::quick(layout).proxied().failover_after(NO_FAILOVER).start().await;
+            return Self { url: own.url(), target: Target::Own(own.into()) };
         }
-        assert!(!relay.proxies.is_empty(), "{url} has no address");
-        relay
+        let proxies: Vec<_> =
+            shared.all().map(|server| Proxy::start(shared.addr(server))).collect();
+        Self {
+            url: shared.url_at(proxies.iter().map(Proxy::addr)),
+            target: Target::Shared(proxies),
+        }
     }
 
-    /// Adds proxies whose addresses clients learn from the servers.
-    #[must_use]
-    pub fn with_proxies(mut self, proxies: impl IntoIterator<Item = Proxy>) -> Self {
-        self.proxies.extend(proxies);
-        self
-    }
-
-    /// Keeps servers that were started for this relay alone.
-    #[must_use]
-    pub fn with_servers(mut self, servers: impl Any + Send + Sync) -> Self {
-        self.servers = Some(Box::new(servers));
-        self
-    }
-
-    /// Returns the proxies, in the order of the URL.
+    /// Returns the proxies that a manager needs, which leaves out those of replicas.
     pub fn proxies(&self) -> impl Iterator<Item = &Proxy> {
-        self.proxies.iter()
+        let (all, replicas) = match &self.target {
+            Target::Shared(proxies) => (proxies.as_slice(), 0..0),
+            Target::Own(servers) => (servers.proxies(), servers.replicas()),
+        };
+        all[..replicas.start].iter().chain(&all[replicas.end..])
     }
 
     pub(crate) async fn connect(&self) -> LockManager {

@@ -1,5 +1,7 @@
 //! The second profile of a server: least privileges, unfriendly defaults, and the application's data next door.
 
+use harness::Deployment;
+
 use crate::Backend;
 
 /// A store whose servers have users and settings.
@@ -23,7 +25,7 @@ pub trait Restrict: Backend {
 /// A store in the second profile.
 #[derive(Debug)]
 pub struct Restricted<B> {
-    servers: B,
+    backend: B,
     url: String,
     neighbours: Vec<String>,
 }
@@ -35,10 +37,14 @@ impl<B: Restrict> Backend for Restricted<B> {
     const KEY_PREFIX: &'static str = "order:";
 
     async fn start() -> Self {
-        let servers = B::start_unfriendly().await;
-        let (url, neighbours) = (servers.restrict().await, servers.neighbours().await);
+        let backend = B::start_unfriendly().await;
+        let (url, neighbours) = (backend.restrict().await, backend.neighbours().await);
         assert!(!neighbours.is_empty());
-        Self { servers, url, neighbours }
+        Self { backend, url, neighbours }
+    }
+
+    fn servers(&self) -> &Deployment {
+        self.backend.servers()
     }
 
     fn url(&self) -> String {
@@ -50,12 +56,12 @@ impl<B: Restrict> Backend for Restricted<B> {
     }
 
     async fn stored(&self) -> Vec<String> {
-        self.servers.stored().await
+        self.backend.stored().await
     }
 
     async fn check(&self) {
         assert_eq!(
-            self.servers.neighbours().await,
+            self.backend.neighbours().await,
             self.neighbours,
             "the application's data changed"
         );

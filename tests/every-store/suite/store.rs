@@ -7,13 +7,16 @@ use lock_store_tests::fixture::Fixture;
 use crate::{Backend, Relay};
 
 /// What the tests of this package use of a [`Backend`], beyond what the portable ones do.
-#[expect(missing_docs, reason = "these are the methods of `Backend`")]
+#[expect(missing_docs, reason = "the others are methods of `Backend`")]
 pub trait Store: Fixture {
     fn offers(&self, option: &str) -> bool;
     fn url(&self) -> String;
+    /// Puts proxies in front of the servers.
     fn relay(&self) -> LocalBoxFuture<'_, Relay>;
     fn check(&self) -> LocalBoxFuture<'_, ()>;
+    /// Stops the processes of all servers, so that nothing replies.
     fn pause(&self);
+    /// Continues them.
     fn resume(&self);
 }
 
@@ -56,7 +59,7 @@ impl<B: Backend> Store for UnderTest<B> {
     }
 
     fn relay(&self) -> LocalBoxFuture<'_, Relay> {
-        Box::pin(self.backend.relay())
+        Box::pin(Relay::start(self.backend.servers()))
     }
 
     fn check(&self) -> LocalBoxFuture<'_, ()> {
@@ -64,10 +67,12 @@ impl<B: Backend> Store for UnderTest<B> {
     }
 
     fn pause(&self) {
-        self.backend.set_paused(true);
+        let servers = self.backend.servers();
+        servers.all().for_each(|server| servers.pause(server));
     }
 
     fn resume(&self) {
-        self.backend.set_paused(false);
+        let servers = self.backend.servers();
+        servers.all().for_each(|server| servers.resume(server));
     }
 }

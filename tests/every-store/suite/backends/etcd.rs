@@ -1,5 +1,7 @@
 //! etcd.
 
+use harness::{Deployment, Layout};
+
 use super::as_app;
 use crate::{Backend, Restrict};
 
@@ -16,12 +18,12 @@ const NEIGHBOURS: [&str; 5] = [
 
 /// Three members of etcd; one in the second profile.
 #[derive(Debug)]
-pub struct Etcd(harness::Etcd);
+pub struct Etcd(Deployment);
 
 impl Etcd {
     /// Runs a command as root; a cluster without users ignores the login.
     fn ctl(&self, command: &str) -> String {
-        self.0.ctl(&command.split(' ').chain(["--user=root:secret"]).collect::<Vec<_>>())
+        self.0.etcd().ctl(&command.split(' ').chain(["--user=root:secret"]).collect::<Vec<_>>())
     }
 }
 
@@ -29,19 +31,15 @@ impl Backend for Etcd {
     const SCHEME: &'static str = "etcd";
 
     async fn start() -> Self {
-        Self(harness::Etcd::start().await)
+        Self(Deployment::quick(Layout::Etcd).start().await)
     }
 
-    fn url(&self) -> String {
-        self.0.url()
+    fn servers(&self) -> &Deployment {
+        &self.0
     }
 
     async fn stored(&self) -> Vec<String> {
         self.ctl("get lock-runtime --prefix --keys-only").lines().map(str::to_owned).collect()
-    }
-
-    fn set_paused(&self, is_paused: bool) {
-        (0..3).for_each(|it| if is_paused { self.0.pause(it) } else { self.0.resume(it) });
     }
 }
 
@@ -49,7 +47,7 @@ impl Restrict for Etcd {
     const EXTENDED_USER: &'static str = "extended";
 
     async fn start_unfriendly() -> Self {
-        let store = Self(harness::Etcd::start_alone(UNFRIENDLY).await);
+        let store = Self(Deployment::quick(Layout::Etcd).size(1).config(UNFRIENDLY).start().await);
         for key in NEIGHBOURS {
             store.ctl(&format!("put {key} private"));
         }

@@ -1,5 +1,6 @@
 //! PostgreSQL.
 
+use harness::{Deployment, Layout};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use crate::{Backend, Restrict, SOON, builder};
@@ -28,7 +29,7 @@ const NEIGHBOURS: &str = "
 
 /// One PostgreSQL server.
 #[derive(Debug)]
-pub struct Postgres(harness::Postgres);
+pub struct Postgres(Deployment);
 
 impl Postgres {
     /// Runs statements as the owner, and returns the first column of their rows.
@@ -58,11 +59,11 @@ impl Backend for Postgres {
     const SCHEME: &'static str = "postgres";
 
     async fn start() -> Self {
-        Self(harness::Postgres::start().await)
+        Self(Deployment::quick(Layout::Postgres).start().await)
     }
 
-    fn url(&self) -> String {
-        self.0.url()
+    fn servers(&self) -> &Deployment {
+        &self.0
     }
 
     async fn stored(&self) -> Vec<String> {
@@ -72,15 +73,11 @@ impl Backend for Postgres {
         )
         .await
     }
-
-    fn set_paused(&self, is_paused: bool) {
-        if is_paused { self.0.pause() } else { self.0.resume() }
-    }
 }
 
 impl Restrict for Postgres {
     async fn start_unfriendly() -> Self {
-        let store = Self(harness::Postgres::start_with(UNFRIENDLY).await);
+        let store = Self(Deployment::quick(Layout::Postgres).config(UNFRIENDLY).start().await);
         store.query(NEIGHBOURS).await;
         store
     }

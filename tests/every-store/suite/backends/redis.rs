@@ -2,11 +2,12 @@
 
 use std::slice;
 
-use harness::{Proxy, Sentinels, Server, eventually, redlock_url, run};
+use harness::{Deployment, Layout, Server, run_on_all};
 use redis::AsyncTypedCommands as _;
 
 use super::as_app;
-use crate::{Backend, Relay, Restrict, SOON};
+use crate::relay::NO_FAILOVER;
+use crate::{Backend, Restrict};
 
 // The permissions that the last release documents. They have to suffice, so nothing is added here.
 const LOCKING: &str = "~order:* ~{order:*}:queue ~{order:*}:waiting ~lock-runtime:fence:* \
@@ -36,44 +37,35 @@ const NEIGHBOURS: [(&str, &str, &str); 6] = [
     ("SET", "app-session", "private EX 86400"),
 ];
 
-/// No test of the suite wants a failover, and a busy machine can keep a node silent for a second.
-const NO_FAILOVER: &str = "CONFIG SET cluster-node-timeout 30000";
-
-const SERVICE: &str = "orders";
-
 /// One server.
 #[derive(Debug)]
-pub struct Redis(Server);
+pub struct Redis(Deployment);
 
 /// A master with two replicas and three sentinels.
 #[derive(Debug)]
-pub struct Sentinel(Sentinels);
+pub struct Sentinel(Deployment);
 
 /// Three masters with one replica each.
 #[derive(Debug)]
-pub struct Cluster(harness::Cluster);
+pub struct Cluster(Deployment);
 
 /// Three independent servers.
 #[derive(Debug)]
-pub struct Redlock([Server; 3]);
+pub struct Redlock(Deployment);
 
 impl Backend for Redis {
     const SCHEME: &'static str = "redis";
 
     async fn start() -> Self {
-        Self(Server::start().await)
+        Self(Deployment::quick(Layout::Redis).start().await)
     }
 
-    fn url(&self) -> String {
-        self.0.url()
+    fn servers(&self) -> &Deployment {
+        &self.0
     }
 
     async fn stored(&self) -> Vec<String> {
-        keys(slice::from_ref(&self.0)).await
-    }
-
-    fn set_paused(&self, is_paused: bool) {
-        pause_or_resume(is_paused)(&self.0);
+        keys(self.0.redis()).await
     }
 }
 
@@ -81,33 +73,15 @@ impl Backend for Sentinel {
     const SCHEME: &'static str = "redis-sentinel";
 
     async fn start() -> Self {
-        let group = Sentinels::start(SERVICE).await;
-        // No test of the suite wants a failover, and a flood can keep the master silent for a second on a busy machine.
-        let patient = format!("SENTINEL SET {SERVICE} down-after-milliseconds 30000");
-        run_on_all(group.sentinels(), &patient).await;
-        Self(group)
+        Self(Deployment::quick(Layout::Sentinel).failover_after(NO_FAILOVER).start().await)
     }
 
-    fn url(&self) -> String {
-        self.0.url()
+    fn servers(&self) -> &Deployment {
+        &self.0
     }
 
     async fn stored(&self) -> Vec<String> {
-        keys(self.0.servers()).await
-    }
-
-    /// Starts other sentinels, because they name the address of the master's proxy to all clients.
-    async fn relay(&self) -> Relay {
-        let group = Sentinels::start(SERVICE).await;
-        let master = Proxy::start(group.master().await.addr());
-        let (host, port) = (master.addr().ip(), master.addr().port());
-        run_on_all(group.sentinels(), &format!("SENTINEL REMOVE {SERVICE}")).await;
-        run_on_all(group.sentinels(), &format!("SENTINEL MONITOR {SERVICE} {host} {port} 2")).await;
-        Relay::start(&group.url()).with_proxies([master]).with_servers(group)
-    }
-
-    fn set_paused(&self, is_paused: bool) {
-        self.0.servers().iter().chain(self.0.sentinels()).for_each(pause_or_resume(is_paused));
+        keys(self.0.redis()).await
     }
 }
 
@@ -116,18 +90,18 @@ impl Restrict for Sentinel {
 
     async fn start_unfriendly() -> Self {
         let store = Self::start().await;
-        make_unfriendly(store.0.servers()).await;
+        make_unfriendly(store.0.redis()).await;
         store
     }
 
     async fn restrict(&self) -> String {
-        add_user(self.0.servers(), &[LOCKING, LISTING]).await;
-        add_user(self.0.sentinels(), &[AT_SENTINELS]).await;
+        add_user(self.0.redis(), &[LOCKING, LISTING]).await;
+        add_user(self.0.sentinel_group().sentinels(), &[AT_SENTINELS]).await;
         as_app(&self.url()) + "?sentinel_username=app&sentinel_password=pw"
     }
 
     async fn neighbours(&self) -> Vec<String> {
-        neighbours(slice::from_ref(self.0.master().await)).await
+        neighbours(slice::from_ref(self.0.sentinel_group().master().await)).await
     }
 }
 
@@ -135,41 +109,15 @@ impl Backend for Cluster {
     const SCHEME: &'static str = "redis-cluster";
 
     async fn start() -> Self {
-        let cluster = harness::Cluster::start().await;
-        run_on_all(cluster.nodes(), NO_FAILOVER).await;
-        Self(cluster)
+        Self(Deployment::quick(Layout::Cluster).failover_after(NO_FAILOVER).start().await)
     }
 
-    fn url(&self) -> String {
-        self.0.url()
+    fn servers(&self) -> &Deployment {
+        &self.0
     }
 
     async fn stored(&self) -> Vec<String> {
-        keys(self.0.nodes()).await
-    }
-
-    /// Starts another cluster, because nodes announce the addresses of their proxies to all clients.
-    async fn relay(&self) -> Relay {
-        let cluster = harness::Cluster::start().await;
-        let relay = Relay::start(&cluster.url());
-        for (master, proxy) in relay.proxies().enumerate() {
-            let port = proxy.addr().port();
-            cluster.run(master, &format!("CONFIG SET cluster-announce-port {port}")).await;
-        }
-        for node in 0..cluster.nodes().len() {
-            eventually("the node knows the proxies", SOON, async || {
-                let known: String = cluster.query(node, "CLUSTER NODES").await;
-                relay.proxies().all(|proxy| known.contains(&format!("{}@", proxy.addr())))
-            })
-            .await;
-        }
-        // Only now, because the nodes then spread news more slowly.
-        run_on_all(cluster.nodes(), NO_FAILOVER).await;
-        relay.with_servers(cluster)
-    }
-
-    fn set_paused(&self, is_paused: bool) {
-        self.0.nodes().iter().for_each(pause_or_resume(is_paused));
+        keys(self.0.redis()).await
     }
 }
 
@@ -189,60 +137,45 @@ impl Backend for Redlock {
     const REFUSED: &'static [&'static str] = &["once", "permits", "shared"];
 
     async fn start() -> Self {
-        let start = || Server::builder().durable().start();
-        Self([start().await, start().await, start().await])
+        Self(Deployment::quick(Layout::Redlock).durable().start().await)
     }
 
-    fn url(&self) -> String {
-        redlock_url(self.0.iter().map(Server::addr))
+    fn servers(&self) -> &Deployment {
+        &self.0
     }
 
     async fn stored(&self) -> Vec<String> {
-        keys(&self.0).await
-    }
-
-    fn set_paused(&self, is_paused: bool) {
-        self.0.iter().for_each(pause_or_resume(is_paused));
+        keys(self.0.redis()).await
     }
 }
 
 /// Implements [`Restrict`] for a topology whose servers are all alike.
 macro_rules! restrict {
-    ($topology:ty, $servers:expr, $extended_user:expr, $permissions:expr) => {
+    ($topology:ty, $extended_user:expr, $permissions:expr) => {
         impl Restrict for $topology {
             const EXTENDED_USER: &'static str = $extended_user;
 
             async fn start_unfriendly() -> Self {
                 let store = Self::start().await;
-                make_unfriendly($servers(&store.0)).await;
+                make_unfriendly(store.0.redis()).await;
                 store
             }
 
             async fn restrict(&self) -> String {
-                add_user($servers(&self.0), &$permissions).await;
+                add_user(self.0.redis(), &$permissions).await;
                 as_app(&self.url())
             }
 
             async fn neighbours(&self) -> Vec<String> {
-                neighbours($servers(&self.0)).await
+                neighbours(self.0.redis()).await
             }
         }
     };
 }
 
-restrict!(Redis, slice::from_ref, "extended", [LOCKING, LISTING]);
-restrict!(Cluster, harness::Cluster::nodes, "extended", [LOCKING, LISTING, IN_A_CLUSTER]);
-restrict!(Redlock, <[Server; 3]>::as_slice, "app", [LOCKING, LISTING, WITH_REDLOCK]);
-
-fn pause_or_resume(is_paused: bool) -> fn(&Server) {
-    if is_paused { Server::pause } else { Server::resume }
-}
-
-async fn run_on_all(servers: &[Server], command: &str) {
-    for server in servers {
-        run(&mut server.connection().await, command).await;
-    }
-}
+restrict!(Redis, "extended", [LOCKING, LISTING]);
+restrict!(Cluster, "extended", [LOCKING, LISTING, IN_A_CLUSTER]);
+restrict!(Redlock, "app", [LOCKING, LISTING, WITH_REDLOCK]);
 
 async fn add_user(servers: &[Server], permissions: &[&str]) {
     let permissions = permissions.join(" ");

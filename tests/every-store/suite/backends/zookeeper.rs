@@ -1,5 +1,6 @@
 //! ZooKeeper.
 
+use harness::{Deployment, Layout};
 use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::as_app;
@@ -8,7 +9,7 @@ use crate::{Backend, Restrict};
 const ROOT: &str = "/lock-runtime";
 
 /// No short sessions, and few requests at a time.
-const UNFRIENDLY: &str = "minSessionTimeout=4000\nglobalOutstandingLimit=20\n";
+const UNFRIENDLY: &[&str] = &["minSessionTimeout=4000", "globalOutstandingLimit=20"];
 
 const NEIGHBOURS: [&str; 4] = [
     "/lock-runtime-app-data",
@@ -19,7 +20,7 @@ const NEIGHBOURS: [&str; 4] = [
 
 /// One server of ZooKeeper.
 #[derive(Debug)]
-pub struct ZooKeeper(harness::ZooKeeper);
+pub struct ZooKeeper(Deployment);
 
 impl ZooKeeper {
     async fn client(&self) -> Client {
@@ -34,25 +35,22 @@ impl Backend for ZooKeeper {
     const REFUSED: &'static [&'static str] = &["once"];
 
     async fn start() -> Self {
-        Self(harness::ZooKeeper::start(1).await)
+        Self(Deployment::quick(Layout::ZooKeeper).size(1).start().await)
     }
 
-    fn url(&self) -> String {
-        self.0.url()
+    fn servers(&self) -> &Deployment {
+        &self.0
     }
 
     async fn stored(&self) -> Vec<String> {
         self.client().await.list_children(ROOT).await.unwrap()
     }
-
-    fn set_paused(&self, is_paused: bool) {
-        if is_paused { self.0.pause(0) } else { self.0.resume(0) }
-    }
 }
 
 impl Restrict for ZooKeeper {
     async fn start_unfriendly() -> Self {
-        let store = Self(harness::ZooKeeper::start_with(1, UNFRIENDLY).await);
+        let store =
+            Self(Deployment::quick(Layout::ZooKeeper).size(1).config(UNFRIENDLY).start().await);
         let (client, own) =
             (store.client().await, CreateMode::Persistent.with_acls(Acls::creator_all()));
         client.mkdir(ROOT, &own).await.unwrap();
