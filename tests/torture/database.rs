@@ -1,12 +1,10 @@
-//! Locks in PostgreSQL: who holds them, and the faults of the server.
+//! Reads the holders of locks from PostgreSQL, and runs statements there.
 
 use std::time::Duration;
 
-use harness::Postgres;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_postgres::{Client, Error, NoTls};
 
-use crate::faults::GroupFault;
 use crate::history::Holder;
 use crate::{KEYS, millis, name};
 
@@ -61,22 +59,7 @@ pub(crate) async fn connect(url: &str) -> Result<Client, Error> {
     Ok(client)
 }
 
-/// Injects a fault into the server.
-pub(crate) async fn inject(server: &mut Postgres, fault: GroupFault) {
-    match fault {
-        GroupFault::Stop(duration) | GroupFault::Pause(duration) => {
-            server.pause();
-            sleep(duration).await;
-            server.resume();
-        }
-        GroupFault::Kill(_) | GroupFault::FailOver | GroupFault::MoveSlot(_) => {
-            server.restart().await;
-        }
-        GroupFault::Disconnect(_) | GroupFault::ForgetScripts => {
-            let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-                       WHERE application_name LIKE 'lock-runtime:%'";
-            let client = connect(&server.url()).await.expect("the server accepts connections");
-            client.batch_execute(end).await.expect("the superuser may end connections");
-        }
-    }
+pub(crate) async fn execute(url: &str, command: &str) {
+    let client = connect(url).await.expect("the server accepts connections");
+    client.batch_execute(command).await.unwrap_or_else(|error| panic!("{command}: {error:?}"));
 }

@@ -31,7 +31,6 @@ use crate::checker::{self, Kind, Violation};
 use crate::{history, load};
 use procedures::Procedure;
 use servers::Store;
-use service::Plan;
 
 /// Number of violations of each kind that are printed.
 const MAX_PRINTED: usize = 3;
@@ -100,10 +99,9 @@ pub(crate) async fn run_all(drills: &Selection, seed: u64, options: &slow::Optio
 /// Runs one procedure and checks its history. Returns `None` if a server or a client has failed.
 async fn run(procedure: Procedure, seed: u64) -> Option<Figures> {
     let dir = TempDir::with_prefix("drill-").expect("failed to create a temporary folder");
-    let topology = procedure.topology();
+    let topology = procedure.layout().into();
     // The harness panics at each error. That ends only this task, and the servers and clients that it owns.
-    let plan = Plan { dir: dir.path().to_owned(), topology, seed };
-    if spawn_local(procedure.run(plan)).await.is_err() {
+    if spawn_local(procedure.run(dir.path().to_owned(), seed)).await.is_err() {
         eprintln!("the drill did not finish; the history is in {}", dir.keep().display());
         return None;
     }

@@ -1,15 +1,18 @@
 //! Injects faults and heals them.
 
+mod group;
+
 use std::fs;
 use std::time::Duration;
 
-use harness::{Mode, Proxy, Server, run};
+use harness::{Deployment, Mode, Proxy, Server, run};
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
 use crate::faults::{Direction, NetworkFault, ProcessFault, ServerFault};
 use crate::testbed::Process;
 use crate::{burst, millis};
+pub(crate) use group::{stall, wait_until_healthy};
 
 impl ProcessFault {
     pub(crate) async fn inject(self, process: &mut Process) {
@@ -89,14 +92,11 @@ impl Direction {
 }
 
 impl ServerFault {
-    pub(crate) async fn inject(self, server: &mut Server) {
+    pub(crate) async fn inject(self, servers: &mut Deployment) {
+        let server = &servers.redis()[0];
         let mut redis = server.connection().await;
         match self {
-            Self::Stop(duration) => {
-                server.pause();
-                sleep(duration).await;
-                server.resume();
-            }
+            Self::Stop(duration) => stall(servers, &[0], duration).await,
             Self::Sleep(duration) => {
                 run(&mut redis, &format!("DEBUG SLEEP {}", duration.as_secs_f64())).await;
             }
@@ -138,7 +138,7 @@ impl ServerFault {
                 run(&mut redis, &format!("CLIENT KILL TYPE {of_type}")).await;
             }
             Self::ForgetScripts => run(&mut redis, "SCRIPT FLUSH").await,
-            Self::Restart => server.restart().await,
+            Self::Restart => servers.restart(0).await,
             Self::Flush => run(&mut redis, "FLUSHALL").await,
         }
     }

@@ -15,7 +15,6 @@ mod client;
 mod database;
 mod deliveries;
 mod drill;
-mod ensemble;
 mod faults;
 mod history;
 mod hold;

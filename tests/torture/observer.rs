@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use harness::{Deployment, Layout, Server};
 use lock_runtime::LockManager;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
 use crate::database::ObservedDatabase;
-use crate::ensemble;
 use crate::history::{Event, Holder, Key, Log, now};
 use crate::{KEYS, TTL, millis, name};
 
@@ -54,12 +54,21 @@ struct Stored {
 struct Undetermined;
 
 impl Observer {
-    pub(crate) fn new(urls: impl IntoIterator<Item = String>, rule: Rule) -> Self {
-        let server = |url| {
-            let client = redis::Client::open(url).expect("invalid URL of a server");
+    pub(crate) async fn of(servers: &Deployment) -> Self {
+        let rule = match servers.layout() {
+            Layout::Postgres => return Self::Postgres(ObservedDatabase::new(servers.url())),
+            Layout::Etcd | Layout::ZooKeeper => {
+                let locks = LockManager::connect(servers.url()).await;
+                return Self::Ensemble(locks.expect("the members are healthy"));
+            }
+            Layout::Redlock => Rule::Majority(servers.all().len() / 2 + 1),
+            _ => Rule::SingleMaster,
+        };
+        let observe = |server: &Server| {
+            let client = redis::Client::open(server.url()).expect("invalid URL of a server");
             ObservedServer { client, connection: None }
         };
-        Self::Redis(urls.into_iter().map(server).collect(), rule)
+        Self::Redis(servers.redis().iter().map(observe).collect(), rule)
     }
 
     /// Records the holders of all locks, and returns whether every one of them is determined.
@@ -71,7 +80,7 @@ impl Observer {
                 Some(holders) => holders.into_iter().map(Ok).collect(),
                 None => return false,
             },
-            Self::Ensemble(locks) => match ensemble::holders(locks).await {
+            Self::Ensemble(locks) => match ask_manager(locks).await {
                 Some(holders) => holders.into_iter().map(Ok).collect(),
                 None => return false,
             },
@@ -87,6 +96,18 @@ impl Observer {
         }
         undetermined == 0
     }
+}
+
+/// Returns the holder of each lock in etcd or ZooKeeper, or `None` if the members do not reply. The expiry is that of a
+/// session, which only its client knows.
+async fn ask_manager(locks: &LockManager) -> Option<Vec<Option<Holder>>> {
+    let mut holders = Vec::new();
+    for key in 0..KEYS {
+        let holder = locks.holder(name(key)).await.ok()?;
+        let left = Some(Duration::from_secs(24 * 60 * 60));
+        holders.push(holder.map(|holder| Holder { token: holder.token.into(), left }));
+    }
+    Some(holders)
 }
 
 /// Returns the holder of each lock.

@@ -4,18 +4,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use harness::{Child, Proxy};
+use harness::{Child, Deployment, Proxy};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::client::{Options, STOP};
 use crate::faults::{Fault, PlannedFault};
 use crate::history::{Event, Log};
-use crate::inject::freeze;
+use crate::inject::{freeze, wait_until_healthy};
 use crate::observer::Observer;
 use crate::replica::DistantReplica;
 use crate::resource::Resource;
-use crate::topology::{Servers, Topology};
+use crate::topology::Topology;
 use crate::{CLIENTS, GRACE, KEYS, PLAIN_KEYS, burst, millis};
 
 /// Pause between two observations.
@@ -30,7 +30,7 @@ const MAX_RECOVERY: Duration = Duration::from_secs(12);
 #[derive(Debug)]
 pub(crate) struct Testbed {
     topology: Topology,
-    servers: Mutex<Servers>,
+    servers: Mutex<Deployment>,
     replica: Option<DistantReplica>,
     observer: Mutex<Observer>,
     /// One proxy per client of a single server; in other topologies, clients connect directly.
@@ -71,25 +71,24 @@ impl Process {
 impl Testbed {
     /// Starts all parts, which write the history to files in `dir`.
     pub(crate) async fn start(dir: &Path, seed: u64, topology: Topology, amnesia: bool) -> Self {
-        let servers = Servers::start(topology, amnesia).await;
-        let replica = match (&servers, topology) {
-            (Servers::Single(master), Topology::DistantReplica) => {
-                Some(DistantReplica::start(master).await)
-            }
+        let servers = topology.start(amnesia).await;
+        wait_until_healthy(&servers).await;
+        let replica = match topology {
+            Topology::DistantReplica => Some(DistantReplica::start(&servers.redis()[0]).await),
             _ => None,
         };
         let resource = Resource::start(dir, KEYS);
         let log = Log::create(dir, "faults");
-        let proxies: Vec<Proxy> = match &servers {
-            Servers::Single(server) => (0..CLIENTS).map(|_| Proxy::start(server.addr())).collect(),
-            Servers::Postgres(server) => {
-                (0..CLIENTS).map(|_| Proxy::start(server.addr())).collect()
-            }
+        let proxies: Vec<Proxy> = match servers.all().len() {
+            1 => (0..CLIENTS).map(|_| Proxy::start(servers.addr(0))).collect(),
             _ => Vec::new(),
         };
         let clients = (0..CLIENTS).map(|client| {
             let seed = fastrand::Rng::with_seed(seed ^ client as u64).u64(..u64::from(u32::MAX));
-            let url = servers.url_through(proxies.get(client));
+            let url = match proxies.get(client) {
+                Some(proxy) => servers.url_at([proxy.addr()]),
+                None => servers.url(),
+            };
             let dir = dir.to_owned();
             let options = Options { url, topology, dir, client, restarts: 0, seed, drill: false };
             Mutex::new(Process::start(options))
@@ -97,7 +96,7 @@ impl Testbed {
         Self {
             topology,
             clients: clients.collect(),
-            observer: Mutex::new(servers.observer().await),
+            observer: Mutex::new(Observer::of(&servers).await),
             servers: Mutex::new(servers),
             proxies: proxies.into_iter().map(Mutex::new).collect(),
             replica,
@@ -130,17 +129,15 @@ impl Testbed {
             Fault::Server(fault) => {
                 let mut servers = self.servers.lock().await;
                 self.record_fault(number, planned);
-                if let Servers::Single(server) = &mut *servers {
-                    fault.inject(server).await;
-                    if self.replica.is_some() {
-                        server.wait_for_replicas(1).await;
-                    }
+                fault.inject(&mut servers).await;
+                if self.replica.is_some() {
+                    servers.redis()[0].wait_for_replicas(1).await;
                 }
             }
             Fault::Group(selector, fault) => {
                 let mut servers = self.servers.lock().await;
                 self.record_fault(number, planned);
-                servers.inject(selector, fault).await;
+                fault.inject(&mut servers, selector).await;
             }
         }
         self.log.record(Event::Healed { fault: number });
@@ -171,7 +168,7 @@ impl Testbed {
     /// Runs a burst that is not recorded as a fault, so that none of its calls may fail.
     pub(crate) async fn burst(&self, client: usize) {
         // Sentinels may begin a failover a second after a fault that seemed healed.
-        self.servers.lock().await.wait_until_healthy().await;
+        wait_until_healthy(&*self.servers.lock().await).await;
         burst::request(&self.clients[client].lock().await.options).await;
     }
 

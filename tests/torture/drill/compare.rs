@@ -14,17 +14,18 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use harness::{Child, eventually};
+use harness::{Child, Deployment, Proxy, eventually};
 use lock_runtime::LockManager;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::servers::{Scope, Servers, Store};
+use super::servers::{Scope, Store, delay_replies, restart, set_full};
 use super::{print, slow};
 use crate::checker::compare::{Comparison, RELEASING, check};
 use crate::history::{self, Call, Event, Log, WorkerPlan, now};
+use crate::inject::stall;
 use crate::millis;
 
 /// The folders for the histories of the two versions.
@@ -130,8 +131,8 @@ async fn compare(options: &Options, store: Store, situation: Situation) -> Optio
 /// Runs the servers, the workers and the situation, and leaves the history in `dir`.
 async fn run(programs: [PathBuf; 2], store: Store, situation: Situation, dir: PathBuf) {
     let log = Log::create(&dir, "drill");
-    let mut servers = Servers::start(store).await;
-    let url = servers.url.clone();
+    let mut servers = store.start().await;
+    let url = servers.url();
     // The first manager prepares the store, which would otherwise be the burden of one version.
     list_locks(&url, &log).await;
     let mut workers = Workers { programs, store, url, dir, running: Vec::new(), started: 0 };
@@ -145,48 +146,42 @@ async fn run(programs: [PathBuf; 2], store: Store, situation: Situation, dir: Pa
     if !workers.running.is_empty() {
         sleep(RECOVERY).await;
         // In etcd and ZooKeeper, the shutdown ends the sessions, which removes the keys that a fault has left.
-        list_locks(&servers.url, &log).await;
+        list_locks(&servers.url(), &log).await;
         log.record(Event::Stopped);
         workers.stop(WORKERS).await;
     }
     sleep(RELEASING).await;
-    list_locks(&servers.url, &log).await;
+    list_locks(&servers.url(), &log).await;
 }
 
 impl Situation {
     /// Brings the situation about, and returns when the servers are healthy again.
-    async fn apply(self, servers: &mut Servers, workers: &mut Workers) {
-        let (one, all) = (servers.select(Scope::One).await, servers.select(Scope::All).await);
-        let delay_replies = async |delay, length| {
-            servers.delay_replies(&all, delay);
+    async fn apply(self, servers: &mut Deployment, workers: &mut Workers) {
+        let (one, all) = (Scope::One.select(servers).await, Scope::All.select(servers).await);
+        let delay_for = async |delay, length| {
+            delay_replies(servers, &all, delay);
             sleep(length).await;
-            servers.delay_replies(&all, Duration::ZERO);
+            delay_replies(servers, &all, Duration::ZERO);
         };
         match self {
-            Self::Dead => servers.restart(one[0], SHORT).await,
-            Self::Silent => {
-                servers.pause(&one);
-                sleep(SHORT).await;
-                servers.resume(&one);
-            }
-            Self::Outage => delay_replies(LONG, LONG).await,
-            Self::Slow => delay_replies(LATE, LONG).await,
+            Self::Dead => restart(servers, one[0], SHORT).await,
+            Self::Silent => stall(servers, &one, SHORT).await,
+            Self::Outage => delay_for(LONG, LONG).await,
+            Self::Slow => delay_for(LATE, LONG).await,
             Self::Relapse => {
                 for _ in 0..2 {
-                    servers.pause(&all);
-                    sleep(STALL).await;
-                    servers.resume(&all);
+                    stall(servers, &all, STALL).await;
                     sleep(STALL).await;
                 }
-                servers.forget_connections();
+                servers.proxies().iter().for_each(Proxy::forget_connections);
                 sleep(STALL).await;
             }
             Self::Full => {
-                servers.set_full(true).await;
+                set_full(servers, true).await;
                 // A limit on connections matters only to a manager that has a reason to open another one.
-                delay_replies(LATE, SHORT).await;
+                delay_for(LATE, SHORT).await;
                 sleep(LONG.saturating_sub(SHORT)).await;
-                servers.set_full(false).await;
+                set_full(servers, false).await;
             }
             Self::Burst => workers.running.iter().for_each(|worker| worker.send(Signal::USR1)),
             Self::Deployment => {
@@ -197,10 +192,10 @@ impl Situation {
                 }
             }
             Self::Shutdown => {
-                servers.delay_replies(&all, LATE);
+                delay_replies(servers, &all, LATE);
                 sleep(SHORT).await;
                 workers.stop(WORKERS).await;
-                servers.delay_replies(&all, Duration::ZERO);
+                delay_replies(servers, &all, Duration::ZERO);
             }
         }
     }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use harness::{Cluster, Etcd, Server, ZooKeeper};
+use harness::{Deployment, Etcd, Layout, ZooKeeper};
 use redis::aio::MultiplexedConnection;
 use redis::{FromRedisValue, RedisResult};
 use tokio::task::JoinSet;
@@ -34,16 +34,13 @@ pub(super) struct Probe {
 
 /// One way to write to the store.
 #[derive(Debug, Clone)]
-pub(super) enum Target {
+enum Target {
     Redis {
         addr: SocketAddr,
         key: &'static str,
     },
-    /// The master that this sentinel names for the service.
-    Sentinel {
-        addr: SocketAddr,
-        service: &'static str,
-    },
+    /// The master that this sentinel names.
+    Sentinel(SocketAddr),
     Postgres {
         url: String,
     },
@@ -52,21 +49,30 @@ pub(super) enum Target {
 }
 
 impl Probe {
-    pub(super) fn new(quorum: usize, targets: impl IntoIterator<Item = Target>) -> Self {
-        Self { targets: targets.into_iter().collect(), quorum }
-    }
-
-    /// Returns the probe of independent Redis servers, of which a majority has to accept a write.
-    pub(super) fn of_majority(servers: &[Server]) -> Self {
-        let target = |server: &Server| Target::Redis { addr: server.addr(), key: "probe" };
-        Self::new(servers.len() / 2 + 1, servers.iter().map(target))
-    }
-
-    /// Returns the probe of a cluster, in which each master, or its replica after a failover, has to accept a write.
-    pub(super) fn of_cluster(cluster: &Cluster) -> Self {
-        let nodes = cluster.nodes().iter().zip(CLUSTER_KEYS.into_iter().cycle());
-        let targets = nodes.map(|(node, key)| Target::Redis { addr: node.addr(), key });
-        Self::new(CLUSTER_KEYS.len(), targets)
+    pub(super) fn of(servers: &Deployment) -> Self {
+        let addresses = servers.all().map(|server| servers.addr(server));
+        let (quorum, targets) = match servers.layout() {
+            Layout::Redis | Layout::Redlock => {
+                let targets = addresses.map(|addr| Target::Redis { addr, key: "probe" });
+                (servers.all().len() / 2 + 1, targets.collect())
+            }
+            // The first sentinel gets the command for a failover, so it is the first to know the new master.
+            Layout::Sentinel => {
+                (1, vec![Target::Sentinel(servers.sentinel_group().sentinels()[0].addr())])
+            }
+            // Each master, or its replica after a failover, has to accept a write.
+            Layout::Cluster => {
+                let nodes = addresses.zip(CLUSTER_KEYS.into_iter().cycle());
+                (CLUSTER_KEYS.len(), nodes.map(|(addr, key)| Target::Redis { addr, key }).collect())
+            }
+            Layout::Postgres | Layout::PgBouncer => (
+                1,
+                addresses.map(|addr| Target::Postgres { url: servers.url_at([addr]) }).collect(),
+            ),
+            Layout::Etcd => (1, addresses.map(Target::Etcd).collect()),
+            Layout::ZooKeeper => (1, addresses.map(Target::ZooKeeper).collect()),
+        };
+        Self { targets, quorum }
     }
 
     /// Writes until the returned tasks are dropped.
@@ -109,8 +115,8 @@ impl Connections {
     async fn write(&mut self, target: &Target) -> Option<()> {
         match *target {
             Target::Redis { addr, key } => self.redis(addr, &["INCR", key]).await,
-            Target::Sentinel { addr, service } => {
-                let master = self.master(addr, service).await?;
+            Target::Sentinel(addr) => {
+                let master = self.master(addr, Deployment::SERVICE).await?;
                 self.redis(master, &["INCR", "probe"]).await
             }
             Target::Postgres { ref url } => {

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use harness::Deployment;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -27,19 +28,12 @@ const MEASURING: Duration = Duration::from_secs(8);
 /// How long the clients may take to get going.
 const MAX_WARM_UP: Duration = Duration::from_secs(60);
 
-/// What is known about a drill before its servers run.
-#[derive(Debug)]
-pub(super) struct Plan {
-    /// The folder of the history.
-    pub(super) dir: PathBuf,
-    pub(super) topology: Topology,
-    pub(super) seed: u64,
-}
-
 /// The running clients and the probe.
 #[derive(Debug)]
 pub(super) struct Service {
-    plan: Plan,
+    /// The folder of the history.
+    dir: PathBuf,
+    topology: Topology,
     clients: Vec<Process>,
     _probe: JoinSet<()>,
     log: Log,
@@ -49,19 +43,21 @@ pub(super) struct Service {
 
 impl Service {
     /// Starts the clients, and waits until the whole load is running.
-    pub(super) async fn start(plan: Plan, url: &str, probe: Probe) -> Self {
+    pub(super) async fn start(servers: &Deployment, dir: PathBuf, seed: u64) -> Self {
+        let topology = servers.layout().into();
         let start = |client| {
-            let (url, dir, topology) = (url.to_owned(), plan.dir.clone(), plan.topology);
-            let seed = plan.seed.wrapping_add(client as u64);
+            let (url, dir) = (servers.url(), dir.clone());
+            let seed = seed.wrapping_add(client as u64);
             Process::start(Options { url, topology, dir, client, restarts: 0, seed, drill: true })
         };
         let mut service = Self {
             clients: (0..CLIENTS).map(start).collect(),
-            _probe: probe.spawn(Log::create(&plan.dir, "probe")),
-            log: Log::create(&plan.dir, "steps"),
+            _probe: Probe::of(servers).spawn(Log::create(&dir, "probe")),
+            log: Log::create(&dir, "steps"),
             steps: 0,
             last_step_ended: Instant::now(),
-            plan,
+            dir,
+            topology,
         };
         // If the limit passes, the drill goes on, and the checker names the kinds of call that were not served.
         let began = Instant::now();
@@ -74,13 +70,13 @@ impl Service {
 
     /// Whether each kind of call has been served, and each long-held lock has a holder.
     fn is_warm(&self) -> bool {
-        let history = history::read(&self.plan.dir);
+        let history = history::read(&self.dir);
         let held = history.iter().filter_map(|entry| match entry.event {
             Event::Granted { key, .. } if LONG_HELD.contains(&key) => Some(key),
             _ => None,
         });
         held.collect::<BTreeSet<_>>().len() == LONG_HELD.len()
-            && served(&history).len() == load::calls(self.plan.topology).len()
+            && served(&history).len() == load::calls(self.topology).len()
     }
 
     /// Takes one step of a procedure, and records when it began and ended.
@@ -127,7 +123,7 @@ impl Service {
     pub(super) async fn stop(self) {
         sleep(TTL).await;
         self.log.record(Event::Stopped);
-        fs::write(self.plan.dir.join(STOP), []).expect("failed to write the stop file");
+        fs::write(self.dir.join(STOP), []).expect("failed to write the stop file");
         for client in &self.clients {
             client.join().await;
         }

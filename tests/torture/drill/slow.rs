@@ -14,12 +14,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use harness::Deployment;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::sleep;
 
-use super::servers::{Scope, Servers, Store};
+use super::servers::{Counters, Scope, Store, delay_flushes, delay_replies};
 use crate::checker::slow::{MARGIN, MEASURING, RECOVERY};
 use crate::history::{Event, Log};
+use crate::inject::stall;
 use crate::millis;
 use Scope::{All, One};
 use Slowness::{Flushes, Replies, Stalls};
@@ -85,19 +87,19 @@ pub(super) async fn run(store: Store, options: Options, dir: PathBuf) {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         .expect("a limit can be raised to its maximum");
     let log = Arc::new(Log::create(&dir, "drill"));
-    let servers = Servers::start(store).await;
-    let mut service = Service::start(&servers.url, store.topology(), &log).await;
+    let servers = store.start().await;
+    let mut service = Service::start(&servers.url(), store.topology(), &log).await;
     for (number, step) in (1..).zip(STEPS) {
         let is_selected = options.steps.is_empty() || options.steps.contains(&number);
-        if !is_selected || (step.scope == One && !servers.are_several()) {
+        if !is_selected || (step.scope == One && servers.all().len() == 1) {
             continue;
         }
         eprintln!("step {number}: {step}");
         let length = Duration::from_secs(step.seconds);
         service.grow_to(step.managers).await;
-        let slow = servers.select(step.scope).await;
+        let slow = step.scope.select(&servers).await;
         service.queue_waiters(length / 3).await;
-        let before = servers.counters().await;
+        let before = Counters::read(&servers).await;
 
         log.record(Event::Faulty { fault: number, what: step.to_string(), of_server: true });
         service.connect_once();
@@ -110,7 +112,7 @@ pub(super) async fn run(store: Store, options: Options, dir: PathBuf) {
 
         // With the margin, the last call that is timed does not meet the next step.
         sleep(RECOVERY + MEASURING + MARGIN).await;
-        let (connections, logins) = servers.opened_since(&before).await;
+        let (connections, logins) = Counters::read(&servers).await.since(&before);
         log.record(Event::Counted { managers: service.managers(), connections, logins });
     }
     service.stop().await;
@@ -118,24 +120,22 @@ pub(super) async fn run(store: Store, options: Options, dir: PathBuf) {
 
 impl Slowness {
     /// Makes the servers with the numbers `slow` slow, and returns when they are quick again.
-    async fn apply(self, servers: &Servers, slow: &[usize], length: Duration) {
+    async fn apply(self, servers: &Deployment, slow: &[usize], length: Duration) {
         match self {
             Replies(delay) => {
-                servers.delay_replies(slow, delay);
+                delay_replies(servers, slow, delay);
                 sleep(length).await;
-                servers.delay_replies(slow, Duration::ZERO);
+                delay_replies(servers, slow, Duration::ZERO);
             }
             Flushes(delay) => {
-                servers.delay_flushes(slow, delay);
+                delay_flushes(servers, slow, delay);
                 sleep(length).await;
-                servers.delay_flushes(slow, Duration::ZERO);
+                delay_flushes(servers, slow, Duration::ZERO);
             }
             Stalls => {
                 for _ in 0..length.as_millis() / (STALL * 2).as_millis() {
                     sleep(STALL).await;
-                    servers.pause(slow);
-                    sleep(STALL).await;
-                    servers.resume(slow);
+                    stall(servers, slow, STALL).await;
                 }
             }
         }
