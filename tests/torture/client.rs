@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 use crate::history::{Attempt, Event, Log};
 use crate::operation::{Operation, PlannedPanic, Usage};
 use crate::topology::Topology;
-use crate::{burst, deliveries, load, millis};
+use crate::workload::Workload;
+use crate::{burst, deliveries, millis, plans};
 
 /// The file whose presence in the folder stops the clients.
 pub(crate) const STOP: &str = "stop";
@@ -91,12 +92,22 @@ pub(crate) async fn run(options: Options) {
     let log = Log::create(&options.dir, &format!("client-{}-{}", options.client, options.restarts));
     let locks = connect(&options).await;
     let random = Rng::with_seed(options.seed);
-    let (burst_gate, operations) = (RwLock::new(()), AtomicU32::new(0));
-    let client = Arc::new(Client { locks, log, options, burst_gate, operations });
-    let tasks =
-        if client.options.drill { load::spawn(&client, random) } else { spawn(&client, random) };
-    tasks.join_all().await;
-    client.locks.shutdown_within(Duration::from_secs(20)).await;
+    if options.drill {
+        let plan = plans::outage(options.topology, options.client);
+        let workload = Workload::new(locks.clone(), plan, Arc::new(log));
+        let stop = async {
+            while !options.dir.join(STOP).exists() {
+                sleep(millis(50)).await;
+            }
+            workload.stop();
+        };
+        tokio::join!(Arc::clone(&workload).run(random), stop);
+    } else {
+        let (burst_gate, operations) = (RwLock::new(()), AtomicU32::new(0));
+        let client = Client { locks: locks.clone(), log, options, burst_gate, operations };
+        spawn(&Arc::new(client), random).join_all().await;
+    }
+    locks.shutdown_within(Duration::from_secs(20)).await;
 }
 
 /// Starts the tasks of a client that random faults will hit.

@@ -4,7 +4,8 @@
 //! - `drill/silence.rs` has the drills in which a server is first dead, and then silent.
 //! - `drill/slow.rs` has the drills in which servers are slow, with a service and rules of their own.
 //! - `drill/compare.rs` compares two versions. It shares `drill/servers.rs` with the slow drills.
-//! - `drill/service.rs` runs the client processes, whose calls are in `load.rs`.
+//! - `drill/service.rs` runs the client processes.
+//! - `workload.rs` makes the calls of every drill, and `plans.rs` says which calls each drill has.
 //! - `drill/probe.rs` writes to the store without a manager, which shows how long each pause really was.
 //! - `checker/drill.rs` has the rules.
 //!
@@ -28,7 +29,7 @@ use tokio::task::spawn_local;
 use crate::checker::drill::{Figures, check};
 use crate::checker::slow::StepFigures;
 use crate::checker::{self, Kind, Violation};
-use crate::{history, load};
+use crate::{history, plans};
 use procedures::Procedure;
 use servers::Store;
 
@@ -105,7 +106,7 @@ async fn run(procedure: Procedure, seed: u64) -> Option<Figures> {
         eprintln!("the drill did not finish; the history is in {}", dir.keep().display());
         return None;
     }
-    let figures = check(&history::read(dir.path()), &load::calls(topology));
+    let figures = check(&history::read(dir.path()), &plans::outage(topology, 0).calls());
     if figures.was_overloaded {
         eprintln!(
             "the store was slow for most of the time, which excuses delays; is the machine busy?"
@@ -125,7 +126,8 @@ async fn run_slow(store: Store, options: &slow::Options) -> Option<Vec<StepFigur
         eprintln!("the drill did not finish; the history is in {}", dir.keep().display());
         return None;
     }
-    let steps = checker::slow::check(&history::read(dir.path()), &slow::calls(store.topology()));
+    let calls = plans::slow(store.topology(), 0).calls();
+    let steps = checker::slow::check(&history::read(dir.path()), &calls);
     let failed: Vec<_> = steps.iter().filter(|step| !step.violations.is_empty()).collect();
     for step in &failed {
         eprintln!("\n{store} has failed in step {}", step.name);

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -19,6 +19,14 @@ pub(crate) struct Entry {
 
 /// The number of a lock and of the counter that it protects.
 pub(crate) type Key = usize;
+
+/// What the name of each lock begins with. Its number follows.
+pub(crate) const PREFIX: &str = "torture:";
+
+/// Returns the name of a lock.
+pub(crate) fn name(key: Key) -> String {
+    format!("{PREFIX}{key}")
+}
 
 /// One acquire: the client, its number of restarts, and the number of the operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -53,8 +61,10 @@ pub(crate) enum Event {
     /// reply to a request sent at `sent`.
     Seen { sent: Duration, key: Key, holder: Option<Holder> },
     /// In a drill, a call of this client has got its lock or its reply.
-    Served { client: usize, call: Call },
-    /// In a drill, a call has got neither. A busy lock counts only for a call that waits.
+    Served { client: usize, call: Call, began: Duration },
+    /// In a drill, a call without a `wait` has returned `Unavailable`.
+    GaveUp { began: Duration, error: String },
+    /// In a drill, a call has failed in another way. `Busy` is no failure if a contended call has no `wait`.
     Failed { call: Call, began: Duration, error: String },
     /// In a drill, a holder has learned that its lock is lost.
     Lost { error: String },
@@ -64,15 +74,11 @@ pub(crate) enum Event {
     Removed { absence: Absence, fails_over: bool },
     /// In a drill, the calls that were served since `began` show the rate while that server is away.
     Measured { began: Duration, absence: Absence },
-    /// In a slow drill, a call of this manager has got its lock.
-    Timed { client: usize, call: Call, began: Duration },
-    /// In a slow drill, a call without a `wait` has returned `Unavailable`.
-    GaveUp { began: Duration, error: String },
     /// In a slow drill, the waiter that joined a queue at this position has got the lock.
     Dequeued { key: Key, position: usize },
     /// In a slow drill, a step has cost this many connections to one server, and in etcd this many logins.
     Counted { managers: usize, connections: u64, logins: Option<u64> },
-    /// In a comparison, the only call that may use this key has ended.
+    /// In a drill, the only call that may use this key has ended.
     Unused { key: Key },
     /// In a comparison, the store has these locks.
     Listed { keys: Vec<Key> },
@@ -84,6 +90,17 @@ pub(crate) enum Event {
     Stopped,
     /// The clients have stopped, and any lease that they held has expired.
     Over,
+}
+
+impl Event {
+    /// Whether a call without a `wait` has failed, in any way.
+    pub(crate) fn is_failure_without_wait(&self) -> bool {
+        match self {
+            Self::GaveUp { .. } => true,
+            Self::Failed { call, .. } => !call.waits(),
+            _ => false,
+        }
+    }
 }
 
 /// How a server is away in a drill.
@@ -103,7 +120,7 @@ pub(crate) const SHARED: u32 = u32::MAX;
 pub(crate) enum Call {
     /// A lock that no other call wants. These calls show when a manager serves again.
     Free,
-    /// A contended lock, without a `wait`.
+    /// A lock without a `wait`.
     NoWait,
     /// A contended lock, with a `wait`.
     Wait,
@@ -116,14 +133,16 @@ pub(crate) enum Call {
     Once,
     /// A call with `once` and `replay` that gets the result of an earlier one.
     Duplicate,
-    /// A lock that all clients request at the same instant, and that the winner keeps.
+    /// A lock that is kept to the end.
     LongHeld,
     Leader,
     Check,
     Holder,
-    /// A run of a job, in a slow drill.
+    /// A job that is due once.
     Job,
-    /// The `connect` of a new manager, in a slow drill.
+    /// A job that is due each second.
+    PeriodicJob,
+    /// The `connect` of a new manager.
     Connect,
 }
 
@@ -154,19 +173,6 @@ pub(crate) struct Holder {
     pub(crate) token: String,
     /// The remaining ttl of the key, or `None` without an expiry.
     pub(crate) left: Option<Duration>,
-}
-
-/// Which calls a worker of a comparison makes, and where it records them. The worker gets this as JSON.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct WorkerPlan {
-    pub(crate) url: String,
-    pub(crate) dir: PathBuf,
-    /// Unique among the workers of both versions.
-    pub(crate) number: usize,
-    /// 0 for the old version, and 1 for the new one.
-    pub(crate) version: usize,
-    /// At most ten kinds, because each gets a tenth of a second.
-    pub(crate) calls: Vec<Call>,
 }
 
 /// Returns the time since the host was started.

@@ -2,8 +2,7 @@
 
 use lock_runtime::{Fence, Lease};
 
-use crate::history::{Attempt, Event, Key, Log, now};
-use crate::name;
+use crate::history::{Attempt, Event, Key, Log, name, now};
 
 /// A recorded hold. Dropping it records the end, so that a panic and a cancellation are covered.
 pub(crate) struct Hold<'a> {

@@ -19,13 +19,15 @@ mod faults;
 mod history;
 mod hold;
 mod inject;
-mod load;
 mod observer;
 mod operation;
+mod plan;
+mod plans;
 mod replica;
 mod resource;
 mod testbed;
 mod topology;
+mod workload;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -39,6 +41,7 @@ use tokio::time::sleep;
 
 use checker::Rules;
 use faults::Schedule;
+use history::name;
 use testbed::Testbed;
 use topology::Topology;
 
@@ -168,11 +171,6 @@ async fn wait_until_healed(faults: &mut JoinSet<()>) {
     while let Some(healed) = faults.join_next().await {
         healed.expect("the task of a fault panicked");
     }
-}
-
-/// The name of a lock.
-fn name(key: history::Key) -> String {
-    format!("torture:{key}")
 }
 
 const fn millis(millis: u64) -> Duration {

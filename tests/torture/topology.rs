@@ -8,6 +8,7 @@ use harness::{Deployment, Layout, run_on_all};
 
 use crate::TTL;
 use crate::faults::{Fault, GroupFault};
+use crate::history::PREFIX;
 
 /// Makes sentinels demote a returning master sooner; by default, they wait for ten seconds.
 const FAST_SENTINELS: &str = "SENTINEL DEBUG INFO-PERIOD 1000 PUBLISH-PERIOD 500";
@@ -108,7 +109,7 @@ impl Topology {
 
     /// Returns a text in each request for a lock.
     pub(crate) fn request(self) -> &'static str {
-        if self.is_postgres() { "torture:" } else { "EVAL" }
+        if self.is_postgres() { PREFIX } else { "EVAL" }
     }
 
     /// Returns the number of replicas that have to acknowledge each grant.

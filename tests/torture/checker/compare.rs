@@ -80,10 +80,12 @@ pub(crate) fn check(old: &[Entry], new: &[Entry], drill: &[Entry]) -> Comparison
     };
     let figures = vec![
         count(Better::More, &|it| matches!(it.event, Event::Granted { .. })),
-        count(Better::More, &|it| matches!(it.event, Event::Served { call: Call::Job, .. })),
+        count(Better::More, &|it| {
+            matches!(it.event, Event::Served { call: Call::PeriodicJob, .. })
+        }),
         count(Better::Zero, &|it| begun_message(it).is_some_and(|id| first_runs[&id] < it.at)),
         count(Better::Fewer, &|it| matches!(it.event, Event::Failed { call, .. } if call.waits())),
-        count(Better::Fewer, &|it| matches!(it.event, Event::Failed { call, .. } if !call.waits())),
+        count(Better::Fewer, &|it| it.event.is_failure_without_wait()),
         count(Better::Fewer, &|it| matches!(it.event, Event::Lost { .. })),
         count(Better::Zero, &|it| leaves_a_key(it, drill)),
         count(Better::Fewer, &|it| matches!(it.event, Event::Connected)),

@@ -18,7 +18,7 @@ use super::pauses::{Pauses, length};
 use super::silence::{self, Comparison};
 use super::{Hold, Kind, Rules, Violation, deliveries, fences, holds};
 use crate::history::{Absence, Call, Entry, Event, Key};
-use crate::load::{CLIENTS, TTL};
+use crate::plans::{CLIENTS, OUTAGE_TTL};
 
 /// How much longer than before the procedure a manager may serve no call while the store is healthy.
 const MAX_DELAY: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ pub(crate) struct Figures {
 pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Figures {
     let failovers = failovers(history);
     let fails_over = !failovers.is_empty();
-    let rules = Rules { ttl: TTL, loses_locks: fails_over, failovers: fails_over };
+    let rules = Rules { ttl: OUTAGE_TTL, loses_locks: fails_over, failovers: fails_over };
     let comparisons = silence::compare(history);
     let (holds, pauses) = (holds::all(history), Pauses::of(history));
     let (longest_delay, mut violations) = delays(history, &pauses);
@@ -82,7 +82,7 @@ pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Figures {
         served: count(|event| matches!(event, Event::Served { .. })),
         longest_pause: pauses.longest_around(&(began..ended)),
         longest_delay,
-        failed_without_wait: count(|it| matches!(it, Event::Failed { call, .. } if !call.waits())),
+        failed_without_wait: count(Event::is_failure_without_wait),
         failed_with_wait: count(|it| matches!(it, Event::Failed { call, .. } if call.waits())),
         lost: count(|event| matches!(event, Event::Lost { .. })),
         comparisons,
@@ -94,7 +94,11 @@ pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Figures {
 fn failovers(history: &[Entry]) -> Vec<Range<Duration>> {
     let fails_over =
         |entry: &&Entry| matches!(entry.event, Event::Removed { fails_over: true, .. });
-    history.iter().filter(fails_over).map(|entry| entry.at..entry.at + TTL + MAX_BLOCKED).collect()
+    history
+        .iter()
+        .filter(fails_over)
+        .map(|entry| entry.at..entry.at + OUTAGE_TTL + MAX_BLOCKED)
+        .collect()
 }
 
 /// Returns the longest time for which a client got no free lock from a healthy store, and the times that are too long.
@@ -119,7 +123,7 @@ fn delays(history: &[Entry], pauses: &Pauses) -> (Duration, Vec<Violation>) {
         if delay <= usual + MAX_DELAY {
             return;
         }
-        let silence = silences.iter().rfind(|since| (**since..**since + TTL).contains(&at));
+        let silence = silences.iter().rfind(|since| (**since..**since + OUTAGE_TTL).contains(&at));
         let is_detection = delay <= usual + MAX_DELAY + DETECTION
             && silence.is_some_and(|since| detected.insert((client, *since)));
         if !is_detection {
@@ -130,7 +134,7 @@ fn delays(history: &[Entry], pauses: &Pauses) -> (Duration, Vec<Violation>) {
     };
     for &Entry { at, ref event } in history {
         match *event {
-            Event::Served { client, call: Call::Free } => {
+            Event::Served { client, call: Call::Free, .. } => {
                 let last = last_served[client].replace(at);
                 measure(client, last.unwrap_or(at)..at);
             }
@@ -206,10 +210,14 @@ fn failed_call(&Entry { at, ref event }: &Entry, pauses: &Pauses) -> Option<Viol
 /// Reports a lock that was lost although no pause in its last lease reached a fifth of the ttl.
 fn lost_lock(&Entry { at, ref event }: &Entry, pauses: &Pauses) -> Option<Violation> {
     let Event::Lost { error } = event else { return None };
-    let lease = at.saturating_sub(TTL)..at;
+    let lease = at.saturating_sub(OUTAGE_TTL)..at;
     let longest = pauses.longest_around(&lease);
     // Reconnecting takes several round trips. If the store was slow for most of the lease, they add much to a pause.
-    let limit = if pauses.healthy_in(&lease) < length(&lease) / 2 { TTL / 10 } else { TTL / 5 };
+    let limit = if pauses.healthy_in(&lease) < length(&lease) / 2 {
+        OUTAGE_TTL / 10
+    } else {
+        OUTAGE_TTL / 5
+    };
     (longest < limit).then(|| {
         let text = format!("after a pause of {longest:.1?}: {error}");
         Violation { at, kind: Kind::Lost, text }

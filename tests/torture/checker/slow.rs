@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Kind, Rules, Violation, fences, holds};
+use super::{Kind, Rules, Violation, deliveries, fences, holds};
 use crate::history::{Call, Entry, Event};
 use crate::millis;
 
@@ -36,7 +36,7 @@ pub(crate) struct StepFigures {
     pub(crate) violations: Vec<Violation>,
 }
 
-/// Checks the history of a drill, which is sorted by time. `calls` are the kinds of call that were made all the time.
+/// Checks the history of a drill, which is sorted by time. `calls` are the kinds of call in its plan.
 ///
 /// Returns the figures of each step. The time before the first one is included only if it has a violation.
 pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Vec<StepFigures> {
@@ -44,6 +44,7 @@ pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Vec<StepFigures> {
     let rules = Rules { ttl: Duration::ZERO, loses_locks: false, failovers: false };
     let mut violations = holds::count(&holds::all(history), &rules).violations;
     violations.extend(fences::check(history, &rules));
+    violations.extend(deliveries::check(history, rules.loses_locks).1);
     violations.extend(failures(history));
 
     let mut parts = history.chunk_by(|_, next| !matches!(next.event, Event::Faulty { .. }));
@@ -59,7 +60,7 @@ pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Vec<StepFigures> {
         steps.push(step);
     }
     let everything = Duration::ZERO..Duration::MAX;
-    violations.extend(unserved(before, &[calls, &[Call::Leader]].concat(), &everything));
+    violations.extend(unserved(before, calls, &everything));
     if steps.is_empty() {
         let text = "no step was taken".to_owned();
         violations.push(Violation { at: Duration::ZERO, kind: Kind::Unserved, text });
@@ -78,7 +79,7 @@ fn failures(history: &[Entry]) -> impl Iterator<Item = Violation> {
     history.iter().filter_map(move |&Entry { at, ref event }| {
         let (kind, text) = match *event {
             Event::Lost { ref error } => (Kind::Lost, error.clone()),
-            Event::Timed { call: Call::Leader, .. } => {
+            Event::Served { call: Call::Leader, .. } => {
                 terms += 1;
                 (terms > 1).then(|| (Kind::Lost, "the leader has lost its lock".to_owned()))?
             }
@@ -104,7 +105,7 @@ fn check_step(part: &[Entry], history: &[Entry], calls: &[Call], usual: Duration
         match *event {
             Event::Faulty { fault, ref what, .. } => step.name = format!("{fault}: {what}"),
             Event::Healed { .. } => healed = at,
-            Event::Timed { .. } => step.served += 1,
+            Event::Served { .. } => step.served += 1,
             Event::Counted { managers, connections, logins } => {
                 (step.connections, step.logins) = (connections, logins);
                 // One more manager connects during the step.
@@ -128,6 +129,8 @@ fn check_step(part: &[Entry], history: &[Entry], calls: &[Call], usual: Duration
     let length = healed.saturating_sub(began);
     let has_time = step.median.is_none_or(|median| median * 6 <= length);
     let mut calls = calls.to_vec();
+    // These two are served once, and then last.
+    calls.retain(|call| !matches!(call, Call::LongHeld | Call::Leader));
     calls.retain(|call| *call == Call::Free || (has_time && call.waits() && *call != Call::Job));
     let later = began + length / 3..healed;
     step.violations.extend(unserved(part, &calls, &later));
@@ -182,7 +185,7 @@ fn late_calls(
 /// Returns the manager of each served call of one kind, and the time in which the call waited.
 fn served(part: &[Entry], kind: Call) -> impl Iterator<Item = (usize, Range<Duration>)> {
     part.iter().filter_map(move |entry| match entry.event {
-        Event::Timed { client, call, began } if call == kind => Some((client, began..entry.at)),
+        Event::Served { client, call, began } if call == kind => Some((client, began..entry.at)),
         _ => None,
     })
 }

@@ -21,12 +21,13 @@ use tempfile::TempDir;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::print;
 use super::servers::{Scope, Store, delay_replies, restart, set_full};
-use super::{print, slow};
 use crate::checker::compare::{Comparison, RELEASING, check};
-use crate::history::{self, Call, Event, Log, WorkerPlan, now};
+use crate::history::{self, Event, Log, PREFIX, now};
 use crate::inject::stall;
-use crate::millis;
+use crate::plan::WorkerOptions;
+use crate::{millis, plans};
 
 /// The folders for the histories of the two versions.
 const VERSIONS: [&str; 2] = ["old", "new"];
@@ -216,11 +217,10 @@ impl Workers {
         for version in [0, 1].repeat(pairs) {
             let dir = self.dir.join(VERSIONS[version]);
             fs::create_dir_all(&dir).expect("failed to create a folder");
-            let calls = [vec![Call::Wait], slow::calls(self.store.topology())].concat();
-            let plan =
-                WorkerPlan { url: self.url.clone(), dir, number: self.started, version, calls };
-            let plan = serde_json::to_string(&plan).expect("a plan is valid JSON");
-            self.running.push(Child::spawn(Command::new(&self.programs[version]).arg(plan)));
+            let plan = plans::comparison(self.store.topology(), self.started, version);
+            let options = WorkerOptions { url: self.url.clone(), dir, plan };
+            let options = serde_json::to_string(&options).expect("the options are valid JSON");
+            self.running.push(Child::spawn(Command::new(&self.programs[version]).arg(options)));
             self.started += 1;
         }
         for worker in &self.running {
@@ -248,12 +248,16 @@ async fn list_locks(url: &str, log: &Log) {
         let locks = LockManager::connect(url).await?;
         let sent = now();
         locks.list("").await.map(|held| {
-            let keys = held.iter().filter_map(|(key, _)| key.as_str().parse().ok()).collect();
+            let numbers = held.iter().filter_map(|(key, _)| key.as_str().strip_prefix(PREFIX));
+            let keys = numbers.filter_map(|number| number.parse().ok()).collect();
             log.record_at(sent, Event::Listed { keys });
         })
     };
     eventually("the store lists its locks", LIMIT, async || {
-        list().await.inspect_err(|error| eprintln!("cannot list the locks yet: {error}")).is_ok()
+        let Err(error) = list().await else { return true };
+        eprintln!("cannot list the locks yet: {error}");
+        sleep(millis(500)).await; // or that line would fill the screen
+        false
     })
     .await;
 }

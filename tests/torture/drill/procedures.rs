@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::service::Service;
 use super::silence;
 use crate::database::{connect, execute};
-use crate::load::TTL;
+use crate::plans::OUTAGE_TTL;
 
 /// How long a server stays down in a restart. Real servers have more data to load than these, which would be back
 /// before most calls had noticed.
@@ -19,7 +19,7 @@ const DOWNTIME: Duration = Duration::from_secs(1);
 /// How often a single server is restarted. Each restart catches other requests in flight.
 const RESTARTS: usize = 3;
 /// How long a new Redlock server takes no part: the ttl and a second, and another because Redis rounds its uptime.
-const QUARANTINE: Duration = TTL.saturating_add(Duration::from_secs(2));
+const QUARANTINE: Duration = OUTAGE_TTL.saturating_add(Duration::from_secs(2));
 
 /// What an operator does to the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -14,7 +14,7 @@ use super::probe::Probe;
 use crate::checker::drill::served;
 use crate::client::{Options, STOP};
 use crate::history::{self, Absence, Event, Log};
-use crate::load::{self, CLIENTS, LONG_HELD, TTL};
+use crate::plans::{self, CLIENTS, LONG_HELD, OUTAGE_TTL};
 use crate::testbed::Process;
 use crate::topology::Topology;
 
@@ -76,7 +76,7 @@ impl Service {
             _ => None,
         });
         held.collect::<BTreeSet<_>>().len() == LONG_HELD.len()
-            && served(&history).len() == load::calls(self.topology).len()
+            && served(&history).len() == plans::outage(self.topology, 0).calls().len()
     }
 
     /// Takes one step of a procedure, and records when it began and ended.
@@ -99,7 +99,7 @@ impl Service {
         self.log.record(Event::Removed { absence, fails_over });
         remove.await;
         // A failover may lose a release, and the calls for that key then wait until it has expired.
-        sleep(if fails_over { TTL } else { SETTLING }).await;
+        sleep(if fails_over { OUTAGE_TTL } else { SETTLING }).await;
         let began = history::now();
         sleep(MEASURING).await;
         self.log.record(Event::Measured { began, absence });
@@ -121,7 +121,7 @@ impl Service {
     /// Lets the load run for another ttl, and stops the clients. A holder may learn only that late of a lock that the
     /// last step has cost it.
     pub(super) async fn stop(self) {
-        sleep(TTL).await;
+        sleep(OUTAGE_TTL).await;
         self.log.record(Event::Stopped);
         fs::write(self.dir.join(STOP), []).expect("failed to write the stop file");
         for client in &self.clients {

@@ -2,7 +2,7 @@
 //!
 //! - This file has the steps, which are the same for each store.
 //! - `servers.rs` starts the servers, each behind a proxy and on a disk that can be slowed down.
-//! - `slow/service.rs` has the managers and their calls.
+//! - `slow/service.rs` has the managers.
 //! - `checker/slow.rs` has the rules.
 //!
 //! The other drills excuse whatever happens while their probe finds the store slow. These have no probe, and no excuse.
@@ -22,14 +22,13 @@ use super::servers::{Counters, Scope, Store, delay_flushes, delay_replies};
 use crate::checker::slow::{MARGIN, MEASURING, RECOVERY};
 use crate::history::{Event, Log};
 use crate::inject::stall;
-use crate::millis;
+use crate::{millis, plans};
 use Scope::{All, One};
 use Slowness::{Flushes, Replies, Stalls};
 use service::Service;
-pub(super) use service::calls;
 
 /// The number of managers that make every kind of call.
-const FEW: usize = 3;
+const FEW: usize = plans::CLIENTS;
 /// The number of managers in the last steps, whose logins alone can overload a server.
 const MANY: usize = 50;
 /// How long a stall lasts, and the time between two. It is longer than the default timeout.
@@ -88,7 +87,7 @@ pub(super) async fn run(store: Store, options: Options, dir: PathBuf) {
         .expect("a limit can be raised to its maximum");
     let log = Arc::new(Log::create(&dir, "drill"));
     let servers = store.start().await;
-    let mut service = Service::start(&servers.url(), store.topology(), &log).await;
+    let mut service = Service::start(servers.url(), store.topology(), Arc::clone(&log)).await;
     for (number, step) in (1..).zip(STEPS) {
         let is_selected = options.steps.is_empty() || options.steps.contains(&number);
         if !is_selected || (step.scope == One && servers.all().len() == 1) {

@@ -4,7 +4,7 @@ use crate::millis;
 
 /// Returns the history of a version that was served once, followed by these events at their milliseconds.
 fn served(events: impl IntoIterator<Item = (u64, Event)>) -> Vec<Entry> {
-    let first = (0, Event::Served { client: 0, call: Call::Wait });
+    let first = (0, Event::Served { client: 0, call: Call::Wait, began: millis(0) });
     [first].into_iter().chain(events).map(|(at, event)| Entry { at: millis(at), event }).collect()
 }
 
@@ -29,6 +29,7 @@ fn fails_for_harm_only_in_the_new_version() {
     for (heading, event) in [
         ("failed with `wait`", failed(Call::Free)),
         ("failed without `wait`", failed(Call::NoWait)),
+        ("failed without `wait`", Event::GaveUp { began: millis(0), error: String::new() }),
         ("locks lost", Event::Lost { error: String::new() }),
         ("connections", Event::Connected),
         ("warnings", Event::Warned { text: String::new() }),
@@ -43,7 +44,11 @@ fn fails_for_harm_only_in_the_new_version() {
 
 #[test]
 fn marks_a_job_that_no_longer_runs() {
-    let old = served(vec![(1, Event::Served { client: 0, call: Call::Job }); 6]);
+    let old =
+        served(vec![
+            (1, Event::Served { client: 0, call: Call::PeriodicJob, began: millis(0) });
+            6
+        ]);
     assert_eq!(cell(&check(&old, &served([]), &[]), "runs of a job"), "6 → 0 **worse**");
 }
 

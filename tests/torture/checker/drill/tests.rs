@@ -23,7 +23,7 @@ impl Drill {
             drill = drill.with(at, Event::Probed { sent: millis(at) });
             for client in 0..CLIENTS {
                 for call in CALLS {
-                    drill = drill.with(at, Event::Served { client, call });
+                    drill = drill.with(at, Event::Served { client, call, began: millis(0) });
                 }
             }
         }
@@ -139,7 +139,7 @@ fn reports_a_lock_lost_in_a_fifth_of_its_ttl() {
 
 #[test]
 fn reports_a_manager_that_resumes_late() {
-    let free = Event::Served { client: 1, call: Call::Free };
+    let free = Event::Served { client: 1, call: Call::Free, began: millis(0) };
     let resumes_at = |at| Drill::with_pause(2_000).without(12_000..at, &free);
     assert_eq!(resumes_at(13_100).violations(), []);
     assert_eq!(resumes_at(13_200).violations(), [Kind::Late]);
@@ -149,7 +149,7 @@ fn reports_a_manager_that_resumes_late() {
 
 #[test]
 fn allows_for_the_delays_before_the_procedure() {
-    let free = Event::Served { client: 1, call: Call::Free };
+    let free = Event::Served { client: 1, call: Call::Free, began: millis(0) };
     let slow = || Drill::with_pause(2_000).without(5_100..5_800, &free);
     assert_eq!(slow().without(12_000..13_700, &free).violations(), []);
     assert_eq!(slow().without(12_000..13_900, &free).violations(), [Kind::Late]);
@@ -161,7 +161,7 @@ fn excuses_only_delays_by_a_slow_store_without_a_pause() {
     for at in (STEP..END).step_by(100) {
         drill = drill.with(at, Event::Probed { sent: millis(at - 200) });
     }
-    let free = Event::Served { client: 1, call: Call::Free };
+    let free = Event::Served { client: 1, call: Call::Free, began: millis(0) };
     let figures = drill.without(12_000..14_000, &free).figures();
     assert!(figures.was_overloaded && !Drill::with_pause(2_000).figures().was_overloaded);
     assert!(matches!(figures.violations[..], [Violation { kind: Kind::Lost, .. }]), "{figures:?}");
@@ -180,7 +180,10 @@ fn excuses_a_loss_in_a_shorter_pause_of_a_slow_store() {
 fn reports_a_kind_of_call_that_is_not_served() {
     for time in [0..STEP + 1, STEP..END] {
         let drill = (0..CLIENTS).fold(Drill::with_pause(1_000), |drill, client| {
-            drill.without(time.clone(), &Event::Served { client, call: Call::Check })
+            drill.without(
+                time.clone(),
+                &Event::Served { client, call: Call::Check, began: millis(0) },
+            )
         });
         assert_eq!(drill.violations(), [Kind::Unserved]);
     }
@@ -217,7 +220,7 @@ fn with_silence() -> Drill {
 #[test]
 fn finds_one_kind_of_call_that_a_silent_server_slows() {
     let without_checks = |time: Range<u64>| {
-        let served = |client| Event::Served { client, call: Call::Check };
+        let served = |client| Event::Served { client, call: Call::Check, began: millis(0) };
         (0..CLIENTS).fold(with_silence(), |drill, it| drill.without(time.clone(), &served(it)))
     };
     assert_eq!(without_checks(21_000..22_200).violations(), []);
@@ -232,7 +235,7 @@ fn finds_a_silent_server_without_a_comparison() {
 
 #[test]
 fn allows_one_pause_for_a_silent_server() {
-    let free = &Event::Served { client: 0, call: Call::Free };
+    let free = &Event::Served { client: 0, call: Call::Free, began: millis(0) };
     let paused = || with_silence().without(15_000..16_500, free);
     assert_eq!(paused().violations(), []);
     assert_eq!(paused().without(18_000..19_500, free).violations(), [Kind::Late]);

@@ -1,6 +1,7 @@
 //! Made-up drills of one manager, whose servers are slow from second 10 to second 25.
 
 use super::*;
+use crate::history::Delivery;
 
 /// Returns the violations of a drill with these further events. A call begins each second, and `ends` says when it is
 /// served.
@@ -15,12 +16,13 @@ fn violations(ends: fn(u64) -> u64, more: &[(u64, Event)]) -> Vec<Kind> {
     events.extend_from_slice(more);
     events.sort_by_key(|(at, _)| *at);
     let entry = |(at, event)| Entry { at: Duration::from_secs(at), event };
-    let steps = check(&events.into_iter().map(entry).collect::<Vec<_>>(), &[Call::Free]);
+    let steps =
+        check(&events.into_iter().map(entry).collect::<Vec<_>>(), &[Call::Free, Call::Leader]);
     steps.iter().flat_map(|step| &step.violations).map(|violation| violation.kind).collect()
 }
 
 fn timed(call: Call, began: u64) -> Event {
-    Event::Timed { client: 0, call, began: Duration::from_secs(began) }
+    Event::Served { client: 0, call, began: Duration::from_secs(began) }
 }
 
 fn only_slow(began: u64) -> u64 {
@@ -45,6 +47,15 @@ fn reports_each_loss_and_failure() {
             assert_eq!(violations(only_slow, &[(at, event.clone())]), [kind]);
         }
     }
+}
+
+#[test]
+fn reports_a_message_that_is_handled_again() {
+    let step = |step| (20, Event::Delivered { message: 7, step });
+    assert_eq!(
+        violations(only_slow, &[Delivery::Recorded, Delivery::Began].map(step)),
+        [Kind::Once]
+    );
 }
 
 #[test]
