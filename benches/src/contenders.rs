@@ -158,8 +158,8 @@ impl Contender {
                 Some(("redlock", hosts)) => {
                     Arc::new(raw_redlock::RawRedlock::connect(hosts, settings).await?)
                 }
-                Some(("postgres", _)) => Arc::new(postgres::Raw::connect(url, settings).await?),
-                Some(("etcd", _)) => Arc::new(etcd::Raw::connect(url, settings).await?),
+                Some(("postgres", _)) => Arc::new(postgres::Raw::connect(url).await?),
+                Some(("etcd", _)) => Arc::new(etcd::Raw::connect(url).await?),
                 Some(("zookeeper", _)) => {
                     Arc::new(zookeeper::Raw(zookeeper::connect(url, settings).await?))
                 }

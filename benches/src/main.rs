@@ -66,8 +66,8 @@ struct Args {
 enum Command {
     /// Write docs/reference/performance.md and benches/results from saved results, without measuring
     Publish {
-        /// Folders of runs; the scenarios of a later one replace those of an earlier one [default: benches/results]
-        folders: Vec<PathBuf>,
+        /// Folder of a run [default: benches/results]
+        folder: Option<PathBuf>,
     },
     /// Take and release a free lock, for a run under callgrind
     Count {
@@ -93,7 +93,9 @@ fn main() -> Result<ExitCode> {
     let args = Args::parse();
     match &args.command {
         None => return measure(args.scenario, args.options),
-        Some(Command::Publish { folders }) => publish(folders)?,
+        Some(Command::Publish { folder }) => {
+            report::publish(&Results::load(folder.as_ref().unwrap_or(&report::published_dir()))?)?;
+        }
         Some(Command::Count { contender, pairs, tasks, url }) => {
             scenarios::count(*contender, *pairs, tasks.get(), url)?;
         }
@@ -127,12 +129,4 @@ fn measure(chosen: Vec<Scenario>, mut options: Options) -> Result<ExitCode> {
     let has_failed = results.parts.iter().any(|part| part.error.is_some());
     let has_overlaps = results.sections().any(|section| !section.overlaps.is_empty());
     Ok(ExitCode::from(u8::from(has_failed || has_overlaps)))
-}
-
-fn publish(folders: &[PathBuf]) -> Result<()> {
-    let mut results = Results::load(folders.first().unwrap_or(&report::published_dir()))?;
-    for folder in folders.iter().skip(1) {
-        results.amend(Results::load(folder)?)?;
-    }
-    report::publish(&results)
 }

@@ -99,7 +99,7 @@ fn write_conditions(text: &mut String, results: &Results) -> Result<()> {
             results.machine
         ),
     );
-    writeln!(text, "\n```sh\n{}\n```", results.commands.join("\n"))?;
+    writeln!(text, "\n```sh\n{}\n```", results.command)?;
     if results.is_quick {
         paragraph(text, "**This was a quick run: the numbers mean little.**");
     }

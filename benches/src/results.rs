@@ -21,8 +21,7 @@ const COMMAND: &str = "cargo run --release --manifest-path benches/Cargo.toml";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Results {
-    /// More than one if scenarios were measured again.
-    pub(crate) commands: Vec<String>,
+    pub(crate) command: String,
     pub(crate) machine: String,
     /// Names and versions.
     pub(crate) servers: BTreeSet<String>,
@@ -45,7 +44,7 @@ impl Results {
         let mut packages: Vec<_> = packages.map(versions::package).collect();
         packages.dedup();
         Self {
-            commands: vec![format!("{COMMAND} -- {arguments}").trim_end_matches(" -- ").to_owned()],
+            command: format!("{COMMAND} -- {arguments}").trim_end_matches(" -- ").to_owned(),
             machine: machine::description(),
             packages,
             is_quick,
@@ -55,22 +54,6 @@ impl Results {
 
     pub(crate) fn sections(&self) -> impl Iterator<Item = &Section> {
         self.parts.iter().flat_map(|part| &part.sections)
-    }
-
-    /// Takes over the parts of a later run, in place of those with the same scenario and setup.
-    pub(crate) fn amend(&mut self, later: Self) -> Result<()> {
-        ensure!(self.machine == later.machine, "the runs are from different machines");
-        self.commands.extend(later.commands);
-        self.servers.extend(later.servers);
-        self.is_quick |= later.is_quick;
-        for part in later.parts {
-            match self.parts.iter_mut().find(|old| old.arguments() == part.arguments()) {
-                Some(old) => *old = part,
-                None => self.parts.push(part),
-            }
-        }
-        self.parts.sort_by_key(|part| part.scenario as usize);
-        Ok(())
     }
 
     pub(crate) fn save(&self, dir: &Path) -> Result<()> {
@@ -149,17 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn loads_what_was_saved_and_a_later_run_replaces_it() {
+    fn loads_what_was_saved() {
         let values = |results: &Results| -> Vec<_> {
             let rows = results.sections().flat_map(|section| &section.rows);
             rows.map(|row| format!("{}: {:?}", row.name, row.samples)).collect()
         };
         let dir = tempfile::tempdir().unwrap();
         results([0.25, f64::NAN]).save(dir.path()).unwrap();
-        let mut loaded = Results::load(dir.path()).unwrap();
+        let loaded = Results::load(dir.path()).unwrap();
         assert_eq!(values(&loaded), ["by hand, retry 1 ms: {3: [0.25, NaN]}"]);
-
-        loaded.amend(results([1.0, 2.0])).unwrap();
-        assert_eq!(values(&loaded), ["by hand, retry 1 ms: {3: [1.0, 2.0]}"]);
     }
 }

@@ -173,13 +173,6 @@ impl Metric {
         metric
     }
 
-    /// A percentage of successes. It is the mean of the rounds, because a median would hide a round with failures.
-    pub(crate) const fn share(name: &'static str) -> Self {
-        let mut metric = Self::plain(name, "%").with(Statistic::Mean);
-        metric.more_is_better = true;
-        metric
-    }
-
     /// A mean that the published page omits.
     pub(crate) const fn detail(name: &'static str, unit: &'static str) -> Self {
         let mut metric = Self::plain(name, unit).with(Statistic::Mean);

@@ -1,29 +1,24 @@
 //! The scenarios. Each has two parts: `run` in the measuring process, and a `Workload` in the
 //! worker processes that are measured.
 //!
-//! This file is the only one that knows all scenarios, and none of them imports it. `link`,
-//! `stores` and `delayed_servers` start the servers that several of them need.
+//! This file is the only one that knows all scenarios, and none of them imports it. `link`
+//! and `stores` start the servers that several of them need.
 
 mod burst;
 mod carts;
 mod compile_time;
 mod contention;
-mod delayed_servers;
-mod failover;
 mod free_locks;
-mod grants;
 mod handover;
-mod hot_key_stores;
+mod hot_key;
 mod instructions;
-mod late_replies;
 mod leases;
 mod link;
 mod many_waiters;
 mod permits;
 mod readers;
-mod replay;
+mod round_trips;
 mod rush;
-mod shapes;
 mod stores;
 mod topologies;
 mod uncontended;
@@ -61,80 +56,52 @@ pub(crate) struct Part {
 /// A complete run measures them in this order, which is also that of the page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Scenario {
-    /// One task on free keys
+    /// How long does one call take on a local Redis?
     #[value(alias = "a")]
     LoneCall,
-    /// 64 tasks on free keys
+    /// How many locks a second do 64 tasks take?
     #[value(alias = "b")]
     FreeKeys,
-    /// 1, 4, 16 and 64 tasks on free keys, over a link with a round trip of 1 ms
+    /// How fast are free locks over a network?
     #[value(alias = "o")]
     Link,
-    /// 1 and 64 tasks on free keys in PostgreSQL
+    /// How fast are they in PostgreSQL, also with slow commits?
+    #[value(alias = "slow-commits")]
     Postgres,
-    /// 1, 64 and 256 tasks on free keys in PostgreSQL, with commits of 2 ms
-    SlowCommits,
-    /// 1 and 64 tasks on free keys in etcd
+    /// How fast are they in etcd?
     Etcd,
-    /// 1 and 64 tasks on free keys in ZooKeeper
+    /// How fast are they in ZooKeeper?
     Zookeeper,
-    /// Short for `postgres,slow-commits,etcd,zookeeper`
-    #[value(alias = "p")]
-    Stores,
-    /// 16 tasks of one process on one key
-    #[value(alias = "c")]
+    /// What do Sentinel, Cluster and Redlock add to a call?
+    #[value(aliases = ["sentinel", "cluster", "redlock", "j", "k", "l"])]
+    Topologies,
+    /// How fast and how fair is a key that 16 tasks want, in each store?
+    #[value(aliases = ["hot-key-link", "hot-key-stores", "c"])]
     HotKey,
-    /// 16 tasks of one process on one key, over the link
-    HotKeyLink,
-    /// 4 processes with 4 tasks each on one key
-    #[value(alias = "d")]
-    HotKeyProcesses,
-    /// 16 tasks on one key in PostgreSQL, etcd and ZooKeeper
-    HotKeyStores,
-    /// 16 and 256 callers of 4 processes on one key, with and without `hot`, on every store
-    Rush,
-    /// Time from a release to the next body in another process
+    /// How soon after a release does a waiter in another process start?
     #[value(alias = "e")]
     HandOver,
-    /// 1,000 waiters for one key
+    /// What do 1,000 waiters cost the server?
     #[value(alias = "g")]
     ManyWaiters,
-    /// 10,000 held leases
-    #[value(alias = "f")]
-    Leases,
-    /// 10,000 calls at once, on every store
-    Burst,
-    /// Round trips of several keys, `once`, a permit and a shared hold, over the link
-    Shapes,
-    /// Round trips of 1, 16 and 256 keys on each store, and the throughput of carts that overlap
-    Carts,
-    /// Round trips of `once` and `replay` on each store, alone and with 1,000 waiters
-    Replay,
-    /// 8 permits for 64 tasks over the link, compared with npm's `redis-semaphore`
-    Permits,
-    /// 1,000 and 10,000 shared holds of one key, over the link
-    Readers,
-    /// A lone call with Sentinel
-    #[value(alias = "j")]
-    Sentinel,
-    /// A lone call in a cluster
-    #[value(alias = "k")]
-    Cluster,
-    /// A lone call with five independent servers
-    #[value(alias = "l")]
-    Redlock,
-    /// Time without a grant after the death of a master
-    #[value(alias = "m")]
-    Failover,
-    /// Cost of replicas per grant, and round trips of a grant
-    #[value(alias = "n")]
+    /// What does `hot` gain in a flash sale?
+    #[value(aliases = ["hot-key-processes", "d"])]
+    Rush,
+    /// What does it cost to hold 10,000 locks, or to request them at once?
+    #[value(aliases = ["leases", "burst", "f"])]
+    ManyLocks,
+    /// How many round trips does each kind of call take, in each store?
+    #[value(aliases = ["shapes", "replay", "n"])]
     RoundTrips,
-    /// Calls served and locks kept while replies are up to 4 s late, on every store
-    LateReplies,
-    /// Instructions of a client, counted by valgrind
+    /// Is one call with several keys faster than a lock for each key?
+    Carts,
+    /// How well do `permits` and `shared` serve many callers?
+    #[value(aliases = ["permits", "readers"])]
+    Groups,
+    /// How many instructions does a call cost the client?
     #[value(alias = "i")]
     Instructions,
-    /// Compile time of 200 functions
+    /// How much compile time does the attribute add?
     #[value(alias = "h")]
     CompileTime,
 }
@@ -161,11 +128,7 @@ impl Part {
 impl Scenario {
     /// Returns the scenarios of a complete run.
     pub(crate) fn all() -> Vec<Self> {
-        Self::value_variants()
-            .iter()
-            .copied()
-            .filter(|&scenario| scenario != Self::Stores)
-            .collect()
+        Self::value_variants().to_vec()
     }
 
     /// Returns the name on the command line.
@@ -206,24 +169,13 @@ impl Scenario {
         match self {
             Self::LoneCall | Self::FreeKeys => "Free locks on a local Redis",
             Self::Link => "Free locks over a network",
-            Self::HotKey
-            | Self::HotKeyLink
-            | Self::HotKeyProcesses
-            | Self::HotKeyStores
-            | Self::HandOver
-            | Self::ManyWaiters => "Waiting for a lock",
-            Self::Rush => "A flash sale with and without `hot`",
-            Self::Leases | Self::Burst => "Many locks at once",
-            Self::Shapes | Self::Carts | Self::Replay | Self::Permits | Self::Readers => {
-                "Other kinds of locks"
-            }
-            Self::Postgres | Self::SlowCommits => "Free locks on PostgreSQL",
+            Self::Postgres => "Free locks on PostgreSQL",
             Self::Etcd | Self::Zookeeper => "Free locks on etcd and ZooKeeper",
-            Self::Stores => "Free locks on other stores",
-            Self::Sentinel | Self::Cluster | Self::Redlock | Self::Failover | Self::RoundTrips => {
-                "Several Redis servers"
-            }
-            Self::LateReplies => "Slow servers",
+            Self::Topologies => "Free locks on several Redis servers",
+            Self::HotKey | Self::HandOver | Self::ManyWaiters => "Waiting for a lock",
+            Self::Rush => "A flash sale with and without `hot`",
+            Self::ManyLocks => "Many locks at once",
+            Self::RoundTrips | Self::Carts | Self::Groups => "Other kinds of locks",
             Self::Instructions | Self::CompileTime => "Instructions and compile time",
         }
     }
@@ -233,28 +185,14 @@ impl Scenario {
         match self {
             Self::LoneCall => (&[Unpinned, Pinned], 5),
             Self::FreeKeys => (&[Unpinned, Pinned, CurrentThread], 4),
-            Self::Postgres | Self::HotKey | Self::Rush | Self::HandOver | Self::Readers => {
-                (&[Unpinned], 3)
-            }
-            Self::Link
-            | Self::Etcd
-            | Self::Zookeeper
-            | Self::Stores
-            | Self::HotKeyLink
-            | Self::HotKeyProcesses
-            | Self::HotKeyStores => (&[Unpinned], 2),
-            Self::Sentinel | Self::Cluster | Self::Redlock => (&[Pinned], 5),
+            Self::Postgres | Self::HotKey | Self::Rush | Self::HandOver => (&[Unpinned], 3),
+            Self::Link | Self::Etcd | Self::Zookeeper | Self::Groups => (&[Unpinned], 2),
+            // Their rounds differ by up to a half.
+            Self::Topologies => (&[Pinned], 20),
             Self::ManyWaiters
-            | Self::Shapes
-            | Self::Carts
-            | Self::Replay
-            | Self::Permits
-            | Self::Leases
-            | Self::SlowCommits
-            | Self::Burst
-            | Self::Failover
+            | Self::ManyLocks
             | Self::RoundTrips
-            | Self::LateReplies
+            | Self::Carts
             | Self::Instructions
             | Self::CompileTime => (&[Unpinned], 1),
         }
@@ -265,41 +203,22 @@ impl Scenario {
             Self::LoneCall => free_locks::run(bench, Store::Redis, &[1]).await?,
             Self::FreeKeys => free_locks::run(bench, Store::Redis, &[64]).await?,
             Self::Link => free_locks::over_a_link(bench).await?,
-            Self::HotKey => vec![contention::run(bench, contention::ONE_PROCESS).await?],
-            Self::HotKeyLink => vec![contention::run(bench, contention::OVER_A_LINK).await?],
-            Self::HotKeyProcesses => {
-                vec![contention::run(bench, contention::FOUR_PROCESSES).await?]
-            }
-            Self::HotKeyStores => hot_key_stores::run(bench).await?,
-            Self::Rush => rush::run(bench).await?,
-            Self::HandOver => vec![handover::run(bench).await?],
-            Self::ManyWaiters => vec![many_waiters::run(bench).await?],
-            Self::Leases => vec![leases::run(bench, 10_000).await?],
-            Self::Shapes => vec![shapes::run(bench).await?],
-            Self::Carts => carts::run(bench).await?,
-            Self::Permits => vec![permits::run(bench).await?],
-            Self::Replay => vec![replay::run(bench).await?],
-            Self::Readers => vec![readers::run(bench).await?],
-            Self::Postgres => free_locks::run(bench, Store::Postgres, &[1, 64]).await?,
-            Self::SlowCommits => free_locks::run(bench, Store::SlowPostgres, &[1, 64, 256]).await?,
-            Self::Etcd => free_locks::run(bench, Store::Etcd, &[1, 64]).await?,
-            Self::Zookeeper => free_locks::run(bench, Store::ZooKeeper, &[1, 64]).await?,
-            Self::Stores => {
-                let mut sections = Vec::new();
-                for store in [Self::Postgres, Self::SlowCommits, Self::Etcd, Self::Zookeeper] {
-                    sections.extend(Box::pin(store.measure(bench)).await?);
-                }
+            Self::Postgres => {
+                let mut sections = free_locks::run(bench, Store::Postgres, &[1, 64]).await?;
+                sections.extend(free_locks::run(bench, Store::SlowPostgres, &[1, 64, 256]).await?);
                 sections
             }
-            Self::Burst => vec![burst::run(bench).await?],
-            Self::Sentinel => vec![topologies::sentinel(bench).await?],
-            Self::Cluster => vec![topologies::cluster(bench).await?],
-            Self::Redlock => vec![topologies::redlock(bench).await?],
-            Self::Failover => vec![failover::run(bench).await?],
-            Self::RoundTrips => {
-                vec![grants::replicas(bench).await?, grants::round_trips(bench).await?]
-            }
-            Self::LateReplies => late_replies::run(bench).await?,
+            Self::Etcd => free_locks::run(bench, Store::Etcd, &[1, 64]).await?,
+            Self::Zookeeper => free_locks::run(bench, Store::ZooKeeper, &[1, 64]).await?,
+            Self::Topologies => topologies::run(bench).await?,
+            Self::HotKey => hot_key::run(bench).await?,
+            Self::HandOver => vec![handover::run(bench).await?],
+            Self::ManyWaiters => vec![many_waiters::run(bench).await?],
+            Self::Rush => rush::run(bench).await?,
+            Self::ManyLocks => vec![leases::run(bench, 10_000).await?, burst::run(bench).await?],
+            Self::RoundTrips => vec![round_trips::run(bench).await?],
+            Self::Carts => vec![carts::run(bench).await?],
+            Self::Groups => vec![permits::run(bench).await?, readers::run(bench).await?],
             Self::Instructions => vec![instructions::run(bench).await?],
             Self::CompileTime => vec![compile_time::run(bench).await?],
         })
@@ -323,17 +242,10 @@ pub(crate) async fn run_workload(
         burst::NAME => to_value(workload.parse::<burst::Workload>()?.run(&worker).await?)?,
         carts::NAME => to_value(workload.parse::<carts::Workload>()?.run(&worker, &url).await?)?,
         contention::NAME => to_value(workload.parse::<contention::Workload>()?.run(worker).await?)?,
-        failover::NAME => {
-            to_value(workload.parse::<failover::Workload>()?.run(&worker, &url).await?)?
-        }
         free_locks::NAME => {
             to_value(workload.parse::<free_locks::Workload>()?.run(&worker, &url).await?)?
         }
-        grants::NAME => to_value(workload.parse::<grants::Workload>()?.run(&worker).await?)?,
         handover::NAME => to_value(workload.parse::<handover::Workload>()?.run(worker).await?)?,
-        late_replies::NAME => {
-            to_value(workload.parse::<late_replies::Workload>()?.run(&worker).await?)?
-        }
         leases::NAME => to_value(workload.parse::<leases::Workload>()?.run(worker).await?)?,
         permits::NAME => {
             to_value(workload.parse::<permits::Workload>()?.run(&worker, &url).await?)?
@@ -341,9 +253,10 @@ pub(crate) async fn run_workload(
         readers::NAME => {
             to_value(workload.parse::<readers::Workload>()?.run(&worker, &url).await?)?
         }
-        replay::NAME => to_value(workload.parse::<replay::Workload>()?.run(&worker, &url).await?)?,
+        round_trips::NAME => {
+            to_value(workload.parse::<round_trips::Workload>()?.run(&worker, &url).await?)?
+        }
         rush::NAME => to_value(workload.parse::<rush::Workload>()?.run(worker).await?)?,
-        shapes::NAME => to_value(workload.parse::<shapes::Workload>()?.run(&worker, &url).await?)?,
         uncontended::NAME => {
             to_value(workload.parse::<uncontended::Workload>()?.run(&worker).await?)?
         }

@@ -66,9 +66,12 @@ const QUESTIONS: &[Question] = &[
     ask("… on ZooKeeper?", "zookeeper-64-tasks-unpinned"),
     ask("How many turns a second on a hot key in PostgreSQL?", "a-hot-key-in-postgresql-unpinned"),
     ask("… in ZooKeeper?", "a-hot-key-in-zookeeper-unpinned"),
-    ask("What does one call with 16 free keys cost?", "carts-of-free-keys-unpinned")
-        .of("16 keys")
-        .among(Rows::Stores),
+    ask(
+        "How many round trips does a call with 16 free keys take?",
+        "round-trips-of-a-call-unpinned",
+    )
+    .of("16 keys")
+    .among(Rows::Stores),
 ];
 
 const HOT_KEY: &str = "a-hot-key-unpinned";

@@ -37,7 +37,10 @@ pub(crate) fn write_chapter(text: &mut String, parts: &[&Part], detail: Detail) 
         if described.insert(&section.description) {
             paragraph(text, &section.description);
         }
-        if let Some((file, _)) = part.chart().filter(|_| detail == Detail::Published) {
+        if let Some((file, charted)) = part.chart()
+            && charted.id == section.id
+            && detail == Detail::Published
+        {
             writeln!(text, "\n![{}]({file})", section.title)?;
         }
         write_section(text, section, detail)?;

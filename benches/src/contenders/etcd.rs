@@ -8,32 +8,23 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use super::lock::{Body, Call, Lock, Settings, renewing, token};
+use super::lock::{Body, Call, Lock, token};
 
 pub(super) struct Raw {
     channel: Channel,
     lease: i64,
-    settings: Settings,
 }
 
 impl Raw {
-    pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
+    pub(super) async fn connect(url: &str) -> Result<Self> {
         let host = url.trim_start_matches("etcd://").split(',').next().context("no host")?;
         let channel =
             Endpoint::from_shared(format!("http://{host}"))?.tcp_nodelay(true).connect().await?;
-        let raw = Self { channel, lease: std::process::id().into(), settings };
-        // A lease that is not renewed has to last for longer than the measurement.
-        let ttl = if settings.renewed { settings.ttl.as_secs().try_into()? } else { 3_600 };
-        let grant = GrantRequest { ttl, id: raw.lease };
+        let raw = Self { channel, lease: std::process::id().into() };
+        // The lease is not renewed, so it has to last for longer than the measurement.
+        let grant = GrantRequest { ttl: 3_600, id: raw.lease };
         let () = raw.call("/etcdserverpb.Lease/LeaseGrant", grant).await?;
         Ok(raw)
-    }
-
-    async fn renew(&self) -> Result<bool> {
-        let request = KeepAliveRequest { id: self.lease };
-        let reply: KeepAliveResponse =
-            self.call("/etcdserverpb.Lease/LeaseKeepAlive", request).await?;
-        Ok(reply.ttl > 0)
     }
 
     async fn call<Q, R>(&self, path: &'static str, request: Q) -> Result<R>
@@ -58,11 +49,7 @@ impl Lock for Raw {
             let request = TxnRequest { compare, success: Operation { put } };
             let reply: TxnResponse = self.call("/etcdserverpb.KV/Txn", request).await?;
             ensure!(reply.succeeded, "the lock is busy");
-            if self.settings.renewed {
-                renewing(body, self.settings.ttl, || self.renew()).await?;
-            } else {
-                body.await;
-            }
+            body.await;
             let deleted: DeleteResponse =
                 self.call("/etcdserverpb.KV/DeleteRange", DeleteRequest { key }).await?;
             ensure!(deleted.deleted == 1, "the lock was lost");
@@ -79,18 +66,6 @@ struct GrantRequest {
     ttl: i64,
     #[prost(int64, tag = "2")]
     id: i64,
-}
-
-#[derive(Message)]
-struct KeepAliveRequest {
-    #[prost(int64, tag = "1")]
-    id: i64,
-}
-
-#[derive(Message)]
-struct KeepAliveResponse {
-    #[prost(int64, tag = "3")]
-    ttl: i64,
 }
 
 #[derive(Message)]

@@ -12,7 +12,7 @@ pub(super) struct Guard {
 
 impl Guard {
     pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
-        let locks = LockManager::builder().replicas(settings.replicas).connect(url).await?;
+        let locks = LockManager::connect(url).await?;
         Ok(Self { locks, settings })
     }
 }

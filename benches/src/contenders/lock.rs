@@ -3,9 +3,8 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 /// The wait of each call, for contenders with a limit: longer than any scenario.
 pub(super) const MAX_WAIT: Duration = Duration::from_mins(10);
@@ -37,14 +36,10 @@ pub(crate) struct Settings {
     pub(crate) ttl: Duration,
     /// Whether bodies outlast the ttl, for contenders that do not renew by default.
     pub(crate) renewed: bool,
-    /// Number of replicas that have to acknowledge a grant; only for this project.
-    pub(crate) replicas: u32,
     /// How long a call waits for a busy lock; only for this project.
     pub(crate) wait: Duration,
     /// Only for contenders that poll.
     pub(crate) retry: Retry,
-    /// Whether the redis crate gives up on a reply after its default of 500 ms; only for the lock by hand.
-    pub(crate) has_response_timeout: bool,
 }
 
 /// The pause between two tries for a held lock.
@@ -64,35 +59,8 @@ impl Retry {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self {
-            ttl: Duration::from_secs(30),
-            renewed: false,
-            replicas: 0,
-            wait: MAX_WAIT,
-            retry: Retry::Default,
-            has_response_timeout: true,
-        }
+        Self { ttl: Duration::from_secs(30), renewed: false, wait: MAX_WAIT, retry: Retry::Default }
     }
-}
-
-/// Runs the body of a lock by hand, and calls `renew` whenever two thirds of the ttl have passed, which is about when
-/// this project renews. `renew` returns whether the lock was still held.
-///
-/// The future is boxed, or it would enlarge the calls that never renew, which are the baseline of other scenarios.
-pub(super) fn renewing<'a, F>(
-    mut body: Body,
-    ttl: Duration,
-    mut renew: impl FnMut() -> F + Send + 'a,
-) -> Call<'a>
-where
-    F: Future<Output = Result<bool>> + Send,
-{
-    Box::pin(async move {
-        while timeout(ttl * 2 / 3, &mut body).await.is_err() {
-            ensure!(renew().await?, "the lock was lost");
-        }
-        Ok(())
-    })
 }
 
 /// Returns a random token for a lock by hand.

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use sqlx::postgres::{PgAdvisoryLock, PgPool, PgPoolOptions};
-use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls, Statement};
 
-use super::lock::{Body, Call, Lock, Settings, renewing, token};
+use super::lock::{Body, Call, Lock, token};
 
 const TABLE: &str = "
     CREATE TABLE IF NOT EXISTS by_hand (key text PRIMARY KEY, token text NOT NULL, expires_at timestamptz NOT NULL)";
@@ -15,10 +14,6 @@ const TAKE: &str = "
     INSERT INTO by_hand AS lock VALUES ($1, $2, clock_timestamp() + interval '30 s')
     ON CONFLICT (key) DO UPDATE SET token = excluded.token, expires_at = excluded.expires_at
     WHERE lock.expires_at <= clock_timestamp()
-    RETURNING 1";
-const RENEW: &str = "
-    UPDATE by_hand SET expires_at = clock_timestamp() + interval '30 s'
-    WHERE key = $1 AND token = $2 AND expires_at > clock_timestamp()
     RETURNING 1";
 const FREE: &str = "DELETE FROM by_hand WHERE key = $1 AND token = $2";
 
@@ -28,7 +23,6 @@ const CONNECTIONS: usize = 10;
 /// Sends each call over the connection with the fewest calls. Unlike a pool, it never waits for a free one.
 pub(super) struct Raw {
     connections: Vec<Arc<Connection>>,
-    settings: Settings,
 }
 
 struct Connection {
@@ -38,7 +32,7 @@ struct Connection {
 }
 
 impl Raw {
-    pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
+    pub(super) async fn connect(url: &str) -> Result<Self> {
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS {
             let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
@@ -47,7 +41,7 @@ impl Raw {
             let (take, free) = (client.prepare(TAKE).await?, client.prepare(FREE).await?);
             connections.push(Arc::new(Connection { client, take, free }));
         }
-        Ok(Self { connections, settings })
+        Ok(Self { connections })
     }
 }
 
@@ -59,23 +53,10 @@ impl Lock for Raw {
             let connection = Arc::clone(least_used.context("no connection")?);
             let (Connection { client, take, free }, token) = (&*connection, token()?);
             client.query_opt(take, &[&key, &token]).await?.context("the lock is busy")?;
-            if self.settings.renewed {
-                renewing(body, self.settings.ttl, || connection.renew(key, &token)).await?;
-            } else {
-                body.await;
-            }
+            body.await;
             ensure!(client.execute(free, &[&key, &token]).await? == 1, "the lock was lost");
             Ok(())
         })
-    }
-}
-
-impl Connection {
-    async fn renew(&self, key: &str, token: &str) -> Result<bool> {
-        // Without the types, preparing the statement would take a second round trip.
-        let rows =
-            self.client.query_typed(RENEW, &[(&key, Type::TEXT), (&token, Type::TEXT)]).await?;
-        Ok(!rows.is_empty())
     }
 }
 

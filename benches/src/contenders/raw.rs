@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, Cmd, IntoConnectionInfo, Value};
+use redis::{Client, Cmd, IntoConnectionInfo, Value};
 use tokio::time::sleep;
 
-use super::lock::{Body, Call, Lock, Settings, renewing, token};
+use super::lock::{Body, Call, Lock, Settings, token};
 
 const RELEASE: &str =
     "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
-const RENEW: &str = "
-    if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) end return 0";
 
 pub(super) struct Raw {
     connection: MultiplexedConnection,
@@ -32,13 +30,7 @@ enum Release {
 
 impl Raw {
     pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
-        let mut config = AsyncConnectionConfig::new();
-        if !settings.has_response_timeout {
-            config = config.set_response_timeout(None);
-        }
-        let client = Client::open(url)?;
-        Self::new(client.get_multiplexed_async_connection_with_config(&config).await?, settings)
-            .await
+        Self::new(connect(url).await?, settings).await
     }
 
     /// Connects with `TCP_NODELAY`, which the redis crate leaves off.
@@ -82,12 +74,6 @@ impl Raw {
         let mut exists = redis::cmd("EXISTS");
         exists.arg(key).exec_async(&mut self.connection.clone()).await.is_ok()
     }
-
-    async fn renew(&self, key: &str, token: &str) -> Result<bool> {
-        let mut renew = redis::cmd("EVAL");
-        renew.arg(RENEW).arg(1).arg(key).arg(token).arg(self.settings.ttl.as_millis().to_string());
-        Ok(renew.query_async(&mut self.connection.clone()).await?)
-    }
 }
 
 impl Lock for Raw {
@@ -104,11 +90,7 @@ impl Lock for Raw {
             while set.query_async::<Option<String>>(&mut connection).await?.is_none() {
                 sleep(self.settings.retry.interval().map_or_else(retry_delay, Ok)?).await;
             }
-            if self.settings.renewed {
-                renewing(body, self.settings.ttl, || self.renew(key, &token)).await?;
-            } else {
-                body.await;
-            }
+            body.await;
             let released: u32 =
                 self.release.command(key, &token).query_async(&mut connection).await?;
             anyhow::ensure!(released == 1, "the lock was lost");

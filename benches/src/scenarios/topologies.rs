@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures_util::future::join_all;
-use harness::{Cluster, Sentinels, Server, redlock_url};
+use harness::{Deployment, Layout, Server};
 use tokio::time::sleep;
 
 use super::uncontended::{self, METRICS};
@@ -13,7 +12,7 @@ use crate::contenders::{BY_HAND, Contender, OURS, Settings};
 use crate::rounds::Section;
 
 /// Number of Redlock servers.
-pub(super) const REDLOCK_SERVERS: usize = 5;
+const REDLOCK_SERVERS: usize = 5;
 
 /// Ttl of Redlock locks; servers with a shorter uptime are not eligible.
 const REDLOCK_TTL: Duration = Duration::from_secs(2);
@@ -21,12 +20,15 @@ const REDLOCK_TTL: Duration = Duration::from_secs(2);
 /// The name of a row, its contender, and the URL of the servers.
 type Subject<'a> = (&'static str, (Contender, &'a str));
 
-pub(super) async fn sentinel(bench: &Bench) -> Result<Section> {
-    let sentinels = Sentinels::start("locks").await;
-    // The first server starts as the master.
-    let (master, replicas) = sentinels.servers().split_at(1);
-    lower_priority(replicas.iter().chain(sentinels.sentinels())).await?;
-    let (master, url) = (master[0].url(), sentinels.url());
+pub(super) async fn run(bench: &Bench) -> Result<Vec<Section>> {
+    Ok(vec![sentinel(bench).await?, cluster(bench).await?, redlock(bench).await?])
+}
+
+async fn sentinel(bench: &Bench) -> Result<Section> {
+    let servers = Deployment::quick(Layout::Sentinel).start().await;
+    let replicas = &servers.redis()[servers.replicas()];
+    lower_priority(replicas.iter().chain(servers.sentinel_group().sentinels())).await?;
+    let (master, url) = (servers.redis()[0].url(), servers.url());
     let description = "A lone call with three sentinels, a master and two replicas. In \
                        production, the replicas would have machines of their own, so here they \
                        are stopped during the measurement. The sentinels are queried only once, \
@@ -40,12 +42,11 @@ pub(super) async fn sentinel(bench: &Bench) -> Result<Section> {
     measure(section, bench, Settings::default(), &subjects, replicas).await
 }
 
-pub(super) async fn cluster(bench: &Bench) -> Result<Section> {
-    let cluster = Cluster::start().await;
-    // The first half of the nodes start as the masters.
-    let replicas = &cluster.nodes()[cluster.nodes().len() / 2..];
+async fn cluster(bench: &Bench) -> Result<Section> {
+    let servers = Deployment::quick(Layout::Cluster).start().await;
+    let replicas = &servers.redis()[servers.replicas()];
     lower_priority(replicas).await?;
-    let url = cluster.url();
+    let url = servers.url();
     let description = "A lone call with three masters on the servers' core. Each has a replica, which \
                        is stopped during the measurement. The keys are spread over all slots. \
                        The lock by hand has a connection to each master, and knows the owner of \
@@ -56,9 +57,11 @@ pub(super) async fn cluster(bench: &Bench) -> Result<Section> {
     measure(section, bench, Settings::default(), &subjects, replicas).await
 }
 
-pub(super) async fn redlock(bench: &Bench) -> Result<Section> {
-    let servers = join_all((0..REDLOCK_SERVERS).map(|_| Server::start())).await;
-    let url = redlock_url(servers.iter().map(Server::addr));
+async fn redlock(bench: &Bench) -> Result<Section> {
+    let servers = Deployment::quick(Layout::Redlock).size(REDLOCK_SERVERS).start().await;
+    // Until they may vote. They report their uptime in whole seconds.
+    sleep(REDLOCK_TTL + Duration::from_secs(2)).await;
+    let url = servers.url();
     let description = format!(
         "A lone call with {REDLOCK_SERVERS} independent servers, all on the servers' core. The \
          lock by hand sends its two commands to all of them at once, and awaits the slowest."
@@ -66,7 +69,8 @@ pub(super) async fn redlock(bench: &Bench) -> Result<Section> {
     let section = Section::new("Redlock", description, METRICS, &[BY_HAND]);
     let subjects: [Subject; 2] =
         [(BY_HAND, (Contender::Raw, &url)), (OURS, (Contender::Attribute, &url))];
-    measure(section, bench, redlock_settings().await, &subjects, &[]).await
+    measure(section, bench, Settings { ttl: REDLOCK_TTL, ..Settings::default() }, &subjects, &[])
+        .await
 }
 
 async fn measure(
@@ -87,11 +91,4 @@ async fn measure(
             sample
         })
         .await
-}
-
-/// Waits until all servers that are running are eligible, and returns the settings for Redlock.
-pub(super) async fn redlock_settings() -> Settings {
-    // Servers report their uptime in whole seconds.
-    sleep(REDLOCK_TTL + Duration::from_secs(2)).await;
-    Settings { ttl: REDLOCK_TTL, ..Settings::default() }
 }

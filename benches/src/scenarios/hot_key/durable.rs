@@ -7,15 +7,13 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio_postgres::NoTls;
 
-use super::contention::{NAME, Outcome, Workload};
-use super::stores::Store;
 use crate::bench::Bench;
 use crate::contenders::{Contender, Settings};
 use crate::rounds::{Metric, Sample, Section, Statistic};
+use crate::scenarios::contention::{NAME, Outcome, TASKS, Workload};
+use crate::scenarios::stores::Store;
 use crate::stats::{float, quantile, smallest_share};
 use crate::worker::NamedWorkload;
-
-const TASKS: usize = 16;
 
 /// The last one is for PostgreSQL only.
 const METRICS: &[Metric] = &[
