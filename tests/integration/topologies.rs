@@ -1,7 +1,7 @@
 //! What every topology has: users, passwords, TLS, load and late requests.
 
-mod late_acquires;
 mod load;
 mod mistakes;
 mod permissions;
+mod queued_requests;
 mod tls;

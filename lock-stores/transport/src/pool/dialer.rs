@@ -166,8 +166,8 @@ impl<C: Connect> Dialer<C> {
         lock(&self.current).as_ref().map(|current| current.connection.clone())
     }
 
-    /// Joins the attempt in progress, or starts one. An attempt that is older than `retry_after` is not joined: it may have
-    /// begun in an outage, and hang until a lease has expired, although the server is back.
+    /// Joins the attempt in progress, or starts one. An attempt that is older than `retry_after` is not joined: it may
+    /// have begun in an outage, and hang until a lease has expired, although the server is back.
     async fn replace(self: &Arc<Self>, retry_after: Duration) -> Outcome<C> {
         if lock(&self.last_attempt).is_some_and(|since| now() - since > retry_after) {
             self.attempts.detach();
