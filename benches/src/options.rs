@@ -30,6 +30,8 @@ pub(crate) struct Options {
 impl Options {
     /// Whether the run measures everything, at full size.
     pub(crate) fn is_complete(&self) -> bool {
-        self.has_all_scenarios && self.contender.is_empty() && self.setup.is_empty() && !self.quick
+        let has_defaults =
+            self.contender.is_empty() && self.setup.is_empty() && self.rounds.is_none();
+        self.has_all_scenarios && has_defaults && !self.quick
     }
 }

@@ -65,12 +65,12 @@ pub(crate) enum Scenario {
     /// How fast are free locks over a network?
     #[value(alias = "o")]
     Link,
-    /// How fast are they in PostgreSQL, also with slow commits?
+    /// How fast are free locks in PostgreSQL, also with slow commits?
     #[value(alias = "slow-commits")]
     Postgres,
-    /// How fast are they in etcd?
+    /// How fast are free locks in etcd?
     Etcd,
-    /// How fast are they in ZooKeeper?
+    /// How fast are free locks in ZooKeeper?
     Zookeeper,
     /// What do Sentinel, Cluster and Redlock add to a call?
     #[value(aliases = ["sentinel", "cluster", "redlock", "j", "k", "l"])]
@@ -187,7 +187,7 @@ impl Scenario {
             Self::FreeKeys => (&[Unpinned, Pinned, CurrentThread], 4),
             Self::Postgres | Self::HotKey | Self::Rush | Self::HandOver => (&[Unpinned], 3),
             Self::Link | Self::Etcd | Self::Zookeeper | Self::Groups => (&[Unpinned], 2),
-            // Their rounds differ by up to a half.
+            // The results vary by up to 50 % between rounds, so this needs many.
             Self::Topologies => (&[Pinned], 20),
             Self::ManyWaiters
             | Self::ManyLocks

@@ -1,4 +1,4 @@
-//! Many tasks take the same key in Redis. `durable` does that in the other stores, where other costs matter.
+//! Many tasks take the same key in Redis. `hot_key/durable.rs` measures the same in the other stores.
 
 mod durable;
 

@@ -1,4 +1,4 @@
-//! The round trips of each kind of call, on each store and topology. The servers are so far away that little else counts.
+//! The round trips of each kind of call, on each store and topology. The servers are far away, so little else counts.
 
 use std::time::{Duration, Instant};
 
@@ -62,6 +62,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
             let workers =
                 bench.start_workers_at(&url, Contender::Guard, Settings::default(), workloads);
             let [seconds]: [Vec<Option<f64>>; 1] = workers.await?.run().await?;
+            // A table shows NaN as a dash.
             Ok(seconds.iter().map(|it| it.unwrap_or(f64::NAN) / round_trip).collect::<Sample>())
         })
         .await
@@ -72,6 +73,7 @@ async fn start_far_away(layout: Layout) -> (String, Deployment) {
     let builder = Deployment::quick(layout).proxied();
     let builder = match layout {
         Layout::Redis | Layout::Sentinel | Layout::Cluster => builder,
+        // Redlock needs this to vote at once, and the others wait for their disks in production.
         _ => builder.durable(),
     };
     let servers = builder.start().await;
