@@ -1,4 +1,5 @@
-//! Crowds of calls in current processes. The package `stores` has the small sizes, with the managers in one process.
+//! Crowds of calls in current processes. The package `every-store` has the small sizes, with the managers in one
+//! process.
 
 use std::fs;
 use std::time::Duration;

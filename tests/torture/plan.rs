@@ -1,6 +1,6 @@
 //! What a workload does: which calls it makes, at what pace, and which of them compete.
 //!
-//! `workload.rs` carries a plan out, and `plans.rs` has the plan of each drill.
+//! `workload.rs` carries a plan out, and `plans.rs` has the plan of each kind of drill.
 
 use std::ops::Range;
 use std::path::PathBuf;

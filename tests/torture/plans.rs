@@ -17,7 +17,7 @@ use crate::plan::Pace::{self, After, AfterUpTo, EachTick, NextTick};
 use crate::plan::{Caller, Plan, Ticks};
 use crate::topology::Topology;
 
-/// The number of managers that make every kind of call, in the drills with outages and with slow servers.
+/// The number of managers with the full plan, in the drills with outages and with slow servers.
 pub(crate) const CLIENTS: usize = 3;
 pub(crate) const OUTAGE_TTL: Duration = Duration::from_secs(10);
 /// The keys that stay held through an outage.
@@ -28,7 +28,7 @@ pub(crate) const BODY: Duration = millis(10);
 
 const SECOND: Duration = Duration::from_secs(1);
 const SLOW_TTL: Duration = Duration::from_secs(30);
-/// The usual `wait`. It has room for five of the latest replies, or for the queue that builds up during a pause.
+/// The usual `wait`. It covers five replies that are each 3 s late, or the queue that builds up during a pause.
 const WAIT: Duration = Duration::from_secs(15);
 /// The `wait` on slow servers for a call that needs several requests, or that queues behind other calls.
 const LONG_WAIT: Duration = Duration::from_secs(45);
@@ -46,8 +46,8 @@ pub(crate) fn outage(topology: Topology, client: usize) -> Plan {
         // A writer between the readers.
         caller(Call::Wait, Among(readers.clone()), now_and_then).fenced(),
         caller(Call::Once, PerTick(series(0)), messages),
-        // Each message comes again 50 ticks later. A failover is over by then, so a record that only the old master had
-        // is missed.
+        // This is the key that `Once` used 50 ticks ago. A planned failover is over by then. If it has lost the record,
+        // the body runs again, and the checker sees that.
         caller(Call::Duplicate, PerTick(series(0) - 50), messages),
         caller(Call::Check, Own, often),
         caller(Call::Holder, Among(LONG_HELD), often),
@@ -100,7 +100,8 @@ pub(crate) fn slow_and_light(client: usize, interval: Duration) -> Plan {
     Plan { client, ttl: SLOW_TTL, body: BODY, callers }
 }
 
-/// Returns the options of a call that a slow drill puts into a queue by itself.
+/// Returns the options of the calls that a slow drill queues before each step. The drill chooses their key and their
+/// time, so `keys` and `pace` are unused.
 pub(crate) fn slow_waiter() -> Caller {
     caller(Call::Wait, Own, After(Duration::ZERO)).fenced().waiting(LONG_WAIT)
 }
@@ -117,8 +118,8 @@ pub(crate) fn comparison(topology: Topology, client: usize, version: usize) -> P
         caller(Call::SeveralKeys, Own, at(400)),
         caller(Call::Permits, PerTick(series(2)), at(500)),
         caller(Call::Shared, Own, at(600)),
-        // Only one worker gets a message, a run or the lead. So each version has its own, or chance would decide which
-        // version a fault costs something.
+        // Only one worker handles a message, runs a job or leads. Each version has its own keys for those, so that a
+        // fault hits both versions.
         caller(Call::Once, PerTick(series(3 + version)), at(700)),
         caller(Call::PeriodicJob, only(version), After(millis(100))),
         caller(Call::Leader, only(2 + version), After(millis(100))),

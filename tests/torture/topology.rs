@@ -1,4 +1,4 @@
-//! The servers that keep the locks, and everything that differs between topologies.
+//! The topologies of the torture test: their settings, and what the checker may expect of each.
 
 use std::fmt;
 use std::time::Duration;
@@ -107,7 +107,7 @@ impl Topology {
         if matches!(self, Self::Etcd | Self::ZooKeeper) { 5 * TTL } else { TTL }
     }
 
-    /// Returns a text in each request for a lock.
+    /// Returns a substring by which a proxy recognizes a request for a lock.
     pub(crate) fn request(self) -> &'static str {
         if self.is_postgres() { PREFIX } else { "EVAL" }
     }
@@ -121,8 +121,7 @@ impl Topology {
         }
     }
 
-    /// Whether locks may not be grantable until the fault is healed; otherwise, a failover restores
-    /// grants earlier.
+    /// Whether this fault can block all grants until it is healed, so that the checker has to excuse that time.
     pub(crate) fn cannot_grant_during(self, fault: Fault) -> bool {
         match fault {
             Fault::Process(_) | Fault::Network(_) | Fault::Freeze(_) => false,

@@ -1,7 +1,7 @@
 //! The workload of all drills: one manager makes the calls of a [`Plan`], and records what becomes of them.
 //!
-//! Unlike an `Operation` under random faults, no call here panics, blocks or is cancelled. So a call that fails, or
-//! waits for long, has no cause but the store or the manager.
+//! Unlike an `Operation` under random faults, no call here panics, blocks or is cancelled at random. So a call that
+//! fails, or waits for long, has no cause but the store or the manager.
 //!
 //! `.ci/compare` also builds this file against an earlier version; `worker.rs` says what that means for it.
 
@@ -156,7 +156,8 @@ impl Workload {
         record(succeeded, Delivery::Succeeded);
         grant.guard.mark_done_with(&message);
         grant.release().await?;
-        // No client dies in a drill. So even a record that a pause has delayed is written before the lock is free.
+        // The drills that check this step kill no client. So even a record that a pause has delayed is written before
+        // the lock is free.
         record(succeeded, Delivery::Recorded);
         Ok(())
     }
@@ -320,8 +321,8 @@ impl Workload {
 }
 
 impl Grant {
-    /// Releases the lock, and fails only if it was lost. The manager repeats a release that the store has not confirmed,
-    /// and the attribute returns the result of the body in that case.
+    /// Releases the lock, and fails only if it was lost. The manager repeats a release that the store has not
+    /// confirmed, and the attribute returns the result of the body in that case.
     pub(crate) async fn release(self) -> Result<(), LockError> {
         match self.guard.release().await {
             Err(error) if error.is_unavailable() => Ok(()),

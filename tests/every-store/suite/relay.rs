@@ -9,7 +9,8 @@ use lock_runtime::LockManager;
 /// master silent for a second.
 pub(crate) const NO_FAILOVER: Duration = Duration::from_secs(30);
 
-/// A way to a store on which a case can disturb all its connections, and none of another case.
+/// Proxies that belong to one case, so that its faults affect no other case. With Sentinel and Cluster, they lead to
+/// new servers, so a manager of the shared store does not see these locks.
 #[derive(Debug)]
 pub struct Relay {
     pub(crate) url: String,

@@ -80,8 +80,9 @@ impl Deployment {
         DeploymentBuilder::quick(layout)
     }
 
-    /// Returns the builder of servers with a password, and with the settings of production that `tests/README.md`
-    /// lists. They write to [disks](Self::disks) that a test can slow down, and have room for 50 managers.
+    /// Returns the builder of servers with a password, and with the settings of production. `tests/README.md` lists
+    /// them, and three exceptions. They write to [disks](Self::disks) that a test can slow down, and have room for 50
+    /// managers.
     pub fn production(layout: Layout) -> DeploymentBuilder {
         DeploymentBuilder::production(layout)
     }
@@ -114,8 +115,8 @@ impl Deployment {
         }
     }
 
-    /// Returns the leader of etcd or ZooKeeper, or the master that the sentinels name. In the other layouts, it returns
-    /// the first server.
+    /// Returns the leader of etcd or ZooKeeper, or the master that the sentinels name. With proxied sentinels and in
+    /// the other layouts, it returns 0, even after a failover.
     pub async fn leader(&self) -> usize {
         match &self.processes {
             Processes::Etcd(etcd) => etcd.leader().await,
@@ -133,8 +134,8 @@ impl Deployment {
     #[must_use]
     pub fn url(&self) -> String {
         let servers = match self.layout {
-            Layout::Sentinel => self.replicas().end..self.all().end,
-            Layout::Cluster => 0..self.replicas().start,
+            Layout::Sentinel => self.replicas().end..self.all().end, // the sentinels
+            Layout::Cluster => 0..self.replicas().start,             // the masters
             _ => self.all(),
         };
         let addr = |server| self.proxies.get(server).map_or_else(|| self.addr(server), Proxy::addr);

@@ -131,8 +131,8 @@ impl Etcd {
         let mut command = program("etcd", "etcd-server");
         command.current_dir(self.dir.path());
         command.args(["--name", &format!("m{number}"), "--data-dir", &format!("m{number}")]);
-        // Versions before 3.4 would reject these two as flags. etcd refuses a setting that comes both as a flag and from
-        // the environment.
+        // Versions before 3.4 would reject these two as flags. etcd refuses a setting that comes both as a flag and
+        // from the environment.
         if !self.settings.iter().any(|setting| setting == Self::DEFAULT_BCRYPT_COST) {
             command.env("ETCD_BCRYPT_COST", "4");
         }

@@ -1,4 +1,5 @@
-//! The operator's procedures, as `docs/operators/maintenance.md` describes them. Each starts its own servers.
+//! The operator's procedures, as `docs/operators/maintenance.md` describes them. This file also starts the servers of
+//! the drills in `silence.rs`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -171,6 +172,7 @@ async fn fail_over_sentinel(servers: &Deployment, service: &mut Service) {
 }
 
 async fn restart_cluster(servers: &mut Deployment, service: &mut Service) {
+    // The replicas are in the order of their masters.
     for (master, replica) in servers.replicas().enumerate() {
         service.step("restart of a replica", restart(servers, replica)).await;
         let fail_over = async {

@@ -97,7 +97,7 @@ pub(super) enum Scope {
 }
 
 impl Scope {
-    /// Returns the numbers of the servers. A single server is one that the writes wait for.
+    /// Returns the numbers of the servers. `One` selects the leader, the primary or the first master.
     pub(super) async fn select(self, servers: &Deployment) -> Vec<usize> {
         match self {
             Self::All => servers.all().collect(),
@@ -161,10 +161,11 @@ pub(super) async fn restart(servers: &mut Deployment, server: usize, downtime: D
     servers.proxies()[server].accept();
 }
 
-/// Makes Redis and etcd refuse new data, and PostgreSQL and ZooKeeper new connections, or ends that.
+/// While `is_full`, Redis and etcd refuse new data, and PostgreSQL and ZooKeeper refuse new connections.
 pub(super) async fn set_full(servers: &Deployment, is_full: bool) {
     match servers.layout() {
         Layout::Redis | Layout::Sentinel | Layout::Cluster | Layout::Redlock => {
+            // One byte, or 0 for no limit.
             run_on_all(servers.redis(), &format!("CONFIG SET maxmemory {}", u8::from(is_full)))
                 .await;
         }

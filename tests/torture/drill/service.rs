@@ -28,6 +28,14 @@ const MEASURING: Duration = Duration::from_secs(8);
 /// How long the clients may take to get going.
 const MAX_WARM_UP: Duration = Duration::from_secs(60);
 
+/// What becomes of the last writes of a server that is taken away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writes {
+    Kept,
+    /// Its successor may lack them, so the checker judges the drill as on a store that loses data.
+    MayBeLost,
+}
+
 /// The running clients and the probe.
 #[derive(Debug)]
 pub(super) struct Service {
@@ -86,16 +94,17 @@ impl Service {
         self.end_step();
     }
 
-    /// Takes a step in which `remove` takes a server away, and measures the pace of the calls without that server. With
-    /// `fails_over`, `remove` returns when another server has taken its place.
+    /// Takes a step in which `remove` takes a server away, and measures the pace of the calls without that server. If
+    /// another server has to take its place, `remove` returns when that has happened.
     pub(super) async fn measure_without(
         &mut self,
         server: &str,
         absence: Absence,
-        fails_over: bool,
+        writes: Writes,
         remove: impl Future<Output = ()>,
     ) {
         self.begin_step(server).await;
+        let fails_over = writes == Writes::MayBeLost;
         self.log.record(Event::Removed { absence, fails_over });
         remove.await;
         // A failover may lose a release, and the calls for that key then wait until it has expired.

@@ -2,14 +2,14 @@
 //!
 //! The port of a dead server refuses connections, so a manager learns of it at once. A server that was stopped with
 //! `SIGSTOP` keeps its connections open, and only a timeout reveals it. That may cost one pause. `checker/silence.rs`
-//! compares the pace of the calls after it with that beside the dead server.
+//! compares the rate of calls while the server is silent with the rate while it was dead.
 
 use std::time::Duration;
 
 use harness::{Deployment, eventually};
 
 use super::probe::CLUSTER_KEYS;
-use super::service::Service;
+use super::service::{Service, Writes};
 use crate::history::Absence::{self, Dead, Silent};
 
 /// The limit for a failover.
@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 pub(super) async fn redlock(servers: &mut Deployment, service: &mut Service) {
     for absence in [Dead, Silent] {
         let removal = async { remove(servers, &[0], absence) };
-        service.measure_without("a server", absence, false, removal).await;
+        service.measure_without("a server", absence, Writes::Kept, removal).await;
         service.step("return", bring_back(servers, &[0], absence)).await;
     }
 }
@@ -28,7 +28,7 @@ pub(super) async fn sentinel(servers: &mut Deployment, service: &mut Service) {
     let minority = [servers.all().end - 1, servers.replicas().end - 1];
     for absence in [Dead, Silent] {
         let removal = async { remove(servers, &minority, absence) };
-        service.measure_without("a sentinel and a replica", absence, false, removal).await;
+        service.measure_without("a sentinel and a replica", absence, Writes::Kept, removal).await;
         service.step("return", bring_back(servers, &minority, absence)).await;
     }
     for absence in [Dead, Silent] {
@@ -37,7 +37,7 @@ pub(super) async fn sentinel(servers: &mut Deployment, service: &mut Service) {
             remove(servers, &[master], absence);
             servers.sentinel_group().wait_until_replaced(servers.addr(master).port()).await;
         };
-        service.measure_without("the master", absence, true, fail_over).await;
+        service.measure_without("the master", absence, Writes::MayBeLost, fail_over).await;
         service.step("return", bring_back(servers, &[master], absence)).await;
     }
 }
@@ -50,7 +50,7 @@ pub(super) async fn cluster(servers: &mut Deployment, service: &mut Service) {
             let is_replaced = async || servers.cluster().owner(key).await != master;
             eventually("the replica has taken over", LIMIT, is_replaced).await;
         };
-        service.measure_without("a master", absence, true, fail_over).await;
+        service.measure_without("a master", absence, Writes::MayBeLost, fail_over).await;
         service.step("return", bring_back(servers, &[master], absence)).await;
     }
 }
@@ -61,12 +61,12 @@ pub(super) async fn postgres(servers: &Deployment, service: &mut Service) {
             remove(servers, &[primary], absence);
             servers.postgres()[primary + 1].promote().await;
         };
-        service.measure_without("the primary", absence, true, fail_over).await;
+        service.measure_without("the primary", absence, Writes::MayBeLost, fail_over).await;
     }
 }
 
-/// Runs the drill of etcd and ZooKeeper. Each manager chooses its member at random, so only a silence of each in turn is
-/// sure to hit all managers. The leader comes last, so the roles stay as they are until then.
+/// Runs the drill of etcd and ZooKeeper. Each manager chooses its member at random, so only a silence of each in turn
+/// is sure to hit all managers. The leader comes last, so the roles stay as they are until then.
 pub(super) async fn ensemble(servers: &mut Deployment, service: &mut Service) {
     let leader = servers.leader().await;
     let [first, second] = [1, 2].map(|offset| (leader + offset) % servers.all().len());
@@ -80,7 +80,7 @@ pub(super) async fn ensemble(servers: &mut Deployment, service: &mut Service) {
             remove(servers, &[member], absence);
             servers.leader().await; // waits for an election, if there is one
         };
-        service.measure_without(name, absence, false, removal).await;
+        service.measure_without(name, absence, Writes::Kept, removal).await;
         service.step("return", bring_back(servers, &[member], absence)).await;
     }
 }

@@ -27,7 +27,7 @@ use Scope::{All, One};
 use Slowness::{Flushes, Replies, Stalls};
 use service::Service;
 
-/// The number of managers that make every kind of call.
+/// The number of managers with the full plan.
 const FEW: usize = plans::CLIENTS;
 /// The number of managers in the last steps, whose logins alone can overload a server.
 const MANY: usize = 50;

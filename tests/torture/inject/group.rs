@@ -1,4 +1,7 @@
 //! Injects the faults of every topology but a single Redis, and heals them.
+//!
+//! The faults are named after Redis. A store that lacks one gets a substitute: closed connections or an immediate
+//! restart in PostgreSQL, and an immediate restart in etcd and ZooKeeper. These three keep their data over a restart.
 
 use std::time::Duration;
 
@@ -65,7 +68,7 @@ impl GroupFault {
                     servers.restart(target).await;
                 }
                 if layout == Layout::Redlock {
-                    // A majority has then forgotten its votes within the time of one lease.
+                    // Restart the next two as well, so that four of five have lost their votes within one lease.
                     for target in targets {
                         servers.restart((target + 2) % servers.all().len()).await;
                     }
@@ -78,13 +81,14 @@ impl GroupFault {
             }
             (Self::FailOver, Layout::Sentinel) => servers.sentinel_group().fail_over().await,
             (Self::FailOver, Layout::Cluster) => {
+                // The nodes `n` and `n + 3` are a pair, whichever of them is the master now.
                 let nodes = servers.all().len();
                 servers.cluster().fail_over((targets[0] + nodes / 2) % nodes, "").await;
             }
             (Self::MoveSlot(duration), Layout::Cluster) => {
                 move_slot(servers.cluster(), selector, duration).await;
             }
-            (Self::FailOver | Self::MoveSlot(_), _) => {}
+            (Self::FailOver | Self::MoveSlot(_), _) => {} // the schedule has none for this layout
             (Self::Disconnect(of_type), _) => {
                 run_on_all(servers.redis(), &format!("CLIENT KILL TYPE {of_type}")).await;
             }

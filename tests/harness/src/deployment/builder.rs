@@ -89,8 +89,9 @@ impl DeploymentBuilder {
     }
 
     /// Sets for how long a master may be silent before sentinels or a cluster replace it. The quick default is a
-    /// second, with which a busy machine causes failovers of its own.
+    /// second, with which a busy machine causes failovers of its own. For proxied sentinels, it is 30 seconds.
     pub fn failover_after(self, silence: Duration) -> Self {
+        assert!(matches!(self.layout, Layout::Sentinel | Layout::Cluster), "it has no failover");
         Self { failover_after: Some(silence), ..self }
     }
 

@@ -30,7 +30,7 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Starts the managers that make every kind of call, and waits until their first renewals are due.
+    /// Starts the managers with the full plan, and waits until their first renewals are due.
     pub(super) async fn start(url: String, topology: Topology, log: Arc<Log>) -> Self {
         let mut service = Self { url, topology, log, workloads: Vec::new(), tasks: JoinSet::new() };
         service.add_managers(CLIENTS, |client| plans::slow(topology, client)).await;
@@ -90,6 +90,7 @@ impl Service {
                 holder.work(&grant, Some(delay)).await?;
                 Ok(grant.release().await?)
             };
+            // As `Wait`, a failure of this holder would count as that of a waiter.
             watch_call(&log, Call::LongHeld, hold).await;
         });
     }
