@@ -17,6 +17,8 @@ jobs:
       id-token: write # for crates.io, which trusts this workflow
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the check of the API builds the earlier releases
       - uses: ./.github/actions/rust
       - uses: rust-lang/crates-io-auth-action@v1
         id: login
