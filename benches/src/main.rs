@@ -92,7 +92,7 @@ enum Command {
 fn main() -> Result<ExitCode> {
     let args = Args::parse();
     match &args.command {
-        None => return measure(args.scenario, args.options),
+        None => return measure(&args.scenario, args.options),
         Some(Command::Publish { folder }) => {
             report::publish(&Results::load(folder.as_ref().unwrap_or(&report::published_dir()))?)?;
         }
@@ -105,9 +105,11 @@ fn main() -> Result<ExitCode> {
 }
 
 /// Measures the scenarios. The exit code is a failure if one of them failed, or if two bodies ran at the same time.
-fn measure(chosen: Vec<Scenario>, mut options: Options) -> Result<ExitCode> {
+fn measure(chosen: &[Scenario], mut options: Options) -> Result<ExitCode> {
     options.has_all_scenarios = chosen.is_empty();
-    let scenarios = if chosen.is_empty() { Scenario::all() } else { chosen };
+    // Several aliases may name the same scenario, which still runs only once.
+    let mut scenarios = Scenario::all();
+    scenarios.retain(|scenario| chosen.is_empty() || chosen.contains(scenario));
     let publishes = options.is_complete() && options.out.is_none();
     let dir = options.out.clone().unwrap_or_else(report::default_dir);
     let mut results = Results::new(options.quick);
