@@ -7,6 +7,7 @@ mod deliveries;
 pub(crate) mod drill;
 mod expiry;
 mod fences;
+mod hangs;
 mod holds;
 mod orphans;
 mod outages;

@@ -66,6 +66,8 @@ pub(crate) enum Event {
     GaveUp { began: Duration, error: String },
     /// In a drill, a call has failed in another way. `Busy` is no failure if a contended call has no `wait`.
     Failed { call: Call, began: Duration, error: String },
+    /// In a drill, a call has not returned within a minute.
+    Hung { call: Call },
     /// In a drill, a holder has learned that its lock is lost.
     Lost { error: String },
     /// In a drill, the store has accepted a write that the probe began at `sent`.
@@ -80,6 +82,9 @@ pub(crate) enum Event {
     Counted { managers: usize, connections: u64, logins: Option<u64> },
     /// In a drill, the only call that may use this key has ended.
     Unused { key: Key },
+    /// In a comparison, the store has confirmed the record of a [`Call::PlainOnce`], so its key must not be granted
+    /// again. This has the time at which the body ended.
+    Done { key: Key },
     /// In a comparison, the store has these locks.
     Listed { keys: Vec<Key> },
     /// In a comparison, a worker has opened a connection.
@@ -133,6 +138,8 @@ pub(crate) enum Call {
     Once,
     /// A call with `once` and `replay` that gets the result of an earlier one.
     Duplicate,
+    /// A call with `once` alone.
+    PlainOnce,
     /// A lock that is kept to the end.
     LongHeld,
     Leader,

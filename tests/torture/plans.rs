@@ -118,9 +118,10 @@ pub(crate) fn comparison(topology: Topology, client: usize, version: usize) -> P
         caller(Call::SeveralKeys, Own, at(400)),
         caller(Call::Permits, PerTick(series(2)), at(500)),
         caller(Call::Shared, Own, at(600)),
+        caller(Call::PlainOnce, PerTick(series(3)), at(700)),
         // Only one worker handles a message, runs a job or leads. Each version has its own keys for those, so that a
         // fault hits both versions.
-        caller(Call::Once, PerTick(series(3 + version)), at(700)),
+        caller(Call::Once, PerTick(series(4 + version)), at(800)),
         caller(Call::PeriodicJob, only(version), After(millis(100))),
         caller(Call::Leader, only(2 + version), After(millis(100))),
     ];
@@ -180,7 +181,9 @@ impl Plan {
     fn supported_by(mut self, topology: Topology) -> Self {
         self.callers.retain(|caller| match caller.call {
             Call::Permits | Call::Shared => topology.has_groups(),
-            Call::Once | Call::Duplicate | Call::Job | Call::PeriodicJob => topology.has_records(),
+            Call::Once | Call::PlainOnce | Call::Duplicate | Call::Job | Call::PeriodicJob => {
+                topology.has_records()
+            }
             _ => true,
         });
         self

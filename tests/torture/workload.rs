@@ -115,6 +115,7 @@ impl Workload {
                     self.deliver(&caller, key).await
                 }
                 Call::Once | Call::Duplicate => self.deliver(&caller, key).await,
+                Call::PlainOnce => self.work_once(&caller, key).await,
                 Call::Job => self.run_job_once(key).await,
                 Call::PeriodicJob => self.run_job_each_second(key).await,
                 Call::Leader => self.lead(key).await,
@@ -162,6 +163,25 @@ impl Workload {
         Ok(())
     }
 
+    /// Runs a body with `once`, unless another call has done so.
+    async fn work_once(&self, caller: &Caller, key: Key) -> Outcome {
+        let grant = match self.acquire(caller, &[key]).await {
+            Err(error) if error.is_done() => return Ok(()),
+            other => other?,
+        };
+        self.work(&grant, Some(self.plan.body)).await?;
+        let succeeded = now();
+        let deadline = succeeded + grant.guard.remaining();
+        grant.guard.mark_done();
+        match grant.guard.release().await {
+            Ok(()) if now() < deadline => self.log.record_at(succeeded, Event::Done { key }),
+            Err(error) if !error.is_unavailable() => return Err(error.into()),
+            // The store may refuse the record for the rest of the lease, and the body then runs again.
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// Requests the keys, and records for how long the call waits.
     pub(crate) async fn acquire(&self, caller: &Caller, keys: &[Key]) -> Result<Grant, LockError> {
         let (began, (request, limit)) = (now(), self.request(caller, keys));
@@ -198,6 +218,7 @@ impl Workload {
             Call::Shared => (request.shared(), SHARED),
             Call::Hot => (request.hot(), 1),
             Call::Once | Call::Duplicate => (request.once(KEEP_RECORDS).replay(), 1),
+            Call::PlainOnce => (request.once(KEEP_RECORDS), 1),
             _ => (request, 1),
         }
     }
@@ -342,7 +363,10 @@ pub(crate) async fn watch_call<T>(
     let cause = match timeout(limit, future).await {
         Ok(Ok(value)) => return Some(value),
         Ok(Err(cause)) => cause,
-        Err(_) => "the call hangs".into(),
+        Err(_) => {
+            log.record(Event::Hung { call });
+            return None;
+        }
     };
     let error = cause.to_string();
     log.record(match cause.downcast_ref::<LockError>() {

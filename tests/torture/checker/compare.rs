@@ -5,13 +5,13 @@
 //! | column | what it counts |
 //! | --- | --- |
 //! | runs of a body, runs of a job | Calls that got their lock, and runs that began. |
-//! | repeated runs | Bodies with `once`, and runs of a job, that had already begun before. |
+//! | repeated runs | Bodies with `replay`, and runs of a job, that had already begun before. |
 //! | failed with or without `wait` | Calls that returned an error, also at the shutdown. `connect` has a `wait` here. |
 //! | locks lost | Calls that lost their lock. A leader's loss shows as a warning. |
 //! | keys left | Locks that the store still has [`RELEASING`] or more after their call. |
 //! | connections | Sockets that the workers opened. They are sampled every 20 ms, so most refused ones are missed. |
 //! | warnings | Log events at the levels `warn` and `error`. |
-//! | violations | A lock had too many holders, a fence repeated, or one version never got a contended key. |
+//! | violations | Too many holders, a wrong fence, an ignored record, a hang, or no contended key for a version. |
 //!
 //! The locks are listed before and after the shutdown. Contended keys do not count as left, because they belong to
 //! neither version.
@@ -19,11 +19,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use super::{Kind, Rules, Violation, fences, holds};
+use super::{Kind, Rules, Violation, fences, hangs, holds};
 use crate::history::{Call, Delivery, Entry, Event};
 
 /// How long a key may outlast its call, because its release may be under way. After that, it is left behind.
@@ -61,6 +61,8 @@ pub(crate) fn check(old: &[Entry], new: &[Entry], drill: &[Entry]) -> Comparison
     let rules = Rules { ttl: Duration::ZERO, loses_locks: false, failovers: false };
     let mut violations = holds::count(&holds::all(&both), &rules).violations;
     violations.extend(fences::check(&both, &rules));
+    violations.extend(hangs::check(&both));
+    violations.extend(ignored_records(&both));
     for (version, history) in [("old", old), ("new", new)] {
         if !history.iter().any(|it| matches!(it.event, Event::Served { call: Call::Wait, .. })) {
             let text = format!("the {version} version never got a contended key");
@@ -92,6 +94,24 @@ pub(crate) fn check(old: &[Entry], new: &[Entry], drill: &[Entry]) -> Comparison
         count(Better::Fewer, &|it| matches!(it.event, Event::Warned { .. })),
     ];
     Comparison { figures, violations }
+}
+
+/// Finds the bodies with `once` that ran although a worker of either version had recorded a success.
+fn ignored_records(history: &[Entry]) -> Vec<Violation> {
+    let (mut done, mut violations) = (BTreeSet::new(), Vec::new());
+    for &Entry { at, ref event } in history {
+        match *event {
+            Event::Done { key } => {
+                done.insert(key);
+            }
+            Event::Granted { attempt, key, .. } if done.contains(&key) => {
+                let text = format!("{attempt} got lock {key}, although its work was done");
+                violations.push(Violation { at, kind: Kind::Once, text });
+            }
+            _ => {}
+        }
+    }
+    violations
 }
 
 /// Returns the message of `once`, or the run of a job, whose body begins with this entry.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::pauses::{Pauses, length};
 use super::silence::{self, Comparison};
-use super::{Hold, Kind, Rules, Violation, deliveries, fences, holds};
+use super::{Hold, Kind, Rules, Violation, deliveries, fences, hangs, holds};
 use crate::history::{Absence, Call, Entry, Event, Key};
 use crate::plans::{CLIENTS, OUTAGE_TTL};
 
@@ -61,6 +61,7 @@ pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Figures {
     let (longest_delay, mut violations) = delays(history, &pauses);
     violations.extend(holds::count(&holds, &rules).violations);
     violations.extend(fences::check(history, &rules));
+    violations.extend(hangs::check(history));
     violations.extend(deliveries::check(history, rules.loses_locks).1);
     violations.extend(blocked_keys(history, &holds, &pauses));
     violations.extend(history.iter().filter_map(|entry| failed_call(entry, &pauses)));

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Kind, Rules, Violation, deliveries, fences, holds};
+use super::{Kind, Rules, Violation, deliveries, fences, hangs, holds};
 use crate::history::{Call, Entry, Event};
 use crate::millis;
 
@@ -44,6 +44,7 @@ pub(crate) fn check(history: &[Entry], calls: &[Call]) -> Vec<StepFigures> {
     let rules = Rules { ttl: Duration::ZERO, loses_locks: false, failovers: false };
     let mut violations = holds::count(&holds::all(history), &rules).violations;
     violations.extend(fences::check(history, &rules));
+    violations.extend(hangs::check(history));
     violations.extend(deliveries::check(history, rules.loses_locks).1);
     violations.extend(failures(history));
 

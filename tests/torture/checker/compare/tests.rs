@@ -76,6 +76,22 @@ fn fails_if_the_versions_overlap_on_a_key() {
 }
 
 #[test]
+fn fails_if_one_version_ignores_a_record_of_the_other() {
+    let done = served([(5, Event::Done { key: 1 })]);
+    let runs = |at| {
+        let (attempt, deadline) = (Attempt(1, 0, 0), millis(at));
+        served([(at, Event::Granted { attempt, key: 1, fence: 0, limit: 1, deadline })])
+    };
+    assert!(!check(&done, &runs(6), &[]).passes());
+    assert!(check(&done, &runs(4), &[]).passes());
+}
+
+#[test]
+fn fails_if_a_call_hangs() {
+    assert!(!check(&served([]), &served([(1, Event::Hung { call: Call::Free })]), &[]).passes());
+}
+
+#[test]
 fn fails_if_either_version_is_never_served() {
     assert!(!check(&served([]), &[], &[]).passes());
     assert!(!check(&[], &served([]), &[]).passes());

@@ -124,6 +124,12 @@ fn reports_a_failed_call_whose_wait_exceeds_the_pause() {
 }
 
 #[test]
+fn reports_a_call_that_hangs_even_in_a_pause() {
+    let drill = Drill::with_pause(6_000).with(15_000, Event::Hung { call: Call::Check });
+    assert_eq!(drill.violations(), [Kind::Failed]);
+}
+
+#[test]
 fn excuses_no_failed_call_by_an_earlier_pause() {
     for (call, time) in [(Call::Wait, 16_100..16_200), (Call::Leader, 0..22_000)] {
         assert_eq!(Drill::with_pause(6_000).with_failure(call, time).violations(), [Kind::Failed]);

@@ -41,6 +41,7 @@ fn reports_each_loss_and_failure() {
         (Event::Lost { error: String::new() }, Kind::Lost),
         (timed(Call::Leader, 0), Kind::Lost),
         (failed(Call::Once), Kind::Failed),
+        (Event::Hung { call: Call::NoWait }, Kind::Failed),
         (failed(Call::Wait), Kind::Waiter),
     ] {
         for at in [5, 20, 40] {

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::checker::slow::{MARGIN, MEASURING, RECOVERY};
 use crate::history::{Call, Event, Key, Log, name};
 use crate::millis;
-use crate::plan::Plan;
+use crate::plan::{Caller, Plan};
 use crate::plans::{self, BODY, CLIENTS, SLOW_RENEWALS, slow_waiter};
 use crate::topology::Topology;
 use crate::workload::{LIMIT, Workload, connect, watch_call};
@@ -72,7 +72,9 @@ impl Service {
         let (holder, log) = (Arc::clone(&self.workloads[0]), Arc::clone(&self.log));
         let (key, has_queue) = (holder.own_key(), self.topology != Topology::Redlock);
         let line_up = async {
-            let grant = holder.acquire(&slow_waiter(), &[key]).await?;
+            // Without a fence, so that the first hand-over has to create one.
+            let grant =
+                holder.acquire(&Caller { is_fenced: false, ..slow_waiter() }, &[key]).await?;
             for position in 0..WAITERS {
                 let waiter = Arc::clone(&self.workloads[position % CLIENTS]);
                 let turn = has_queue.then_some(Event::Dequeued { key, position });
