@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use contract::internal;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// How often a job that sleeps reads the wall clock. Timers notice neither a jump of it nor a suspension of the
@@ -21,8 +22,12 @@ const CHECKS_OF_A_JUMP: u32 = 10;
 pub(crate) struct WallClock {
     first: Reading,
     /// The last reading that was believed.
-    last: Reading,
+    last: watch::Sender<Reading>,
 }
+
+/// The time that a [`WallClock`] believes, for code that cannot wait until a jump has ended.
+#[derive(Debug)]
+pub(crate) struct BelievedTime(watch::Receiver<Reading>);
 
 #[derive(Debug, Clone, Copy)]
 struct Reading {
@@ -33,7 +38,7 @@ struct Reading {
 impl WallClock {
     pub(crate) fn new() -> Self {
         let first = Reading::take();
-        Self { first, last: first }
+        Self { first, last: watch::Sender::new(first) }
     }
 
     /// Returns the time. After a jump, this waits until the clock has returned, or has stayed for ten seconds. It
@@ -44,9 +49,9 @@ impl WallClock {
     /// Cancel safe.
     pub(crate) async fn now(&mut self) -> SystemTime {
         let mut checks = 0..CHECKS_OF_A_JUMP;
-        self.last = loop {
+        let believed = loop {
             let reading = Reading::take();
-            let ahead = reading.shown.duration_since(self.last.expected_at(reading.at));
+            let ahead = reading.shown.duration_since(self.last.borrow().expected_at(reading.at));
             let is_forward = ahead.is_ok();
             let jump = ahead.unwrap_or_else(|behind| behind.duration());
             if jump <= MAX_STEP {
@@ -62,17 +67,29 @@ impl WallClock {
             }
             sleep(CHECK).await;
         };
-        self.last.shown
+        self.last.send_replace(believed);
+        believed.shown
     }
 
     /// Returns the last result of [`now`](Self::now).
     pub(crate) fn last(&self) -> SystemTime {
-        self.last.shown
+        self.last.borrow().shown
+    }
+
+    pub(crate) fn believed(&self) -> BelievedTime {
+        BelievedTime(self.last.subscribe())
     }
 
     /// Returns what the clock would show if it had never jumped.
     pub(crate) fn steady(&self) -> SystemTime {
         self.first.expected_at(internal::now())
+    }
+}
+
+impl BelievedTime {
+    /// Returns the last reading that was believed, plus the time since then.
+    pub(crate) fn now(&self) -> SystemTime {
+        self.0.borrow().expected_at(internal::now())
     }
 }
 

@@ -23,6 +23,7 @@ use crate::guard::LockGuard;
 use crate::manager::LockManager;
 use crate::request::LockRequest;
 use crate::tasks::{End, catch_failure, end_at_mistake, unless_stopping};
+use crate::wall_clock::BelievedTime;
 
 /// How long an instance waits before it repeats a run that may have succeeded during an outage. The instance that did
 /// the run retries its record each second, and has to come first.
@@ -45,6 +46,8 @@ struct OpenNote<'a> {
     /// `None` if there is nothing to write.
     begun: Option<Note>,
     outcome: Outcome,
+    /// Dates the outcome. By a clock that is wrong for a moment, a failure would look too old to be repeated.
+    clock: BelievedTime,
 }
 
 impl Job {
@@ -109,6 +112,7 @@ impl Job {
         [mut job_lock, mut run_lock]: [LockGuard; 2],
         Attempt { policy, run, next }: Attempt,
         now: SystemTime,
+        clock: BelievedTime,
     ) -> Result<Try<'_>, Ending> {
         let read =
             job_lock.run(persist(&self.locks, || Note::read(&self.locks, &self.key))).await?;
@@ -146,6 +150,7 @@ impl Job {
             job_lock: Arc::new(job_lock),
             begun: None,
             outcome: Outcome::Stopped,
+            clock,
         };
         // When an old run is made up by hand, the note must keep describing the newer run.
         if !stored.is_some_and(|note| note.is_after(run.due, now)) {
@@ -257,9 +262,8 @@ impl OpenNote<'_> {
     fn write_outcome(&self) -> Option<impl Future<Output = ()> + use<>> {
         let Job { locks, key, once, .. } = self.job;
         let begun = self.begun?;
-        // Call `end` here, and not in the returned future, which `drop` hands to the watchdog. `end` reads the wall
-        // clock, and a simulated clock can be read only in the job's task.
-        let note = begun.end(self.outcome)?;
+        // The time is read here, because `drop` hands the returned future to the watchdog, which may run it later.
+        let note = begun.end(self.outcome, self.clock.now())?;
         // `end` clears `next` if that time has passed during the run, so the lifetime comes from `begun`. Otherwise,
         // writing the outcome would shorten the life of the note.
         let (locks, key, lifetime) = (locks.clone(), key.clone(), begun.lifetime(*once));

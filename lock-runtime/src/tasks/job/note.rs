@@ -21,7 +21,7 @@ use crate::lease::spec::MAX_ONCE;
 use crate::manager::LockManager;
 use crate::store::reconnect::read_record;
 use crate::store::reconnect::repeat_once;
-use crate::wall_clock::{self, MAX_STEP};
+use crate::wall_clock::MAX_STEP;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Note {
@@ -70,15 +70,15 @@ impl Note {
     }
 
     /// Adds the outcome to a note from [`begin`](Self::begin). Returns `None` if there is nothing to add.
-    pub(super) fn end(self, outcome: Outcome) -> Option<Self> {
+    pub(super) fn end(self, outcome: Outcome, now: SystemTime) -> Option<Self> {
         match outcome {
             Outcome::Succeeded => {
                 // A time that has passed during the run is skipped, and is not owed.
-                let next = self.next.filter(|next| *next > wall_clock::now());
+                let next = self.next.filter(|next| *next > now);
                 Some(Self { next, owed: next, outcome, ..self })
             }
             Outcome::Failed | Outcome::Stopped => {
-                let failed_at = (outcome == Outcome::Failed).then(wall_clock::now);
+                let failed_at = (outcome == Outcome::Failed).then_some(now);
                 Some(Self { crashes: self.crashes - 1, outcome, failed_at, ..self })
             }
             Outcome::Unknown => None,

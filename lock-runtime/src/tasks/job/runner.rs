@@ -147,7 +147,7 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         }?;
         // The wait may have been long, or the machine may have been suspended.
         let now = self.clock.now().await;
-        self.meanwhile(job.begin(locks, attempt, now)).await
+        self.meanwhile(job.begin(locks, attempt, now, self.clock.believed())).await
     }
 
     /// Counts and reports how an attempt has ended.

@@ -70,7 +70,8 @@ async fn begins_no_run_after_a_later_one() {
     service.start(service.job(), 1);
     sleep_until(125).await;
     // As if the holder had begun the next run.
-    let later = note::Note::begin(None, time(120), None).end(note::Outcome::Succeeded).unwrap();
+    let later =
+        note::Note::begin(None, time(120), None).end(note::Outcome::Succeeded, now()).unwrap();
     later.write(&service.store.manager(), &"sync".into(), MINUTE).await.unwrap();
     other.release().await.unwrap();
     sleep_until(170).await;
@@ -108,6 +109,29 @@ async fn repeats_a_failed_run_only_soon_or_within_catch_up() {
         service.start_at(service.job().catch_up(MINUTE * catch_up), 86_460, 1);
         sleep_until(start + 3_600).await;
         assert_eq!(service.runs().len(), usize::from(is_repeated), "{start}, {catch_up}");
+    }
+}
+
+/// The work runs from second 60 to 90. The clock is wrong for two seconds around its failure, or is corrected for good
+/// well before it.
+#[tokio::test(start_paused = true)]
+async fn repeats_a_run_that_fails_after_a_jump_of_the_clock() {
+    for (jumps_at, returns) in [(89, true), (70, false)] {
+        let service = Service::at(50);
+        spawn(service.job().at([time(60), time(86_460)], async |_| {
+            sleep(SECOND * 30).await;
+            Err("no database")
+        }));
+        sleep_until(jumps_at).await;
+        set_clock(jumps_at + 3_600);
+        sleep(SECOND * 2).await;
+        if returns {
+            set_clock(jumps_at + 2);
+        }
+        sleep(MINUTE).await;
+        service.start_at(service.job(), 86_460, 1);
+        sleep(MINUTE).await;
+        assert_eq!(service.runs().len(), 1, "a jump at {jumps_at}");
     }
 }
 
