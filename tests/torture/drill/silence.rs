@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use harness::{Deployment, eventually};
+use harness::{Deployment, Etcd, Layout, eventually};
 
 use super::probe::CLUSTER_KEYS;
 use super::service::{Service, Writes};
 use crate::history::Absence::{self, Dead, Silent};
 
-/// The limit for a failover.
+/// The limit for a failover, and for a member to catch up.
 const LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) async fn redlock(servers: &mut Deployment, service: &mut Service) {
@@ -99,6 +99,12 @@ async fn bring_back(servers: &mut Deployment, targets: &[usize], absence: Absenc
         match absence {
             Dead => servers.restart(target).await,
             Silent => servers.resume(target),
+        }
+        // A member of etcd confirms a write only after it has applied all earlier ones. Until it has caught up, the
+        // next step would leave the cluster without a majority.
+        if servers.layout() == Layout::Etcd {
+            let has_caught_up = async || Etcd::accepts_a_write(servers.addr(target)).await;
+            eventually("the member has caught up", LIMIT, has_caught_up).await;
         }
     }
     servers.wait_until_healthy().await;
