@@ -22,8 +22,8 @@ use crate::plans::{CLIENTS, OUTAGE_TTL};
 
 /// How much longer than before the procedure a manager may serve no call while the store is healthy.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// How much longer it may take once, when a server falls silent. That is the default timeout, by which a manager finds
-/// out.
+/// How much longer it may take once, when a server leaves requests without a reply. That is the default timeout, by
+/// which a manager finds out.
 const DETECTION: Duration = Duration::from_secs(1);
 /// The longest outage that a manager tolerates by default, however long the `wait` is.
 const MAX_OUTAGE: Duration = Duration::from_secs(5);
@@ -109,8 +109,9 @@ fn delays(history: &[Entry], pauses: &Pauses) -> (Duration, Vec<Violation>) {
     let mut usual = Duration::ZERO;
     let mut last_served = [None; CLIENTS];
     let (mut longest, mut violations) = (Duration::ZERO, Vec::new());
-    let is_silent =
-        |entry: &&Entry| matches!(entry.event, Event::Removed { absence: Absence::Silent, .. });
+    let is_silent = |entry: &&Entry| {
+        matches!(entry.event, Event::Removed { absence: Absence::Silent, .. } | Event::HandingOver)
+    };
     let silences: Vec<_> = history.iter().filter(is_silent).map(|entry| entry.at).collect();
     // The clients that have had their one pause, each with the start of that silence.
     let mut detected = BTreeSet::new();

@@ -145,7 +145,12 @@ async fn restart_all(servers: &mut Deployment, service: &mut Service, rounds: us
     for _ in 0..rounds {
         let (leader, size) = (servers.leader().await, servers.all().len());
         for offset in 1..=size {
-            service.step("restart", restart(servers, (leader + offset) % size)).await;
+            let server = (leader + offset) % size;
+            if servers.layout() == Layout::Etcd && server == servers.leader().await {
+                service.hand_over(restart(servers, server)).await;
+            } else {
+                service.step("restart", restart(servers, server)).await;
+            }
         }
     }
 }

@@ -94,6 +94,14 @@ impl Service {
         self.end_step();
     }
 
+    /// Takes a step in which the leader of etcd [hands over](Event::HandingOver).
+    pub(super) async fn hand_over(&mut self, step: impl Future<Output = ()>) {
+        self.begin_step("restart of the leader").await;
+        self.log.record(Event::HandingOver);
+        step.await;
+        self.end_step();
+    }
+
     /// Takes a step in which `remove` takes a server away, and measures the pace of the calls without that server. If
     /// another server has to take its place, `remove` returns when that has happened.
     pub(super) async fn measure_without(

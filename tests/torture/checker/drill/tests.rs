@@ -249,6 +249,17 @@ fn allows_one_pause_for_a_silent_server() {
 }
 
 #[test]
+fn allows_one_pause_for_a_request_that_etcd_has_dropped() {
+    let free = &Event::Served { client: 0, call: Call::Free, began: millis(0) };
+    let paused = || Drill::with_pause(0).without(15_000..16_500, free);
+    let dropped = || paused().with(15_000, Event::HandingOver);
+    assert_eq!(paused().violations(), [Kind::Late]);
+    assert_eq!(dropped().violations(), []);
+    assert_eq!(dropped().without(18_000..19_500, free).violations(), [Kind::Late]);
+    assert_eq!(dropped().without(16_500..17_500, free).violations(), [Kind::Late]);
+}
+
+#[test]
 fn excuses_a_lost_lock_only_soon_after_a_failover() {
     let failover = Event::Removed { absence: Absence::Dead, fails_over: true };
     let drill = || Drill::with_pause(0).with(STEP, failover.clone());
