@@ -130,13 +130,16 @@ async fn reports_no_loss_without_a_reply_to_the_release() {
     wait_until_absent(&mut redis, "f09", SHORTLY).await;
 
     proxy.to_client(Mode::Pass); // cuts the connection without replies
-    let guard = locks.lock("f09").await.unwrap();
-    proxy.lose_reply_to("f09");
+    // Another key, or the repetition of the first release could be the request whose reply is lost.
+    let guard = locks.lock("guarded").await.unwrap();
+    proxy.lose_reply_to("guarded");
     let released = guard.release().await;
     assert!(matches!(released, Err(LockError::Unavailable { .. })), "{released:?}");
 
     locks.shutdown_within(SHORTLY * 4).await;
-    assert!(!capture.has("f09", "lost"));
     log.settle().await;
-    assert!(log.count(|entry| is_release(entry, "f09")) >= 4, "the release was not repeated");
+    for key in ["f09", "guarded"] {
+        assert!(!capture.has(key, "lost"));
+        assert!(log.count(|entry| is_release(entry, key)) >= 2, "{key} was released only once");
+    }
 }
