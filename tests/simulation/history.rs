@@ -30,6 +30,8 @@ pub(crate) enum Event {
     Reported(u64, String),
     /// The future of the job or the leader has ended, although its instance is up.
     LoopEnded(&'static str, String),
+    /// The store has granted the lock of this run or event.
+    Granted(String),
     /// The store has written the record of this key, and keeps it for this time.
     Recorded(String, Duration),
     /// The store has written the job's note, which is this JSON.
@@ -70,7 +72,7 @@ impl Event {
             Self::Began(body) | Self::Ended(body, _) => body.keys.contains(&key),
             Self::NotServed(other, _) => *other == key,
             Self::Reported(..) | Self::Noted(_) => key == JOB,
-            Self::Recorded(record, _) => record.starts_with(key),
+            Self::Recorded(record, _) | Self::Granted(record) => record.starts_with(key),
         }
     }
 }

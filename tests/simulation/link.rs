@@ -133,7 +133,14 @@ impl Store for Link {
     }
 
     fn acquire<'a>(&'a self, claim: &'a Claim) -> Reply<'a, Acquired> {
-        self.send(Access::Write, async { self.store().acquire(claim).await })
+        self.send(Access::Write, async {
+            let acquired = self.store().acquire(claim).await?;
+            // Only keys with `once` have a number. The grants of a rush would double the length of its history.
+            if matches!(acquired, Acquired::Granted { .. }) && claim.key.as_str().contains(':') {
+                self.0.log(Event::Granted(claim.key.to_string()));
+            }
+            Ok(acquired)
+        })
     }
 
     fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {

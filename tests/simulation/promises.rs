@@ -212,8 +212,14 @@ impl<'a> Facts<'a> {
     /// Work runs again only if the store cannot know of its success.
     fn check_once(&self) -> Checked {
         let (mut recorded_until, mut succeeded) = (BTreeMap::new(), BTreeMap::new());
+        // The time of each key's last grant, if that came before its record. A holder looks for the record when it gets
+        // the lock, and cannot see one that arrives between then and the start of its work.
+        let mut early_grants = BTreeMap::new();
         for &Entry { at, instance, ref event } in self.history {
             match event {
+                Event::Granted(key) => {
+                    early_grants.insert(key, (!recorded_until.contains_key(key)).then_some(at));
+                }
                 Event::Recorded(key, keep) => drop(recorded_until.insert(key, at + *keep)),
                 Event::Step(Step::Evict) => {
                     for until in recorded_until.values_mut() {
@@ -226,8 +232,12 @@ impl<'a> Facts<'a> {
                 Event::Began(body @ Body { once: Some(due), .. }) => {
                     let Some(&(id, done)) = succeeded.get(&body.record()) else { continue };
                     let has_note = body.keys == [JOB] && self.has_note(*due, at);
-                    let is_excused = match recorded_until.get(&body.record().unwrap()) {
-                        Some(until) => *until <= at && !(has_note && self.can_write(id, done)),
+                    let key = body.record().unwrap();
+                    let is_excused = match recorded_until.get(&key) {
+                        Some(until) if *until <= at => !(has_note && self.can_write(id, done)),
+                        Some(_) => early_grants[&key].is_some_and(|granted| {
+                            self.may_lack_record(id, done..granted, has_note)
+                        }),
                         None => self.may_lack_record(id, done..at, has_note),
                     };
                     if !is_excused {
