@@ -50,8 +50,9 @@ where
     // from all of them before it replies, so a second release comes after the acquire, and frees the lock at once.
     // A proxy, or a server that reads with several threads, can delay the acquire beyond that. Its lock then stays
     // for one ttl, as after a crash.
-    match first? {
-        Owned::No => elsewhere().await,
-        owned => Ok(owned),
-    }
+    let first = first?;
+    // This is needed even if the first release has freed the lock. That lock may have been handed to a waiter, whose
+    // late poll would take it again.
+    let second = elsewhere().await;
+    if first == Owned::No { second } else { Ok(first) }
 }

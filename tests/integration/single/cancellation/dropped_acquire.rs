@@ -12,6 +12,7 @@ use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
@@ -174,12 +175,10 @@ async fn cleans_up_after_a_late_attempt() {
     assert_eq!(runs.load(Ordering::Relaxed), 1);
 }
 
-/// The connection of the attempt ends with its runtime, so the release has to take another. A server that is behind
-/// finds both requests in its sockets, and may read the release first. Two proxies force that order here.
-#[tokio::test]
-async fn cleans_up_after_an_attempt_on_a_closed_connection() {
-    let server = Server::start().await;
-    let (log, mut redis) = (server.log(), server.connection().await);
+/// Returns a manager with a second runtime, and three proxies: for the releases of the manager's thread, for the
+/// attempts of that runtime, and the entrance to both. With them, a test can let a release overtake an attempt.
+async fn setup_with_two_routes(server: &Server) -> (LockManager, Runtime, [Proxy; 3]) {
+    let mut redis = server.connection().await;
     let [for_release, for_attempt] = [(); 2].map(|()| Proxy::start(server.addr()));
     let entrance = Proxy::start(for_release.addr());
     let locks = LockManager::builder().timeout(SHORTLY).connect(entrance.url()).await.unwrap();
@@ -193,9 +192,20 @@ async fn cleans_up_after_an_attempt_on_a_closed_connection() {
     held.release().await.unwrap();
 
     entrance.redirect_to(for_attempt.addr());
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let runtime = Runtime::new().unwrap();
     let connecting = locks.clone();
     runtime.spawn(async move { warm_up(&connecting).await }).await.unwrap();
+    (locks, runtime, [for_release, for_attempt, entrance])
+}
+
+/// The connection of the attempt ends with its runtime, so the release has to take another. A server that is behind
+/// finds both requests in its sockets, and may read the release first.
+#[tokio::test]
+async fn cleans_up_after_an_attempt_on_a_closed_connection() {
+    let server = Server::start().await;
+    let (log, mut redis) = (server.log(), server.connection().await);
+    let (locks, runtime, [for_release, for_attempt, _entrance]) =
+        setup_with_two_routes(&server).await;
     for_attempt.to_server(Mode::Hold);
     for_release.to_client(Mode::Hold);
     let sent = for_attempt.until_sent("orphan");
@@ -205,6 +215,31 @@ async fn cleans_up_after_an_attempt_on_a_closed_connection() {
 
     log.wait_for(|entry| is_release(entry, "orphan"), SHORTLY).await;
     for_attempt.to_server(Mode::Pass);
+    log.wait_for(|entry| is_grant(entry, "orphan"), SHORTLY).await;
+    for_release.to_client(Mode::Pass);
+    wait_until_absent(&mut redis, "orphan", SHORTLY).await;
+}
+
+/// The release frees a lock that was handed to the waiter, and the waiter's late poll takes it again.
+#[tokio::test]
+async fn cleans_up_after_a_poll_on_a_closed_connection() {
+    let server = Server::start().await;
+    let mut redis = server.connection().await;
+    let (locks, runtime, [for_release, for_poll, _entrance]) = setup_with_two_routes(&server).await;
+    let held = locks.lock("orphan").await.unwrap();
+    runtime.spawn(locks.lock("orphan").wait_forever().into_future());
+    wait_for_waiters(&mut redis, "orphan", 1).await;
+    let sent = for_poll.until_sent("orphan");
+    for_poll.to_server(Mode::Hold);
+    sent.await;
+    for_poll.to_client(Mode::Hold);
+    held.release().await.unwrap();
+    for_release.to_client(Mode::Hold);
+    runtime.shutdown_background();
+
+    wait_until_absent(&mut redis, "orphan", SHORTLY).await;
+    let log = server.log();
+    for_poll.to_server(Mode::Pass);
     log.wait_for(|entry| is_grant(entry, "orphan"), SHORTLY).await;
     for_release.to_client(Mode::Pass);
     wait_until_absent(&mut redis, "orphan", SHORTLY).await;
