@@ -349,12 +349,25 @@ impl<'a> Facts<'a> {
                     && self.is_healthy(*id, &time)
                     && (first..first + 3).all(serves_others)
                     && !self.has_no_call_at_times(*id, &time)
+                    && !self.starts_placeholder(*id, &time)
             };
             if let Some(id) = (0..self.instances.len()).find(starves) {
                 return Err((COUPON, time.end, format!("#{id} serves no call for three seconds")));
             }
         }
         Ok(())
+    }
+
+    /// Whether an instance has its first failure since its last body in this time. That call takes its position in the
+    /// store's queue with it, and the placeholder of `hot` joins at the end. Later failures must not move it back.
+    fn starts_placeholder(&self, id: Id, time: &Range<Duration>) -> bool {
+        let own = self.history.iter().filter(|it| it.instance == Some(id) && it.at < time.end);
+        let first_failure = own
+            .rev()
+            .take_while(|it| !matches!(it.event, Event::Began(Body { keys: [COUPON], .. })))
+            .filter(|it| matches!(it.event, Event::NotServed(COUPON, _)))
+            .last();
+        first_failure.is_some_and(|it| time.contains(&it.at))
     }
 
     /// Whether all callers of an instance pause at once after a failure. With no call left, it leaves the store's queue.
