@@ -51,8 +51,15 @@ where
     // A proxy, or a server that reads with several threads, can delay the acquire beyond that. Its lock then stays
     // for one ttl, as after a crash.
     let first = first?;
-    // This is needed even if the first release has freed the lock. That lock may have been handed to a waiter, whose
-    // late poll would take it again.
+    // The second release is needed even if the first has freed the lock. That lock may have been handed to a waiter,
+    // whose late poll would take it again.
     let second = elsewhere().await;
-    if first == Owned::No { second } else { Ok(first) }
+    if first == Owned::No {
+        return second;
+    }
+    // The first release has found the lock, so the "no" with which the second usually replies does not mean a loss.
+    if let Err(error) = second {
+        tracing::warn!(%error, "a repeated release has failed, so the lock may stay held until its ttl ends");
+    }
+    Ok(first)
 }
