@@ -7,7 +7,7 @@ use harness::{Mode, Proxy};
 use lock_runtime::{LockError, LockManager};
 use tokio::time::sleep;
 
-use crate::{SHORT, SOON, Store, TIMEOUT, ms, token};
+use crate::{SHORT, SOON, Store, TIMEOUT, ms, steps, token};
 
 /// A balancer forgets idle connections. Each kind of call is the first of its manager after that.
 pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
@@ -16,7 +16,10 @@ pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
     let (mut prepared, ttl) = (Vec::new(), TIMEOUT * 6);
     for kind in ["acquire", "fenced", "renew", "release", "holder", "inspect", "list", "force"] {
         let (locks, key) = (relay.connect().await, format!("forgotten:{kind}"));
-        locks.lock(&key).await.unwrap().release().await.unwrap();
+        // The manager's thread releases a dropped guard, so this waits until that thread has connected. If its
+        // handshake were forgotten, it would use the caller's connection, which would then not be idle.
+        drop(locks.lock(&key).await.unwrap());
+        steps::await_census(&locks, &key, (0, 0)).await;
         let guard = match kind {
             "acquire" | "fenced" => None,
             "renew" => Some(locks.lock(&key).ttl(ttl).await.unwrap()),
