@@ -76,6 +76,7 @@ impl WallClock {
         self.last.borrow().shown
     }
 
+    /// Returns a handle that follows this clock, and can be read without waiting.
     pub(crate) fn believed(&self) -> BelievedTime {
         BelievedTime(self.last.subscribe())
     }

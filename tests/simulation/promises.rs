@@ -358,8 +358,9 @@ impl<'a> Facts<'a> {
         Ok(())
     }
 
-    /// Whether an instance has its first failure since its last body in this time. That call takes its position in the
-    /// store's queue with it, and the placeholder of `hot` joins at the end. Later failures must not move it back.
+    /// Whether `time` includes the first call that has failed since the instance's last body. That call gives up the
+    /// instance's position in the store's queue, and the placeholder of `hot` joins at the end. Later failures are no
+    /// excuse, because the placeholder keeps its position.
     fn starts_placeholder(&self, id: Id, time: &Range<Duration>) -> bool {
         let own = self.history.iter().filter(|it| it.instance == Some(id) && it.at < time.end);
         let first_failure = own

@@ -70,7 +70,7 @@ pub(crate) fn outage(topology: Topology, client: usize) -> Plan {
     Plan { client, ttl: OUTAGE_TTL, body: BODY, callers }.supported_by(topology)
 }
 
-/// Returns the plan for slow servers. Those pass a key on only every few seconds, so a lasting queue would outgrow any
+/// Returns the plan for slow servers. With them, a hand-over takes seconds, so a lasting queue would outgrow any
 /// `wait`.
 pub(crate) fn slow(topology: Topology, client: usize) -> Plan {
     let rarely = || at_a_random_offset(SECOND * 5);
@@ -118,6 +118,7 @@ pub(crate) fn comparison(topology: Topology, client: usize, version: usize) -> P
         caller(Call::SeveralKeys, Own, at(400)),
         caller(Call::Permits, PerTick(series(2)), at(500)),
         caller(Call::Shared, Own, at(600)),
+        // Both versions share these keys, so that each has to respect the other's records.
         caller(Call::PlainOnce, PerTick(series(3)), at(700)),
         // Only one worker handles a message, runs a job or leads. Each version has its own keys for those, so that a
         // fault hits both versions.

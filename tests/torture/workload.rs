@@ -157,8 +157,8 @@ impl Workload {
         record(succeeded, Delivery::Succeeded);
         grant.guard.mark_done_with(&message);
         grant.release().await?;
-        // The drills that check this step kill no client. So even a record that a pause has delayed is written before
-        // the lock is free.
+        // `Recorded` is logged even if the store has not confirmed the release. The drills that check it kill no
+        // client, so the manager still writes the record of `once` before the lock is free.
         record(succeeded, Delivery::Recorded);
         Ok(())
     }
@@ -176,7 +176,7 @@ impl Workload {
         match grant.guard.release().await {
             Ok(()) if now() < deadline => self.log.record_at(succeeded, Event::Done { key }),
             Err(error) if !error.is_unavailable() => return Err(error.into()),
-            // The store may refuse the record for the rest of the lease, and the body then runs again.
+            // The release was not confirmed within the lease, so the record may be missing, and the body may run again.
             _ => {}
         }
         Ok(())

@@ -51,15 +51,15 @@ where
     // A proxy, or a server that reads with several threads, can delay the acquire beyond that. Its lock then stays
     // for one ttl, as after a crash.
     let first = first?;
-    // The second release is needed even if the first has freed the lock. That lock may have been handed to a waiter,
-    // whose late poll would take it again.
+    // Release again even if the first release has freed the lock. The unanswered request may be a poll of a waiter that
+    // had already been handed the lock, and that poll would take it again.
     let second = elsewhere().await;
     if first == Owned::No {
         return second;
     }
-    // The first release has found the lock, so the "no" with which the second usually replies does not mean a loss.
     if let Err(error) = second {
         tracing::warn!(%error, "a repeated release has failed, so the lock may stay held until its ttl ends");
     }
+    // The second release usually finds nothing, so its result would look like a loss.
     Ok(first)
 }

@@ -16,8 +16,9 @@ pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
     let (mut prepared, ttl) = (Vec::new(), TIMEOUT * 6);
     for kind in ["acquire", "fenced", "renew", "release", "holder", "inspect", "list", "force"] {
         let (locks, key) = (relay.connect().await, format!("forgotten:{kind}"));
-        // The manager's thread releases a dropped guard, so this waits until that thread has connected. If its
-        // handshake were forgotten, it would use the caller's connection, which would then not be idle.
+        // Wait until the manager's thread has connected, which it has to do to release a dropped guard. If the proxy
+        // forgot that handshake, the thread would borrow the caller's connection. The call under test would then not
+        // be the first after an idle time.
         drop(locks.lock(&key).await.unwrap());
         steps::await_census(&locks, &key, (0, 0)).await;
         let guard = match kind {

@@ -46,7 +46,8 @@ struct OpenNote<'a> {
     /// `None` if there is nothing to write.
     begun: Option<Note>,
     outcome: Outcome,
-    /// Dates the outcome. By a clock that is wrong for a moment, a failure would look too old to be repeated.
+    /// Dates the outcome, and ignores a brief jump of the wall clock. Otherwise, a failure during the jump could look
+    /// too old to be repeated.
     clock: BelievedTime,
 }
 
