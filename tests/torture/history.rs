@@ -74,9 +74,10 @@ pub(crate) enum Event {
     Probed { sent: Duration },
     /// In a drill, a server is about to be taken away. With `fails_over`, its successor may lack the last writes.
     Removed { absence: Absence, fails_over: bool },
-    /// In a drill, the leader of etcd is about to hand over. Meanwhile it drops the writes that followers forward, and
-    /// their clients get no reply for seven seconds. The probe's next write succeeds, so it shows no pause.
-    HandingOver,
+    /// In a drill, the leader of etcd is about to transfer its leadership. Meanwhile it drops the writes that followers
+    /// forward, and their clients get no reply for seven seconds. The probe's next write succeeds, so it shows no
+    /// pause.
+    LeaderTransfer,
     /// In a drill, the calls that were served since `began` show the rate while that server is away.
     Measured { began: Duration, absence: Absence },
     /// In a slow drill, the waiter that joined a queue at this position has got the lock.

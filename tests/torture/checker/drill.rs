@@ -110,7 +110,10 @@ fn delays(history: &[Entry], pauses: &Pauses) -> (Duration, Vec<Violation>) {
     let mut last_served = [None; CLIENTS];
     let (mut longest, mut violations) = (Duration::ZERO, Vec::new());
     let is_silent = |entry: &&Entry| {
-        matches!(entry.event, Event::Removed { absence: Absence::Silent, .. } | Event::HandingOver)
+        matches!(
+            entry.event,
+            Event::Removed { absence: Absence::Silent, .. } | Event::LeaderTransfer
+        )
     };
     let silences: Vec<_> = history.iter().filter(is_silent).map(|entry| entry.at).collect();
     // The clients that have had their one pause, each with the start of that silence.

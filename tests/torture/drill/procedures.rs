@@ -147,7 +147,7 @@ async fn restart_all(servers: &mut Deployment, service: &mut Service, rounds: us
         for offset in 1..=size {
             let server = (leader + offset) % size;
             if servers.layout() == Layout::Etcd && server == servers.leader().await {
-                service.hand_over(restart(servers, server)).await;
+                service.transfer_leadership(restart(servers, server)).await;
             } else {
                 service.step("restart", restart(servers, server)).await;
             }

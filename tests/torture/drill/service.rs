@@ -94,10 +94,10 @@ impl Service {
         self.end_step();
     }
 
-    /// Takes a step in which the leader of etcd [hands over](Event::HandingOver).
-    pub(super) async fn hand_over(&mut self, step: impl Future<Output = ()>) {
+    /// Takes a step in which the leader of etcd [transfers its leadership](Event::LeaderTransfer).
+    pub(super) async fn transfer_leadership(&mut self, step: impl Future<Output = ()>) {
         self.begin_step("restart of the leader").await;
-        self.log.record(Event::HandingOver);
+        self.log.record(Event::LeaderTransfer);
         step.await;
         self.end_step();
     }

@@ -252,7 +252,7 @@ fn allows_one_pause_for_a_silent_server() {
 fn allows_one_pause_for_a_request_that_etcd_has_dropped() {
     let free = &Event::Served { client: 0, call: Call::Free, began: millis(0) };
     let paused = || Drill::with_pause(0).without(15_000..16_500, free);
-    let dropped = || paused().with(15_000, Event::HandingOver);
+    let dropped = || paused().with(15_000, Event::LeaderTransfer);
     assert_eq!(paused().violations(), [Kind::Late]);
     assert_eq!(dropped().violations(), []);
     assert_eq!(dropped().without(18_000..19_500, free).violations(), [Kind::Late]);
