@@ -3,7 +3,7 @@
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output};
 
 const SOURCE: &str = r#"
 use lock_runtime::{LockError, redis_lock};
@@ -53,32 +53,42 @@ fn counts_every_line_of_a_locked_body() {
 
 /// Compiles a library with coverage, and returns its MIR.
 fn instrument(source: &str) -> String {
+    let output = compile(source, &runtime_library());
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns the newest build of the runtime that has the attribute.
+///
+/// Cargo does not say which build a test was linked with, and keeps one for each set of features and each compiler.
+/// The newest of all may therefore lack the feature `macros`, or be unreadable for this compiler.
+fn runtime_library() -> PathBuf {
+    let test = env::current_exe().unwrap();
+    let files = fs::read_dir(test.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
+    let is_runtime = |path: &PathBuf| {
+        path.extension().is_some_and(|extension| extension == "rlib")
+            && path.file_name().unwrap().to_string_lossy().starts_with("liblock_runtime-")
+    };
+    let mut libraries: Vec<_> = files.filter(is_runtime).collect();
+    libraries.sort_by_key(|path| fs::metadata(path).unwrap().modified().unwrap());
+    // Only the import is tried. Trying `SOURCE` would pass over a broken build, and test an outdated one.
+    let has_attribute =
+        |library: &PathBuf| compile("pub use lock_runtime::redis_lock;", library).status.success();
+    libraries.into_iter().rfind(has_attribute).expect("no build of the runtime has the attribute")
+}
+
+fn compile(source: &str, runtime: &Path) -> Output {
     let file = env::temp_dir().join(format!("coverage-{}.rs", std::process::id()));
     fs::write(&file, source).unwrap();
-    let test = env::current_exe().unwrap();
-    let deps = test.parent().unwrap();
     let output = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
         .args(["--edition=2024", "--crate-type=lib", "-Cinstrument-coverage", "--emit=mir=-"])
         .arg(&file)
         .arg("-L")
-        .arg(deps)
+        .arg(runtime.parent().unwrap())
         .arg("--extern")
-        .arg(format!("lock_runtime={}", latest(deps, "liblock_runtime-").display()))
-        .stderr(Stdio::inherit())
+        .arg(format!("lock_runtime={}", runtime.display()))
         .output()
         .unwrap();
     fs::remove_file(&file).unwrap();
-    assert!(output.status.success());
-    String::from_utf8(output.stdout).unwrap()
-}
-
-/// Returns the library that was built last.
-fn latest(deps: &Path, name: &str) -> PathBuf {
-    let files = fs::read_dir(deps).unwrap().map(|entry| entry.unwrap().path());
-    let is_library = |path: &PathBuf| {
-        path.extension().is_some_and(|extension| extension == "rlib")
-            && path.file_name().unwrap().to_string_lossy().starts_with(name)
-    };
-    let time = |path: &PathBuf| fs::metadata(path).unwrap().modified().unwrap();
-    files.filter(is_library).max_by_key(time).unwrap()
+    output
 }
