@@ -5,6 +5,9 @@
 //!
 //! The checks are guesses, and a wrong guess rejects a valid key. That is why the weaker signs
 //! (`order:id`, `%s`, `{0}`) count only if the function has parameters and the template uses none.
+//!
+//! A parameter without any brackets, as in `#event.id`, is the hardest case, because constants such as `db.migrate`
+//! look much the same. `keeps_constant_keys_that_mention_a_parameter` lists those that have to keep compiling.
 
 use std::ops::Range;
 
@@ -44,7 +47,13 @@ pub(crate) fn find(template: &str, values: &[&Value], scope: &Scope) -> Vec<Mist
         };
         Mistake(range, message)
     };
-    found.map(mistake).collect()
+    let mistakes: Vec<Mistake> = found.map(mistake).collect();
+    if !mistakes.is_empty() || !values.is_empty() {
+        return mistakes;
+    }
+    let unbracketed = text.without_brackets(scope.is_guessed).map(mistake);
+    let advice = "; if you mean this text, put the key into a `const`";
+    unbracketed.map(|Mistake(range, message)| Mistake(range, message + advice)).collect()
 }
 
 /// Returns the words of a template that are probably variables, where these are unknown: the names of
@@ -114,6 +123,26 @@ impl Text<'_> {
         marks.flat_map(move |mark| {
             let places = self.template.match_indices(mark).map(|(start, _)| start..start + 2);
             places.filter(|range| !self.template[range.end..].starts_with(is_word))
+        })
+    }
+
+    /// Finds Spring's `#event` and `#event.id`, a field such as `event.id`, and a key that is only `event_id`.
+    ///
+    /// If the names are guessed, every word counts as a variable, and only an id after a `#` is a sign.
+    fn without_brackets(&self, is_guessed: bool) -> impl Iterator<Item = Range<usize>> {
+        let is_path = |c: char| is_word(c) || c == '.' || c == '-';
+        let starts = self.template.char_indices().map(|(start, _)| start);
+        starts.filter_map(move |start| {
+            let (before, rest) = self.template.split_at(start);
+            let path = rest.split(|c| !is_path(c)).next()?.trim_end_matches('.');
+            if before.ends_with(is_path) || !self.has_param(path.split('.').next()?) {
+                return None;
+            }
+            // `queue#high` is a name with a suffix.
+            let has_mark = before.strip_suffix('#').is_some_and(|text| !text.ends_with(is_word));
+            let is_bare_id = is_id(path) && (path.contains('.') || path == self.template);
+            let is_sign = if is_guessed { has_mark && is_id(path) } else { has_mark || is_bare_id };
+            is_sign.then_some(start - usize::from(has_mark)..start + path.len())
         })
     }
 
@@ -216,7 +245,6 @@ mod tests {
             "a#order",
             "{eu}:order",
             "orders:ids",
-            "id",
             "100%",
             "100%sure",
             "$1",
@@ -226,11 +254,66 @@ mod tests {
         }
     }
 
+    /// Constant keys that were meant, each beside a parameter that it could be mistaken for.
+    #[test]
+    fn keeps_constant_keys_that_mention_a_parameter() {
+        for (template, param) in [
+            ("db.migrate", "db"),
+            ("db", "db"),
+            ("queue#high", "high"),
+            ("shard_1#high", "high"),
+            ("#general", "channel"),
+            ("#highest", "high"),
+            ("config.reload", "config"),
+            ("cache.warm_up", "self"),
+            ("user.ids", "user"),
+            ("user.id.migrate", "user"),
+            ("user.id-migration", "user"),
+            ("com.shop.user.id", "user"),
+            ("users.id", "user"),
+            ("order.paid", "order"),
+            ("next_id", "order_id"),
+            ("order_id_sequence", "order_id"),
+            ("order_id:sequence", "order_id"),
+            ("migrate order_id", "order_id"),
+        ] {
+            assert!(find(template, &[], &params(&[param])).is_empty(), "{template}");
+        }
+    }
+
+    #[test]
+    fn finds_a_parameter_without_angle_brackets() {
+        for (template, param, meant) in [
+            ("#event", "event", "event"),
+            ("#event.id", "event", "event.id"),
+            ("#event.name", "event", "event.name"),
+            ("'pay:' + #event.id", "event", "event.id"),
+            ("pay:#event", "event", "event"),
+            ("é-#event.", "event", "event"),
+            ("event.id", "event", "event.id"),
+            ("pay:event.order_id:now", "event", "event.order_id"),
+            ("pay#event.order.id", "event", "event.order.id"),
+            ("self.id", "self", "self.id"),
+            ("event_id", "event_id", "event_id"),
+            ("id", "id", "id"),
+        ] {
+            assert_eq!(find(template, &[], &params(&[param])).len(), 1, "{template}");
+            let help = help(template, &[param]);
+            assert!(help.starts_with(&format!("write `<{meant}>`")), "{template}: {help}");
+        }
+    }
+
     #[test]
     fn keeps_a_parameter_that_stands_beside_a_placeholder() {
         let params = params(&["id", "stock"]);
         let value = placeholder::parse("id", &params, Span::call_site()).unwrap();
-        for template in ["<<<>:stock", "id:<<<>", "{id}:<<<>#stock", "{id:a}:<<<>:%s:{0}"] {
+        for template in [
+            "<<<>:stock",
+            "id:<<<>",
+            "{id}:<<<>#stock",
+            "{id:a}:<<<>:%s:{0}",
+            "#stock:<<<>:stock.id",
+        ] {
             assert!(find(template, &[&value], &params).is_empty(), "{template}");
         }
         assert_eq!(find("{stock}:{id.a}:<<<>", &[&value], &params).len(), 2);

@@ -28,11 +28,13 @@ pub(crate) struct Scope {
     pub(crate) idents: Vec<Ident>,
     /// What error messages call these names: "parameter" or "variable".
     pub(crate) noun: &'static str,
+    /// Whether the names are only taken from the template, because the macro cannot see which ones exist.
+    pub(crate) is_guessed: bool,
 }
 
 impl Scope {
     pub(crate) fn params(params: impl IntoIterator<Item = Ident>) -> Self {
-        Self { idents: params.into_iter().collect(), noun: "parameter" }
+        Self { idents: params.into_iter().collect(), noun: "parameter", is_guessed: false }
     }
 
     /// Variables that resolve at `span`. Whether they exist is left to rustc.
@@ -47,13 +49,13 @@ impl Scope {
                 idents.push(variable);
             }
         }
-        Self { idents, noun: "variable" }
+        Self { idents, noun: "variable", is_guessed: true }
     }
 }
 
 /// Parses the content of a placeholder, or returns the message of a compile error.
 pub(crate) fn parse(content: &str, scope: &Scope, span: Span) -> Result<Value, String> {
-    let Scope { idents: params, noun } = scope;
+    let Scope { idents: params, noun, .. } = scope;
     if content.trim().is_empty() {
         let help = format!("name a {noun}, as in `<id>`; `<<` and `>>` are literal angle brackets");
         return Err(message("placeholder `<>` is empty", help));

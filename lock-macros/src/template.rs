@@ -257,6 +257,18 @@ mod tests {
         assert_eq!(shown("{idd}"), ["{idd}"]);
     }
 
+    /// Any word may be a variable there, so most signs say nothing.
+    #[test]
+    fn refuses_only_a_marked_id_among_unknown_variables() {
+        let is_accepted = |template: &str| parse_with_variables(&parse_quote!(#template)).is_ok();
+        for template in ["#general", "irc:#rust", "next_id", "db.next_id", "db.migrate"] {
+            assert!(is_accepted(template), "{template}");
+        }
+        for template in ["#event.id", "'pay:' + #event.order_id"] {
+            assert!(!is_accepted(template), "{template}");
+        }
+    }
+
     #[test]
     fn requires_an_escaped_character_between_values() {
         for between in [":", "{", "}", "-:-", "\n"] {
