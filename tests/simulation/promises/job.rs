@@ -12,7 +12,7 @@ use crate::story::{GLITCH, Id, MAX_SKEW, MINUTE, Options, SECOND};
 const REACTION: Duration = Duration::from_secs(10);
 /// After how many tries without an outcome a run is given up.
 const MAX_CRASHES: usize = 5;
-/// For how long after a failure, and up to how many tries, an instance that is not queued may try a run.
+/// For how long after a failure, and in up to how many rounds of tries, an instance that is not queued may try a run.
 const RETRY_WINDOW: Duration = Duration::from_secs(5 * 60);
 const MAX_TRIES: usize = 5;
 
@@ -196,7 +196,13 @@ impl Facts<'_> {
         let (Options { catch_up, once, .. }, up) = &self.instances[this.instance];
         let time = time_of(due) + MAX_SKEW;
         let is_newcomer = up.start > time + *catch_up;
-        let grace = if earlier.len() < MAX_TRIES { RETRY_WINDOW + MAX_SKEW * 2 } else { SECOND };
+        // An instance that has started after the try before its own was certainly not queued behind that try.
+        let begins_round = |pair: &&[Try]| {
+            self.has_outcome(&pair[0])
+                && pair[0].time.end + SECOND < self.instances[pair[1].instance].1.start
+        };
+        let rounds = 1 + earlier.windows(2).filter(begins_round).count();
+        let grace = if rounds < MAX_TRIES { RETRY_WINDOW + MAX_SKEW * 2 } else { SECOND };
         // Work that fails during a shutdown counts as stopped.
         let failed_before_start = |it: &Try| {
             self.has_failed(it)

@@ -155,7 +155,7 @@ impl Job {
         };
         // When an old run is made up by hand, the note must keep describing the newer run.
         if !stored.is_some_and(|note| note.is_after(run.due, now)) {
-            let begun = *note.begun.insert(Note::begin(stored, run.due, next));
+            let begun = *note.begun.insert(Note::begin(stored, run.seen_try, run.due, next));
             let lifetime = begun.lifetime(self.once);
             let write = persist(&self.locks, || begun.write(&self.locks, &self.key, lifetime));
             if self.unless_refused(note.job_lock.run(write).await?)?.is_none() {

@@ -31,7 +31,7 @@ pub(super) struct Note {
     /// The first scheduled time since the last success, which may be still to come. Without it, each restart would make
     /// a job that keeps failing look punctual.
     pub(super) owed: Option<SystemTime>,
-    /// How many tries of the run have begun.
+    /// How many tries of the run have begun, without those of instances that were queued behind another try.
     pub(super) tries: u32,
     /// How many tries of the run have neither failed nor been stopped. A process cannot note its own crash, so it counts
     /// its try before the work. A success stays counted, which makes 0.1.3 wait for its record if that is late.
@@ -55,14 +55,24 @@ pub(super) enum Outcome {
 
 impl Note {
     /// Returns the note for a new try, which replaces the `stored` one.
-    pub(super) fn begin(stored: Option<Self>, due: SystemTime, next: Option<SystemTime>) -> Self {
+    ///
+    /// `seen_try` is what the instance knew of the run when it queued. If the note has changed since, the instance has
+    /// waited behind another try, and its own is not counted. Otherwise, a deployment that makes the work fail on all
+    /// old instances would use up the tries that are meant for their successors.
+    pub(super) fn begin(
+        stored: Option<Self>,
+        seen_try: Option<Self>,
+        due: SystemTime,
+        next: Option<SystemTime>,
+    ) -> Self {
         let last_try = stored.filter(|note| note.is_of(due));
+        let is_counted = last_try == seen_try;
         Self {
             due,
             // A run that is made up by hand knows no next time, and must not erase the one that is stored.
             next: next.or(last_try.and_then(|note| note.next)),
             owed: Some(stored.and_then(|note| note.owed).map_or(due, |owed| owed.min(due))),
-            tries: last_try.map_or(0, |note| note.tries).saturating_add(1),
+            tries: last_try.map_or(0, |note| note.tries).saturating_add(is_counted.into()),
             crashes: last_try.map_or(0, |note| note.crashes).saturating_add(1),
             outcome: Outcome::Unknown,
             failed_at: None,

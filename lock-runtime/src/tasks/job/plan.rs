@@ -253,7 +253,8 @@ impl Plan {
         self.has_looked = true;
         let run = self.current.as_mut()?;
         run.has_seen_outage = was_outage;
-        self.begun = note.filter(|note| note.is_of(run.due)).map(|_| run.due);
+        run.seen_try = note.filter(|note| note.is_of(run.due));
+        self.begun = run.seen_try.map(|_| run.due);
         let verdict = decide(self.policy, *run, note, has_record, now);
         match verdict {
             Verdict::Done => {

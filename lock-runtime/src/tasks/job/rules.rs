@@ -16,7 +16,7 @@ const MAX_CRASHES: u32 = 5;
 /// has dealt with the failure by then.
 const RETRY_WINDOW: Duration = Duration::from_secs(5 * 60);
 /// After how many tries that window stays closed. Each failure opens it again, so a process that restarts after a
-/// failed run would otherwise try it for ever.
+/// failed run would otherwise try it for ever. [`Note::begin`] says which tries count.
 const MAX_TRIES: u32 = 5;
 
 /// The options of an instance that the rules depend on.
@@ -42,6 +42,8 @@ pub(super) struct Candidate {
     /// Whether an attempt of this instance has ended with failed work, or with a [refusal](Verdict::Refuse).
     pub(super) has_failed_here: bool,
     pub(super) has_seen_outage: bool,
+    /// The note of this run, as the last look at the store has found it.
+    pub(super) seen_try: Option<Note>,
 }
 
 #[derive(Debug)]
@@ -99,7 +101,14 @@ pub(super) fn decide(
 
 impl Candidate {
     pub(super) fn new(due: SystemTime) -> Self {
-        Self { due, is_own: true, is_queued: false, has_failed_here: false, has_seen_outage: false }
+        Self {
+            due,
+            is_own: true,
+            is_queued: false,
+            has_failed_here: false,
+            has_seen_outage: false,
+            seen_try: None,
+        }
     }
 
     pub(super) fn delay(self, now: SystemTime) -> Duration {

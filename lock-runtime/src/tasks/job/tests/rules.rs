@@ -70,8 +70,9 @@ async fn begins_no_run_after_a_later_one() {
     service.start(service.job(), 1);
     sleep_until(125).await;
     // As if the holder had begun the next run.
-    let later =
-        note::Note::begin(None, time(120), None).end(note::Outcome::Succeeded, now()).unwrap();
+    let later = note::Note::begin(None, None, time(120), None)
+        .end(note::Outcome::Succeeded, now())
+        .unwrap();
     later.write(&service.store.manager(), &"sync".into(), MINUTE).await.unwrap();
     other.release().await.unwrap();
     sleep_until(170).await;
@@ -146,6 +147,27 @@ async fn begins_no_sixth_try_unless_it_is_queued() {
         }
         sleep_until(115).await;
         assert_eq!(service.runs().len(), tries, "{interval}");
+    }
+}
+
+/// All instances close their database pools at SIGTERM, so the run fails on one after another. The first has begun the
+/// run. The others were up at its time, or have started during that try.
+#[tokio::test(start_paused = true)]
+async fn repeats_a_run_that_has_failed_on_all_queued_instances() {
+    for others_start in [55, 61] {
+        let service = Service::at(50);
+        service.start_failing(service.job());
+        sleep_until(others_start).await;
+        for _ in 0..7 {
+            service.start_failing(service.job());
+        }
+        sleep_until(90).await;
+        assert_eq!(service.runs().len(), 8);
+
+        service.start(service.job(), 1);
+        sleep_until(100).await;
+
+        assert_eq!(service.runs()[8..], [(60, 90)], "{others_start}");
     }
 }
 
