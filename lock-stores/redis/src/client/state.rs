@@ -21,6 +21,10 @@ use super::config::{Config, Epoch};
 use super::error::{self, Cause, after_sending};
 use super::replication::Unacknowledged;
 
+/// How old a connection has to be before `NOREPLICAS` makes us replace it. If the server is still the master, and only
+/// its replicas are down, every runtime of every client would otherwise reconnect ten times a second.
+const KEEP_WITHOUT_REPLICAS: Duration = Duration::from_secs(1);
+
 /// What all users of a connection share.
 #[derive(Debug)]
 pub(super) struct ConnectionState {
@@ -32,6 +36,7 @@ pub(super) struct ConnectionState {
     pub(super) is_resp3: bool,
     /// Empty if the `redis` crate has opened the [socket](super::socket).
     pub(super) sockets: Sockets,
+    opened: Instant,
     broken: AtomicBool,
     /// Whether the socket has failed. `broken` is also set for an open one, such as that to a demoted master.
     closed: AtomicBool,
@@ -88,6 +93,7 @@ impl ConnectionState {
             config,
             is_resp3,
             sockets: Sockets::default(),
+            opened: Instant::now(),
             broken: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             out_of_step: AtomicBool::new(false),
@@ -138,6 +144,12 @@ impl ConnectionState {
 
     /// Records what an error says about the connection, and classifies it.
     pub(super) fn record_error(&self, error: &RedisError) -> StoreError {
+        // After a failover, the old master loses its replicas several seconds before it becomes read-only. A load
+        // balancer may already send new connections to the new master.
+        if error.code() == Some("NOREPLICAS") && self.opened.elapsed() >= KEEP_WITHOUT_REPLICAS {
+            self.disconnect();
+            return after_sending(error).with_cause(Cause::Stale);
+        }
         if error::breaks_connection(error) {
             self.closed.fetch_or(error.is_io_error(), Ordering::Release);
             self.disconnect();

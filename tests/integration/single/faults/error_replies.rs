@@ -121,6 +121,39 @@ async fn follows_a_name_to_another_server() {
     guard.release().await.unwrap();
 }
 
+/// As behind HAProxy after a failover: the old master has lost its replicas, and is demoted only later.
+#[tokio::test]
+async fn follows_a_name_away_from_a_master_without_replicas() {
+    let (server, other) = (Server::start().await, Server::start().await);
+    let name = Proxy::start(server.addr());
+    let locks = LockManager::connect(name.url()).await.unwrap();
+    name.redirect_to(other.addr()); // open connections stay
+    run(&mut server.connection().await, "CONFIG SET min-replicas-to-write 1").await;
+
+    let guard = locks.lock("k").wait(SHORTLY).await.unwrap();
+
+    assert!(other.connection().await.exists("k").await.unwrap());
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn reconnects_once_a_second_to_a_master_without_replicas() {
+    let server = Server::start().await;
+    let proxy = Proxy::start(server.addr());
+    let locks = connect_with_timeout(&proxy.url(), LONG).await;
+    run(&mut server.connection().await, "CONFIG SET min-replicas-to-write 1").await;
+    let (before, began) = (proxy.connections(), Instant::now());
+
+    while proxy.connections() < before + 4 {
+        let error = locks.lock("k").await.unwrap_err();
+        assert!(error.is_unavailable() && has_code(&error, "NOREPLICAS"), "{error}");
+        assert!(began.elapsed() < LONG, "the manager does not reconnect");
+    }
+
+    // The first of the four may be that of the manager's thread, and the second may follow at once.
+    assert!(began.elapsed() >= ms(2_000), "{:?}", began.elapsed());
+}
+
 #[tokio::test]
 async fn reports_a_demoted_server_until_its_promotion() {
     let (_server, locks, mut redis) = setup().await;
