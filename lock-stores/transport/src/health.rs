@@ -6,7 +6,7 @@
 //!          a reply is overdue             its replacement works, or it stays silent for too long
 //! Healthy --------------------> Suspect ---------------------------------------------------------------> GivenUp
 //!         <--------------------
-//!                a reply
+//!   a reply, or none is awaited
 //! ```
 //!
 //! Too long is ten timeouts, or the limit for connecting if that is longer, plus the allowance. A replacement works
@@ -64,6 +64,8 @@ pub enum Event {
     Sent(Option<u64>),
     /// A batch has its replies. If replies come in order, a part of them counts too.
     Replied(Option<u64>),
+    /// No request is queued or in flight any longer.
+    Drained,
     /// The timer of a request has fired, which has had no reply since `silent_since`.
     TimerFired {
         waiting: Waiting,
@@ -184,6 +186,13 @@ impl HealthState {
                 }
             }
             Event::Replied(number) => self.on_reply(number, now),
+            // The overdue request was withdrawn unsent, while the connection's runtime was blocked. No reply will ever
+            // clear the suspicion, and a server that is full allows no replacement.
+            Event::Drained => {
+                if self.overdue.take().is_some() {
+                    self.change(Health::Suspect, Health::Healthy);
+                }
+            }
             Event::TimerFired { waiting, silent_since, wakeup, limits } => {
                 self.on_timer(waiting, silent_since, wakeup, limits);
             }

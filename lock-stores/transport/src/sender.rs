@@ -149,6 +149,13 @@ struct SenderState<T: Transport> {
     is_closed: bool,
 }
 
+impl<T: Transport> SenderState<T> {
+    /// Whether no request is queued or in flight.
+    fn is_idle(&self) -> bool {
+        !self.has_direct && self.queue.is_empty() && self.in_flight == [0; Track::ALL.len()]
+    }
+}
+
 /// A batch on its way, which yields the replies.
 type PendingBatch<T> = BoxFuture<'static, Result<Vec<<T as Transport>::Reply>, SendError>>;
 
@@ -266,9 +273,7 @@ impl<T: Transport> SenderInner<T> {
             return Err(SendError::QueueFull(MAX_QUEUED));
         }
         lane.note_submitted(&self.backpressure);
-        let is_alone =
-            !state.has_direct && state.queue.is_empty() && state.in_flight == [0; Track::ALL.len()];
-        if is_alone {
+        if state.is_idle() {
             let at = now();
             // Also for a request that has to take the queue, or it would not be repeated if the connection is stale.
             self.progress.note_at(Event::Resumed, at);

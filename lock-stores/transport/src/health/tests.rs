@@ -47,6 +47,8 @@ fn answers_each_event_with_its_actions() {
         ("slow, and in time", &[], timer(3_999, Caller, SLOW), &[]),
         ("slow, and overdue", &[], timer(4_000, Caller, SLOW), &[TryAnother]),
         ("a late reply", &[overdue], (3_000, Replied(None)), &[Keep]),
+        ("withdrawn unsent", &[overdue], (3_000, Drained), &[Keep]),
+        ("suspect without a request", &[(0, OtherGivenUp)], (100, Drained), &[]),
         ("a long silence", &[overdue], timer(13_999, Batch(None), SLOW), &[]),
         ("the longest silence", &[overdue], timer(14_000, Batch(None), SLOW), &[Close]),
         ("a caller closes nothing", &[overdue], timer(60_000, Caller, QUICK), &[]),

@@ -84,6 +84,11 @@ impl<T: Transport> SenderTask<T> {
                 }
             }
             self.0.update_backpressure(&state);
+            let is_idle = state.is_idle();
+            drop(state);
+            if is_idle {
+                self.0.progress.note_at(Event::Drained, at);
+            }
         }
     }
 
