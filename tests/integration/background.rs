@@ -3,3 +3,4 @@
 mod closing;
 mod failures;
 mod panics;
+mod probes;

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use transport::sessions::names::encode_key;
 use transport::sessions::{Session, SessionBackend};
-use transport::{Lane, Latency, Pool};
+use transport::{Lane, Latency, Need, Pool};
 
 use super::client::{Client, random_lease_id};
 use super::connector::Connector;
@@ -73,6 +73,11 @@ impl Etcd {
         self.pool.connection().await
     }
 
+    /// Returns the client for a request that keeps or frees a lock, or writes a record; see [`Need::Upkeep`].
+    pub(super) async fn upkeep_client(&self) -> Result<Arc<Client>, StoreError> {
+        self.pool.connection_for(Need::Upkeep).await
+    }
+
     /// The beginning of the keys of all locks that begin with `key`.
     pub(super) fn path(&self, key: &str) -> String {
         format!("{}/{}", self.prefix, encode_key(key, |_| false))
@@ -104,7 +109,7 @@ impl Etcd {
     ) -> Result<bool, StoreError> {
         let lease = self.grant(Lane::Release, keep).await?.id;
         let put = PutRequest::new(key, token.as_bytes(), lease);
-        self.client().await?.release(key, token, Request::Put(put)).await
+        self.upkeep_client().await?.release(key, token, Request::Put(put)).await
     }
 
     /// Creates a lease. etcd may grant more time than was requested. A lease whose reply is lost has no keys, and
@@ -126,11 +131,11 @@ impl Etcd {
         &self,
         request: impl Fn(Arc<Client>) -> F,
     ) -> Result<T, StoreError> {
-        match request(self.client().await?).await {
+        match request(self.upkeep_client().await?).await {
             Err(error) if is_login_stale(&error) => {}
             result => return result,
         }
-        request(self.client().await?).await
+        request(self.upkeep_client().await?).await
     }
 
     /// Waits until a key no longer exists.
@@ -178,7 +183,8 @@ impl SessionBackend for Etcd {
         session: &Session<Leases>,
     ) -> Result<Option<HashSet<String>>, StoreError> {
         let leases = &session.handle;
-        let client = self.pool.connection_within(session.retry_after()).await?;
+        let client =
+            self.pool.connection_for(Need::Renewal { retry_after: session.retry_after() }).await?;
         let Some(refreshed) = leases.refresh(&client).await? else { return Ok(None) };
         *lock(&self.term) = Some(refreshed.term);
         // A former leader revokes a lease no sooner than a lifetime after the last refresh that it saw, and the keys
@@ -228,7 +234,7 @@ impl SessionBackend for Etcd {
         _: &Session<Leases>,
         key: &str,
     ) -> Result<Option<(Token, i64)>, StoreError> {
-        let found = self.client().await?.first(Lane::Other, RangeRequest::one(key)).await?;
+        let found = self.upkeep_client().await?.first(Lane::Other, RangeRequest::one(key)).await?;
         Ok(found.and_then(|found| Some((found.token()?, found.create_revision))))
     }
 
@@ -240,12 +246,12 @@ impl SessionBackend for Etcd {
         revision: Option<i64>,
     ) -> Result<bool, StoreError> {
         if revision.is_some() {
-            return self.client().await?.delete_owned(key, token).await;
+            return self.upkeep_client().await?.delete_owned(key, token).await;
         }
         // The creation has had no reply, and may still arrive. If another claim had the same name by then, the late
         // request would overwrite its key. So the name is retired, and that makes it safe to delete without comparing
         // the token. This also works in a full database, which is one cause of such unknown outcomes.
         self.keys.begin_generation();
-        self.client().await?.delete(key).await
+        self.upkeep_client().await?.delete(key).await
     }
 }

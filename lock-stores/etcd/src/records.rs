@@ -104,7 +104,7 @@ impl Records {
     /// Deletes a record, and its value in the same step. With the value gone first, a duplicate could find a record
     /// that it cannot replay. With the record gone first, the value might already be that of the next run.
     async fn delete(&self, key: &Key) -> Result<(), StoreError> {
-        let client = self.etcd.client().await?;
+        let client = self.etcd.upkeep_client().await?;
         let (record, value) = self.keys(key);
         let both = [&record, &value]
             .map(|key| Request::Delete(DeleteRequest { key: key.as_str().into() }));
@@ -117,7 +117,7 @@ impl Records {
 
     async fn put(&self, key: &Key, record: &Record) -> Result<(), StoreError> {
         let lease = self.lease_of(self.reserve(record.keep)).await?;
-        let client = self.etcd.client().await?;
+        let client = self.etcd.upkeep_client().await?;
         let (record_key, value_key) = self.keys(key);
         let put = |key: String, value: &[u8]| PutRequest::new(&key, value, lease);
         let Some(value) = &record.value else {

@@ -62,7 +62,7 @@ use contract::{
     Renewal, Report, Store, StoreError,
 };
 use tokio::join;
-use transport::{Lane, Pool};
+use transport::{Lane, Need, Pool};
 
 use self::connection::Connection;
 use self::connector::Connector;
@@ -242,7 +242,9 @@ impl Store for PostgresStore {
         key: &'a Key,
         keep: Duration,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
-        Box::pin(async move { record::set(&self.pool.connection().await?, key, keep).await })
+        Box::pin(async move {
+            record::set(&self.pool.connection_for(Need::Upkeep).await?, key, keep).await
+        })
     }
 
     fn record_with_value<'a>(
@@ -259,7 +261,8 @@ impl Store for PostgresStore {
         value: &'a RecordValue,
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
-            record::set_with_value(&self.pool.connection().await?, key, keep, value).await
+            let connection = self.pool.connection_for(Need::Upkeep).await?;
+            record::set_with_value(&connection, key, keep, value).await
         })
     }
 

@@ -9,7 +9,7 @@ use contract::{Limit, Owned, Renewal, Report, StoreError};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio_postgres::types::Type;
-use transport::{Lane, Pool, Purpose};
+use transport::{Lane, Need, Pool, Purpose};
 
 use super::batch::{Reply, distribute};
 use super::connection::Connection;
@@ -53,7 +53,7 @@ impl Renewer {
             report(index, owned.map_err(StoreError::from));
         };
         let retry_after = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
-        let connection = || pool.connection_within(retry_after);
+        let connection = || pool.connection_for(Need::Renewal { retry_after });
         let reply = async { send(&connection().await?, leases, false).await }.await;
         let mut locked = Vec::new();
         for (&(index, lease), owned) in leases.iter().zip(outcomes(reply, leases)) {

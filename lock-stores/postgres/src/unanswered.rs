@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
-use transport::{InFlight, Pool};
+use transport::{InFlight, Need, Pool};
 
 use super::connection::Connection;
 use super::connector::Connector;
@@ -119,7 +119,7 @@ impl Unanswered {
     ) -> Result<Owned, StoreError> {
         let lost = lock(&self.acquires).remove(&release.token);
         let Some(LostAcquire { connection, at }) = lost else {
-            return release_on(&pool.connection().await?, release).await;
+            return release_on(&pool.connection_for(Need::Upkeep).await?, release).await;
         };
         if let Some(connection) = connection.filter(Connection::is_usable)
             && let Ok(owned) = release_on(&connection, release).await
@@ -132,7 +132,7 @@ impl Unanswered {
         let _repeat = OnDrop(|| {
             self.repeat(release.clone(), at + LATE_ACQUIRE, may_hold.load(Ordering::Relaxed));
         });
-        let released = release_on(&pool.connection().await?, release).await;
+        let released = release_on(&pool.connection_for(Need::Upkeep).await?, release).await;
         may_hold.store(!matches!(released, Ok(Owned::Yes)), Ordering::Relaxed);
         released
     }
@@ -176,7 +176,9 @@ impl Unanswered {
         // Even a success does not end the loop, because the acquire may still come after it.
         for repetition in 0..REPETITIONS {
             sleep(REPEAT_RELEASE.delay(repetition)).await;
-            let released = async { release_on(&pool.connection().await?, &repeated.release).await };
+            let released = async {
+                release_on(&pool.connection_for(Need::Upkeep).await?, &repeated.release).await
+            };
             let holds_nothing = match released.await {
                 Ok(owned) => owned == Owned::Yes || Instant::now() >= repeated.may_run_until,
                 Err(error) => {

@@ -1,9 +1,8 @@
 //! Renewing leases on one server, for both protocols. [`renew_all`] renews many leases in one round trip.
 
-use std::time::Duration;
-
 use contract::{Owned, Renewal, StoreError};
 use redis::Value;
+use transport::Need;
 
 use super::client::connection::Connection;
 use super::client::error::{ErrorReply as _, Reply, unexpected};
@@ -19,9 +18,11 @@ static SCRIPT: Script = Script::new(RENEW);
 /// The result of one renewal on one server.
 pub(super) type RenewReply = Result<Owned, StoreError>;
 
-/// Returns how long these renewals may take before the connection counts as suspect. The most urgent lease decides.
-pub(super) fn suspect_after(leases: &[Renewal]) -> Duration {
-    leases.iter().map(|lease| lease.patience).min().unwrap_or(Duration::MAX)
+/// Returns what these renewals need of their connection. The most urgent lease decides.
+pub(super) fn need(leases: &[Renewal]) -> Need {
+    Need::Renewal {
+        retry_after: leases.iter().map(|lease| lease.patience).min().unwrap_or_default(),
+    }
 }
 
 /// Renews leases together, and returns the result of each. `content` is what a key holds while no client waits.

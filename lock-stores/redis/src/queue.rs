@@ -52,6 +52,7 @@ use contract::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Key, Limit, Owned, Record, RecordValue, Release,
     Renewal, Report, Standing, Store, StoreError,
 };
+use transport::Need;
 
 use self::contention::Contention;
 use self::pending::PendingAcquires;
@@ -125,9 +126,11 @@ impl QueueStore {
     async fn send<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         key: &Key,
+        need: Need,
         request: impl Fn(Connection) -> F,
     ) -> Result<T, StoreError> {
-        self.router.send(key.as_str(), self.router.connection(key.as_str()).await?, request).await
+        let key = key.as_str();
+        self.router.send(key, self.router.connection_for(key, need).await?, request).await
     }
 
     /// Returns the arguments `epoch` and `floor` of `lua/fence.lua`. Releases pass them too, because a hand-over draws
@@ -286,7 +289,7 @@ impl Store for QueueStore {
     fn holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
         Box::pin(async {
             let query = async |connection| inspect::query(&connection, key).await;
-            let content = self.send(key, query).await?;
+            let content = self.send(key, Need::Ordinary, query).await?;
             Ok(content.and_then(|(content, expires_in)| value::holder(content, expires_in)))
         })
     }
@@ -294,14 +297,14 @@ impl Store for QueueStore {
     fn members<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Vec<Holder>, StoreError>> {
         Box::pin(async {
             let query = async |connection| group::members(&connection, key).await;
-            self.send(key, query).await
+            self.send(key, Need::Ordinary, query).await
         })
     }
 
     fn record<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
         Box::pin(async {
             let read = async |connection| record::read(&connection, key).await;
-            self.send(key, read).await
+            self.send(key, Need::Ordinary, read).await
         })
     }
 
@@ -312,7 +315,7 @@ impl Store for QueueStore {
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             let write = async |connection| record::write(&connection, key, keep, None).await;
-            self.send(key, write).await
+            self.send(key, Need::Upkeep, write).await
         })
     }
 
@@ -322,7 +325,7 @@ impl Store for QueueStore {
     ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
         Box::pin(async {
             let read = async |connection| record::read_with_value(&connection, key).await;
-            self.send(key, read).await
+            self.send(key, Need::Ordinary, read).await
         })
     }
 
@@ -334,7 +337,7 @@ impl Store for QueueStore {
     ) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             let write = async |connection| record::write(&connection, key, keep, Some(value)).await;
-            match self.send(key, write).await {
+            match self.send(key, Need::Upkeep, write).await {
                 // The slot has been moving for a second, and may do so until the lock has expired. After a refusal, the
                 // manager writes the record alone, which needs only one key and so works during the move.
                 Err(error) if error.is_slot_moving() => {
@@ -350,7 +353,7 @@ impl Store for QueueStore {
             let keys = Keys::of(key);
             let query =
                 async |connection| inspect::queue(&connection, &keys, value::is_lock_value).await;
-            let values = self.send(key, query).await?;
+            let values = self.send(key, Need::Ordinary, query).await?;
             let tokens = values.iter().filter_map(|value| LockValue::token(value));
             Ok(tokens.map(|token| token.to_string().into()).collect())
         })

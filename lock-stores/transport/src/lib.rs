@@ -84,7 +84,7 @@ pub use self::latency::{Latency, Limits, Purpose, TimeLimit};
 pub use self::members::{first_to_connect, in_order};
 #[cfg(feature = "tls")]
 pub use self::pem::Pem;
-pub use self::pool::{Connect, Pool};
+pub use self::pool::{Connect, Need, Pool};
 pub use self::reply_timer::ReplyTimer;
 pub use self::sender::{Lane, MAX_SMALL, Progress, Sender, Sent, Transport};
 pub use self::silence::{Silence, SilenceWatch};

@@ -20,6 +20,21 @@ use self::dialer::Dialer;
 use super::current_runtime;
 use super::latency::Latency;
 
+/// What a request needs its connection for.
+#[derive(Debug, Clone, Copy)]
+pub enum Need {
+    /// An acquire, a look-up, a probe or housekeeping. It never borrows. A probe has to notice that the server is back,
+    /// and the connection of a blocked runtime would keep it waiting although that connection is long dead.
+    Ordinary,
+    /// A request that keeps or frees a lock, or writes a record. On the manager's thread, it may
+    /// borrow a caller's connection.
+    Upkeep,
+    /// Upkeep that is repeated after `retry_after` if it has no reply. A lease may end sooner than a timeout, so the
+    /// connection becomes suspect after about `retry_after` even if no timeout has passed. And unlike other requests, a
+    /// renewal does no harm if it arrives late, so it takes a suspect connection while there is no better one.
+    Renewal { retry_after: Duration },
+}
+
 /// The connections to one server.
 #[derive(Debug)]
 pub struct Pool<C: Connect> {
@@ -45,30 +60,23 @@ impl<C: Connect> Pool<C> {
     }
 
     /// Returns a healthy connection for the current runtime, connecting if necessary.
-    pub async fn connection(&self) -> Result<C::Connection, StoreError> {
-        self.of_current_runtime()?
-            .dialer
-            .connection()
-            .await
-            .or_else(|error| self.borrow_connection(error))
+    pub fn connection(&self) -> impl Future<Output = Result<C::Connection, StoreError>> {
+        self.connection_for(Need::Ordinary)
     }
 
-    /// Returns a connection for a renewal, which is repeated after `retry_after` if it has no reply. A lease may end
-    /// sooner than a timeout, so the connection becomes suspect after about `retry_after` even if no timeout has passed.
-    /// And unlike other requests, a renewal does no harm if it arrives late, so it takes a suspect connection while
-    /// there is no better one.
-    ///
-    /// With `Duration::MAX`, this is the same as [`connection`](Self::connection).
-    pub async fn connection_within(
-        &self,
-        retry_after: Duration,
-    ) -> Result<C::Connection, StoreError> {
-        if retry_after == Duration::MAX {
-            return self.connection().await;
-        }
-        let entry = self.of_current_runtime()?;
-        let own = Box::pin(entry.dialer.connection_for_renewal(retry_after)).await;
-        own.or_else(|error| self.borrow_connection(error))
+    /// Returns a connection for a request with this need.
+    pub async fn connection_for(&self, need: Need) -> Result<C::Connection, StoreError> {
+        let dialer = &self.of_current_runtime()?.dialer;
+        let own = match need {
+            Need::Ordinary | Need::Upkeep => dialer.connection().await,
+            Need::Renewal { retry_after } => {
+                Box::pin(dialer.connection_for_renewal(retry_after)).await
+            }
+        };
+        own.or_else(|error| match need {
+            Need::Ordinary => Err(error),
+            Need::Upkeep | Need::Renewal { .. } => self.borrow_connection(error),
+        })
     }
 
     /// Returns a caller's healthy connection, if the manager's thread has failed to connect with `error`. The server

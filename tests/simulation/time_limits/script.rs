@@ -12,7 +12,7 @@ use contract::{
 use tokio::sync::watch;
 use tokio::time::sleep;
 use transport::{
-    Connect, Health, Lane, Latency, Limits, Pool, Progress, ReplyTimer, Sender, Transport,
+    Connect, Health, Lane, Latency, Limits, Need, Pool, Progress, ReplyTimer, Sender, Transport,
 };
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
@@ -197,7 +197,8 @@ impl Store for ScriptedStore {
     fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async {
             let renewed = async {
-                let connection = self.pool.connection_within(leases[0].patience).await?;
+                let need = Need::Renewal { retry_after: leases[0].patience };
+                let connection = self.pool.connection_for(need).await?;
                 connection.request(Lane::Renewal).await.map(|_| Owned::Yes)
             };
             let renewed = renewed.await;

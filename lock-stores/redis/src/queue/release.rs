@@ -8,7 +8,7 @@
 //! forced release, and for an abandoned token, which may still stand in the queue.
 
 use contract::{Limit, Owned, Release, Standing, StoreError};
-use transport::Lane;
+use transport::{Lane, Need};
 
 use super::value::LockValue;
 use super::{QueueStore, RELEASE, UNLOCK, group};
@@ -26,7 +26,7 @@ impl QueueStore {
             return None;
         }
         let key = release.key.as_str();
-        let connection = match self.router.connection(key).await {
+        let connection = match self.router.connection_for(key, Need::Upkeep).await {
             Ok(connection) => connection,
             Err(error) => return Some(Err(error)),
         };
@@ -63,7 +63,8 @@ impl QueueStore {
             connection.read(&script.call(&connection, Lane::Release, call).await?.reply, owned)
         };
         let release_on = |connection| self.router.send(key, connection, request);
-        release_after(unanswered, || self.router.connection(key), release_on).await
+        release_after(unanswered, || self.router.connection_for(key, Need::Upkeep), release_on)
+            .await
     }
 
     /// Returns the arguments of `lua/release.lua`, or of `lua/group/release.lua`.

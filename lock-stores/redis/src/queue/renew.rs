@@ -18,8 +18,7 @@ pub(super) async fn renew_all(
     report: &Report<'_>,
 ) -> Result<(), StoreError> {
     let Some(first) = leases.first() else { return Ok(()) };
-    let connection =
-        &router.connection_within(first.key.as_str(), leases::suspect_after(leases)).await?;
+    let connection = &router.connection_for(first.key.as_str(), leases::need(leases)).await?;
     let replies = renew(connection, leases).await?;
     let mut redirected = Vec::new();
     for (index, (reply, lease)) in replies.into_iter().zip(leases).enumerate() {

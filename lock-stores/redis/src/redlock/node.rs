@@ -10,7 +10,7 @@ use contract::internal::{StoreErrorExt as _, Throttle, TokenExt as _, lock};
 use contract::{Fence, Key, Owned, Release, Renewal, Standing, StoreError, Token};
 use futures_util::future::join;
 use redis::ConnectionInfo;
-use transport::{Lane, Purpose, Silence};
+use transport::{Lane, Need, Purpose, Silence};
 
 use super::eligibility::{Identity, LastServer, Voters};
 use super::error;
@@ -262,7 +262,7 @@ impl Node {
         leases: Arc<[Renewal]>,
         voters: Arc<Voters>,
     ) -> Result<Vec<RenewReply>, StoreError> {
-        let connection = self.pool.connection_within(leases::suspect_after(&leases)).await?;
+        let connection = self.pool.connection_for(leases::need(&leases)).await?;
         let identity = self.identity(&connection).await?;
         voters.admit(&self.name, &identity)?;
         let replies = leases::renew_all(&connection, &leases, |lease| lease.token).await?;
@@ -307,7 +307,8 @@ impl Node {
     pub(super) async fn repeat_releases(self: Arc<Self>) {
         let node = &self;
         let send = |order: Arc<ReleaseOrder>| async move {
-            let released = async { release(node.pool.connection().await?, &order).await };
+            let released =
+                async { release(node.pool.connection_for(Need::Upkeep).await?, &order).await };
             released.await.inspect_err(|error| node.warn(error))
         };
         self.missed.repeat(send).await;
@@ -319,13 +320,14 @@ impl Node {
         unanswered: Option<Connection>,
     ) -> Result<Owned, StoreError> {
         let request = |connection| release(connection, order);
-        let released = release_after(unanswered, || self.pool.connection(), request);
+        let connection = || self.pool.connection_for(Need::Upkeep);
+        let released = release_after(unanswered, connection, request);
         let error = match released.await {
             Err(error) if error.is_disconnected() || error.is(&Cause::Stale) => error,
             released => return released,
         };
         // The connection was dead, so try once more on a new one. The other servers may not be a majority.
-        match request(self.pool.connection().await?).await? {
+        match request(connection().await?).await? {
             // The first try may have deleted the key, so this "no" does not show that the lock was lost.
             Owned::No if error.may_have_run() => Err(error),
             owned => Ok(owned),

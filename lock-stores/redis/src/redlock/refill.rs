@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use contract::internal::{Backoff, lock};
 use contract::{Key, Owned, Token};
 use tokio::time::sleep;
+use transport::Need;
 
 use super::node::{self, Nodes};
 use super::pending::ReleaseOrder;
@@ -116,8 +117,8 @@ impl Refill {
             if self.release().is_some() {
                 return;
             }
-            let connection = node.pool.connection().await.inspect_err(|error| node.warn(error));
-            let Ok(connection) = connection else { return };
+            let connection = node.pool.connection_for(Need::Upkeep).await;
+            let Ok(connection) = connection.inspect_err(|error| node.warn(error)) else { return };
             let left = self.expires_at.saturating_duration_since(Instant::now());
             if left.is_zero() || self.release().is_some() {
                 return;

@@ -15,7 +15,7 @@ use contract::internal::{Backoff, StoreErrorExt as _, Throttle, lock};
 use futures_util::future::join_all;
 use redis::{Cmd, ConnectionInfo, Value, from_redis_value};
 use tokio::time::{sleep, sleep_until, timeout};
-use transport::{Lane, Latency, Purpose, current_runtime};
+use transport::{Lane, Latency, Need, Purpose, current_runtime};
 
 use super::slot::Slot;
 use super::slot_map::SlotMap;
@@ -70,7 +70,7 @@ impl Cluster {
     pub(super) async fn connection(
         self: &Arc<Self>,
         key: &str,
-        max_age: Duration,
+        need: Need,
     ) -> Result<Connection, StoreError> {
         let slot = Slot::of(key);
         let owner = || lock(&self.map).owner(slot).cloned();
@@ -85,8 +85,8 @@ impl Cluster {
         };
         let connection = tokio::select! {
             biased;
-            connection = self.connection_to(&known, max_age) => connection,
-            successor = self.successor(slot, &known) => self.connection_to(&successor, max_age).await,
+            connection = self.connection_to(&known, need) => connection,
+            successor = self.successor(slot, &known) => self.connection_to(&successor, need).await,
         };
         if connection.is_err() {
             // The error may be that there is no runtime, in which case `timeout` would panic.
@@ -94,7 +94,7 @@ impl Cluster {
             // Only briefly, because the caller may have waited a whole timeout already.
             let _ = timeout(self.latency.limit(Purpose::PartOfRequest), self.refresh()).await;
             if let Some(successor) = owner().filter(|owner| *owner != known) {
-                return self.connection_to(&successor, max_age).await;
+                return self.connection_to(&successor, need).await;
             }
         }
         connection
@@ -146,9 +146,9 @@ impl Cluster {
     async fn connection_to(
         self: &Arc<Self>,
         owner: &Arc<str>,
-        max_age: Duration,
+        need: Need,
     ) -> Result<Connection, StoreError> {
-        let connection = self.node(owner).connection_within(max_age).await;
+        let connection = self.node(owner).connection_for(need).await;
         connection.map_err(|error| {
             self.refresh_soon(); // a replica may have taken over
             with_address(error, owner)
@@ -176,7 +176,7 @@ impl Cluster {
             }
             Some(Cause::TryAgain) => {
                 sleep(TRY_AGAIN_DELAY).await;
-                self.connection(key, Duration::MAX).await.map(Some)
+                self.connection(key, Need::Ordinary).await.map(Some)
             }
             _ if matches!(error, StoreError::NotExecuted(_)) => {
                 self.refresh_soon(); // the node may no longer own the slot
@@ -220,7 +220,7 @@ impl Cluster {
             Err(StoreError::not_executed(format!("no node of the cluster owns {slots}")))
         });
         let connections =
-            join_all(owners.keys().map(|owner| self.connection_to(owner, Duration::MAX))).await;
+            join_all(owners.keys().map(|owner| self.connection_to(owner, Need::Ordinary))).await;
         gap.into_iter().chain(connections).collect()
     }
 

@@ -1,13 +1,12 @@
 //! [`Router`]: finds the server that keeps a key, and follows redirections.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use contract::StoreError;
 use futures_util::future::{join_all, try_join_all};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
-use transport::Latency;
+use transport::{Latency, Need};
 
 use super::cluster::Cluster;
 use super::sentinel::Sentinels;
@@ -63,19 +62,19 @@ impl Router {
         &self,
         key: &str,
     ) -> impl Future<Output = Result<Connection, StoreError>> {
-        self.connection_within(key, Duration::MAX)
+        self.connection_for(key, Need::Ordinary)
     }
 
-    /// Like [`connection`](Self::connection), for a renewal: see [`Pool::connection_within`].
-    pub(crate) async fn connection_within(
+    /// Like [`connection`](Self::connection), for a request with this need.
+    pub(crate) async fn connection_for(
         &self,
         key: &str,
-        max_age: Duration,
+        need: Need,
     ) -> Result<Connection, StoreError> {
         match self {
-            Self::Server(pool) => pool.connection_within(max_age).await,
-            Self::Sentinel(pool, sentinels) => sentinels.connection(pool, max_age).await,
-            Self::Cluster(cluster) => Box::pin(cluster.connection(key, max_age)).await,
+            Self::Server(pool) => pool.connection_for(need).await,
+            Self::Sentinel(pool, sentinels) => sentinels.connection(pool, need).await,
+            Self::Cluster(cluster) => Box::pin(cluster.connection(key, need)).await,
         }
     }
 

@@ -16,14 +16,14 @@ mod query;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use std::{fmt, mem};
 
 use contract::internal::{StoreErrorExt as _, Throttle, lock};
 use contract::{BoxFuture, StoreError};
 use redis::{AsyncConnectionConfig, ConnectionInfo, RedisError};
 use tokio::sync::watch;
-use transport::{Latency, Purpose, authority, current_runtime, reply_timer, trust_advice};
+use transport::{Latency, Need, Purpose, authority, current_runtime, reply_timer, trust_advice};
 
 use self::known::{KnownMaster, Master, elect};
 use self::query::{connect, in_time, query};
@@ -78,10 +78,10 @@ impl Sentinels {
     pub(super) async fn connection(
         &self,
         pool: &Pool,
-        max_age: Duration,
+        need: Need,
     ) -> Result<Connection, StoreError> {
         if self.unheard.borrow().is_empty() && !self.pause.is_on() {
-            let connection = pool.connection_within(max_age).await;
+            let connection = pool.connection_for(need).await;
             // Connecting takes time, in which a pause may begin.
             if !self.pause.is_on() {
                 return connection;
@@ -92,7 +92,7 @@ impl Sentinels {
             current_runtime()?;
             self.await_first_reports().await;
             self.pause.over().await;
-            pool.connection_within(max_age).await
+            pool.connection_for(need).await
         })
         .await
     }

@@ -115,7 +115,7 @@ impl<C: Connect> Dialer<C> {
         Box::pin(self.replace(Duration::MAX)).await
     }
 
-    /// See [`Pool::connection_within`](super::Pool::connection_within).
+    /// See [`Need::Renewal`](super::Need::Renewal).
     pub(super) async fn connection_for_renewal(
         self: &Arc<Self>,
         retry_after: Duration,
