@@ -61,7 +61,7 @@ async fn ready(locks: web::Data<LockManager>) -> Result<&'static str, LockError>
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt::init(); // prints warnings, such as that a lock was lost
     let url = env::var("LOCK_URL").map_err(|_| "LOCK_URL is not set")?;
-    let locks = LockManager::connect(url).await?;
+    let locks = LockManager::builder().key_prefix("lock:").connect(url).await?;
     locks.install();
 
     let data = web::Data::new(locks.clone());

@@ -11,13 +11,14 @@ use crate::support::{LIMIT, end, post, start};
 #[tokio::test]
 async fn finishes_a_payment_at_either_signal() {
     let redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
     for signal in [Signal::TERM, Signal::INT] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
         command.env("LOCK_URL", redis.url()).env("ADDRESS", "127.0.0.1:0");
         let (service, url) = start(&command).await;
         let stop = async {
             service.line_matching("charging order 7", LIMIT).await;
+            assert!(locks.holder("order:acme:7").await.unwrap().is_some());
             end(&service, signal).await;
         };
 

@@ -196,8 +196,12 @@ impl Builder {
         Options { connect_timeout, ..Options::new(self.options.timeout) }.connect_limit()
     }
 
-    /// Puts this text before the key of each lock, such as `staging:` where several environments share a
-    /// server. Errors and logs show the whole key.
+    /// Puts this text before the key of each lock. With `lock:`, a lock in Redis cannot have the name of a cache entry,
+    /// which a body might delete or overwrite. With `staging:`, several environments can share a server. Errors and
+    /// logs show the whole key.
+    ///
+    /// Do not change the prefix of a running service. Old and new instances would have separate locks, and the new ones
+    /// would not find the records of `once` and of jobs.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};

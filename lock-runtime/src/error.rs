@@ -318,7 +318,10 @@ impl fmt::Display for LockError {
                 write!(f, "lock {key:?} cannot be used: {reason}")
             }
             Self::KeyOccupied { key, kind } => {
-                write!(f, "lock {key:?} cannot be used: it holds a {kind}; use another key")
+                write!(
+                    f,
+                    "lock {key:?} cannot be used: it holds a {kind}; use another key, or set a `key_prefix`"
+                )
             }
             Self::InvalidOption { key, reason } => {
                 write!(f, "lock {key:?} cannot be requested: {reason}")
@@ -478,15 +481,19 @@ fn write_holder(
     }
     let Some(holder) = holder else { return Ok(()) };
     // Only a token is shown. Any other value may be data, such as a cached response, and services log this error.
-    let holder = Token::parse(holder)
-        .map_or_else(|| "another program".to_owned(), |token| format!("\"{token}\""));
+    let token = Token::parse(holder);
+    let holder = token.map_or_else(|| "another program".to_owned(), |token| format!("\"{token}\""));
     match retry_after {
-        Some(left) => write!(f, "; held by {holder}, whose lease ends in {left:.1?} unless renewed"),
+        Some(left) => write!(f, "; held by {holder}, whose lease ends in {left:.1?} unless renewed")?,
         None => f.write_str(
             "; its key holds a value without an expiry, so it is not a lock of this crate; delete the key if it is \
              not needed",
-        ),
+        )?,
     }
+    if token.is_none() {
+        f.write_str("; if the key holds your own data, such as a cache entry, set a `key_prefix`")?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -544,14 +551,20 @@ mod tests {
         };
         assert_eq!(busy(None, None).to_string(), r#"lock "k" is busy"#);
         let token = Token::random().unwrap().to_string();
-        for (holder, shown) in [(&*token, &*format!("{token:?}")), ("ab", "another program")] {
-            assert_eq!(
-                busy(Some(holder), Some(Duration::from_secs(3))).to_string(),
-                format!(
-                    r#"lock "k" is busy; held by {shown}, whose lease ends in 3.0s unless renewed"#
-                )
-            );
+        let three_seconds = Some(Duration::from_secs(3));
+        assert_eq!(
+            busy(Some(&token), three_seconds).to_string(),
+            format!(
+                r#"lock "k" is busy; held by "{token}", whose lease ends in 3.0s unless renewed"#
+            )
+        );
+        for (retry_after, beginning) in [
+            (three_seconds, "held by another program, whose lease ends in 3.0s unless renewed"),
+            (None, "its key holds a value without an expiry"),
+        ] {
+            let message = busy(Some("ab"), retry_after).to_string();
+            assert!(message.starts_with(&format!(r#"lock "k" is busy; {beginning}"#)), "{message}");
+            assert!(message.ends_with("set a `key_prefix`"), "{message}");
         }
-        assert!(busy(Some("ab"), None).to_string().contains("without an expiry"));
     }
 }

@@ -73,6 +73,11 @@ pub(crate) async fn clients(redis: &mut MultiplexedConnection) -> Vec<String> {
 
 /// Returns the permissions for plain locks, from the `ACL SETUSER` command in the guide.
 pub(crate) fn plain_permissions() -> String {
+    permissions_of_prefix().replace("lock:*", "order:*")
+}
+
+/// Returns the permissions in the guide for plain locks, which are written for the prefix `lock:`.
+pub(crate) fn permissions_of_prefix() -> String {
     let guide = include_str!("../../../docs/reference/redis.md");
     let (_, rest) = guide.split_once("ACL SETUSER app on '>secret'").expect("the guide has it");
     let (permissions, _) = rest.split_once("```").expect("the block ends");

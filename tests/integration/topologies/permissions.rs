@@ -1,11 +1,13 @@
 //! Users with exactly the permissions of the guide, and changes of their passwords.
 
+use std::time::SystemTime;
+
 use harness::{Cluster, Sentinels, Server, redlock_url, run};
 use lock_runtime::{Builder, LockManager};
 
 use crate::support::{
     LONG_TTL, PATIENCE, RENEWED_TTL, assert_expires, next_renewal, patient, permissions,
-    plain_permissions, take_turn,
+    permissions_of_prefix, plain_permissions, take_turn, wait_until,
 };
 
 /// Runs a command on each of the servers.
@@ -64,6 +66,27 @@ async fn works_with_minimal_permissions_on_one_server() {
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
     exercise(&locks).await;
     rotate_password(&builder, &url, &servers, locks).await;
+}
+
+#[tokio::test]
+async fn covers_all_templates_and_jobs_with_the_permissions_of_a_prefix() {
+    let servers = [Server::start().await];
+    let records = [permissions("or forget records:"), permissions("their values:")].join(" ");
+    add_user(&servers, &[&permissions_of_prefix(), &records]).await;
+    let locks = patient().key_prefix("lock:").connect(login(&servers[0].url(), "old")).await;
+    let locks = locks.unwrap();
+
+    for key in ["stock:chair", "{tenant:7}:stock"] {
+        let guard = locks.lock(key).await.unwrap();
+        let waiter = tokio::spawn(locks.lock(key).fenced().wait(PATIENCE).into_future());
+        let waiters = async || locks.inspect(key).await.unwrap().unwrap().waiters.len();
+        wait_until("the call waits", async || waiters().await == 1).await;
+        guard.release().await.unwrap();
+        waiter.await.unwrap().unwrap().release().await.unwrap();
+    }
+    let job = locks.job("sync").catch_up(LONG_TTL);
+    job.at([SystemTime::now()], async |_| Ok::<_, &str>(())).await.unwrap();
+    assert!(locks.record("sync#begun").await.unwrap().is_some());
 }
 
 #[tokio::test]

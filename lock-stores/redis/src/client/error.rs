@@ -287,7 +287,8 @@ fn explained(error: &RedisError) -> String {
         Some("FENCE") => "delete the key unless something else uses it",
         Some("WRONGTYPE") => {
             "a helper key of the lock is used for something else: \
-             `{key}:queue`, `{key}:waiting` or `lock-runtime:fence:{…}`"
+             `{key}:queue`, `{key}:waiting` or `lock-runtime:fence:{…}`; \
+             a `key_prefix` keeps the first two apart from your data"
         }
         Some("OOM") => "the server has reached its `maxmemory`",
         Some("MISCONF" | "NOREPLICAS") => "the server accepts no writes in this state",

@@ -129,6 +129,7 @@ async fn reports_and_keeps_a_key_of_another_type() {
         let error = rejected(locks.lock(key), &format!("{key:?}")).await;
         assert!(matches!(error, LockError::KeyOccupied { .. }), "{error}");
         assert!(error.to_string().contains(&format!("it holds a {key}")), "{error}");
+        assert!(error.to_string().contains("`key_prefix`"), "{error}");
         let kind: String = redis::cmd("TYPE").arg(key).query_async(&mut redis).await.unwrap();
         assert_eq!((kind.as_str(), pttl(&mut redis, key).await), (key, -1));
         redis.del(key).await.unwrap();
