@@ -100,7 +100,8 @@ use crate::model::Lock;
 /// `Path(id): Path<u64>`, are parameters, too. `<n:04>` and `<n:x>` format the value like `{:04}`
 /// and `{:x}`; without a format, the value must implement `Display`. `<<` and `>>` are literal
 /// angle brackets. Braces are literal, too: they mark the hash tag of a key in Redis Cluster. Text
-/// that can only be meant as a placeholder, such as `{}`, `{id}` or `$id`, is an error.
+/// that looks like a forgotten placeholder, such as `{}`, `{id}`, `$id` or `#event.id`, is an error.
+/// If you do mean that text, put the key into a `const`.
 ///
 /// ```
 /// # use lock_runtime::{LockError, redis_lock};

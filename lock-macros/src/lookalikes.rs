@@ -6,7 +6,7 @@
 //! The checks are guesses, and a wrong guess rejects a valid key. That is why the weaker signs
 //! (`order:id`, `%s`, `{0}`) count only if the function has parameters and the template uses none.
 //!
-//! A parameter without any brackets, as in `#event.id`, is the hardest case, because constants such as `db.migrate`
+//! A bare field of a parameter, as in `event.id`, is the hardest case, because constants such as `db.migrate`
 //! look much the same. `keeps_constant_keys_that_mention_a_parameter` lists those that have to keep compiling.
 
 use std::ops::Range;
@@ -17,7 +17,7 @@ use syn::ext::IdentExt as _;
 use crate::errors::{Mistake, message};
 use crate::placeholder::{self, Scope, Value};
 
-/// Finds text that can only have been meant as a placeholder.
+/// Finds text that was probably meant as a placeholder.
 ///
 /// `template` has a `<` in place of each byte within a placeholder; `values` are the placeholders.
 /// Braces around other text are the hash tag of a key in Redis Cluster. They may have the name of a
@@ -128,7 +128,7 @@ impl Text<'_> {
 
     /// Finds Spring's `#event` and `#event.id`, a field such as `event.id`, and a key that is only `event_id`.
     ///
-    /// If the names are guessed, every word counts as a variable, and only an id after a `#` is a sign.
+    /// `key!` cannot see which variables exist, so any word might be one. There, only an id after a `#` is refused.
     fn without_brackets(&self, is_guessed: bool) -> impl Iterator<Item = Range<usize>> {
         let is_path = |c: char| is_word(c) || c == '.' || c == '-';
         let starts = self.template.char_indices().map(|(start, _)| start);
@@ -139,10 +139,11 @@ impl Text<'_> {
                 return None;
             }
             // `queue#high` is a name with a suffix.
-            let has_mark = before.strip_suffix('#').is_some_and(|text| !text.ends_with(is_word));
+            let has_hash = before.strip_suffix('#').is_some_and(|text| !text.ends_with(is_word));
             let is_bare_id = is_id(path) && (path.contains('.') || path == self.template);
-            let is_sign = if is_guessed { has_mark && is_id(path) } else { has_mark || is_bare_id };
-            is_sign.then_some(start - usize::from(has_mark)..start + path.len())
+            let is_mistake =
+                if is_guessed { has_hash && is_id(path) } else { has_hash || is_bare_id };
+            is_mistake.then_some(start - usize::from(has_hash)..start + path.len())
         })
     }
 

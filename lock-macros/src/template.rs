@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(shown("{idd}"), ["{idd}"]);
     }
 
-    /// Any word may be a variable there, so most signs say nothing.
+    /// In `key!`, any word might be a variable, so a word alone shows no mistake.
     #[test]
     fn refuses_only_a_marked_id_among_unknown_variables() {
         let is_accepted = |template: &str| parse_with_variables(&parse_quote!(#template)).is_ok();

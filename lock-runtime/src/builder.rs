@@ -200,8 +200,8 @@ impl Builder {
     /// which a body might delete or overwrite. With `staging:`, several environments can share a server. Errors and
     /// logs show the whole key.
     ///
-    /// Do not change the prefix of a running service. Old and new instances would have separate locks, and the new ones
-    /// would not find the records of `once` and of jobs.
+    /// Do not add or change a prefix in a rolling deployment, because old and new instances would have separate locks.
+    /// After any change, the earlier records of `once` and of jobs are no longer found.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};

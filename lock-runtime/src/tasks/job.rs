@@ -37,9 +37,10 @@ use crate::manager::LockManager;
 /// A scheduled job: set its options, and then spawn [`every`](Self::every) or [`at`](Self::at) on every instance.
 ///
 /// The work runs once for each scheduled time, and never concurrently with another run of the job. If the work fails,
-/// each other instance that is queued for that run tries it once. So does one that starts within five minutes, until
-/// the run has failed in five such rounds. A run that was interrupted, as by a crash or a deployment, is repeated until
-/// the next run is due. The store has to support [`once`](crate::LockRequest::once).
+/// each other instance that is queued for that run tries it once. So does one that starts within five minutes, unless
+/// the run has had five tries. A try that was queued behind another does not count towards the five. A run that was
+/// interrupted, as by a crash or a deployment, is repeated until the next run is due. The store has to support
+/// [`once`](crate::LockRequest::once).
 ///
 /// ```
 /// # use std::time::Duration;

@@ -234,6 +234,7 @@ impl SessionBackend for Etcd {
         _: &Session<Leases>,
         key: &str,
     ) -> Result<Option<(Token, i64)>, StoreError> {
+        // Upkeep, because this is the first step of deleting a stray entry, which blocks its lock.
         let found = self.upkeep_client().await?.first(Lane::Other, RangeRequest::one(key)).await?;
         Ok(found.and_then(|found| Some((found.token()?, found.create_revision))))
     }

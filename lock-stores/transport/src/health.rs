@@ -6,7 +6,7 @@
 //!          a reply is overdue             its replacement works, or it stays silent for too long
 //! Healthy --------------------> Suspect ---------------------------------------------------------------> GivenUp
 //!         <--------------------
-//!   a reply, or none is awaited
+//!   a reply, or the request is withdrawn
 //! ```
 //!
 //! Too long is ten timeouts, or the limit for connecting if that is longer, plus the allowance. A replacement works
@@ -186,8 +186,9 @@ impl HealthState {
                 }
             }
             Event::Replied(number) => self.on_reply(number, now),
-            // The overdue request was withdrawn unsent, while the connection's runtime was blocked. No reply will ever
-            // clear the suspicion, and a server that is full allows no replacement.
+            // If a request is still recorded as overdue, it was withdrawn before it was sent, as happens while the
+            // runtime is blocked. No reply would ever clear the suspicion, and a server that has reached its limit of
+            // connections accepts no replacement.
             Event::Drained => {
                 if self.overdue.take().is_some() {
                     self.change(Health::Suspect, Health::Healthy);

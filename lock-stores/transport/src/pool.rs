@@ -23,11 +23,12 @@ use super::latency::Latency;
 /// What a request needs its connection for.
 #[derive(Debug, Clone, Copy)]
 pub enum Need {
-    /// An acquire, a look-up, a probe or housekeeping. It never borrows. A probe has to notice that the server is back,
-    /// and the connection of a blocked runtime would keep it waiting although that connection is long dead.
+    /// Uses only the connection of the current runtime. That matters for the probe that detects a restarted server: a
+    /// blocked runtime cannot notice that its connection has died, so a probe that was sent on it would hang.
     Ordinary,
-    /// A request that keeps or frees a lock, or writes a record. On the manager's thread, it may
-    /// borrow a caller's connection.
+    /// A release, the write of a record, or a step that preserves a held lock, such as a move to another lease. If the
+    /// manager's thread cannot connect, it borrows a caller's connection. A request that Redis has redirected is
+    /// ordinary again.
     Upkeep,
     /// Upkeep that is repeated after `retry_after` if it has no reply. A lease may end sooner than a timeout, so the
     /// connection becomes suspect after about `retry_after` even if no timeout has passed. And unlike other requests, a

@@ -31,7 +31,7 @@ pub(super) struct Note {
     /// The first scheduled time since the last success, which may be still to come. Without it, each restart would make
     /// a job that keeps failing look punctual.
     pub(super) owed: Option<SystemTime>,
-    /// How many tries of the run have begun, without those of instances that were queued behind another try.
+    /// How many tries of the run have begun. A try that was queued behind another is not counted.
     pub(super) tries: u32,
     /// How many tries of the run have neither failed nor been stopped. A process cannot note its own crash, so it counts
     /// its try before the work. A success stays counted, which makes 0.1.3 wait for its record if that is late.

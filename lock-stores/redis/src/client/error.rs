@@ -250,6 +250,7 @@ fn is_wrong_url(error: &RedisError) -> bool {
 
 /// Whether the connection is useless after this error. A read-only server was demoted, and its name
 /// may lead to the new master by now; a server that demands a login has forgotten the previous one.
+/// `NOREPLICAS` depends on the age of the connection, so `ConnectionState::record_error` decides that.
 pub(crate) fn breaks_connection(error: &RedisError) -> bool {
     match error.code() {
         Some(code) => matches!(code, "READONLY" | "NOAUTH"),
@@ -288,7 +289,7 @@ fn explained(error: &RedisError) -> String {
         Some("WRONGTYPE") => {
             "a helper key of the lock is used for something else: \
              `{key}:queue`, `{key}:waiting` or `lock-runtime:fence:{…}`; \
-             a `key_prefix` keeps the first two apart from your data"
+             if your data has the name of the queue, set a `key_prefix`"
         }
         Some("OOM") => "the server has reached its `maxmemory`",
         Some("MISCONF" | "NOREPLICAS") => "the server accepts no writes in this state",

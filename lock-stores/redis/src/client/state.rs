@@ -2,7 +2,7 @@
 //!
 //! It stands apart from `Connection`, because the handshake, the receiver of push messages and the transport all need
 //! it before the connection exists. Two things that make a connection unusable are recorded here: it is *broken*
-//! (closed, or a reply did not fit its request), or *stale* (its server is no longer the master). Its socket is then
+//! (closed, or given up because of a reply), or *stale* (the sentinels have replaced its server). Its socket is then
 //! [reset](transport::socket) when it is closed.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ use super::replication::Unacknowledged;
 
 /// How old a connection has to be before `NOREPLICAS` makes us replace it. If the server is still the master, and only
 /// its replicas are down, every runtime of every client would otherwise reconnect ten times a second.
-const KEEP_WITHOUT_REPLICAS: Duration = Duration::from_secs(1);
+const MIN_AGE_TO_RECONNECT: Duration = Duration::from_secs(1);
 
 /// What all users of a connection share.
 #[derive(Debug)]
@@ -145,8 +145,8 @@ impl ConnectionState {
     /// Records what an error says about the connection, and classifies it.
     pub(super) fn record_error(&self, error: &RedisError) -> StoreError {
         // After a failover, the old master loses its replicas several seconds before it becomes read-only. A load
-        // balancer may already send new connections to the new master.
-        if error.code() == Some("NOREPLICAS") && self.opened.elapsed() >= KEEP_WITHOUT_REPLICAS {
+        // balancer may already send new connections to the new master, so reconnect without waiting for `READONLY`.
+        if error.code() == Some("NOREPLICAS") && self.opened.elapsed() >= MIN_AGE_TO_RECONNECT {
             self.disconnect();
             return after_sending(error).with_cause(Cause::Stale);
         }

@@ -97,7 +97,7 @@ impl Router {
     }
 
     /// Repeats a request after an `error` on `connection` that proves that it was not executed: a redirection, or the
-    /// reply of a server that was demoted or has forgotten the login. Returns any other error.
+    /// reply of a server that was demoted, has forgotten the login, or lacks replicas. Returns any other error.
     pub(crate) async fn resend<T, F>(
         &self,
         key: &str,
