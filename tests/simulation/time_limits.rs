@@ -4,14 +4,17 @@
 
 mod script;
 
+use std::cell::Cell;
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use contract::BoxFuture;
 use contract::internal::{lock, now, seed_random_bits};
-use lock_runtime::LockManager;
+use lock_runtime::internals::set_wall_clock;
+use lock_runtime::{LockManager, LockRequest};
 use tokio::runtime;
+use tokio::sync::Notify;
 use tokio::time::{advance, sleep};
 
 use self::script::{BUSY, QUICK, ScriptedStore, Server, State};
@@ -26,6 +29,9 @@ Ttl1s   fail 5.1 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.2 2     fail 12
 Queued  fail 5.1 38  fail 7.0 6   fail 7.1 6   ok 20.1 1    ok 20.4 2    ok 22.0 1    fail 11.5 2  ok 20.4 0    ok 20.3 0
 Once    fail 5.1 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 6.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
 TwoKeys fail 5.1 39  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
+Hot     fail 5 40    fail 5 4     fail 5 4     ok 1 1       ok 3 2       ok 6 1       fail 16 3    ok 3 0       ok 3 0
+InTurn  fail 5 39    fail 5 4     fail 5 4     ok 1 1       ok 3 2       ok 6 1       fail 9 2     ok 3 0       ok 3 0
+Job     fail 5 39    fail 8 6     fail 9 7     ok 1 1       ok 3 2       ok 6 1       fail 16 3    ok 3 0       ok 0 0
 Holder  fail 28.2 12 fail 28.2 8  fail 23.2 8  ok 40.0 1    ok 40.0 0    ok 40.0 1    fail 26.2 2  ok 40.0 0    ok 40.0 0
 Release fail 0.1 1   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 0.0 0
 Lookup  fail 0.1 1   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 0.0 0
@@ -70,6 +76,12 @@ enum Caller {
     Once,
     /// Has two keys, and waits forever.
     TwoKeys,
+    /// The last of three `hot` calls for one key, which wait forever in their line.
+    Hot,
+    /// The last of three calls for one key, which wait forever, and ask the store one at a time.
+    InTurn,
+    /// Has done its work, and writes the record and the note. It succeeds if the note has its outcome.
+    Job,
     /// Works for 40 seconds, with a ttl of 30.
     Holder,
     Release,
@@ -139,6 +151,23 @@ impl Caller {
                     call.await.unwrap().is_ok()
                 });
             }
+            Self::Hot => return last_of_three(|| locks.lock("k").wait_forever().hot()),
+            Self::InTurn => return last_of_three(|| locks.lock("k").wait_forever()),
+            Self::Job => {
+                let work_ends = Arc::new(Notify::new());
+                let ended = Arc::clone(&work_ends);
+                let job = locks.job("job").catch_up(SECOND * 60);
+                let job = tokio::spawn(job.at([wall_clock()], async move |_| {
+                    ended.notified().await;
+                    Ok::<_, &str>(())
+                }));
+                sleep(SECOND / 2).await;
+                assert_eq!(server.notes(), 1, "the run has begun");
+                return Box::pin(async move {
+                    work_ends.notify_one();
+                    job.await.unwrap().is_ok() && server.notes() == 2
+                });
+            }
             Self::Holder => {
                 let guard = locks.lock("k").ttl(SECOND * 30).await.unwrap();
                 return Box::pin(async move { guard.run(sleep(SECOND * 40)).await.is_ok() });
@@ -158,15 +187,41 @@ impl Caller {
     }
 }
 
+fn last_of_three<'a>(request: impl Fn() -> LockRequest + Send + 'a) -> BoxFuture<'a, bool> {
+    Box::pin(async move {
+        let call = |request: LockRequest| async { request.await.is_ok() };
+        let [.., last] = [request(), request(), request()].map(call).map(tokio::spawn);
+        last.await.unwrap()
+    })
+}
+
+thread_local! {
+    /// When the current cell has begun, on the paused clock.
+    static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+fn wall_clock() -> SystemTime {
+    UNIX_EPOCH + SECOND * 1_900_000_000 + (now() - BEGAN.get().unwrap())
+}
+
 async fn cell(situation: Situation, caller: Caller) -> String {
     seed_random_bits(1);
+    BEGAN.set(Some(now()));
+    set_wall_clock(wall_clock);
     let server = Server::start();
-    let locks = LockManager::builder().connect_store(ScriptedStore::new(&server)).await.unwrap();
+    let mut store = ScriptedStore::new(&server);
+    if let Caller::InTurn = caller {
+        store.max_waiters = 1;
+    }
+    let locks = LockManager::builder().connect_store(store).await.unwrap();
     let call = caller.prepare(&server, &locks).await;
     situation.begin(&server, &locks).await;
     let (began, dialed) = (now(), server.dialed());
     let outcome = if call.await { "ok" } else { "fail" };
-    format!("{outcome} {:.1} {}", (now() - began).as_secs_f64(), server.dialed() - dialed)
+    // Tokio wakes the tasks that wait for one connection in a random order, which decides the jitter that each draws.
+    // So where several tasks ask the store, the tenths of a second vary.
+    let digits = usize::from(!matches!(caller, Caller::Hot | Caller::InTurn | Caller::Job));
+    format!("{outcome} {:.digits$} {}", (now() - began).as_secs_f64(), server.dialed() - dialed)
 }
 
 #[test]
@@ -177,8 +232,8 @@ fn ends_each_call_at_its_time() {
     let situations =
         [Dead, Silent, IdleSilent, IdleDropped, Pause, Slow, SlowSilent, Stalled, Burst];
     let callers = [
-        NoWait, Wait3s, Forever, Ttl1s, Queued, Once, TwoKeys, Holder, Release, Lookup, Check,
-        Connect,
+        NoWait, Wait3s, Forever, Ttl1s, Queued, Once, TwoKeys, Hot, InTurn, Job, Holder, Release,
+        Lookup, Check, Connect,
     ];
     let mut table = String::from("\n");
     let mut add_row = |name: &str, cells: [String; 9]| {

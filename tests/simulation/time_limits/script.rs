@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use contract::internal::{ClaimExt as _, StoreErrorExt as _, StoreInternals, lock, now};
 use contract::{
-    Acquired, BoxFuture, Claim, Holder, Key, Owned, Release, Renewal, Report, Store, StoreError,
+    Acquired, BoxFuture, Claim, Holder, Key, Owned, Record, RecordValue, Release, Renewal, Report,
+    Store, StoreError,
 };
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -38,6 +39,8 @@ pub(super) struct Server {
     dialed: AtomicUsize,
     /// The connections with a lower number get no replies.
     forgotten: AtomicUsize,
+    /// How many writes of a job's note have had a reply.
+    notes: AtomicUsize,
     /// Until when [`BUSY`] has another holder.
     pub(super) busy_until: Mutex<Instant>,
 }
@@ -45,7 +48,7 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn start() -> Arc<Self> {
         let (state, busy_until) = (watch::Sender::new(QUICK), Mutex::new(now()));
-        Arc::new(Self { state, dialed: 0.into(), forgotten: 0.into(), busy_until })
+        Arc::new(Self { state, dialed: 0.into(), forgotten: 0.into(), notes: 0.into(), busy_until })
     }
 
     pub(super) fn set(&self, state: State) {
@@ -54,6 +57,10 @@ impl Server {
 
     pub(super) fn dialed(&self) -> usize {
         self.dialed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn notes(&self) -> usize {
+        self.notes.load(Ordering::Relaxed)
     }
 
     /// Drops the open connections without notice, as a load balancer does.
@@ -153,13 +160,14 @@ impl Connect for Connector {
 pub(super) struct ScriptedStore {
     server: Arc<Server>,
     pool: Pool<Connector>,
+    pub(super) max_waiters: usize,
 }
 
 impl ScriptedStore {
     pub(super) fn new(server: &Arc<Server>) -> Self {
         let latency = Latency::new("scripted", Limits::new(TIMEOUT, TIMEOUT * 10));
         let pool = Pool::new(Connector { server: server.clone(), latency });
-        Self { server: server.clone(), pool }
+        Self { server: server.clone(), pool, max_waiters: usize::MAX }
     }
 
     async fn request(&self, lane: Lane<'_>) -> Result<Instant, StoreError> {
@@ -184,6 +192,10 @@ impl ScriptedStore {
 impl Store for ScriptedStore {
     fn name(&self) -> &'static str {
         "scripted://"
+    }
+
+    fn max_waiters(&self) -> usize {
+        self.max_waiters
     }
 
     fn verify(&self) -> BoxFuture<'_, Result<(), StoreError>> {
@@ -216,6 +228,34 @@ impl Store for ScriptedStore {
 
     fn record<'a>(&'a self, _: &'a Key) -> BoxFuture<'a, Result<Option<Duration>, StoreError>> {
         Box::pin(async { self.request(Lane::ReadRecord).await.map(|_| None) })
+    }
+
+    fn set_record<'a>(&'a self, _: &'a Key, _: Duration) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async { self.request(Lane::WriteRecord).await.map(drop) })
+    }
+
+    fn has_values(&self) -> bool {
+        true
+    }
+
+    fn record_with_value<'a>(
+        &'a self,
+        _: &'a Key,
+    ) -> BoxFuture<'a, Result<Option<Record>, StoreError>> {
+        Box::pin(async { self.request(Lane::ReadRecord).await.map(|_| None) })
+    }
+
+    fn set_record_with_value<'a>(
+        &'a self,
+        _: &'a Key,
+        _: Duration,
+        _: &'a RecordValue,
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async {
+            self.request(Lane::WriteRecord).await?;
+            self.server.notes.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        })
     }
 
     fn holder<'a>(&'a self, _: &'a Key) -> BoxFuture<'a, Result<Option<Holder>, StoreError>> {
