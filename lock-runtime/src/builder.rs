@@ -468,7 +468,7 @@ impl Builder {
 /// Tries the store until the caller's patience ends.
 async fn verify(store: &dyn Store) -> Result<(), StoreError> {
     // All requests share one deadline. Otherwise each try could wait for the whole limit again.
-    patience::note(Event::Failed(now()));
+    patience::note(Event::FailingBy(now()));
     while let Err(error) = store.verify().await {
         // A silent server may be a database that is waking up, so only a timeout is worth another try. It needs no
         // backoff, because the try itself has taken that long.

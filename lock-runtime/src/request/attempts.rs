@@ -125,7 +125,7 @@ impl Attempts<'_> {
         patience::note(if acquired.is_ok() {
             Event::Restarted(now())
         } else {
-            Event::Failed(now())
+            Event::FailingBy(now())
         });
         let refusal = match acquired {
             Ok(Acquired::Granted { sent, fence, contended }) => {
@@ -236,12 +236,6 @@ impl Attempts<'_> {
     /// Returns the patience of this call, as it is now.
     pub(super) fn patience(&self) -> Patience {
         patience::refresh_allowance(self.manager.store())
-    }
-
-    /// Whether a call that began trying at `since`, and found the store unavailable, gave up because of the outage
-    /// limit. If its wait ran out instead, the outage may have only just begun.
-    fn has_reached_outage_limit(&self, since: Instant) -> bool {
-        now() - since >= self.max_outage() && self.patience().has_time_to_retry(now())
     }
 
     fn max_outage(&self) -> Duration {

@@ -138,7 +138,7 @@ impl ClaimExt for Claim {
     async fn outlasts_failure(&self, error: &StoreError) -> bool {
         // Before its first reply, the claim has no position to keep.
         let repeats =
-            self.has_waited() && patience::note(Event::Failed(now())).may_retry(error, now());
+            self.has_waited() && patience::note(Event::FailingBy(now())).may_retry(error, now());
         if repeats {
             retry::delay().await;
         }

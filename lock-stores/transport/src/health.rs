@@ -87,10 +87,11 @@ pub enum Event {
     /// A replacement is open, and makes a write to show that it is better than this connection.
     TestWriteBegan,
     TestWriteEnded,
-    /// No replacement could be opened. With `stays`, this connection takes requests again while it is healthy, although
-    /// another one to its server was given up.
+    /// No replacement could be opened, as on a server that has reached its limit of connections. `must_stay` is set if
+    /// the replacement was wanted because another connection to this server was given up. This one then takes requests
+    /// again for as long as it is healthy, because the callers would otherwise have no connection at all.
     ReplacementFailed {
-        stays: bool,
+        must_stay: bool,
     },
     /// A replacement would work, but can be opened only once this connection is closed, as in ZooKeeper.
     ReplacementPossible,
@@ -139,7 +140,7 @@ pub(super) struct HealthState {
     took_over_at: Option<Instant>,
     is_third_in_a_row: bool,
     test_write_since: Option<Instant>,
-    stays: bool,
+    must_stay: bool,
     is_replaced: bool,
 }
 
@@ -167,7 +168,7 @@ impl HealthState {
             took_over_at: None,
             is_third_in_a_row: false,
             test_write_since: None,
-            stays: false,
+            must_stay: false,
             is_replaced: false,
         }
     }
@@ -212,8 +213,8 @@ impl HealthState {
             }
             Event::TestWriteBegan => self.test_write_since = Some(now),
             Event::TestWriteEnded => self.test_write_since = None,
-            Event::ReplacementFailed { stays } => {
-                self.stays = stays;
+            Event::ReplacementFailed { must_stay } => {
+                self.must_stay = must_stay;
                 self.gap.may_be_stale = false;
             }
             Event::ReplacementPossible => self.change(Health::Suspect, Health::GivenUp),
@@ -307,10 +308,13 @@ impl HealthState {
         self.gap.extended_until.max(silent_since + limit)
     }
 
-    /// Returns the earliest time at which a replacement may be opened; `None`: at once. A renewal cannot afford a
-    /// pause that is longer than its `retry_after`.
-    pub(super) fn next_replacement(&self, retry_after: Duration) -> Option<Instant> {
-        let pause = |timeouts: u32| retry_after.min(self.usual.timeout * timeouts);
+    /// Returns the earliest time at which a replacement may be opened; `None`: at once. If a renewal asks, it passes
+    /// its `retry_after`, because it cannot afford a longer pause.
+    pub(super) fn next_replacement(&self, retry_after: Option<Duration>) -> Option<Instant> {
+        let pause = |timeouts: u32| {
+            let usual = self.usual.timeout * timeouts;
+            retry_after.map_or(usual, |retry_after| retry_after.min(usual))
+        };
         let kept_since = self.took_over_at.filter(|_| self.is_third_in_a_row);
         let kept_until = kept_since.map(|since| since + pause(KEEP_THIRD_CONNECTION));
         kept_until.max(self.test_write_since.map(|since| since + pause(AWAIT_TEST_WRITE)))
@@ -319,7 +323,7 @@ impl HealthState {
     /// Whether new requests may take this connection. If another one to its server was given up, it `should_move`. It
     /// still serves if no replacement can be had, as on a full server.
     pub(super) fn takes_requests(&self, should_move: bool) -> bool {
-        self.health == Health::Healthy && (self.stays || !should_move)
+        self.health == Health::Healthy && (self.must_stay || !should_move)
     }
 
     /// Returns when this connection replaced a suspect one; `None` if its predecessor was not suspect.

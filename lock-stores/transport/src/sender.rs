@@ -401,9 +401,9 @@ impl<T: Transport> QueuedRequest<'_, T> {
         if !self.lane.outlives_caller() {
             return if self.withdraw() { error.unsent() } else { error };
         }
-        // A release normally stays queued, in case the server recovers. An overdue one has to go: Redlock's callers
+        // A release normally stays queued, in case the server recovers. On an overloaded one, it has to go: Redlock's callers
         // wait only for a majority, so the queue of one slow server would grow without a limit.
-        if matches!(error, SendError::Overdue(_)) {
+        if matches!(error, SendError::Overloaded(_)) {
             self.withdraw();
         }
         error

@@ -119,10 +119,7 @@ impl Attempts<'_> {
             }
             Err(error) => {
                 if error.is_unavailable() {
-                    // Reports when the outage began. Unless it has lasted for the whole limit, it counts from now.
-                    let is_long = self.has_reached_outage_limit(since);
-                    let began = now().checked_sub(self.max_outage()).filter(|_| is_long);
-                    place.report_outage(began.unwrap_or_else(now));
+                    place.report_outage(self.patience().outage_start_for_line(since, now()));
                 }
                 Err(error)
             }

@@ -10,7 +10,6 @@ use crate::error::LockError;
 impl Attempts<'_> {
     /// Waits in the manager's own queue for this key, and then competes in the store.
     pub(super) async fn compete_in_turn(&self) -> Result<Granted, LockError> {
-        let max_outage = self.max_outage();
         let turn = loop {
             match self.manager.turns().wait(self.key, self.wait_until).await {
                 Some(turn) => break turn,
@@ -20,11 +19,11 @@ impl Attempts<'_> {
                     patience::note(Event::Restarted(now()));
                     return self.compete().await;
                 }
-                // Dismissed because of an outage (see below). This call is too young to have seen all of it, so it
-                // queues again.
-                None if now() - self.started < max_outage => {}
+                // Dismissed because of an outage (see below).
+                None if !self.patience().shares_outage(now()) => {}
                 None => {
-                    let what = format!("requests for this lock have failed for {max_outage:?}");
+                    let what =
+                        format!("requests for this lock have failed for {:?}", self.max_outage());
                     return Err(self.failed(StoreError::not_executed(what)));
                 }
             }
@@ -35,7 +34,7 @@ impl Attempts<'_> {
         let result = turn.run(self.compete()).await;
         // The store was down for the whole outage limit. Fail the requests queued behind this one too, or they would
         // sit out the same outage one after another.
-        if self.has_reached_outage_limit(since)
+        if self.patience().has_reached_outage_limit(since, now())
             && result.as_ref().is_err_and(LockError::is_unavailable)
         {
             turn.dismiss_others();

@@ -46,9 +46,9 @@ pub enum Caller {
     Check { timeout: Duration },
     /// `LockManager::connect`.
     Connect { limit: Duration },
-    /// A renewal, a probe or a ping. It waits until its connection is given up, because a late reply is better than
-    /// none. The watchdog stops the holder when the lease ends.
-    Renewal,
+    /// Background work: a renewal, a probe, a ping, or an attempt to connect. It waits until its connection is given up,
+    /// because a late reply is better than none. The watchdog stops the holder when the lease ends.
+    Background,
     /// Any other, such as a release or a lookup. It gives up as soon as its connection counts as silent.
     Other,
 }
@@ -96,7 +96,7 @@ impl Caller {
             }
             Self::Connect { limit } => CallerLimits { max_outage: limit, ..none },
             // Longer than any connection is kept without a reply.
-            Self::Renewal => CallerLimits { max_outage: Duration::from_secs(86_400), ..none },
+            Self::Background => CallerLimits { max_outage: Duration::from_secs(86_400), ..none },
             Self::Other => CallerLimits { give_up_at: Some(began), ..none },
         }
     }
@@ -129,8 +129,9 @@ pub enum Event {
     Queued,
     /// A request has had no reply since this instant. That is no failure yet, because the reply may only be late.
     Silent(Instant),
-    /// A request has failed at this instant.
-    Failed(Instant),
+    /// The store has been failing since this instant at the latest. That is when a request has failed, when the silence
+    /// before its timeout has begun, or when `connect` has started. Only the first such event begins an outage.
+    FailingBy(Instant),
     /// Requests of one kind have failed since this instant, although the store has served others in between.
     FailingSince(Instant),
     /// The store has this allowance now.
@@ -174,7 +175,7 @@ impl Patience {
                 Self { phase: Phase::Queued { silent_since: Some(since) }, ..self }
             }
             (Event::Silent(_), _) => self,
-            (Event::Failed(at), _) => {
+            (Event::FailingBy(at), _) => {
                 Self { phase: Phase::Failing { since: self.outage_start(at) }, ..self }
             }
             (Event::FailingSince(since), _) => Self { phase: Phase::Failing { since }, ..self },
@@ -220,6 +221,25 @@ impl Patience {
     /// Returns when the outage reaches its limit.
     pub fn outage_end(&self, now: Instant) -> Instant {
         self.outage_start(now) + self.limits().max_outage + self.allowance
+    }
+
+    /// Whether a call that has asked the store since `since`, and has failed, gave up because of the outage limit. If its
+    /// wait ran out instead, the outage may have only just begun.
+    pub fn has_reached_outage_limit(&self, since: Instant, now: Instant) -> bool {
+        now - since >= self.limits().max_outage && self.has_time_to_retry(now)
+    }
+
+    /// Returns from when the other calls of a `hot` line count the outage at which this call has failed. After a whole
+    /// outage, they have used up their limit too, or they would sit out the same outage one after another.
+    pub fn outage_start_for_line(&self, since: Instant, now: Instant) -> Instant {
+        let began = now.checked_sub(self.limits().max_outage);
+        began.filter(|_| self.has_reached_outage_limit(since, now)).unwrap_or(now)
+    }
+
+    /// Whether a call that waits for its turn has to fail when the call before it has reached the outage limit. A
+    /// younger call has not seen all of that outage, so it queues again.
+    pub fn shares_outage(&self, now: Instant) -> bool {
+        now - self.began >= self.limits().max_outage
     }
 
     /// Returns when the caller drops the requests that it still has in flight; `None`: never.

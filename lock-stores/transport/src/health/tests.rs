@@ -114,12 +114,12 @@ fn extends_the_deadline_by_a_stall() {
 fn delays_a_replacement_that_would_be_no_better() {
     let again = TookOver { previous: Some(at(0)) };
     for (events, retry_after, next) in [
-        (&[(500, TookOver { previous: None })][..], Duration::MAX, None),
-        (&[(9_999, again)], Duration::MAX, Some(13_999)),
-        (&[(9_999, again)], SECOND, Some(10_999)),
-        (&[(10_000, again)], Duration::MAX, None),
-        (&[(500, TestWriteBegan)], Duration::MAX, Some(2_500)),
-        (&[(500, TestWriteBegan), (600, TestWriteEnded)], Duration::MAX, None),
+        (&[(500, TookOver { previous: None })][..], None, None),
+        (&[(9_999, again)], None, Some(13_999)),
+        (&[(9_999, again)], Some(SECOND), Some(10_999)),
+        (&[(10_000, again)], None, None),
+        (&[(500, TestWriteBegan)], None, Some(2_500)),
+        (&[(500, TestWriteBegan), (600, TestWriteEnded)], None, None),
     ] {
         assert_eq!(after(events).next_replacement(retry_after), next.map(at), "{events:?}");
     }
@@ -131,7 +131,7 @@ fn delays_a_replacement_that_would_be_no_better() {
 fn stays_if_no_replacement_can_be_had() {
     assert!(after(&[]).takes_requests(false));
     assert!(!after(&[]).takes_requests(true));
-    assert!(after(&[(0, ReplacementFailed { stays: true })]).takes_requests(true));
+    assert!(after(&[(0, ReplacementFailed { must_stay: true })]).takes_requests(true));
     assert!(!after(&[timer(1_000, Caller, QUICK)]).takes_requests(false));
 }
 
@@ -139,7 +139,7 @@ fn stays_if_no_replacement_can_be_had() {
 fn blames_an_idle_time_until_a_replacement_fails() {
     assert!(!after(&[(999, Resumed)]).may_be_stale());
     assert!(after(&[(1_000, Resumed), (2_000, Resumed)]).may_be_stale());
-    for event in [Replied(None), ReplacementFailed { stays: false }] {
+    for event in [Replied(None), ReplacementFailed { must_stay: false }] {
         assert!(!after(&[(1_000, Resumed), (2_000, event)]).may_be_stale());
     }
 }

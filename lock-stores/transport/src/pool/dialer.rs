@@ -112,7 +112,7 @@ impl<C: Connect> Dialer<C> {
             return Ok(connection);
         }
         // Boxed, because most calls find a connection, and this would be part of their future.
-        Box::pin(self.replace(Duration::MAX)).await
+        Box::pin(self.replace(None)).await
     }
 
     /// See [`Need::Renewal`](super::Need::Renewal).
@@ -134,7 +134,7 @@ impl<C: Connect> Dialer<C> {
         };
         tokio::select! {
             biased;
-            replaced = self.replace(retry_after) => replaced.or_else(|error| self.usable().ok_or(error)),
+            replaced = self.replace(Some(retry_after)) => replaced.or_else(|error| self.usable().ok_or(error)),
             Some(connection) = fallback => Ok(connection),
         }
     }
@@ -166,10 +166,11 @@ impl<C: Connect> Dialer<C> {
         lock(&self.current).as_ref().map(|current| current.connection.clone())
     }
 
-    /// Joins the attempt in progress, or starts one. An attempt that is older than `retry_after` is not joined: it may
-    /// have begun in an outage, and hang until a lease has expired, although the server is back.
-    async fn replace(self: &Arc<Self>, retry_after: Duration) -> Outcome<C> {
-        if lock(&self.last_attempt).is_some_and(|since| now() - since > retry_after) {
+    /// Joins the attempt in progress, or starts one. A renewal passes its `retry_after`, and joins no attempt that is
+    /// older: that may have begun in an outage, and hang until the lease has expired, although the server is back.
+    async fn replace(self: &Arc<Self>, retry_after: Option<Duration>) -> Outcome<C> {
+        let last_attempt = *lock(&self.last_attempt);
+        if last_attempt.zip(retry_after).is_some_and(|(since, limit)| now() - since > limit) {
             self.attempts.detach();
         }
         let latency = self.connector.latency();
@@ -180,8 +181,8 @@ impl<C: Connect> Dialer<C> {
         let attempt = || Arc::clone(self).attempt(self.next_start(), retry_after);
         if let Err(error) = self.attempts.run(limit, attempt).await {
             if let Some(current) = self.last() {
-                let stays = C::should_move(&current);
-                C::progress(&current).note(Event::ReplacementFailed { stays });
+                let must_stay = C::should_move(&current);
+                C::progress(&current).note(Event::ReplacementFailed { must_stay });
             }
             return self.healthy().ok_or(error);
         }
@@ -201,7 +202,7 @@ impl<C: Connect> Dialer<C> {
     async fn attempt(
         self: Arc<Self>,
         start: Instant,
-        retry_after: Duration,
+        retry_after: Option<Duration>,
     ) -> Result<(), StoreError> {
         sleep_until(start.into()).await;
         let timer = Arc::new(ReplyTimer::new(self.connector.latency()));
@@ -252,7 +253,7 @@ impl<C: Connect> Dialer<C> {
     fn open(
         self: &Arc<Self>,
         timer: Arc<ReplyTimer>,
-        retry_after: Duration,
+        retry_after: Option<Duration>,
     ) -> BoxFuture<'static, Result<(), StoreError>> {
         // Weak, because the dialer may come to own this future. A strong reference would keep both alive.
         let this = Arc::downgrade(self);
@@ -340,7 +341,7 @@ async fn supervise<C: Connect>(dialer: Weak<Dialer<C>>, progress: Arc<Progress>)
             let Some(dialer) = dialer.upgrade() else { return };
             let next = now() + RECONNECT_BACKOFF.jittered(failures);
             // No warning, because the requests that wait report the outage if it lasts.
-            if let Err(error) = dialer.replace(Duration::MAX).await {
+            if let Err(error) = dialer.replace(None).await {
                 tracing::debug!(%error, "a connection without replies was not replaced");
             }
             failures += 1;

@@ -34,8 +34,8 @@ pub enum SendError {
     Closed,
     /// Other requests get replies, but this one has waited too long. It may have been executed.
     #[error("the store is overloaded: no reply within {0:?}")]
-    Overdue(Duration),
-    /// Like `Overdue`, but the request never left the queue.
+    Overloaded(Duration),
+    /// Like `Overloaded`, but the request never left the queue.
     #[error("the store is overloaded: the request could not be sent within {0:?}")]
     QueuedTooLong(Duration),
     #[error("the store is overloaded: {0} requests are waiting to be sent")]
@@ -47,7 +47,7 @@ impl SendError {
     pub(super) fn unsent(self) -> Self {
         match self {
             Self::NoReply => Self::NotSent,
-            Self::Overdue(limit) => Self::QueuedTooLong(limit),
+            Self::Overloaded(limit) => Self::QueuedTooLong(limit),
             other => other,
         }
     }
@@ -57,11 +57,11 @@ impl SendError {
 impl From<SendError> for StoreError {
     fn from(error: SendError) -> Self {
         use SendError::{
-            Broken, Closed, Dropped, GivenUp, NoReply, NotSent, Overdue, QueueFull, QueuedTooLong,
-            Stale,
+            Broken, Closed, Dropped, GivenUp, NoReply, NotSent, Overloaded, QueueFull,
+            QueuedTooLong, Stale,
         };
         let variant = match error {
-            NoReply | Overdue(_) => Self::Unknown,
+            NoReply | Overloaded(_) => Self::Unknown,
             Stale | Dropped | GivenUp | Broken | Closed => Self::Disconnected,
             NotSent | QueuedTooLong(_) | QueueFull(_) => Self::NotExecuted,
         };

@@ -120,14 +120,14 @@ impl Progress {
                 Finding::SilentSince(silent) => {
                     let deadline = patience.reply_deadline(silent);
                     if deadline <= now() {
-                        patience::note(patience::Event::Failed(silent));
+                        patience::note(patience::Event::FailingBy(silent));
                         return Err(self.explain(silent));
                     }
                     deadline
                 }
             };
             if now() >= since + overload_limit {
-                return Err(SendError::Overdue(overload_limit));
+                return Err(SendError::Overloaded(overload_limit));
             }
             due = due.min(since + overload_limit);
             // Boxed, because few requests come here, and this would be part of the future of each.

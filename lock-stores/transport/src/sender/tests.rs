@@ -299,7 +299,7 @@ async fn sends_a_dropped_release_behind_its_acquire() {
 async fn forgets_releases_that_are_overdue() {
     let sender = sender(SLOW);
     let sent = join_all((0..1_000).map(|n| sender.send(Lane::Release, n))).await;
-    assert!(matches!(sent[999], Err(SendError::Overdue(_))));
+    assert!(matches!(sent[999], Err(SendError::Overloaded(_))));
     assert!(lock(&sender.inner.state).queue.is_empty());
 }
 
@@ -400,7 +400,7 @@ async fn lets_each_caller_wait_for_its_own_limit() {
         call(Some(began)),
         call(Some(began + TIMEOUT * 2)),
         call(None),
-        Patience::new(patience::Caller::Renewal, began),
+        Patience::new(patience::Caller::Background, began),
     ];
     let waited = callers.map(async |patience| {
         patience::scope(patience, sender.send(Lane::Other, 1)).await.unwrap_err();
@@ -443,7 +443,7 @@ async fn start_of_outage(sender: &Sender<Echo>, is_served: bool) -> Duration {
         if is_served {
             claim.note_reply();
         }
-        patience::note(patience::Event::Failed(now())).outage_end(now())
+        patience::note(patience::Event::FailingBy(now())).outage_end(now())
             - (began + claim.max_outage)
     };
     patience::scope(call(None), poll).await

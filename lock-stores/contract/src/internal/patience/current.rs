@@ -15,9 +15,9 @@ pub fn scope<F: Future>(patience: Patience, work: F) -> impl Future<Output = F::
     CURRENT.scope(Cell::new(patience), work)
 }
 
-/// Lets the requests of `work` wait for as long as their connection is kept; see [`Caller::Renewal`].
+/// Lets the requests of `work` wait for as long as their connection is kept; see [`Caller::Background`].
 pub fn unlimited<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    scope(Patience::new(Caller::Renewal, now()), work)
+    scope(Patience::new(Caller::Background, now()), work)
 }
 
 /// Applies an event to the current caller, and returns its patience after that. Outside a [`scope`], as in a spawned

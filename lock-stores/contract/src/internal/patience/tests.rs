@@ -29,7 +29,7 @@ fn gives_each_caller_its_limits() {
         (Caller::Job { timeout: TIMEOUT }, 5_000, None),
         (Caller::Check { timeout: TIMEOUT }, 7_500, Some(23_000)),
         (Caller::Connect { limit: TIMEOUT * 10 }, 14_500, None),
-        (Caller::Renewal, 86_404_500, None),
+        (Caller::Background, 86_404_500, None),
         (Caller::Other, 0, None),
     ] {
         let patience = after(caller, &[Event::Slow(TIMEOUT * 4)]);
@@ -40,15 +40,15 @@ fn gives_each_caller_its_limits() {
 
 #[test]
 fn counts_an_outage_from_its_beginning() {
-    use Event::{Failed, FailingSince, Queued, Restarted, Silent, Slow};
+    use Event::{FailingBy, FailingSince, Queued, Restarted, Silent, Slow};
 
-    let (silent, failed) = (Silent(at(60_000)), Failed(at(66_000)));
+    let (silent, failed) = (Silent(at(60_000)), FailingBy(at(66_000)));
     for (case, events, end) in [
         ("the start of the call", &[silent, failed][..], 5_000),
-        ("a restart", &[failed, Restarted(at(67_000)), Failed(at(68_000))], 72_000),
+        ("a restart", &[failed, Restarted(at(67_000)), FailingBy(at(68_000))], 72_000),
         ("the failure of a poll", &[Queued, failed], 71_000),
-        ("the first failure", &[Queued, failed, Failed(at(68_000))], 71_000),
-        ("a failure in the grace", &[Queued, silent, Failed(at(61_000))], 66_000),
+        ("the first failure", &[Queued, failed, FailingBy(at(68_000))], 71_000),
+        ("a failure in the grace", &[Queued, silent, FailingBy(at(61_000))], 66_000),
         ("the end of the grace", &[Queued, silent, Silent(at(65_000)), failed], 67_000),
         ("a silence that has ended", &[Queued, silent, Queued, failed], 71_000),
         ("the largest allowance", &[Slow(TIMEOUT * 4), Slow(TIMEOUT), failed], 9_000),
@@ -60,6 +60,23 @@ fn counts_an_outage_from_its_beginning() {
         let found = (patience.outage_end(at(99_000)), patience.reply_deadline(at(99_000)));
         assert_eq!(found, (at(end), at(end)), "{case}");
     }
+}
+
+#[test]
+fn passes_only_a_whole_outage_on_to_the_calls_behind() {
+    // The call has asked the store from second 2 on.
+    for (caller, now, is_whole, start) in [
+        (FOREVER, 6_999, false, 6_999),
+        (FOREVER, 7_000, true, 2_000),
+        (FOREVER, 9_000, true, 4_000),
+        (waits_until(7_000), 7_000, false, 7_000),
+    ] {
+        let patience = after(caller, &[]);
+        assert_eq!(patience.has_reached_outage_limit(at(2_000), at(now)), is_whole, "{now}");
+        assert_eq!(patience.outage_start_for_line(at(2_000), at(now)), at(start), "{now}");
+    }
+    let waiting = after(FOREVER, &[]);
+    assert!(!waiting.shares_outage(at(4_999)) && waiting.shares_outage(at(5_000)));
 }
 
 #[test]
