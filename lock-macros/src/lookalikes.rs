@@ -130,21 +130,34 @@ impl Text<'_> {
     ///
     /// `key!` cannot see which variables exist, so any word might be one. There, only an id after a `#` is refused.
     fn without_brackets(&self, is_guessed: bool) -> impl Iterator<Item = Range<usize>> {
-        let is_path = |c: char| is_word(c) || c == '.' || c == '-';
+        let is_path = |c: char| is_word(c) || c == '.';
         let starts = self.template.char_indices().map(|(start, _)| start);
         starts.filter_map(move |start| {
             let (before, rest) = self.template.split_at(start);
             let path = rest.split(|c| !is_path(c)).next()?.trim_end_matches('.');
-            if before.ends_with(is_path) || !self.has_param(path.split('.').next()?) {
+            if before.ends_with(is_path) {
                 return None;
             }
+            let root = path.split('.').next()?;
             // `queue#high` is a name with a suffix.
             let has_hash = before.strip_suffix('#').is_some_and(|text| !text.ends_with(is_word));
-            let is_bare_id = is_id(path) && (path.contains('.') || path == self.template);
-            let is_mistake =
-                if is_guessed { has_hash && is_id(path) } else { has_hash || is_bare_id };
+            let is_mistake = if has_hash {
+                self.resembles_param(root) && (!is_guessed || is_id(path))
+            } else {
+                let is_field = path.contains('.') && !rest[path.len()..].starts_with('-');
+                !is_guessed
+                    && self.has_param(root)
+                    && is_id(path)
+                    && (is_field || path == self.template)
+            };
             is_mistake.then_some(start - usize::from(has_hash)..start + path.len())
         })
+    }
+
+    /// Returns whether a name is that of a parameter, also in Java's spelling: `orderId` for `order_id`.
+    fn resembles_param(&self, name: &str) -> bool {
+        let letters = |name: &str| name.replace('_', "").to_lowercase();
+        self.names.iter().any(|param| letters(param) == letters(name))
     }
 
     fn has_param(&self, name: &str) -> bool {
@@ -290,6 +303,8 @@ mod tests {
             ("#event.name", "event", "event.name"),
             ("'pay:' + #event.id", "event", "event.id"),
             ("pay:#event", "event", "event"),
+            ("#event-lock", "event", "event"),
+            ("pay-event.id", "event", "event.id"),
             ("é-#event.", "event", "event"),
             ("event.id", "event", "event.id"),
             ("pay:event.order_id:now", "event", "event.order_id"),
@@ -302,6 +317,8 @@ mod tests {
             let help = help(template, &[param]);
             assert!(help.starts_with(&format!("write `<{meant}>`")), "{template}: {help}");
         }
+        let help = help("'pay:' + #orderId", &["order_id"]);
+        assert!(help.starts_with("name a parameter, as in `<order_id>`"), "{help}");
     }
 
     #[test]
