@@ -253,9 +253,14 @@ fn is_wrong_url(error: &RedisError) -> bool {
 /// `NOREPLICAS` depends on the age of the connection, so `ConnectionState::record_error` decides that.
 pub(crate) fn breaks_connection(error: &RedisError) -> bool {
     match error.code() {
-        Some(code) => matches!(code, "READONLY" | "NOAUTH"),
+        Some(code) => code == "NOAUTH" || is_read_only(error),
         None => true,
     }
+}
+
+/// Whether a replica has refused a write. Before Redis 7, a script reports that only in the text of its error.
+fn is_read_only(error: &RedisError) -> bool {
+    error.code() == Some("READONLY") || text(error).contains("-READONLY You can't write")
 }
 
 /// Whether the server does not know RESP3: Redis before 6, and some proxies.
@@ -284,7 +289,7 @@ fn explained(error: &RedisError) -> String {
         Some("MOVED") => "this server is a cluster node; use redis-cluster://",
         Some("ASK" | "TRYAGAIN") => "its slot is being moved to another node",
         Some("CLUSTERDOWN") => "a part of the cluster is missing",
-        Some("READONLY") => "this server is a replica; use the address of its master",
+        _ if is_read_only(error) => "this server is a replica; use the address of its master",
         Some("FENCE") => "delete the key unless something else uses it",
         Some("WRONGTYPE") => {
             "a helper key of the lock is used for something else: \
@@ -319,6 +324,11 @@ mod tests {
             ("NOPERM User valkey has no permissions to access the 'a' channel", Cause::Other),
             ("NOPERM User app has no permissions to access the 'a' key", Cause::ForbiddenKey),
             ("WRONGTYPE Operation against a key holding the wrong kind of value", Cause::WrongType),
+            (
+                "ERR Error running script (call to f_1): @user_script:2: @user_script: 2: -READONLY You can't write \
+                 against a read only replica.",
+                Cause::Stale,
+            ),
             ("ERR Error running script: WRONGTYPE Operation against a key", Cause::WrongType),
         ] {
             let value = redis::parse_redis_value(format!("-{reply}\r\n").as_bytes()).unwrap();

@@ -107,18 +107,22 @@ async fn keeps_held_locks_while_a_server_is_read_only() {
     refuses_for_a_while(&server, &locks, &mut redis, change, "READONLY", true).await;
 }
 
+/// A fenced lock is taken by a script, whose error has another form before Redis 7.
 #[tokio::test]
 async fn follows_a_name_to_another_server() {
-    let (server, other) = (Server::start().await, Server::start().await);
-    let name = Proxy::start(server.addr());
-    let locks = LockManager::connect(name.url()).await.unwrap();
-    locks.lock("k").await.unwrap().release().await.unwrap();
-    name.redirect_to(other.addr()); // open connections stay
-    let demote = format!("REPLICAOF 127.0.0.1 {}", other.port());
-    run(&mut server.connection().await, &demote).await;
-    let guard = locks.lock("k").wait(SHORTLY).await.unwrap();
-    assert!(other.connection().await.exists("k").await.unwrap());
-    guard.release().await.unwrap();
+    for is_fenced in [false, true] {
+        let (server, other) = (Server::start().await, Server::start().await);
+        let name = Proxy::start(server.addr());
+        let locks = LockManager::connect(name.url()).await.unwrap();
+        locks.lock("k").await.unwrap().release().await.unwrap();
+        name.redirect_to(other.addr()); // open connections stay
+        let demote = format!("REPLICAOF 127.0.0.1 {}", other.port());
+        run(&mut server.connection().await, &demote).await;
+        let request = locks.lock("k").wait(SHORTLY);
+        let guard = if is_fenced { request.fenced() } else { request }.await.unwrap();
+        assert!(other.connection().await.exists("k").await.unwrap());
+        guard.release().await.unwrap();
+    }
 }
 
 /// As behind HAProxy after a failover: the old master has lost its replicas, and is demoted only later.
