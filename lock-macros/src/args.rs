@@ -98,14 +98,10 @@ impl Parse for Args {
             let slot = suggest::nearest(meant, &known).map(|position| &mut *slots[position].1);
             let twice = slot.is_some_and(|slot| slot.replace(value).is_some());
             let message = if !known.contains(&text.as_str()) {
-                // `timeout` could mean either of two arguments, so the help names both.
-                let help = if text == "timeout" {
-                    "write `wait` to limit how long a call waits for the lock, or `max_hold` to \
-                     limit how long its body runs"
-                        .to_owned()
-                } else {
-                    suggest::names(meant, &known, "argument", str::to_owned)
-                };
+                let help = own_help(&text).map_or_else(
+                    || suggest::names(meant, &known, "argument", str::to_owned),
+                    str::to_owned,
+                );
                 message(format_args!("unknown argument `{text}`"), help)
             } else if twice {
                 message(format_args!("argument `{text}` is given twice"), "remove one of the two")
@@ -116,6 +112,21 @@ impl Parse for Args {
         }
         args.wrong_names = all(names).err();
         Ok(args)
+    }
+}
+
+/// Returns the help for an argument of other libraries that no single argument of ours replaces.
+fn own_help(name: &str) -> Option<&'static str> {
+    match name {
+        "timeout" => Some(
+            "write `wait` to limit how long a call waits for the lock, or `max_hold` to \
+             limit how long its body runs",
+        ),
+        "reentrant" => Some(
+            "remove it, because a lock is never re-entrant; move the work that both functions share into a \
+             function without the attribute",
+        ),
+        _ => None,
     }
 }
 
@@ -137,8 +148,8 @@ impl Parse for Arg {
         let name = input.call(Ident::parse_any)?;
         let equals: Option<Token![=]> = input.parse()?;
         // A misspelt flag counts as a flag too. The error then suggests the right name, and
-        // does not demand a value.
-        let is_flag = suggest::nearest(&name.to_string(), &FLAGS).is_some();
+        // does not demand a value. The same goes for `reentrant`, which no value would make right.
+        let is_flag = name == "reentrant" || suggest::nearest(&name.to_string(), &FLAGS).is_some();
         let value = if is_flag && equals.is_none() {
             Expr::Verbatim(name.to_token_stream())
         } else if equals.is_none() || input.is_empty() || input.peek(Token![,]) {

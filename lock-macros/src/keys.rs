@@ -102,7 +102,7 @@ fn suggest_iterator(value: &Expr, params: &Scope) -> Option<String> {
     let of_item =
         template.replace(&format!("<{name}>"), "<item>").replace(&format!("<{name}:"), "<item:");
     Some(format!(
-        "write `keys = {name}.iter().map(|item| key!({of_item:?}))` to lock each item, \
+        "write `keys = {name}.iter().map(|item| lock_runtime::key!({of_item:?}))` to lock each item, \
          or `key = {template:?}` for one key"
     ))
 }
@@ -122,7 +122,7 @@ fn without_templates(tokens: TokenStream) -> Result<()> {
         [.., TokenTree::Group(group)] => without_templates(group.stream()),
         [.., TokenTree::Literal(text)] if has_placeholder(&Lit::new(text.clone())) => {
             let wrong = "a string in an expression is literal text, not a template";
-            refuse(text, wrong, format_args!("write `key!({text})`"))
+            refuse(text, wrong, format_args!("write `lock_runtime::key!({text})`"))
         }
         _ => Ok(()),
     });

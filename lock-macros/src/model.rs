@@ -6,7 +6,7 @@
 
 use proc_macro2::Span;
 use quote::ToTokens as _;
-use syn::{Error, Expr, Ident, Path, Result, parse_quote_spanned, parse2};
+use syn::{Error, Expr, ExprLit, Ident, Lit, Path, Result, parse_quote_spanned, parse2};
 
 use crate::args::{Args, ungroup, without_quotes};
 use crate::errors::{both, message};
@@ -102,7 +102,19 @@ pub(crate) fn lease(args: &Args) -> Result<Option<Ident>> {
     };
     // syn does not parse keywords, such as `self`, as identifiers.
     parse2(value.to_token_stream()).map(Some).map_err(|_| {
-        let help = "write `lease = held`, and use `held` in the body, as in `held.is_lost()`";
+        let help = match ungroup(value) {
+            // Other libraries call the ttl a lease.
+            Expr::Lit(ExprLit { lit: Lit::Str(text), .. })
+                if text.value().starts_with(char::is_numeric) =>
+            {
+                format!(
+                    "to say how long the lock lasts without renewal, write `ttl = {}` instead",
+                    text.token()
+                )
+            }
+            _ => "write `lease = held`, and use `held` in the body, as in `held.is_lost()`"
+                .to_owned(),
+        };
         Error::new_spanned(value, message("`lease` must be a name", help))
     })
 }

@@ -83,7 +83,9 @@ fn without_call(template: &str, placeholder: &Range<usize>) -> Result<(), String
     template.replace_range(placeholder.start..placeholder.start + call.len(), "value");
     Err(message(
         format_args!("placeholder `<{content}>` cannot call a method or a function"),
-        format_args!("use a block as the key: `{{ let value = {call}; key!({template:?}) }}`"),
+        format_args!(
+            "use a block as the key: `{{ let value = {call}; lock_runtime::key!({template:?}) }}`"
+        ),
     ))
 }
 
@@ -235,9 +237,18 @@ mod tests {
     #[test]
     fn suggests_a_block_for_a_call() {
         for (template, block) in [
-            ("a:<order.id()>:<id>", r#"{ let value = order.id(); key!("a:<value>:<id>") }"#),
-            ("é:<u64::from(id):04>", r#"{ let value = u64::from(id); key!("é:<value:04>") }"#),
-            ("<order.get(1, 2).id>", r#"{ let value = order.get(1, 2).id; key!("<value>") }"#),
+            (
+                "a:<order.id()>:<id>",
+                r#"{ let value = order.id(); lock_runtime::key!("a:<value>:<id>") }"#,
+            ),
+            (
+                "é:<u64::from(id):04>",
+                r#"{ let value = u64::from(id); lock_runtime::key!("é:<value:04>") }"#,
+            ),
+            (
+                "<order.get(1, 2).id>",
+                r#"{ let value = order.get(1, 2).id; lock_runtime::key!("<value>") }"#,
+            ),
         ] {
             let error = parts(template).err().unwrap().to_string();
             assert!(error.ends_with(&format!("`{block}`")), "{error}");

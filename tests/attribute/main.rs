@@ -18,6 +18,7 @@ mod on_loss;
 mod once;
 mod options;
 mod other_attributes;
+mod pasted_help;
 mod receivers;
 mod replay;
 mod replay_shapes;

@@ -54,7 +54,7 @@ impl Deref for LeaseWithoutFence {
 #[diagnostic::on_unimplemented(
     message = "`fence()` needs a lock with one key and one holder",
     label = "this lease has no single fence",
-    note = "with `keys`, each key has its own fence: write `fence_of(key!(\"account:<from>\"))`",
+    note = "with `keys`, each key has its own fence: write `fence_of(lock_runtime::key!(\"account:<from>\"))`",
     note = "with `permits` or `shared`, there are no fences: write under a plain lock"
 )]
 pub trait HasFence {}

@@ -84,7 +84,7 @@ pub fn keys<'a>(
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a list of keys",
     label = "expected an iterator or a collection of keys or strings",
-    note = "make a key of each item, as in `ids.iter().map(|id| key!(\"order:<id>\"))`"
+    note = "make a key of each item, as in `ids.iter().map(|id| lock_runtime::key!(\"order:<id>\"))`"
 )]
 pub trait Keys {
     /// The items as keys.
@@ -115,7 +115,8 @@ pub fn text<'a, T: Text + ?Sized>(value: &'a &T) -> &'a dyn fmt::Display {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be part of a key",
     label = "it does not implement `Display`",
-    note = "name a field, as in `<order.id>` or `<path.0>`, or with axum take the parameter apart, as in `Path(id): Path<u64>`"
+    note = "name a field, as in `<order.id>` or `<path.0>`, or with axum take the parameter apart, as in `Path(id): Path<u64>`",
+    note = "for an `Option`, use a block as the key; with this one, `None` fails with `InvalidKey`: `{{ let id = id.as_ref().map(ToString::to_string).unwrap_or_default(); lock_runtime::key!(\"user:<id>\") }}`"
 )]
 pub trait Text: fmt::Display {}
 

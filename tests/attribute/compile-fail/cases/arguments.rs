@@ -169,4 +169,14 @@ async fn names_the_lease_beside_a_mistake(id: u64) -> Result<impl Iterator<Item 
     Ok(ids.into_iter())
 }
 
+#[redis_lock(key = "k", lease = "30s")]
+async fn calls_the_ttl_a_lease() -> Result<(), AppError> {
+    Ok(())
+}
+
+#[redis_lock(key = "k", ttl = "5s", reentrant)]
+async fn asks_for_a_reentrant_lock() -> Result<(), AppError> {
+    Ok(())
+}
+
 fn main() {}
