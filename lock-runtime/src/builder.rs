@@ -483,7 +483,7 @@ async fn verify(store: &dyn Store) -> Result<(), StoreError> {
 async fn verify_and_start(manager: LockManager, limit: Duration) -> Result<LockManager, LockError> {
     let failed = |source| manager.unavailable(None, Step::Connect, source);
     let patience = Patience::new(Caller::Connect { limit }, now());
-    patience::scope(patience, verify(manager.store())).await.map_err(failed)?;
+    patience::scope(patience, async { verify(manager.store()).await.map_err(failed) }).await?;
     // The thread runs the store's background work, such as following the sentinels. If it started only with the
     // first lock, that lock could go to a master that has been replaced since.
     manager.start().map_err(failed)?;

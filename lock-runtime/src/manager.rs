@@ -30,7 +30,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use contract::internal::{Clock, KeyExt as _};
+use contract::internal::{Clock, KeyExt as _, StoreErrorExt as _, now, patience};
 use contract::{Key, Store, StoreError};
 
 use self::duplicates::Duplicates;
@@ -158,13 +158,19 @@ impl LockManager {
         Arc::clone(&self.0.meter.store)
     }
 
-    /// The error of a request that the store did not carry out.
+    /// The error of a request that the store did not carry out. After a timeout, it names the limit of the current
+    /// caller, so call this inside that caller's [`patience::scope`].
     pub(crate) fn unavailable(
         &self,
         key: Option<Key>,
         step: Step,
-        source: StoreError,
+        mut source: StoreError,
     ) -> LockError {
+        if source.is_timeout() {
+            let limit =
+                patience::refresh_allowance(self.store()).describe_limit(self.timeout(), now());
+            source = source.map_message(|message| format!("{message}; the limit was {limit}"));
+        }
         LockError::Unavailable { key, step, store: self.store_name(), source }
     }
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use harness::{Child, PATIENCE, Server, c_program};
+use harness::{Child, PATIENCE, Postgres, Server, c_program};
 
 /// The options of `prctl` that `run` needs, by number and by name.
 const OPTIONS: [(&str, &str); 2] = [("36", "PR_SET_CHILD_SUBREAPER"), ("1", "PR_SET_PDEATHSIG")];
@@ -50,4 +50,17 @@ async fn names_a_missing_proc_in_a_mount_namespace() {
     let hide = r#"mount -t tmpfs none /proc && exec "$@""#;
     let (code, output) = run_in(&["unshare", "--mount", "sh", "-c", hide, "sh"]).await;
     assert!(code == Some(1) && output.contains("`/proc`"), "{code:?}: {output}");
+}
+
+/// An image that is built from scratch has no `/etc/passwd`.
+#[tokio::test]
+async fn asks_for_a_user_without_passwd_in_a_mount_namespace() {
+    let server = Postgres::start().await;
+    let hide = r#"mount -t tmpfs none /etc && exec "$@""#;
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", hide, "sh", env!("CARGO_BIN_EXE_lockctl"), "list"]);
+
+    let process = Child::spawn(command.env("LOCK_URL", format!("postgres://{}", server.addr())));
+
+    process.line_matching("put a user into the URL", PATIENCE).await;
 }

@@ -2,6 +2,7 @@
 
 #[cfg(target_os = "linux")]
 mod addresses;
+mod causes;
 mod libpq;
 mod limits;
 mod managed;

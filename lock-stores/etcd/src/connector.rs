@@ -16,8 +16,9 @@ use transport::address::ServerList;
 use transport::reply_timer::timeout;
 use transport::socket::Sockets;
 use transport::{
-    Connect, Lane, Latency, Progress, Purpose, ReplyTimer, Silence, SilenceWatch, authority,
-    first_to_connect, first_to_succeed, in_order, rejects_certificate, resolve, trust_advice,
+    Connect, Lane, Latency, NO_BACKEND, Progress, Purpose, ReplyTimer, Silence, SilenceWatch,
+    authority, first_to_connect, first_to_succeed, in_order, is_hang_up, name_server,
+    rejects_certificate, resolve, trust_advice,
 };
 
 use super::batches::Batches;
@@ -151,6 +152,7 @@ impl Connector {
             if now() - began >= limit {
                 return StoreError::no_connection().map_message(|text| format!("{text}: {cause}"));
             }
+            let cause = if is_hang_up(&error) { format!("{cause}; {NO_BACKEND}") } else { cause };
             StoreError::not_executed(cause).with_cause(BrokenConnection)
         })?);
         timer.restart();
@@ -172,6 +174,9 @@ impl Connector {
         match checked {
             // The first request reports a missing login.
             Err(error) if is_denied(&error) => {}
+            Err(error) if error.find_cause::<BrokenConnection>().is_some() => {
+                return Err(error.map_message(|message| format!("{message}; {NO_BACKEND}")));
+            }
             checked => checked?,
         }
         let has_unused_login = login.is_some() && token.is_none();
@@ -275,7 +280,14 @@ impl Connect for Connector {
             async move {
                 tokio::time::sleep(STAGGER * offset).await;
                 match self.connect_to_any(member, login.as_ref(), timer).await {
-                    Err(error) => Err(self.explain(member, error).await),
+                    Err(error) => {
+                        let address = authority(&member.host, member.port);
+                        Err(name_server(
+                            self.explain(member, error).await,
+                            &address,
+                            self.members.len(),
+                        ))
+                    }
                     connected => connected,
                 }
             }

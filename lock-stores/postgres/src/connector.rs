@@ -16,7 +16,7 @@ use tokio_postgres::config::{SslMode as Encryption, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 use transport::{
     Connect, KEEP_ALIVE, Lane, Latency, Progress, Purpose, ReplyTimer, Silence, SilenceWatch,
-    first_to_succeed,
+    first_to_succeed, name_server,
 };
 
 use super::connection::Connection;
@@ -118,24 +118,25 @@ impl Connector {
                 host.user(&user).password(&password);
             }
         }
-        self.open_first(&hosts, &tls, timer).await.map_err(|error| {
+        self.open_first(&hosts, &tls, timer).await.map_err(|(index, error)| {
             let source = match self.credentials {
                 Some(_) => PasswordSource::Credentials,
                 None => self.settings.url.password_source(),
             };
-            // A URL has at least one host, and all of its hosts have the same user and database.
-            login::explain(&error, &hosts[0], &source, &found)
+            let error = login::explain(&error, &hosts[index], &source, &found);
+            name_server(error, &self.settings.url.addresses[index], hosts.len())
         })
     }
 
     /// Returns the first connection that succeeds. The hosts are started in order, each when the one before it has
-    /// failed or has used up its head start. A host that is known to be silent has none.
+    /// failed or has used up its head start. A host that is known to be silent has none. An error comes with the index
+    /// of its host.
     async fn open_first(
         &self,
         hosts: &[Config],
         tls: &Tls,
         timer: &ReplyTimer,
-    ) -> Result<(Opened, SilenceWatch), OpenError> {
+    ) -> Result<(Opened, SilenceWatch), (usize, OpenError)> {
         let count = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
         let head_start = self.latency.limit(Purpose::HeadStartAmong(count));
         // Without `read-write`, only the order of the hosts keeps a connection from a standby, so none may be passed
@@ -146,13 +147,14 @@ impl Connector {
             let open = async move {
                 let opened = self.open_host(hosts[index].clone(), tls, timer).await;
                 has_failed[index].store(opened.is_err(), Ordering::Relaxed);
-                opened.map(|opened| (index, opened))
+                opened.map(|opened| (index, opened)).map_err(|error| (index, error))
             };
             let is_passed = may_pass && self.silences[index].is_known();
             (open, if is_passed { Duration::ZERO } else { head_start })
         };
         let attempts = (0..hosts.len()).map(attempt).collect();
-        let (index, opened) = first_to_succeed(attempts, OpenError::is_from_server).await?;
+        let (index, opened) =
+            first_to_succeed(attempts, |(_, error)| error.is_from_server()).await?;
         // These hosts began earlier, and have still not replied.
         let is_silent = |earlier: &usize| may_pass && !has_failed[*earlier].load(Ordering::Relaxed);
         for earlier in (0..index).filter(is_silent) {

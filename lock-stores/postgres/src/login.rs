@@ -9,7 +9,7 @@ use contract::StoreError;
 use contract::internal::StoreErrorExt as _;
 use tokio_postgres::Config;
 use tokio_postgres::error::SqlState;
-use transport::rejects_certificate;
+use transport::{NO_BACKEND, is_hang_up, rejects_certificate};
 
 use super::error::text;
 use super::loaded_certificates::LoadedCertificates;
@@ -66,6 +66,10 @@ pub(super) fn explain(
         Some(&SqlState::PROTOCOL_VIOLATION) => advice_for_pooler(&text, login).map(with_source),
         Some(code) => advice_for_server(code).map(with_source),
         None if rejects_certificate(error) => Some(tls::advice(error, found)),
+        // The driver falls back to the name of the system's user, which a minimal image does not have.
+        None if login.get_user().is_none() && whoami::username().is_err() => {
+            Some("; the system has no name for this process's user, so put a user into the URL: postgres://user@host".to_owned())
+        }
         None if text.contains("password missing") => Some(match source {
             PasswordSource::File(Some(path)) => {
                 format!(
@@ -80,6 +84,9 @@ pub(super) fn explain(
     let text = without_user(text, login.get_user().unwrap_or_default());
     match advice {
         Some(advice) => StoreError::refused(text + &advice),
+        None if error.is_closed() || is_hang_up(error) => {
+            StoreError::not_executed(format!("{text}; {NO_BACKEND}"))
+        }
         None => StoreError::not_executed(text),
     }
 }

@@ -159,7 +159,10 @@ fn roots(
             Ok(pem) => vec![private(&pem), system.get()],
             // Going on without the file could silently turn verification off.
             Err(error) if !is_missing(&error) => {
-                return Err(format!("`~/.postgresql/root.crt` cannot be read ({error})"));
+                return Err(format!(
+                    "`~/.postgresql/root.crt` cannot be read ({error}); set `sslrootcert` to the file of the \
+                     server's CA, or to `system`, or set `HOME` to a folder that this process may read"
+                ));
             }
             _ if url.ssl_mode >= SslMode::VerifyCa => vec![system.get()],
             _ => Vec::new(),

@@ -26,6 +26,8 @@ pub(super) struct Url {
     pub(super) name: String,
     /// The settings for each host, in the order in which they are tried.
     pub(super) hosts: Vec<Config>,
+    /// For each of `hosts`, its `host:port`.
+    pub(super) addresses: Vec<String>,
     pub(super) ssl_mode: SslMode,
     pub(super) options: UrlOptions,
     /// For each of `hosts`, the fields that a line of the password file has to match. Empty if the URL or the
@@ -97,7 +99,7 @@ impl Url {
             options.get("password").or(parts.password).is_some_and(|text| !text.is_empty());
         let ssl_mode = options.ssl_mode()?;
         let ssl_mode = if configs.iter().any(is_tcp) { ssl_mode } else { SslMode::Disable };
-        Ok(Self { name, hosts: configs, ssl_mode, options, passfile_keys, has_password })
+        Ok(Self { name, hosts: configs, addresses, ssl_mode, options, passfile_keys, has_password })
     }
 
     pub(super) fn password_source(&self) -> PasswordSource {

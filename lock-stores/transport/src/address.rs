@@ -113,9 +113,19 @@ pub fn explain(url: &str, problem: &str, form: &str) -> String {
     let scheme = url.split(':').next().unwrap_or_default();
     let encode = ", with special characters of user and password percent-encoded (`%23` for `#`)";
     let encode = if url.contains('@') { encode } else { "" };
+    let once = if is_list_of_urls(url) {
+        "; write the scheme only once, before the first host"
+    } else {
+        ""
+    };
     format!(
-        "the {scheme}:// URL cannot be used ({problem}); use the form {scheme}://{form}{encode}"
+        "the {scheme}:// URL cannot be used ({problem}); use the form {scheme}://{form}{encode}{once}"
     )
+}
+
+/// Whether each host has a scheme of its own, as in `redis://a,redis://b`.
+pub fn is_list_of_urls(url: &str) -> bool {
+    url.split_once(',').is_some_and(|(_, others)| others.contains("://"))
 }
 
 /// Parses a port, which may be empty.
@@ -143,7 +153,17 @@ impl ServerList {
     /// Parses a URL, or describes what is wrong with it, without any part of a login.
     pub fn parse(url: &str, default_port: u16) -> Result<Self, String> {
         let form = format!("user:password@host:{default_port},host:{default_port}/prefix");
-        Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))
+        let list =
+            Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))?;
+        // Not an error, because a service that runs with such a URL keeps its locks below that accidental prefix.
+        if is_list_of_urls(url) {
+            tracing::warn!(
+                prefix = list.path,
+                "only the first host of the URL is used, and the others count as the prefix of the locks; write the \
+                 scheme only once, and change all instances at the same time"
+            );
+        }
+        Ok(list)
     }
 
     /// Parses a URL, and returns only the problem if it is invalid.

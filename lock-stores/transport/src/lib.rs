@@ -68,7 +68,9 @@ pub mod socket;
 mod stall;
 pub mod waiter;
 
+use std::error::Error;
 use std::time::Duration;
+use std::{io, iter};
 
 use contract::StoreError;
 use contract::internal::{StoreErrorExt as _, runtime_with_timers};
@@ -94,12 +96,15 @@ pub use self::single_flight::SingleFlight;
 /// minute without traffic, and the next request would then wait for a whole timeout.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
+/// The likeliest cause of a connection that is accepted, and then closed without a reply.
+pub const NO_BACKEND: &str = "behind a load balancer, that usually means that the server is down";
+
 /// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
 ///
 /// Our feature `tls` is off, so rustls' error type cannot be named, and only its text is left. The error can still
 /// occur: an application may turn on TLS in the `redis` crate itself, and pass us its own client.
 #[cfg(not(feature = "tls"))]
-pub fn rejects_certificate(error: &(dyn std::error::Error + 'static)) -> bool {
+pub fn rejects_certificate(error: &(dyn Error + 'static)) -> bool {
     let text = error.to_string();
     let alert = text.split_once("received fatal alert: ").map_or("", |(_, alert)| alert);
     text.contains("invalid peer certificate")
@@ -110,19 +115,38 @@ pub fn rejects_certificate(error: &(dyn std::error::Error + 'static)) -> bool {
 /// Whether an error says that the server's certificate lacks the name or the address that we have connected to.
 /// Like `rejects_certificate`, this has only the text to go by.
 #[cfg(not(feature = "tls"))]
-pub fn is_for_another_name(error: &(dyn std::error::Error + 'static)) -> bool {
+pub fn is_for_another_name(error: &(dyn Error + 'static)) -> bool {
     error.to_string().contains("not valid for name")
 }
 
 /// Without our feature `tls`, the CAs are those of the application's own client, so there is no advice to give.
 #[cfg(not(feature = "tls"))]
-pub fn trust_advice(_: &(dyn std::error::Error + 'static), _: bool) -> String {
+pub fn trust_advice(_: &(dyn Error + 'static), _: bool) -> String {
     String::new()
 }
 
 /// Returns `host:port` as a URL has it, with brackets around an IPv6 address.
 pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// Appends to an error which of the `count` servers in a URL has caused it. The name of the store lists all of them.
+pub fn name_server(error: StoreError, address: &str, count: usize) -> StoreError {
+    if count == 1 {
+        return error;
+    }
+    error.map_message(|message| format!("{message}; this error is from {address}"))
+}
+
+/// Whether an error, or one of its causes, says that the other side has closed an open connection.
+pub fn is_hang_up(error: &(dyn Error + 'static)) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+
+    let causes = iter::successors(Some(error), |&error| error.source());
+    let mut kinds = causes.filter_map(|cause| cause.downcast_ref().map(io::Error::kind));
+    kinds.any(|kind| {
+        matches!(kind, BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
+    })
 }
 
 /// Returns the current runtime. Call it before using a timer or a socket, because Tokio panics if there is no runtime.

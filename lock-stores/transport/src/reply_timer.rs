@@ -8,7 +8,7 @@
 //! silent server, in `health.rs`, which costs less for each request, and for which any reply on the connection
 //! is a sign of life.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use contract::StoreError;
@@ -35,6 +35,8 @@ pub struct ReplyTimer {
     wait: Mutex<Option<Wait>>,
     /// The explanation of the [step](Self::step) that is awaited, if that is not a reply of the server.
     cause: Mutex<Option<&'static str>>,
+    /// What to append to a timeout, to say which server was silent.
+    server: OnceLock<String>,
 }
 
 /// The wait for one reply.
@@ -92,7 +94,14 @@ impl ReplyTimer {
 
     fn with_limit(limit: TimeLimit) -> Self {
         let wait = Mutex::new(Some(Wait::begin()));
-        Self { interval: limit.get() / CHECKS, limit, latency: None, wait, cause: Mutex::default() }
+        Self {
+            interval: limit.get() / CHECKS,
+            limit,
+            latency: None,
+            wait,
+            cause: Mutex::default(),
+            server: OnceLock::new(),
+        }
     }
 
     /// Records a reply, after which the limit starts again.
@@ -139,9 +148,15 @@ impl ReplyTimer {
         self.step(Credentials::TOO_SLOW, credentials.ask()).await
     }
 
-    /// Returns the `cause` of the step in progress, or `None` while the server is awaited.
-    pub(super) fn cause(&self) -> Option<&'static str> {
-        *lock(&self.cause)
+    /// Adds `text` to the message of a timeout, for a server that is not the one in the URL.
+    pub fn name_server(&self, text: &str) {
+        self.server.get_or_init(|| text.to_owned());
+    }
+
+    /// Returns what to append to the message of a timeout: the step that is under way, and the server.
+    pub(super) fn details(&self) -> String {
+        let cause = lock(&self.cause).map(|cause| format!(": {cause}")).unwrap_or_default();
+        cause + self.server.get().map_or("", String::as_str)
     }
 
     /// Completes when the server has been silent for the limit.

@@ -26,7 +26,7 @@ use transport::address::ServerList;
 use transport::reply_timer::timeout;
 use transport::{
     Health, Latency, Progress, Purpose, Silence, TimeLimit, authority, first_to_connect,
-    first_to_succeed, in_order, resolve,
+    first_to_succeed, in_order, name_server, resolve,
 };
 
 use super::connection::Connection;
@@ -263,7 +263,8 @@ impl Connector {
     /// other finding in `cause`.
     async fn find_mistake(&self, host: usize, cause: &Mutex<String>) -> StoreError {
         sleep(self.latency.limit(Purpose::BeforeDiagnosis)).await;
-        match diagnose(&self.hosts[host]).await {
+        let address = &self.hosts[host];
+        match diagnose(address).await.map(|error| name_server(error, address, self.hosts.len())) {
             Some(error) if error.is_refused() => return error,
             Some(error) => *lock(cause) = format!(": {error}"),
             None => {}

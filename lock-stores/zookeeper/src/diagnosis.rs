@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use contract::StoreError;
 use contract::internal::StoreErrorExt as _;
 use transport::port_probe::{is_tls_alert, reply_to};
+use transport::{NO_BACKEND, is_hang_up};
 
 /// ZooKeeper reads only the first four letters. The rest makes Redis and HTTP servers, such as etcd, reply too.
 const REQUEST: &[u8] = b"srvr / HTTP/1.0\r\n\r\n";
@@ -25,6 +26,7 @@ pub(super) async fn may_be_serving(address: SocketAddr) -> bool {
 pub(super) async fn diagnose(host: &str) -> Option<StoreError> {
     match reply_to(REQUEST, host).await {
         Ok(reply) => interpret(&reply),
+        Err(error) if is_hang_up(&error) => interpret(&[]),
         Err(error) => Some(StoreError::not_executed(error.to_string())),
     }
 }
@@ -42,10 +44,10 @@ fn interpret(reply: &[u8]) -> Option<StoreError> {
     } else if text.contains(NOT_SERVING) {
         StoreError::not_executed("the server is starting, or has no majority")
     } else if text.is_empty() {
-        StoreError::not_executed(
-            "the server closes connections; check that it is ZooKeeper without TLS, and its \
-             `maxClientCnxns`",
-        )
+        StoreError::not_executed(format!(
+            "the server closes connections; {NO_BACKEND}; otherwise, check that it is ZooKeeper without TLS, and \
+             its `maxClientCnxns`",
+        ))
     } else {
         return None;
     })

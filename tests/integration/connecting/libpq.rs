@@ -269,6 +269,7 @@ async fn encrypts_and_verifies_as_psql() {
         PGSSLMODE=require PGSSLCERT={files}/client.pem postgres://postgres@{encoded_socket}:{port}
         PGSSLMINPROTOCOLVERSION=tlsv1.2 postgres://postgres@{db}
         HOME={files}/unreadable postgres://postgres@{db}?sslmode=require ! root.crt` cannot be read
+        HOME={files}/unreadable postgres://postgres@{db}?sslmode=verify-full ! set `sslrootcert` to the file
         HOME={files}/home postgres://postgres@{alias}&sslmode=verify-ca";
     setup.compare(cases).await;
 }

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, assert_fails, connect, ms, wait_until};
+use crate::support::{PATIENCE, connect, ms, wait_until};
 
 /// A limit that a test does not outlast.
 const LONG: Duration = ms(600_000);
@@ -40,7 +40,9 @@ async fn recover(scheme: &str, server: SocketAddr) {
     let proxy = Proxy::start(server);
     proxy.both_ways(Mode::Hold);
     let locks = builder().connect_lazy(format!("{scheme}{}", proxy.addr())).unwrap();
-    assert_fails(timeout(PATIENCE, locks.lock("k")).await.unwrap(), "no connection in time");
+    let error = timeout(PATIENCE, locks.lock("k")).await.unwrap().unwrap_err().to_string();
+    let limit = "the limit was the `timeout` of 1.0s, because the call has no `wait`";
+    assert!(error.contains("no connection in time") && error.contains(limit), "{error}");
     proxy.forget_connections();
     proxy.both_ways(Mode::Pass);
     until_it_locks(&locks).await;

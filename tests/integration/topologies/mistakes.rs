@@ -1,12 +1,14 @@
 //! Permanent mistakes in a URL. Each is a refusal that names its cause, so that it is not retried like an outage.
 
 use futures_util::future::join_all;
-use harness::{Certificates, Cluster, Sentinels, Server, redlock_url, run};
+use harness::{
+    Certificates, Cluster, Deployment, Layout, Mode, Sentinels, Server, redlock_url, run,
+};
 use lock_runtime::LockManager;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::support::{SHORTLY, assert_fails, is_refused, ms};
+use crate::support::{LONG, SHORTLY, assert_fails, is_refused, ms};
 
 /// Checks each URL at `connect`, and after `connect_lazy` with each kind of request.
 async fn assert_refused(mistakes: &[(String, &str)]) {
@@ -86,6 +88,21 @@ async fn refuses_mistakes_with_sentinels() {
     assert_refused(&mistakes).await;
 }
 
+/// As in Docker, where the sentinels announce an address that only they can reach.
+#[tokio::test]
+async fn names_the_master_that_the_sentinels_have_given() {
+    let servers = Deployment::quick(Layout::Sentinel).proxied().failover_after(LONG).start().await;
+    let master = &servers.proxies()[servers.leader().await];
+    let named = format!("the master at {}, whose address the sentinels have given", master.addr());
+    let builder = LockManager::builder().timeout(ms(2_000)).connect_timeout(ms(2_000));
+
+    assert_fails(builder.clone().connect(with_login(&servers.url(), "nobody:x")).await, &named);
+    master.both_ways(Mode::Hold);
+    assert_fails(builder.clone().connect(servers.url()).await, &named);
+    master.refuse();
+    assert_fails(builder.connect(servers.url()).await, &named);
+}
+
 #[tokio::test]
 async fn refuses_mistakes_with_a_cluster() {
     let cluster = Cluster::start().await;
@@ -102,6 +119,7 @@ async fn refuses_mistakes_with_a_cluster() {
         (with_login(&seeds, "nobody:sw0rdf1sh"), "WRONGPASS"),
         (not_the_owner.url(), "use redis-cluster://"),
         (format!("{}/1", not_the_owner.url()), no_database.detail().unwrap()),
+        (format!("{}/1", not_the_owner.url()), "redis-cluster://host:port, without a database"),
     ]);
     assert_refused(&mistakes).await;
 }

@@ -8,9 +8,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use contract::StoreError;
 use contract::internal::patience::{self, Caller, Patience};
 use contract::internal::{Backoff, KeyExt as _, StoreErrorExt as _, now, retry};
+use contract::{Key, StoreError};
 use tokio::time::sleep;
 
 use super::note::{Note, Outcome};
@@ -115,8 +115,9 @@ impl Job {
         now: SystemTime,
         clock: BelievedTime,
     ) -> Result<Try<'_>, Ending> {
-        let read =
-            job_lock.run(persist(&self.locks, || Note::read(&self.locks, &self.key))).await?;
+        let read = job_lock
+            .run(persist(&self.locks, &self.key, || Note::read(&self.locks, &self.key)))
+            .await?;
         let stored = self.unless_refused(read)?.flatten();
         // The grant of the run's lock has shown that there is no record.
         match decide(policy, run, stored, false, now) {
@@ -157,7 +158,8 @@ impl Job {
         if !stored.is_some_and(|note| note.is_after(run.due, now)) {
             let begun = *note.begun.insert(Note::begin(stored, run.seen_try, run.due, next));
             let lifetime = begun.lifetime(self.once);
-            let write = persist(&self.locks, || begun.write(&self.locks, &self.key, lifetime));
+            let write =
+                persist(&self.locks, &self.key, || begun.write(&self.locks, &self.key, lifetime));
             if self.unless_refused(note.job_lock.run(write).await?)?.is_none() {
                 note.begun = None;
             }
@@ -167,10 +169,10 @@ impl Job {
 
     /// Returns `None` if the store refuses the note, and logs that once. The user may lack the permission for values,
     /// and a run without a note is better than no run. Any other error is an outage.
-    fn unless_refused<T>(&self, reply: Result<T, StoreError>) -> Result<Option<T>, LockError> {
+    fn unless_refused<T>(&self, reply: Result<T, LockError>) -> Result<Option<T>, LockError> {
         match reply {
             Ok(value) => Ok(Some(value)),
-            Err(error) if error.is_refused() => {
+            Err(LockError::Unavailable { source: error, .. }) if error.is_refused() => {
                 if self.note_warning.allows() {
                     tracing::warn!(
                         key = %self.key.logged(), %error,
@@ -179,7 +181,7 @@ impl Job {
                 }
                 Ok(None)
             }
-            Err(error) => Err(self.locks.unavailable(Some(self.key.clone()), Step::Record, error)),
+            Err(error) => Err(error),
         }
     }
 
@@ -278,7 +280,7 @@ impl OpenNote<'_> {
                     Ok(())
                 }
             };
-            if let Err(error) = persist(&locks, write).await {
+            if let Err(error) = persist(&locks, &key, write).await {
                 tracing::warn!(key = %job_lock.key().logged(), %error, "the job cannot note how a try has ended");
             }
         })
@@ -296,8 +298,13 @@ impl Drop for OpenNote<'_> {
     }
 }
 
-/// Repeats a request through a short outage, for as long as a request for a lock would be.
-async fn persist<T, F>(locks: &LockManager, request: impl Fn() -> F) -> Result<T, StoreError>
+/// Repeats a request about the note of the job `key` through a short outage, for as long as a request for a lock
+/// would be.
+async fn persist<T, F>(
+    locks: &LockManager,
+    key: &Key,
+    request: impl Fn() -> F,
+) -> Result<T, LockError>
 where
     F: Future<Output = Result<T, StoreError>>,
 {
@@ -309,7 +316,11 @@ where
                 {
                     retry::delay().await;
                 }
-                result => return result,
+                result => {
+                    return result.map_err(|error| {
+                        locks.unavailable(Some(key.clone()), Step::Record, error)
+                    });
+                }
             }
         }
     };

@@ -252,6 +252,27 @@ impl Patience {
         self.limits().give_up_at.is_none_or(|until| until > now + retry::BACKOFF.delay(0))
     }
 
+    /// Names the limit at which a caller has given up after a timeout, in the terms of `docs/reference/time.md`.
+    pub fn describe_limit(&self, timeout: Duration, now: Instant) -> String {
+        let limit = match self.caller {
+            Caller::Call { wait_until: Some(until), .. } if until <= self.began => {
+                format!("the `timeout` of {timeout:.1?}, because the call has no `wait`")
+            }
+            Caller::Call { wait_until: Some(until), .. } if !self.has_time_to_retry(now) => {
+                format!("the `wait` of {:.1?}", until - self.began)
+            }
+            Caller::Call { .. } | Caller::Job { .. } | Caller::Check { .. } => {
+                format!("an outage of {:.1?}", self.limits().max_outage)
+            }
+            Caller::Connect { limit } => format!("the `connect_timeout` of {limit:.1?}"),
+            Caller::Background | Caller::Other => format!("the `timeout` of {timeout:.1?}"),
+        };
+        match self.allowance {
+            Duration::ZERO => limit,
+            allowance => format!("{limit}; the slow server had an allowance of {allowance:.1?}"),
+        }
+    }
+
     /// Returns when the outage has begun, if a request fails at this instant. A failure does not show for how long the
     /// store has been down, so a caller that is not queued counts from its start.
     fn outage_start(&self, failure: Instant) -> Instant {

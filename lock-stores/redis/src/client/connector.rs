@@ -66,11 +66,19 @@ impl Connect for Connector {
         };
         // The resolver has timeouts of its own.
         let (info, epoch) = timer.suspend(resolver.resolve()).await?;
+        // The name of the store has only the addresses of the sentinels, which have just replied.
+        let master = format!(
+            "; that is the master at {}, whose address the sentinels have given",
+            info.addr()
+        );
+        timer.name_server(&master);
         let mut newest_epoch = self.config.newest_epoch.clone();
         let replaced = async { newest_epoch.wait_for(|new| *new != epoch).await.is_ok() };
         let connection = tokio::select! {
             biased;
-            connection = self.connect_to(&info, epoch, timer) => connection?,
+            connection = self.connect_to(&info, epoch, timer) => {
+                connection.map_err(|error| error.map_message(|message| message + &master))?
+            }
             // A silent master would keep the callers waiting, although another has taken its place. This kind
             // of error makes them try again at once.
             true = replaced => {

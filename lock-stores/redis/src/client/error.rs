@@ -10,6 +10,7 @@
 use contract::StoreError;
 use contract::internal::{StoreErrorExt as _, Variant};
 use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisError, Value};
+use transport::NO_BACKEND;
 
 /// Codes of error replies to commands that were not executed; a retry may succeed.
 const TEMPORARY: [&str; 7] =
@@ -43,12 +44,14 @@ const FORBIDDEN_IN_SCRIPT: [&str; 5] = [
 
 /// Texts of error replies that show a mistake in the URL, in lower case. They have no code.
 const WRONG_URL: [&str; 5] = [
-    "db index is out of range",
-    "select is not allowed in cluster mode",
+    NO_SUCH_DATABASE,
+    SELECT_IN_CLUSTER,
     "invalid password",
     "cluster mode is not enabled",
     NO_CLUSTER,
 ];
+const NO_SUCH_DATABASE: &str = "db index is out of range";
+const SELECT_IN_CLUSTER: &str = "select is not allowed in cluster mode";
 const NO_CLUSTER: &str = "cluster support disabled";
 
 /// The advice for a missing permission.
@@ -123,15 +126,15 @@ pub(crate) fn while_connecting(error: &RedisError, settings: &ConnectionInfo) ->
         _ if error.is_timeout() => StoreError::no_connection(),
         // Before the TLS handshake, a server has no way to send its error.
         _ if is_closed(error) && matches!(settings.addr(), ConnectionAddr::TcpTls { .. }) => {
-            StoreError::not_executed(
-                "the server closed the connection before the TLS handshake; it may have reached \
-                 its `maxclients`",
-            )
+            StoreError::not_executed(format!(
+                "the server closed the connection before the TLS handshake; {NO_BACKEND}; otherwise, it may have \
+                 reached its `maxclients`",
+            ))
         }
-        _ if is_closed(error) => StoreError::not_executed(
-            "the server closed the connection without a reply; a proxy that does so at \
+        _ if is_closed(error) => StoreError::not_executed(format!(
+            "the server closed the connection without a reply; {NO_BACKEND}; a proxy that closes it at \
              `HELLO`, `CLIENT` or `COMMAND`, such as twemproxy, cannot be used",
-        ),
+        )),
         _ => StoreError::not_executed(explained(error)),
     }
 }
@@ -285,6 +288,12 @@ fn explained(error: &RedisError) -> String {
         Some("ERR") if text(error).contains(NO_CLUSTER) => "use redis:// for a single server",
         Some("ERR") if lacks_data_commands(error) => {
             "if this server is a sentinel, use redis-sentinel://"
+        }
+        Some("ERR") if text(error).to_ascii_lowercase().contains(SELECT_IN_CLUSTER) => {
+            "this server is a cluster node; use redis-cluster://host:port, without a database"
+        }
+        Some("ERR") if text(error).to_ascii_lowercase().contains(NO_SUCH_DATABASE) => {
+            "use a lower database number in the URL, or for a cluster redis-cluster://host:port, without a database"
         }
         Some("MOVED") => "this server is a cluster node; use redis-cluster://",
         Some("ASK" | "TRYAGAIN") => "its slot is being moved to another node",

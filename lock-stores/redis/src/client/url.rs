@@ -157,6 +157,8 @@ mod tests {
             (hosts("redlock://:hunter2@a:1,b:hunter2,c"), "invalid port"),
             (server("redis://:hunter2@a:hunter2").unwrap_err(), "invalid port"),
             (server("redis://:hunter2@a,b").unwrap_err(), "names several hosts"),
+            (server("redis://a,redis://b").unwrap_err(), "need redis-sentinel://a,b,c/service"),
+            (hosts("redlock://:hunter2@a,redlock://:hunter2@b"), "write the scheme only once"),
             (server("redis://:hunter2@a/1?db=2").unwrap_err(), "names the database twice"),
         ] {
             assert!(error.contains(problem), "{error}");

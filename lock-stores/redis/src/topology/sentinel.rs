@@ -23,7 +23,9 @@ use contract::internal::{StoreErrorExt as _, Throttle, lock};
 use contract::{BoxFuture, StoreError};
 use redis::{AsyncConnectionConfig, ConnectionInfo, RedisError};
 use tokio::sync::watch;
-use transport::{Latency, Need, Purpose, authority, current_runtime, reply_timer, trust_advice};
+use transport::{
+    Latency, NO_BACKEND, Need, Purpose, authority, current_runtime, reply_timer, trust_advice,
+};
 
 use self::known::{KnownMaster, Master, elect};
 use self::query::{connect, in_time, query};
@@ -187,7 +189,8 @@ impl Sentinels {
         let refusal = errors.iter().find(|error| error::is_refusal(error));
         let error = refusal.or(errors.first());
         let error = error.map_or_else(String::new, |error| {
-            format!(": {}{}", error::text(error), trust_advice(error, self.has_own_roots))
+            let down = if error::is_closed(error) { &format!("; {NO_BACKEND}") } else { "" };
+            format!(": {}{}{down}", error::text(error), trust_advice(error, self.has_own_roots))
         });
         let needs_login =
             |error: &RedisError| matches!(error.code(), Some("WRONGPASS" | "NOAUTH" | "NOPERM"));

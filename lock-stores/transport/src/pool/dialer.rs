@@ -221,9 +221,9 @@ impl<C: Connect> Dialer<C> {
             () = timer.expired() => {
                 // The server may be struggling, so the next attempt does not follow at once.
                 *lock(&self.last_attempt) = Some(now());
-                let cause = timer.cause().map(|cause| format!(": {cause}")).unwrap_or_default();
+                let details = timer.details();
                 self.keep_overdue(opening, timer);
-                Err(StoreError::no_connection().map_message(|message| message + &cause + &lock(&self.overdue).cause))
+                Err(StoreError::no_connection().map_message(|message| message + &details + &lock(&self.overdue).cause))
             }
         }
     }

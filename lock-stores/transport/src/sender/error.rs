@@ -12,19 +12,25 @@ pub enum SendError {
     #[error("{}", timed_out("no reply"))]
     NoReply,
     /// The connection is silent, and the request never left the queue.
-    #[error("{}", timed_out("no reply"))]
+    #[error("{}; the request was not sent", timed_out("no reply"))]
     NotSent,
     /// The connection is silent after an idle time. A load balancer may have dropped it without notice, so this counts
     /// as a disconnect, after which the manager repeats the request once on a new connection.
-    #[error("{}", timed_out("no reply"))]
+    #[error(
+        "{}; the connection had been idle, and a load balancer may have dropped it",
+        timed_out("no reply")
+    )]
     Stale,
     /// Other requests have had replies since this one was sent, so the server has probably dropped it. This counts as a
     /// disconnect too, so that the manager repeats the request once.
-    #[error("{}", timed_out("no reply"))]
+    #[error(
+        "{}; the server has replied to other requests, so it may have dropped this one",
+        timed_out("no reply")
+    )]
     Dropped,
     /// The connection was silent, and has been given up. Usually another one works by now, so this counts as a
     /// disconnect.
-    #[error("{}", timed_out("no reply"))]
+    #[error("{}; the silent connection was given up", timed_out("no reply"))]
     GivenUp,
     /// The connection broke while the request was in the queue, so it was never sent. This counts as a disconnect too.
     #[error("the connection broke before the request was sent")]

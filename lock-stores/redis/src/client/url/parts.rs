@@ -8,17 +8,20 @@ use std::collections::BTreeMap;
 use redis::{
     ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, ProtocolVersion, RedisConnectionInfo,
 };
-use transport::address::{UrlParts, decode, explain};
+use transport::address::{UrlParts, decode, explain, is_list_of_urls};
 
 const PORT: u16 = 6_379;
 const SENTINEL_PORT: u16 = 26_379;
+const SEVERAL_SERVERS: &str = "; several servers need redis-sentinel://a,b,c/service, redis-cluster://a,b,c or redlock://a,b,c";
 
 /// Parses a URL and reads what is needed. An error describes the URL as it should be.
 pub(super) fn read<T>(url: &str, read: impl Fn(&Url) -> Result<T, String>) -> Result<T, String> {
     let (scheme, _) = url.split_once("://").unwrap_or_default();
     let kind = UrlKind::of(scheme);
     let read = Url::parse(scheme, kind, url).and_then(|url| read(&url));
-    read.map_err(|problem| explain(url, &problem, kind.example()))
+    let several =
+        if kind == UrlKind::Server && is_list_of_urls(url) { SEVERAL_SERVERS } else { "" };
+    read.map_err(|problem| explain(url, &problem, kind.example()) + several)
 }
 
 /// What a URL leads to.

@@ -1,0 +1,55 @@
+//! The errors of connecting name the server that has failed, and the likeliest cause.
+
+use std::net::SocketAddr;
+
+use futures_util::future::join_all;
+use harness::free_address;
+use tokio::net::TcpListener;
+
+use crate::support::patient;
+
+/// Starts a load balancer whose servers are all down: it accepts each connection, and closes it.
+async fn balancer_without_servers() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    address
+}
+
+async fn error_of(url: String) -> String {
+    patient().connect(url).await.unwrap_err().to_string()
+}
+
+#[tokio::test]
+async fn suspects_a_server_that_is_down_behind_a_balancer() {
+    let address = balancer_without_servers().await;
+    let urls = [
+        format!("redis://{address}"),
+        format!("rediss://{address}#insecure"),
+        format!("redis-cluster://{address}"),
+        format!("redis-sentinel://{address}/orders"),
+        format!("postgres://app@{address}"),
+        format!("postgres://app@{address}?sslmode=disable"),
+        format!("etcd://{address}"),
+        format!("etcds://{address}"),
+        format!("zookeeper://{address}"),
+    ];
+
+    let mut errors = join_all(urls.map(error_of)).await;
+
+    // The first advice after the plain fact.
+    errors.retain(|error| !error.split("; ").nth(1).is_some_and(|it| it.contains("load balancer")));
+    assert_eq!(errors, [""; 0]);
+}
+
+#[tokio::test]
+async fn names_one_of_several_hosts() {
+    let hosts = format!("{},{}", free_address(), free_address());
+    let urls =
+        ["postgres://app@", "etcd://", "zookeeper://"].map(|start| format!("{start}{hosts}"));
+
+    for error in join_all(urls.map(error_of)).await {
+        let (_, named) = error.split_once("; this error is from ").expect(&error);
+        assert!(hosts.split(',').any(|host| named.starts_with(host)), "{error}");
+    }
+}
