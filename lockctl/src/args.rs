@@ -7,7 +7,9 @@ use std::time::Duration;
 use clap::{ArgGroup, Parser, Subcommand};
 use clap_complete::Shell;
 
+use crate::check;
 use crate::duration::{UNITS, parse_duration};
+use crate::log::Warnings;
 #[cfg(target_os = "linux")]
 use crate::run::args::{ABOUT, Exec, Run};
 use crate::store::Store;
@@ -26,7 +28,8 @@ pub(crate) struct Args {
 const EXIT_CODES: &str = "\
 Exit codes:
   0    the command succeeded, now or within `--once`; for `inspect`: the lock is held
-  1    for `inspect` and `release`: the lock is not held, or not by this token; for `forget`: there is no record
+  1    for `inspect` and `release`: the lock is not held, or not by this token; for `forget`: there is no record;
+       for `check`: plain locks work, but something else fails
   64   invalid arguments
   69   the store cannot be used
   70   the lock was lost, or `--max-hold` was reached, before the command ended
@@ -43,6 +46,14 @@ pub(crate) enum Action {
     #[cfg(target_os = "linux")]
     #[command(long_about = ABOUT, after_help = format!("{UNITS}\n\n{EXIT_CODES}"))]
     Run(Run),
+
+    /// Check that a store is fit to keep the locks of an application
+    #[command(long_about = check::ABOUT)]
+    Check {
+        /// Print one JSON object per row
+        #[arg(long)]
+        json: bool,
+    },
 
     #[command(flatten)]
     WithStore(StoreAction),
@@ -153,6 +164,18 @@ pub(crate) enum StoreAction {
         /// The lock
         key: String,
     },
+}
+
+impl Action {
+    /// Returns which warnings of the library this command prints.
+    pub(crate) fn warnings(&self) -> Warnings {
+        match self {
+            #[cfg(target_os = "linux")]
+            Self::Run(options) if options.quiet => Warnings::NotStanding,
+            Self::Check { .. } => Warnings::EachOnce,
+            _ => Warnings::All,
+        }
+    }
 }
 
 impl StoreAction {

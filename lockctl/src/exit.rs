@@ -16,9 +16,11 @@ pub(crate) const BUSY: u8 = 75;
 /// The lock was lost: `EX_SOFTWARE`.
 pub(crate) const LOST: u8 = 70;
 /// The store cannot be used: `EX_UNAVAILABLE`.
-const UNAVAILABLE: u8 = 69;
+pub(crate) const UNAVAILABLE: u8 = 69;
 /// Invalid arguments: `EX_USAGE`.
 pub(crate) const USAGE: u8 = 64;
+/// Ctrl-C has ended a check: 128 + SIGINT, as a shell reports it.
+pub(crate) const INTERRUPTED: u8 = 128 + 2;
 /// The reader of the output has gone, as in `lockctl list | head -1`. Rust ignores SIGPIPE, so the
 /// tool imitates a program that the signal has ended: no message, and 128 + 13.
 const SIGPIPE: u8 = 128 + 13;

@@ -7,6 +7,7 @@
 //!   `duration` reads its times, and `secrets` keeps misplaced keys and URLs out of its errors.
 //! - `run` holds a lock around a command. It is the delicate part, and exists only on Linux,
 //!   because it relies on the kernel to track and kill the command's processes.
+//! - `check` tries out all that an application may ask of a store.
 //! - `list`, `inspect` and `release` are the commands for operators. `search` finds their keys and
 //!   gives hints, and `client` is what `--long` says about a holder or a waiter.
 //! - `output` formats results, `log` prints messages, and `exit` turns errors into exit codes.
@@ -15,6 +16,7 @@
 //! carries only results, or the output of the command. Every message goes to standard error.
 
 mod args;
+mod check;
 mod client;
 mod duration;
 mod exit;
@@ -51,7 +53,7 @@ fn main() -> ExitCode {
             return if error.use_stderr() { USAGE } else { 0 }.into();
         }
     };
-    let _flushed_at_the_end = log::start();
+    let _flushed_at_the_end = log::start(args.action.warnings());
     let outcome = block_on(execute(&args.store, args.action));
     #[cfg(feature = "tls")]
     let outcome = outcome.map_err(|error| args.store.name_file(error));
@@ -74,6 +76,7 @@ async fn execute(store: &Store, action: Action) -> Result<u8, Error> {
     match action {
         #[cfg(target_os = "linux")]
         Action::Run(options) => run::run(store, &options).await,
+        Action::Check { json } => check::check(store, json).await,
         Action::WithStore(action) => with_store(store, action).await,
         Action::Completions { shell } => {
             clap_complete::generate(shell, &mut Args::command(), "lockctl", &mut io::stdout());

@@ -92,6 +92,12 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         LockError::Busy { .. } => options.busy_exit_code,
         _ => return Err(error.into()),
     };
+    // A key without an expiry is no other run that will end, so every run would be skipped for ever.
+    let is_lasting =
+        matches!(error, LockError::Busy { holder: Some(_), retry_after: None, kept_by: None, .. });
+    if options.quiet && !is_lasting {
+        return Ok(code);
+    }
     let mut message = error.to_string();
     // The library's message quotes only the token of a holder, because services log it. An operator
     // needs any other value too, to find the program that has written it.
@@ -99,6 +105,10 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         && !message.contains(&format!("{value:?}"))
     {
         message = format!("{message}; the key contains {value:?}");
+    }
+    // Users of `flock` expect `--timeout` to wait for the lock.
+    if error.is_busy() && options.wait.is_zero() && !is_lasting {
+        message += "; to wait for the lock, add `--wait`";
     }
     report(&message);
     Ok(code)
@@ -111,7 +121,7 @@ async fn run_holding(guard: LockGuard, options: &Run, signals: &mut Signals) -> 
     let Some(status) = supervise(processes, &guard, signals, options.grace()).await? else {
         // Running an empty future fetches the error of a lost lease. There may be none yet, because
         // the command is stopped ahead of the loss.
-        let cause = match (options.max_hold, guard.run(async {}).await) {
+        let cause = match (options.max_hold(), guard.run(async {}).await) {
             (Some(limit), _) if started.elapsed() >= limit => "`--max-hold` was reached".to_owned(),
             (_, Err(loss)) => loss.to_string(),
             (_, Ok(())) => {

@@ -109,7 +109,12 @@ impl Store {
     /// Returns how long the tool waits for its last releases before it exits: three timeouts, which
     /// is enough to repeat a request on a new connection.
     pub(crate) fn shutdown_limit(&self) -> Duration {
-        self.timeout.unwrap_or(Duration::from_secs(1)).min(Duration::from_secs(60)) * 3
+        self.timeout() * 3
+    }
+
+    /// Returns `--timeout`, with the default and the maximum of the library.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(Duration::from_secs(1)).min(Duration::from_secs(60))
     }
 
     /// Adds the name of the file to an error about its content. The library has only seen the content, and only the

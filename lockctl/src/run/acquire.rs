@@ -70,7 +70,7 @@ pub(super) fn request(locks: &LockManager, options: &Run) -> LockRequest {
     if let Some(period) = options.once {
         request = request.once(period);
     }
-    if let Some(limit) = options.max_hold {
+    if let Some(limit) = options.max_hold() {
         // SIGTERM is sent one grace before the lease ends. Adding the grace makes that happen at
         // the limit, and keeps the lock while the command cleans up.
         request = request.max_hold(limit.saturating_add(options.grace()));

@@ -27,6 +27,9 @@ If the lock cannot be kept, the command is stopped, with all that it has started
 If lockctl itself is killed, the kernel kills the command, but not the processes that the \
 command has started.";
 
+/// The longest `max_hold` that the library allows.
+const LONGEST_HOLD: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// The options of `lockctl run`.
 #[derive(Debug, Args)]
 pub(crate) struct Run {
@@ -58,9 +61,13 @@ pub(crate) struct Run {
     #[arg(long, value_name = "CODE", default_value_t = BUSY)]
     pub(crate) busy_exit_code: u8,
 
+    /// Print nothing if the command is skipped, and no warnings about how the store is set up; errors are still printed
+    #[arg(long)]
+    pub(crate) quiet: bool,
+
     /// Stop the command after this time: SIGTERM, and SIGKILL after the grace
     #[arg(long, value_parser = parse_duration)]
-    pub(crate) max_hold: Option<Duration>,
+    max_hold: Option<Duration>,
 
     /// Keep the lock for at least this time, even if the command ends earlier
     #[arg(long, value_parser = parse_duration)]
@@ -81,6 +88,13 @@ impl Run {
     /// that `run` allows.
     pub(crate) fn grace(&self) -> Duration {
         self.grace.unwrap_or(self.ttl / 6)
+    }
+
+    /// Returns after how long the command gets SIGTERM. The lock is kept for the grace after that, so a limit that the
+    /// library allows is shortened if the sum would be too long.
+    pub(crate) fn max_hold(&self) -> Option<Duration> {
+        let latest = LONGEST_HOLD.saturating_sub(self.grace());
+        self.max_hold.map(|limit| if limit <= LONGEST_HOLD { limit.min(latest) } else { limit })
     }
 }
 

@@ -1,0 +1,138 @@
+//! `lockctl check`: finds out whether a store is fit for an application, by doing what the application would do.
+//!
+//! `trials` does each thing, through the public API and under random keys. This file runs the trials in order, prints
+//! a row for each, and decides the exit code. Neither knows any one store: what a store never offers shows as
+//! [`LockError::InvalidOption`].
+
+mod trials;
+
+use anyhow::Error;
+use lock_runtime::{LockError, LossCause};
+use serde_json::json;
+use tokio::select;
+use tokio::signal::ctrl_c;
+
+use self::trials::{SecondHolder, Trials, Unfinished};
+use crate::exit::{INTERRUPTED, UNAVAILABLE, Usage};
+use crate::log::{report, with_causes};
+use crate::output::{json_line, print, printable};
+use crate::store::Store;
+
+/// The description of `lockctl check`.
+pub(crate) const ABOUT: &str = "\
+Check that a store is fit to keep the locks of an application
+
+Pass the URL and the prefix that the application uses. The check takes, hands over, renews and lists locks, and tries \
+fences, `once`, `replay`, `permits` and `shared`. It prints a row for each, and takes a few seconds.
+
+It is safe in production. Its keys are random, and begin with the prefix and `lockctl-check:`. It leaves only fence \
+counters behind, and what it cannot delete expires within a minute. With PostgreSQL, it may create the schema.
+
+It cannot see whether the store keeps locks over a restart or a failover.
+
+Exit codes:
+  0    all that this kind of store offers works
+  1    plain locks work, but something else fails
+  69   a plain lock cannot be taken, renewed or released, or does not keep others out";
+
+/// The exit code if plain locks work, and something else fails.
+const INCOMPLETE: u8 = 1;
+
+/// What it means if a lock has a second holder, or vanishes while it is held.
+const SEVERAL_STORES: &str = "the URL probably leads to several unrelated servers, as behind a load balancer, and \
+    each of them grants the same lock; every connection has to reach the same master or cluster";
+
+/// Runs the check, and returns the exit code.
+pub(crate) async fn check(store: &Store, json: bool) -> Result<u8, Error> {
+    let mut table = Table { json, code: 0 };
+    let trials = match Trials::connect(store).await {
+        Ok(trials) => trials,
+        Err(error) => {
+            // `main` does the same for the errors that are returned.
+            #[cfg(feature = "tls")]
+            let error = if is_in_arguments(&error) { error } else { store.name_file(error) };
+            return table.add("lock", Err(error), UNAVAILABLE).map(|()| table.code);
+        }
+    };
+    let code = select! {
+        ended = run_all(&trials, &mut table) => ended.map(|()| table.code),
+        Ok(()) = ctrl_c() => Ok(INTERRUPTED),
+    };
+    // Releases the locks of a trial that has failed or was interrupted.
+    trials.shut_down().await;
+    code
+}
+
+async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
+    // Without these three, the others say nothing. On a silent store, each would also wait out its own time limit.
+    table.add("lock", trials.lock().await, UNAVAILABLE)?;
+    if table.code == 0 {
+        table.add("exclusion", trials.exclusion().await, UNAVAILABLE)?;
+    }
+    if table.code == 0 {
+        table.add("renewal", trials.renewal().await, UNAVAILABLE)?;
+    }
+    if table.code != 0 {
+        return Ok(());
+    }
+    table.add("hand-over", trials.hand_over().await, INCOMPLETE)?;
+    table.add("fences", trials.fences().await, INCOMPLETE)?;
+    table.add("once", trials.once().await, INCOMPLETE)?;
+    table.add("replay", trials.replay().await, INCOMPLETE)?;
+    table.add("permits", trials.permits().await, INCOMPLETE)?;
+    table.add("shared", trials.shared().await, INCOMPLETE)?;
+    table.add("list", trials.list().await, INCOMPLETE)?;
+    report(&"not checked: whether locks and records survive a restart of the store, or a failover");
+    Ok(())
+}
+
+/// Prints the rows, and keeps the exit code.
+struct Table {
+    json: bool,
+    code: u8,
+}
+
+impl Table {
+    /// Prints the row of a trial, whose failure leads to `failure_code`. Scripts depend on the names of the rows, the
+    /// results and the fields of the JSON.
+    fn add(
+        &mut self,
+        name: &str,
+        outcome: Result<String, Error>,
+        failure_code: u8,
+    ) -> Result<(), Error> {
+        let (result, detail, code) = match outcome {
+            Ok(detail) => ("ok", detail, 0),
+            // A mistake in the arguments says nothing about the store.
+            Err(error) if is_in_arguments(&error) => return Err(error),
+            Err(error) if error.is::<Unfinished>() => ("unknown", error.to_string(), 0),
+            Err(error) if error.is::<SecondHolder>() => {
+                ("failed", format!("{error}; {SEVERAL_STORES}"), UNAVAILABLE)
+            }
+            Err(error) => match error.downcast_ref() {
+                Some(LockError::InvalidOption { reason, .. }) => {
+                    ("unsupported", reason.to_string(), 0)
+                }
+                // Renewals have their own connection, which may have reached another server.
+                Some(LockError::Lost { cause: LossCause::Taken, .. }) => {
+                    ("failed", format!("{error}; {SEVERAL_STORES}"), UNAVAILABLE)
+                }
+                _ => ("failed", with_causes(error.as_ref()), failure_code),
+            },
+        };
+        self.code = self.code.max(code);
+        let line = if self.json {
+            json_line(&json!({ "check": name, "result": result, "detail": detail }))
+        } else {
+            let result = if code == 0 { result.to_owned() } else { result.to_uppercase() };
+            format!("{name:10} {result:12} {}", printable(&detail))
+        };
+        Ok(print(line.trim_end())?)
+    }
+}
+
+fn is_in_arguments(error: &Error) -> bool {
+    let cause = error.downcast_ref();
+    error.is::<Usage>()
+        || matches!(cause, Some(LockError::NotConfigured { .. } | LockError::InvalidKey { .. }))
+}
