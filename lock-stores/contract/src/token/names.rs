@@ -31,10 +31,10 @@ pub fn connection_name() -> String {
 ///
 /// It is no part of the name of a connection, because other versions look for that name as a whole.
 pub fn process_label() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
-        .or_else(|_| std::env::var("HOSTNAME"))
-        .or_else(|_| std::env::var("COMPUTERNAME"))
-        .unwrap_or_else(|_| "unknown".to_owned());
+    #[cfg(unix)]
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_else(|_| "unknown".to_owned());
     let host = host.chars().filter(|&c| c.is_ascii_alphanumeric() || "-._".contains(c));
     format!("{}@{}", process::id(), host.take(64).collect::<String>())
 }
