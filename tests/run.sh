@@ -21,6 +21,18 @@ for argument; do
 done
 [[ $suite == all || ${#arguments[@]} == 0 ]] || suite=some
 
+# Homebrew keeps the programs of PostgreSQL out of the `PATH`.
+for folder in {/opt/homebrew,/usr/local}/opt/postgresql*/bin; do
+    [[ ! -d $folder ]] || PATH=$PATH:$folder
+done
+
+# The main tests open about 600 files at once, and macOS allows 256 by default.
+files=$(ulimit -Sn)
+if [[ $files != unlimited ]] && ((files < 1024)) && ! ulimit -Sn 1024 2>/dev/null; then
+    echo "the tests need 1024 open files, but the hard limit (\`ulimit -Hn\`) is $(ulimit -Hn)" >&2
+    exit 1
+fi
+
 missing=() packages=()
 needs() { # program, and the Debian packages that contain it
     command -v "$1" >/dev/null || { missing+=("$1") packages+=("${@:2}"); }
@@ -45,7 +57,7 @@ install_packages() {
     local sudo clusters=/etc/postgresql-common/createcluster.conf
     sudo=$([ "$(id -u)" = 0 ] || echo sudo)
     if ! command -v apt-get >/dev/null || ! command -v "${sudo:-true}" >/dev/null; then
-        echo "--install needs apt-get, and either root or sudo"
+        echo "--install needs apt-get, and either root or sudo; on macOS, run \`brew install redis postgresql@17\`"
         exit 1
     fi
     # Without a first cluster, PostgreSQL does not start as a service of the system.
@@ -67,7 +79,9 @@ fi >&2
 
 if [[ $suite != main ]]; then
     cargo_plugin cargo-nextest 0.9.105
-    [[ " $* " != *" --no-run "* ]] || exec cargo-nextest nextest run "${all_tests[@]}" "${arguments[@]}"
+    # With `set -u`, bash 3.2 of macOS takes an empty array for an unset variable.
+    nextest=(cargo-nextest nextest run "${all_tests[@]}" ${arguments[@]+"${arguments[@]}"})
+    [[ " ${*-} " != *" --no-run "* ]] || exec "${nextest[@]}"
 
     # In CI, a skipped test would hide that nothing checks its subject. So these tests run there anyway, and fail.
     if [[ ${CI-} != true ]] && ! unshare --net --pid --fork --mount-proc ip link add type veth 2>/dev/null; then
@@ -99,7 +113,7 @@ else
     # Nextest cannot run doc tests. They come first, so that the output ends with nextest's list of failed tests.
     [[ $suite == some ]] || logged cargo test "${all_tests[@]}" --no-fail-fast --doc
     export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads}
-    logged cargo-nextest nextest run "${all_tests[@]}" "${arguments[@]}"
+    logged "${nextest[@]}"
 fi
 
 awk -v status="$status" '

@@ -1,6 +1,7 @@
 # Sourced by `tests/run.sh` and the scripts in `.ci`, in the root of the repository.
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
+[[ $target == /* ]] || target=$PWD/$target
 
 # Cargo builds the dependencies again for each selection of packages or features, so all scripts use one of these two.
 
@@ -19,8 +20,7 @@ all_tests=(--workspace --all-features --exclude browser --exclude edition-2021 -
 # Makes a plugin of cargo available. If it is missing or too old, it is installed below `target`, which changes nothing
 # in the system.
 cargo_plugin() { # name of the crate, oldest version
-    local folder found
-    folder=$(realpath -m "$target/tools/$1")
+    local folder=$target/tools/$1 found
     export PATH=$folder/bin:$PATH
     found=$("$1" --version 2>/dev/null | awk 'NR == 1 { print $2 }') || true
     if [[ $found ]] && printf '%s\n' "$2" "$found" | sort --version-sort --check=quiet; then

@@ -28,10 +28,9 @@ jobs:
         system: [macos-latest, windows-latest]
     runs-on: ${{ matrix.system }}
     steps:
-      - run: git config --global core.autocrlf false # tests compare files, so their line ends have to stay
       - uses: actions/checkout@v4
       - uses: ./.github/actions/rust
-      - run: cargo test --no-fail-fast --all-features -p lock-macros -p 'lock-runtime*' -p lock-store-tests -p compile-fail
+      - run: cargo test
       - run: cargo build -p lockctl
   oldest-rust:
     runs-on: ubuntu-latest

@@ -98,7 +98,8 @@ fn functions() -> BTreeSet<Function> {
     ] {
         for path in rust_files(&root.join(folder)) {
             let text = fs::read_to_string(&path).unwrap();
-            let file = path.strip_prefix(&root).unwrap().display().to_string();
+            // With slashes also on Windows, as in a link.
+            let file = path.strip_prefix(&root).unwrap().display().to_string().replace('\\', "/");
             for name in text.lines().filter_map(function) {
                 functions.insert(Function { name: name.to_owned(), file: file.clone() });
             }

@@ -230,6 +230,10 @@ async fn run(
     postgres.args(["-c", "dynamic_shared_memory_type=mmap"]);
     // A test can compile a locale into the folder, and need not install it.
     postgres.env("LOCPATH", dir);
+    // Without a locale, macOS starts a thread to look one up, and PostgreSQL then refuses to run.
+    if cfg!(target_os = "macos") {
+        postgres.env("LC_ALL", "C");
+    }
     if let Some(disk) = disk {
         postgres = disk.command(postgres.args(["-c", Postgres::FSYNC]));
     }

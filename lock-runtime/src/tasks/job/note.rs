@@ -191,17 +191,18 @@ mod tests {
 
     #[test]
     fn keeps_its_stored_form() {
-        let due = UNIX_EPOCH + Duration::new(1_900_000_020, 5);
+        // Windows counts time in steps of 100 nanoseconds.
+        let due = UNIX_EPOCH + Duration::new(1_900_000_020, 500);
         for (next, outcome, json) in [
             (
                 None,
                 Outcome::Succeeded,
-                r#"{"due":1900000020000000005,"next":null,"owed":null,"tries":3,"crashes":2,"outcome":"succeeded","failed_at":null}"#,
+                r#"{"due":1900000020000000500,"next":null,"owed":null,"tries":3,"crashes":2,"outcome":"succeeded","failed_at":null}"#,
             ),
             (
                 Some(due),
                 Outcome::Failed,
-                r#"{"due":1900000020000000005,"next":1900000020000000005,"owed":1900000020000000005,"tries":3,"crashes":2,"outcome":"failed","failed_at":1900000020000000005}"#,
+                r#"{"due":1900000020000000500,"next":1900000020000000500,"owed":1900000020000000500,"tries":3,"crashes":2,"outcome":"failed","failed_at":1900000020000000500}"#,
             ),
         ] {
             let note =
@@ -215,14 +216,14 @@ mod tests {
     #[test]
     fn reads_the_outcomes_of_all_versions() {
         for (fields, outcome) in [
-            (r#""owed":9,"crashes":2"#, Outcome::Succeeded),
+            (r#""owed":900,"crashes":2"#, Outcome::Succeeded),
             (r#""owed":null,"crashes":0"#, Outcome::Succeeded),
-            (r#""owed":5,"crashes":0"#, Outcome::Stopped),
-            (r#""owed":1,"crashes":1"#, Outcome::Unknown),
-            (r#""owed":5,"crashes":1,"outcome":"stopped""#, Outcome::Stopped),
-            (r#""owed":9,"crashes":0,"outcome":"of a later version""#, Outcome::Unknown),
+            (r#""owed":500,"crashes":0"#, Outcome::Stopped),
+            (r#""owed":100,"crashes":1"#, Outcome::Unknown),
+            (r#""owed":500,"crashes":1,"outcome":"stopped""#, Outcome::Stopped),
+            (r#""owed":900,"crashes":0,"outcome":"of a later version""#, Outcome::Unknown),
         ] {
-            let json = format!(r#"{{"due":5,"next":9,{fields}}}"#);
+            let json = format!(r#"{{"due":500,"next":900,{fields}}}"#);
             let note = Note::parse(json.as_bytes()).unwrap();
             assert_eq!((note.outcome, note.tries), (outcome, 0), "{json}");
         }
