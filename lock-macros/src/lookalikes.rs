@@ -144,6 +144,7 @@ impl Text<'_> {
             let is_mistake = if has_hash {
                 self.resembles_param(root) && (!is_guessed || is_id(path))
             } else {
+                // `user.id-migration` is a name, and not a field.
                 let is_field = path.contains('.') && !rest[path.len()..].starts_with('-');
                 !is_guessed
                     && self.has_param(root)

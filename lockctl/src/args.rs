@@ -14,7 +14,7 @@ use crate::log::Warnings;
 use crate::run::args::{ABOUT, Exec, Run};
 use crate::store::Store;
 
-/// Runs commands while holding a distributed lock, and inspects locks
+/// Runs commands while holding a distributed lock, inspects locks, and checks stores
 #[derive(Parser)]
 #[command(version, after_help = format!("{UNITS}\n\n{EXIT_CODES}"))]
 pub(crate) struct Args {
@@ -171,7 +171,7 @@ impl Action {
     pub(crate) fn warnings(&self) -> Warnings {
         match self {
             #[cfg(target_os = "linux")]
-            Self::Run(options) if options.quiet => Warnings::NotStanding,
+            Self::Run(options) if options.quiet => Warnings::ExceptSetup,
             Self::Check { .. } => Warnings::EachOnce,
             _ => Warnings::All,
         }

@@ -2,7 +2,8 @@
 //!
 //! Messages have two sources: the tool's own [`report`], and the warnings that the library logs.
 //! Both drop repetitions. Otherwise a `--wait` would print the same line every second of an outage,
-//! and an error that the library both logs and returns would appear twice. [`Warnings`] drops more of them.
+//! and an error that the library both logs and returns would appear twice. [`Warnings`] filters further, for
+//! `check` and `--quiet`.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -27,17 +28,18 @@ const RETURNED: [&str; 3] =
     ["acquire failed", "lost", "release failed, will be retried in the background"];
 
 /// The beginnings of the library's warnings about how a store is set up. They come again at each run.
-const STANDING: [&str; 10] = [
+const SETUP_WARNINGS: [&str; 11] = [
     "a planned failover may lose",
     "scripts may not run some commands",
-    "only the first host of the URL",
+    "the URL repeats its scheme",
     "the password file is ignored",
     "the schema `lock_runtime` stays at version",
     "the schema in the URL does not separate locks",
     "the server may evict locks",
     "this store ignores the option",
     "this version may free a held lock",
-    "waiters poll, because",
+    "waiters poll, because notifications do not arrive",
+    "waiters poll, because push messages do not arrive",
 ];
 
 /// The warnings that [`Warnings::EachOnce`] has printed, each as its message and its server.
@@ -53,9 +55,9 @@ pub(crate) enum Warnings {
     All,
     /// For `check`, whose many clients would each repeat them.
     EachOnce,
-    /// For `--quiet`: all but the [`STANDING`] ones.
+    /// For `--quiet`: all but the [`SETUP_WARNINGS`].
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only `run` is quiet"))]
-    NotStanding,
+    ExceptSetup,
 }
 
 impl<S: Subscriber> Layer<S> for Warnings {
@@ -69,7 +71,7 @@ impl<S: Subscriber> Layer<S> for Warnings {
         match self {
             Self::All => true,
             Self::EachOnce => lock(&PRINTED).insert((message, server)),
-            Self::NotStanding => !STANDING.iter().any(|standing| message.starts_with(standing)),
+            Self::ExceptSetup => !SETUP_WARNINGS.iter().any(|setup| message.starts_with(setup)),
         }
     }
 }

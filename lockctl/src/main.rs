@@ -1,4 +1,4 @@
-//! Runs commands while holding a distributed lock, and inspects locks.
+//! Runs commands while holding a distributed lock, inspects locks, and checks stores.
 //!
 //! The tool uses only the public API of `lock-runtime`, so it shares its locks with any application
 //! that uses the same store and keys. Its parts:

@@ -92,10 +92,10 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         LockError::Busy { .. } => options.busy_exit_code,
         _ => return Err(error.into()),
     };
-    // A key without an expiry is no other run that will end, so every run would be skipped for ever.
-    let is_lasting =
+    // A key without an expiry never becomes free, so every run would be skipped. Even `--quiet` has to report that.
+    let never_expires =
         matches!(error, LockError::Busy { holder: Some(_), retry_after: None, kept_by: None, .. });
-    if options.quiet && !is_lasting {
+    if options.quiet && !never_expires {
         return Ok(code);
     }
     let mut message = error.to_string();
@@ -107,7 +107,7 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         message = format!("{message}; the key contains {value:?}");
     }
     // Users of `flock` expect `--timeout` to wait for the lock.
-    if error.is_busy() && options.wait.is_zero() && !is_lasting {
+    if error.is_busy() && options.wait.is_zero() && !never_expires {
         message += "; to wait for the lock, add `--wait`";
     }
     report(&message);

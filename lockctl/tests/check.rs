@@ -278,7 +278,7 @@ async fn ends_when_the_store_falls_silent() {
 
     assert_eq!(process.exited(PATIENCE * 2).await.code(), Some(69), "{:#?}", process.lines());
     let process = start(&proxy.url(), &["--connect-timeout", "2s"]);
-    process.line_matching("the limit was the `connect_timeout` of 2.0s", PATIENCE).await;
+    process.line_matching("gave up at the `connect_timeout` of 2.0s", PATIENCE).await;
     assert_eq!(process.exited(PATIENCE).await.code(), Some(69));
 }
 

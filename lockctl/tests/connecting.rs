@@ -54,12 +54,12 @@ async fn runs_the_first_example_on_each_store() {
 }
 
 #[tokio::test]
-async fn warns_of_further_urls_that_become_the_prefix() {
+async fn warns_of_further_urls_that_become_the_path() {
     let etcd = harness::Etcd::start_alone(&[]).await;
     // The second scheme is read as a host. In place of `etcd`, this is one that leads to the test's own server.
     let url = format!("{},127.0.0.1://{}", etcd.url(), etcd.addr(0));
     let process = lockctl_at(&url, &["list"]);
-    process.line_matching("only the first host of the URL is used", LIMIT).await;
+    process.line_matching("the URL repeats its scheme", LIMIT).await;
 }
 
 #[cfg(feature = "tls")]

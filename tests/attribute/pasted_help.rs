@@ -49,7 +49,7 @@ async fn locks_the_keys_that_the_help_promises() {
 fn has_the_code_of_the_messages() {
     for (messages, before) in [
         (include_str!("compile-fail/cases/template.stderr"), "use a block as the key: `"),
-        (include_str!("compile-fail/cases/types.stderr"), "fails with `InvalidKey`: `"),
+        (include_str!("compile-fail/cases/types.stderr"), "`Option`, use a block as the key: `"),
         (include_str!("compile-fail/cases/keys.stderr"), "a key of each item, as in `"),
     ] {
         let code = messages.split_once(before).unwrap().1.split('`').next().unwrap();

@@ -116,7 +116,7 @@ pub fn text<'a, T: Text + ?Sized>(value: &'a &T) -> &'a dyn fmt::Display {
     message = "`{Self}` cannot be part of a key",
     label = "it does not implement `Display`",
     note = "name a field, as in `<order.id>` or `<path.0>`, or with axum take the parameter apart, as in `Path(id): Path<u64>`",
-    note = "for an `Option`, use a block as the key; with this one, `None` fails with `InvalidKey`: `{{ let id = id.as_ref().map(ToString::to_string).unwrap_or_default(); lock_runtime::key!(\"user:<id>\") }}`"
+    note = "for an `Option`, use a block as the key: `{{ let id = id.as_ref().map(ToString::to_string).unwrap_or_default(); lock_runtime::key!(\"user:<id>\") }}`; `None` then gives an empty value, and the call fails with `InvalidKey`"
 )]
 pub trait Text: fmt::Display {}
 

@@ -17,8 +17,8 @@ use transport::reply_timer::timeout;
 use transport::socket::Sockets;
 use transport::{
     Connect, Lane, Latency, NO_BACKEND, Progress, Purpose, ReplyTimer, Silence, SilenceWatch,
-    authority, first_to_connect, first_to_succeed, in_order, is_hang_up, name_server,
-    rejects_certificate, resolve, trust_advice,
+    authority, first_to_connect, first_to_succeed, in_order, is_hang_up, rejects_certificate,
+    resolve, trust_advice, with_server_address,
 };
 
 use super::batches::Batches;
@@ -282,7 +282,7 @@ impl Connect for Connector {
                 match self.connect_to_any(member, login.as_ref(), timer).await {
                     Err(error) => {
                         let address = authority(&member.host, member.port);
-                        Err(name_server(
+                        Err(with_server_address(
                             self.explain(member, error).await,
                             &address,
                             self.members.len(),

@@ -16,7 +16,7 @@ use tokio_postgres::config::{SslMode as Encryption, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 use transport::{
     Connect, KEEP_ALIVE, Lane, Latency, Progress, Purpose, ReplyTimer, Silence, SilenceWatch,
-    first_to_succeed, name_server,
+    first_to_succeed, with_server_address,
 };
 
 use super::connection::Connection;
@@ -124,7 +124,7 @@ impl Connector {
                 None => self.settings.url.password_source(),
             };
             let error = login::explain(&error, &hosts[index], &source, &found);
-            name_server(error, &self.settings.url.addresses[index], hosts.len())
+            with_server_address(error, &self.settings.url.addresses[index], hosts.len())
         })
     }
 

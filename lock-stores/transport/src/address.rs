@@ -155,12 +155,12 @@ impl ServerList {
         let form = format!("user:password@host:{default_port},host:{default_port}/prefix");
         let list =
             Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))?;
-        // Not an error, because a service that runs with such a URL keeps its locks below that accidental prefix.
+        // Not an error, because a service that runs with such a URL keeps its locks below that accidental path.
         if is_list_of_urls(url) {
             tracing::warn!(
-                prefix = list.path,
-                "only the first host of the URL is used, and the others count as the prefix of the locks; write the \
-                 scheme only once, and change all instances at the same time"
+                path = list.path,
+                "the URL repeats its scheme, so the second scheme is read as a host, and the rest as the path of \
+                 the locks; write the scheme only once, but stop all instances first, because that moves the locks"
             );
         }
         Ok(list)

@@ -97,7 +97,8 @@ pub use self::single_flight::SingleFlight;
 pub const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// The likeliest cause of a connection that is accepted, and then closed without a reply.
-pub const NO_BACKEND: &str = "behind a load balancer, that usually means that the server is down";
+pub const NO_BACKEND: &str =
+    "if this address is a load balancer, the server behind it is probably down";
 
 /// Whether an error says that one side of a TLS handshake rejects the certificate of the other. A retry cannot help.
 ///
@@ -130,8 +131,8 @@ pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Appends to an error which of the `count` servers in a URL has caused it. The name of the store lists all of them.
-pub fn name_server(error: StoreError, address: &str, count: usize) -> StoreError {
+/// Appends to an error which of the `count` servers in a URL has caused it. Otherwise, it would only list them all.
+pub fn with_server_address(error: StoreError, address: &str, count: usize) -> StoreError {
     if count == 1 {
         return error;
     }

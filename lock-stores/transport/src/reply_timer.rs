@@ -36,7 +36,7 @@ pub struct ReplyTimer {
     /// The explanation of the [step](Self::step) that is awaited, if that is not a reply of the server.
     cause: Mutex<Option<&'static str>>,
     /// What to append to a timeout, to say which server was silent.
-    server: OnceLock<String>,
+    suffix: OnceLock<String>,
 }
 
 /// The wait for one reply.
@@ -100,7 +100,7 @@ impl ReplyTimer {
             latency: None,
             wait,
             cause: Mutex::default(),
-            server: OnceLock::new(),
+            suffix: OnceLock::new(),
         }
     }
 
@@ -149,14 +149,14 @@ impl ReplyTimer {
     }
 
     /// Adds `text` to the message of a timeout, for a server that is not the one in the URL.
-    pub fn name_server(&self, text: &str) {
-        self.server.get_or_init(|| text.to_owned());
+    pub fn set_timeout_suffix(&self, text: &str) {
+        self.suffix.get_or_init(|| text.to_owned());
     }
 
     /// Returns what to append to the message of a timeout: the step that is under way, and the server.
     pub(super) fn details(&self) -> String {
         let cause = lock(&self.cause).map(|cause| format!(": {cause}")).unwrap_or_default();
-        cause + self.server.get().map_or("", String::as_str)
+        cause + self.suffix.get().map_or("", String::as_str)
     }
 
     /// Completes when the server has been silent for the limit.

@@ -26,7 +26,7 @@ use transport::address::ServerList;
 use transport::reply_timer::timeout;
 use transport::{
     Health, Latency, Progress, Purpose, Silence, TimeLimit, authority, first_to_connect,
-    first_to_succeed, in_order, name_server, resolve,
+    first_to_succeed, in_order, resolve, with_server_address,
 };
 
 use super::connection::Connection;
@@ -264,7 +264,10 @@ impl Connector {
     async fn find_mistake(&self, host: usize, cause: &Mutex<String>) -> StoreError {
         sleep(self.latency.limit(Purpose::BeforeDiagnosis)).await;
         let address = &self.hosts[host];
-        match diagnose(address).await.map(|error| name_server(error, address, self.hosts.len())) {
+        match diagnose(address)
+            .await
+            .map(|error| with_server_address(error, address, self.hosts.len()))
+        {
             Some(error) if error.is_refused() => return error,
             Some(error) => *lock(cause) = format!(": {error}"),
             None => {}

@@ -45,7 +45,7 @@ fn interpret(reply: &[u8]) -> Option<StoreError> {
         StoreError::not_executed("the server is starting, or has no majority")
     } else if text.is_empty() {
         StoreError::not_executed(format!(
-            "the server closes connections; {NO_BACKEND}; otherwise, check that it is ZooKeeper without TLS, and \
+            "the server closes connections; {NO_BACKEND}; if not, check that it is ZooKeeper without TLS, and \
              its `maxClientCnxns`",
         ))
     } else {

@@ -139,7 +139,7 @@ impl<'a> Trials<'a> {
         Ok("a duplicate was skipped".to_owned())
     }
 
-    /// This also stands for jobs, which need the same of a store. A real job would leave its note for an hour.
+    /// This covers jobs too, which need the same permissions. A real job would leave its note for an hour.
     pub(super) async fn replay(&self) -> Result<String, Error> {
         let key = self.key("replay");
         let request = |client: &LockManager| client.lock(&key).once(KEEP).replay();

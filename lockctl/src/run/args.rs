@@ -61,11 +61,13 @@ pub(crate) struct Run {
     #[arg(long, value_name = "CODE", default_value_t = BUSY)]
     pub(crate) busy_exit_code: u8,
 
-    /// Print nothing if the command is skipped, and no warnings about how the store is set up; errors are still printed
+    /// Print nothing if the command is skipped, and no warnings about how the store is set up. Errors and
+    /// losses are still printed, and so is a key without an expiry, which would block every run
     #[arg(long)]
     pub(crate) quiet: bool,
 
-    /// Stop the command after this time: SIGTERM, and SIGKILL after the grace
+    /// Stop the command after this time: SIGTERM, and SIGKILL after the grace. SIGTERM comes at the latest 24 hours
+    /// minus the grace after the start
     #[arg(long, value_parser = parse_duration)]
     max_hold: Option<Duration>,
 
@@ -90,8 +92,8 @@ impl Run {
         self.grace.unwrap_or(self.ttl / 6)
     }
 
-    /// Returns after how long the command gets SIGTERM. The lock is kept for the grace after that, so a limit that the
-    /// library allows is shortened if the sum would be too long.
+    /// Returns the time until SIGTERM. The library's `max_hold` is this plus the grace, and must not exceed 24 hours, so
+    /// this is capped. A value above 24 hours is passed on unchanged, so that the library rejects it.
     pub(crate) fn max_hold(&self) -> Option<Duration> {
         let latest = LONGEST_HOLD.saturating_sub(self.grace());
         self.max_hold.map(|limit| if limit <= LONGEST_HOLD { limit.min(latest) } else { limit })

@@ -19,7 +19,7 @@ impl Attempts<'_> {
                     patience::note(Event::Restarted(now()));
                     return self.compete().await;
                 }
-                // Dismissed because of an outage (see below).
+                // Dismissed because of an outage (see below). This call began during that outage, so it queues again.
                 None if !self.patience().shares_outage(now()) => {}
                 None => {
                     let what =

@@ -129,10 +129,11 @@ pub enum Event {
     Queued,
     /// A request has had no reply since this instant. That is no failure yet, because the reply may only be late.
     Silent(Instant),
-    /// The store has been failing since this instant at the latest. That is when a request has failed, when the silence
-    /// before its timeout has begun, or when `connect` has started. Only the first such event begins an outage.
+    /// Begins an outage, unless one has begun already. The instant is its latest possible start: the failure of a
+    /// request, the start of the silence before a timeout, or the start of `connect`.
     FailingBy(Instant),
-    /// Requests of one kind have failed since this instant, although the store has served others in between.
+    /// Requests of one kind have failed since this instant, although the store has served others in between. Unlike
+    /// `FailingBy`, this overwrites the start of the outage.
     FailingSince(Instant),
     /// The store has this allowance now.
     Slow(Duration),
@@ -229,8 +230,8 @@ impl Patience {
         now - since >= self.limits().max_outage && self.has_time_to_retry(now)
     }
 
-    /// Returns from when the other calls of a `hot` line count the outage at which this call has failed. After a whole
-    /// outage, they have used up their limit too, or they would sit out the same outage one after another.
+    /// Returns the start of the outage to report to the other calls of a `hot` line. If this call has waited out the whole
+    /// limit, the start is backdated by that limit, so that the others fail too instead of each waiting again.
     pub fn outage_start_for_line(&self, since: Instant, now: Instant) -> Instant {
         let began = now.checked_sub(self.limits().max_outage);
         began.filter(|_| self.has_reached_outage_limit(since, now)).unwrap_or(now)
@@ -256,20 +257,27 @@ impl Patience {
     pub fn describe_limit(&self, timeout: Duration, now: Instant) -> String {
         let limit = match self.caller {
             Caller::Call { wait_until: Some(until), .. } if until <= self.began => {
-                format!("the `timeout` of {timeout:.1?}, because the call has no `wait`")
+                format!("a call without a `wait` gives up at the `timeout` of {timeout:.1?}")
             }
             Caller::Call { wait_until: Some(until), .. } if !self.has_time_to_retry(now) => {
-                format!("the `wait` of {:.1?}", until - self.began)
+                format!("gave up at the end of the `wait` of {:.1?}", until - self.began)
             }
             Caller::Call { .. } | Caller::Job { .. } | Caller::Check { .. } => {
-                format!("an outage of {:.1?}", self.limits().max_outage)
+                format!(
+                    "gave up after an outage of {:.1?}, which scales with `timeout`",
+                    self.limits().max_outage
+                )
             }
-            Caller::Connect { limit } => format!("the `connect_timeout` of {limit:.1?}"),
-            Caller::Background | Caller::Other => format!("the `timeout` of {timeout:.1?}"),
+            Caller::Connect { limit } => format!("gave up at the `connect_timeout` of {limit:.1?}"),
+            Caller::Background | Caller::Other => {
+                format!("gave up at the `timeout` of {timeout:.1?}")
+            }
         };
         match self.allowance {
             Duration::ZERO => limit,
-            allowance => format!("{limit}; the slow server had an allowance of {allowance:.1?}"),
+            allowance => format!(
+                "{limit}; the limit was raised for a slow server, by an allowance of {allowance:.1?}"
+            ),
         }
     }
 

@@ -68,10 +68,10 @@ impl Connect for Connector {
         let (info, epoch) = timer.suspend(resolver.resolve()).await?;
         // The name of the store has only the addresses of the sentinels, which have just replied.
         let master = format!(
-            "; that is the master at {}, whose address the sentinels have given",
+            "; this error is from the master at {}, whose address the sentinels have given",
             info.addr()
         );
-        timer.name_server(&master);
+        timer.set_timeout_suffix(&master);
         let mut newest_epoch = self.config.newest_epoch.clone();
         let replaced = async { newest_epoch.wait_for(|new| *new != epoch).await.is_ok() };
         let connection = tokio::select! {

@@ -127,7 +127,7 @@ pub(crate) fn while_connecting(error: &RedisError, settings: &ConnectionInfo) ->
         // Before the TLS handshake, a server has no way to send its error.
         _ if is_closed(error) && matches!(settings.addr(), ConnectionAddr::TcpTls { .. }) => {
             StoreError::not_executed(format!(
-                "the server closed the connection before the TLS handshake; {NO_BACKEND}; otherwise, it may have \
+                "the server closed the connection before the TLS handshake; {NO_BACKEND}; if not, the server may have \
                  reached its `maxclients`",
             ))
         }

@@ -296,7 +296,7 @@ async fn sends_a_dropped_release_behind_its_acquire() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forgets_releases_that_are_overdue() {
+async fn drops_releases_on_an_overloaded_store() {
     let sender = sender(SLOW);
     let sent = join_all((0..1_000).map(|n| sender.send(Lane::Release, n))).await;
     assert!(matches!(sent[999], Err(SendError::Overloaded(_))));

@@ -81,21 +81,30 @@ fn passes_only_a_whole_outage_on_to_the_calls_behind() {
 
 #[test]
 fn names_the_limit_that_was_reached() {
+    let outage = "gave up after an outage of 5.0s, which scales with `timeout`";
     for (caller, now, limit) in [
-        (waits_until(0), 1_000, "the `timeout` of 1.0s, because the call has no `wait`"),
-        (waits_until(3_000), 3_000, "the `wait` of 3.0s"),
-        (waits_until(60_000), 5_000, "an outage of 5.0s"),
-        (FOREVER, 5_000, "an outage of 5.0s"),
-        (Caller::Job { timeout: TIMEOUT }, 5_000, "an outage of 5.0s"),
-        (Caller::Check { timeout: TIMEOUT }, 3_000, "an outage of 3.0s"),
-        (Caller::Connect { limit: TIMEOUT * 10 }, 10_000, "the `connect_timeout` of 10.0s"),
-        (Caller::Other, 1_000, "the `timeout` of 1.0s"),
+        (waits_until(0), 1_000, "a call without a `wait` gives up at the `timeout` of 1.0s"),
+        (waits_until(3_000), 3_000, "gave up at the end of the `wait` of 3.0s"),
+        (waits_until(60_000), 5_000, outage),
+        (FOREVER, 5_000, outage),
+        (Caller::Job { timeout: TIMEOUT }, 5_000, outage),
+        (
+            Caller::Check { timeout: TIMEOUT },
+            3_000,
+            "gave up after an outage of 3.0s, which scales with `timeout`",
+        ),
+        (
+            Caller::Connect { limit: TIMEOUT * 10 },
+            10_000,
+            "gave up at the `connect_timeout` of 10.0s",
+        ),
+        (Caller::Other, 1_000, "gave up at the `timeout` of 1.0s"),
     ] {
         assert_eq!(after(caller, &[]).describe_limit(TIMEOUT, at(now)), limit);
     }
     assert_eq!(
         after(FOREVER, &[Event::Slow(TIMEOUT * 4)]).describe_limit(TIMEOUT, at(9_000)),
-        "an outage of 5.0s; the slow server had an allowance of 4.0s"
+        format!("{outage}; the limit was raised for a slow server, by an allowance of 4.0s")
     );
 }
 
