@@ -52,6 +52,7 @@ use clap::Parser;
 use lock_runtime::{LockManager, RunToEnd};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
 use crate::database::Database;
 
@@ -121,8 +122,13 @@ async fn main() -> anyhow::Result<()> {
         .route("/metrics", get(async move || metrics.render()))
         // Otherwise, a second click on "pay" would drop the first request after the card was charged.
         .layer(RunToEnd::new(&locks));
-    axum::serve(listener, shop).with_graceful_shutdown(terminated).await?;
-    locks.shutdown_within(Duration::from_secs(9)).await;
+    let server = axum::serve(listener, shop).with_graceful_shutdown(locks.stopping());
+    let server = tokio::spawn(server.into_future());
+
+    terminated.await;
+    // axum alone would wait for its connections without a limit.
+    let limit = Duration::from_secs(9);
+    let _ = tokio::join!(locks.shutdown_within(limit), timeout(limit, server));
     println!("shop: closed");
     Ok(())
 }

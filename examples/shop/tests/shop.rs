@@ -3,6 +3,8 @@
 #[path = "../../tests/support.rs"]
 mod support;
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -154,6 +156,19 @@ async fn shuts_down_cleanly_on_signals() {
         end(&shop.process, signal).await;
         assert!(shop.process.lines().contains(&"shop: closed".to_owned()));
     }
+}
+
+#[tokio::test]
+async fn closes_although_a_client_never_ends_its_request() {
+    let folder = TempDir::new().unwrap();
+    let shop = Shop::open(folder.path(), "memory://", &[]).await;
+    let mut client = TcpStream::connect(shop.url.trim_start_matches("http://")).unwrap();
+    let head = "POST /cart/checkout HTTP/1.1\r\nhost: shop\r\ncontent-type: application/json\r\n\
+                content-length: 9\r\nexpect: 100-continue\r\n\r\n";
+    client.write_all(head.as_bytes()).unwrap();
+    client.read_exact(&mut [0]).unwrap(); // the handler waits for the body
+
+    end(&shop.process, Signal::TERM).await;
 }
 
 #[tokio::test]
