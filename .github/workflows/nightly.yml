@@ -39,4 +39,8 @@ jobs:
       - run: bash tests/run.sh --install --all --no-run
       # For PostgreSQL's errors in other languages, for the clients of `interop`, and for the browser test.
       - run: apt-get update && apt-get install -y --no-install-recommends locales python3-pip npm chromium chromium-driver
+      - if: contains(fromJSON('["on_windows", "on_musl", "on_aarch64"]'), matrix.part)
+        run: >-
+          apt-get install -y --no-install-recommends wine wine64 gcc-mingw-w64-x86-64-win32 musl-tools qemu-user
+          gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - run: bash .ci/nightly ${{ matrix.part }}
