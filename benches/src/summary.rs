@@ -104,6 +104,12 @@ pub(crate) fn write(text: &mut String, results: &Results, page: &str) -> Result<
         lines.extend(question.answer(results, page).or(shows_gaps.then_some(gap)));
     }
     if lines.len() > 1 {
+        paragraph(
+            text,
+            "For rates and for the time of a call, the last column is the median of the factors \
+             within each round. So it may differ from what you get by dividing the two values \
+             beside it, which may come from different rounds.",
+        );
         write_table(text, &lines, "---")?;
         paragraph(
             text,
@@ -111,8 +117,7 @@ pub(crate) fn write(text: &mut String, results: &Results, page: &str) -> Result<
              best other library. \"Level\" means that the difference is below 5 %, or within the \
              noise between rounds. A hot key is a key that many callers want at once, and a turn \
              is one locked call on it. Each value is a median, except for the longest waits on a \
-             hot key. For rates and for the time of a call, the factor is computed within each \
-             round, so it may differ from what you get by dividing the two values shown.",
+             hot key.",
         );
     }
     write_advisory_lock(text, results);

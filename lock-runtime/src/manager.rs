@@ -5,7 +5,7 @@
 //!
 //! | file | methods |
 //! | --- | --- |
-//! | `builder.rs` | `connect` and the other ways to create a manager. Only that file knows the built-in stores. |
+//! | `builder.rs` | `connect` and the other ways to create a manager. `url.rs` opens the store for it. |
 //! | `request.rs` | `lock` and `lock_all` |
 //! | `tasks/` | `job` and `lead` |
 //! | [`installed`] | `install`, `scope` and `current`: how a locked function finds its manager |

@@ -1,4 +1,5 @@
-//! Chooses the store by the scheme of a URL. This is the only place that names all backends.
+//! Chooses the store by the scheme of a URL. No other file of this crate opens a backend. Which options of the builder
+//! each one reads is listed in `Options::warn_about_ignored`, in the contract.
 //!
 //! The table lists every scheme in every build, so that the error for a store that was not compiled can name the
 //! missing feature.

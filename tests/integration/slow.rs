@@ -1,4 +1,4 @@
-//! Servers that are slow in ways that depend on the store. The package `stores` tests late replies on all of them.
+//! Servers that are slow in ways that depend on the store. The package `every-store` tests late replies on all of them.
 
 mod etcd;
 mod late_renewal;

@@ -232,3 +232,18 @@ fn recipes_quote_only_tested_code() {
         assert_eq!(text.matches("```rust").count(), quotes, "{page}");
     }
 }
+
+/// `CONTRIBUTING.md` finds these lines by that mark, to change them before the first publication.
+#[test]
+fn marks_each_installation_from_a_clone() {
+    let mut unmarked = Vec::new();
+    for (page, text) in pages() {
+        let installs = |line: &&str| {
+            ["../redis_lock/", "{ git = ", "install --path"].iter().any(|form| line.contains(form))
+        };
+        let lines =
+            text.lines().filter(installs).filter(|line| !line.contains("not on crates.io yet"));
+        unmarked.extend(lines.map(|line| format!("{}: {line}", page.display())));
+    }
+    assert_eq!(unmarked, [""; 0]);
+}

@@ -2,6 +2,7 @@
 //! A recipe that needs a fake of its own has a module, with its tests.
 
 mod first_free;
+mod guard;
 mod jobs;
 mod leader;
 mod limit;

@@ -125,7 +125,7 @@ async fn follows_a_name_to_another_server() {
     }
 }
 
-/// As behind HAProxy after a failover: the old master has lost its replicas, and is demoted only later.
+/// As behind a load balancer after a failover: the old master has lost its replicas, and is demoted only later.
 #[tokio::test]
 async fn follows_a_name_away_from_a_master_without_replicas() {
     let (server, other) = (Server::start().await, Server::start().await);

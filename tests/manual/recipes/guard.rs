@@ -1,0 +1,26 @@
+//! The guard, as the README shows it.
+
+use lock_runtime::{LockError, LockManager, key};
+
+async fn pay(locks: &LockManager, id: u64) -> Result<String, LockError> {
+    let guard = locks.lock(key!("order:<id>")).await?;
+    let receipt = guard.run(charge(id)).await?; // stops `charge` if the lock is lost
+    guard.release().await?; // dropping the guard releases it too
+    Ok(receipt)
+}
+
+async fn charge(id: u64) -> String {
+    tokio::task::yield_now().await;
+    format!("order {id} is paid")
+}
+
+#[tokio::test]
+async fn holds_the_lock_around_a_block() {
+    let locks = LockManager::in_memory();
+
+    let (first, second) = tokio::join!(biased; pay(&locks, 7), pay(&locks, 7));
+
+    assert_eq!(first.unwrap(), "order 7 is paid");
+    assert!(second.unwrap_err().is_busy());
+    assert_eq!(locks.holder("order:7").await.unwrap(), None);
+}
