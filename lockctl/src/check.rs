@@ -82,6 +82,13 @@ async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
     table.add("permits", trials.permits().await, INCOMPLETE)?;
     table.add("shared", trials.shared().await, INCOMPLETE)?;
     table.add("list", trials.list().await, INCOMPLETE)?;
+    // The rows may have failed because the store has gone down meanwhile, and then plain locks do not work either.
+    if table.code == INCOMPLETE
+        && let Err(error) = trials.lock().await
+    {
+        report(&format!("plain locks no longer work: {}", with_causes(error.as_ref())));
+        table.code = UNAVAILABLE;
+    }
     report(&"not checked: whether locks and records survive a restart of the store, or a failover");
     Ok(())
 }

@@ -92,13 +92,12 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         LockError::Busy { .. } => options.busy_exit_code,
         _ => return Err(error.into()),
     };
-    // A key without an expiry never becomes free, so every run would be skipped. Even `--quiet` has to report that.
-    let never_expires =
-        matches!(error, LockError::Busy { holder: Some(_), retry_after: None, kept_by: None, .. });
-    if options.quiet && !never_expires {
+    let mut message = error.to_string();
+    // Other data under the key, such as a cache entry, may block every run. Even `--quiet` has to report that.
+    let is_foreign = message.ends_with("set a `key_prefix`");
+    if options.quiet && !is_foreign {
         return Ok(code);
     }
-    let mut message = error.to_string();
     // The library's message quotes only the token of a holder, because services log it. An operator
     // needs any other value too, to find the program that has written it.
     if let LockError::Busy { holder: Some(value), .. } = &error
@@ -107,7 +106,7 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         message = format!("{message}; the key contains {value:?}");
     }
     // Users of `flock` expect `--timeout` to wait for the lock.
-    if error.is_busy() && options.wait.is_zero() && !never_expires {
+    if error.is_busy() && options.wait.is_zero() && !is_foreign {
         message += "; to wait for the lock, add `--wait`";
     }
     report(&message);

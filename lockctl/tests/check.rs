@@ -271,12 +271,15 @@ async fn finds_a_store_that_grants_a_held_lock() {
 async fn ends_when_the_store_falls_silent() {
     let redis = Server::start().await;
     let proxy = Proxy::start(redis.addr());
-    let process = start(&proxy.url(), &[]);
-    process.line_matching("exclusion", PATIENCE).await;
+    for last_row in ["exclusion", "renewal"] {
+        proxy.both_ways(Mode::Pass);
+        let process = start(&proxy.url(), &[]);
+        process.line_matching(last_row, PATIENCE * 2).await;
 
-    proxy.both_ways(Mode::Hold);
+        proxy.both_ways(Mode::Hold);
 
-    assert_eq!(process.exited(PATIENCE * 2).await.code(), Some(69), "{:#?}", process.lines());
+        assert_eq!(process.exited(PATIENCE * 6).await.code(), Some(69), "{:#?}", process.lines());
+    }
     let process = start(&proxy.url(), &["--connect-timeout", "2s"]);
     process.line_matching("gave up at the `connect_timeout` of 2.0s", PATIENCE).await;
     assert_eq!(process.exited(PATIENCE).await.code(), Some(69));

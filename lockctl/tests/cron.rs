@@ -79,8 +79,11 @@ async fn reports_errors_and_losses_although_it_is_quiet() {
     let quietly =
         |key, command| ["run", "--quiet", "--key", key, "--ttl", "4s", "--", "sh", "-c", command];
 
-    let (code, lines) = output(&redis, &quietly("data", "true")).await;
-    assert!(code == Some(75) && lines.concat().contains("without an expiry"), "{lines:?}");
+    connection.set_ex("cache", "for a day", 86_400).await.unwrap();
+    for key in ["data", "cache"] {
+        let (code, lines) = output(&redis, &quietly(key, "true")).await;
+        assert!(code == Some(75) && lines.concat().contains("`key_prefix`"), "{lines:?}");
+    }
 
     let holder = lockctl(&redis, &quietly("k", "echo started; exec sleep 600"));
     holder.line_matching("started", LIMIT).await;
@@ -107,6 +110,19 @@ async fn names_wait_only_if_none_was_given() {
             "{lines:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn names_wait_as_the_limit_on_a_silent_store() {
+    let redis = Server::start().await;
+    redis.pause();
+    let args = ["run", "--connect-timeout", "1s", "--wait", "5s", "--key", "k", "--", "true"];
+
+    let (code, lines) = output(&redis, &args).await;
+
+    let limits: Vec<_> =
+        lines.iter().filter_map(|line| Some(line.split_once("; gave up ")?.1)).collect();
+    assert_eq!((code, limits), (Some(69), vec!["at the end of `--wait`"]), "{lines:?}");
 }
 
 #[tokio::test]

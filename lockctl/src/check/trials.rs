@@ -41,8 +41,9 @@ impl<'a> Trials<'a> {
         let stem = format!("lockctl-check:{}:", Token::random()?);
         // With at most ten seconds, no lease lasts longer than with the default ttl.
         let pace = store.timeout().clamp(Duration::from_secs(1), Duration::from_secs(10));
-        // One after the other, or both could try to install the schema of PostgreSQL.
-        let (first, second) = (connect(store).await?, connect(store).await?);
+        let first = connect(store).await?;
+        // Lazy, so that it has no connections yet while the clients of `exclusion` need theirs.
+        let second = store.builder()?.connect_lazy(store.url()?)?;
         Ok(Self { store, first, second, stem, pace })
     }
 

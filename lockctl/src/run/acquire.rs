@@ -39,12 +39,28 @@ impl Wait {
         attempt: impl AsyncFn() -> Result<T, LockError>,
     ) -> Result<T, LockError> {
         loop {
-            match attempt().await {
-                Err(error) if is_outage(&error) && !self.left().is_zero() => report_error(&error),
+            let mut error = match attempt().await {
+                Err(error) if is_outage(&error) && !self.limit.is_zero() => error,
                 result => return result,
+            };
+            if self.left().is_zero() {
+                replace_limit(&mut error, "; gave up at the end of `--wait`");
+                return Err(error);
             }
+            replace_limit(&mut error, "");
+            report_error(&error);
             sleep(RETRY_INTERVAL.min(self.left())).await;
         }
+    }
+}
+
+/// Replaces the limit that the library names after a timeout. That is the limit of one attempt, which follows from the
+/// time that is left. The user has never set it, and it would make each repetition of the error look new.
+fn replace_limit(error: &mut LockError, text: &str) {
+    if let LockError::Unavailable { source, .. } = error
+        && let Some((cause, _)) = source.to_string().split_once("; gave up ")
+    {
+        *source = StoreError::Unknown(format!("{cause}{text}").into());
     }
 }
 

@@ -62,7 +62,7 @@ pub(crate) struct Run {
     pub(crate) busy_exit_code: u8,
 
     /// Print nothing if the command is skipped, and no warnings about how the store is set up. Errors and
-    /// losses are still printed, and so is a key without an expiry, which would block every run
+    /// losses are still printed, and so is a key that holds the data of another program
     #[arg(long)]
     pub(crate) quiet: bool,
 

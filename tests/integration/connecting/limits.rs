@@ -41,7 +41,7 @@ async fn recover(scheme: &str, server: SocketAddr) {
     proxy.both_ways(Mode::Hold);
     let locks = builder().connect_lazy(format!("{scheme}{}", proxy.addr())).unwrap();
     let error = timeout(PATIENCE, locks.lock("k")).await.unwrap().unwrap_err().to_string();
-    let limit = "a call without a `wait` gives up at the `timeout` of 1.0s";
+    let limit = "gave up at the `timeout` of 1.0s, because the call has no `wait`";
     assert!(error.contains("no connection in time") && error.contains(limit), "{error}");
     proxy.forget_connections();
     proxy.both_ways(Mode::Pass);

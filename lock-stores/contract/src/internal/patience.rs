@@ -257,7 +257,7 @@ impl Patience {
     pub fn describe_limit(&self, timeout: Duration, now: Instant) -> String {
         let limit = match self.caller {
             Caller::Call { wait_until: Some(until), .. } if until <= self.began => {
-                format!("a call without a `wait` gives up at the `timeout` of {timeout:.1?}")
+                format!("gave up at the `timeout` of {timeout:.1?}, because the call has no `wait`")
             }
             Caller::Call { wait_until: Some(until), .. } if !self.has_time_to_retry(now) => {
                 format!("gave up at the end of the `wait` of {:.1?}", until - self.began)

@@ -83,7 +83,7 @@ fn passes_only_a_whole_outage_on_to_the_calls_behind() {
 fn names_the_limit_that_was_reached() {
     let outage = "gave up after an outage of 5.0s, which scales with `timeout`";
     for (caller, now, limit) in [
-        (waits_until(0), 1_000, "a call without a `wait` gives up at the `timeout` of 1.0s"),
+        (waits_until(0), 1_000, "gave up at the `timeout` of 1.0s, because the call has no `wait`"),
         (waits_until(3_000), 3_000, "gave up at the end of the `wait` of 3.0s"),
         (waits_until(60_000), 5_000, outage),
         (FOREVER, 5_000, outage),
