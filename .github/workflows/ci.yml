@@ -31,6 +31,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/rust
       - run: cargo test
+      - run: cargo test --all-features -p 'lock-runtime*' --lib
       - run: cargo build -p lockctl
   oldest-rust:
     runs-on: ubuntu-latest

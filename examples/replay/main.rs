@@ -21,6 +21,7 @@ use axum::{Json, Router};
 use clap::Parser;
 use lock_runtime::{LockManager, RunToEnd};
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
 use crate::prices::Prices;
 use crate::services::{Error, Services};
@@ -72,8 +73,13 @@ async fn main() -> anyhow::Result<()> {
         .route("/customers/{customer}/payments", post(payments::pay).with_state(services))
         .route("/prices/{item}", get(get_price).put(put_price).with_state(prices))
         .layer(RunToEnd::new(&locks));
-    axum::serve(listener, routes).with_graceful_shutdown(terminated).await?;
-    locks.shutdown_within(Duration::from_secs(9)).await;
+    let server = axum::serve(listener, routes).with_graceful_shutdown(locks.stopping());
+    let server = tokio::spawn(server.into_future());
+
+    terminated.await;
+    // axum alone would wait for its connections without a limit.
+    let limit = Duration::from_secs(9);
+    let _ = tokio::join!(locks.shutdown_within(limit), timeout(limit, server));
     Ok(())
 }
 

@@ -25,7 +25,8 @@ use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Error};
-use lock_runtime::{LockError, LockGuard};
+use contract::internal::TokenExt as _;
+use lock_runtime::{LockError, LockGuard, Token};
 use rustix::process::{Signal, WaitStatus, set_parent_process_death_signal};
 use tokio::select;
 use tokio::time::{sleep, timeout};
@@ -92,12 +93,16 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         LockError::Busy { .. } => options.busy_exit_code,
         _ => return Err(error.into()),
     };
-    let mut message = error.to_string();
     // Other data under the key, such as a cache entry, may block every run. Even `--quiet` has to report that.
-    let is_foreign = message.ends_with("set a `key_prefix`");
+    let is_foreign = matches!(
+        &error,
+        LockError::Busy { holder: Some(value), retry_after, kept_by: None, .. }
+            if retry_after.is_none() || Token::parse(value).is_none()
+    );
     if options.quiet && !is_foreign {
         return Ok(code);
     }
+    let mut message = error.to_string();
     // The library's message quotes only the token of a holder, because services log it. An operator
     // needs any other value too, to find the program that has written it.
     if let LockError::Busy { holder: Some(value), .. } = &error

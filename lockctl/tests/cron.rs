@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use harness::{Child, Server, run};
+use lock_runtime::Token;
 use redis::AsyncTypedCommands as _;
 use support::{LIMIT, lockctl, output};
 
@@ -84,6 +85,10 @@ async fn reports_errors_and_losses_although_it_is_quiet() {
         let (code, lines) = output(&redis, &quietly(key, "true")).await;
         assert!(code == Some(75) && lines.concat().contains("`key_prefix`"), "{lines:?}");
     }
+
+    connection.set("persisted", Token::random().unwrap().to_string()).await.unwrap();
+    let (code, lines) = output(&redis, &quietly("persisted", "true")).await;
+    assert!(code == Some(75) && lines.concat().contains("without an expiry"), "{lines:?}");
 
     let holder = lockctl(&redis, &quietly("k", "echo started; exec sleep 600"));
     holder.line_matching("started", LIMIT).await;

@@ -190,9 +190,9 @@ impl Job {
     /// Stops a run after this time, up to 24 hours, so that the next instance repeats it. By default, there is no
     /// limit, and a run that hangs holds up all later ones.
     ///
-    /// A slow store counts towards the limit. It first applies to the requests between the grant of the job's lock
-    /// and the work, and then starts again for the work. With replies that are two seconds late, a limit of five
-    /// seconds therefore ends each run before its work begins.
+    /// The limit applies twice: to the requests between taking the job's lock and starting the work, and then afresh
+    /// to the work. So a slow store can use it up: with replies that are two seconds late, a limit of five seconds
+    /// ends each run before its work begins.
     ///
     /// ```
     /// # use std::future::pending;

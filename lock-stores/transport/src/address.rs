@@ -160,7 +160,7 @@ impl ServerList {
             tracing::warn!(
                 path = list.path,
                 "the URL repeats its scheme, so the second scheme is read as a host, and the rest as the path of \
-                 the locks; write the scheme only once, but stop all instances first, because that moves the locks"
+                 the locks; write the scheme only once; that changes the path, so stop all instances first"
             );
         }
         Ok(list)

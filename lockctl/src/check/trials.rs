@@ -42,7 +42,7 @@ impl<'a> Trials<'a> {
         // With at most ten seconds, no lease lasts longer than with the default ttl.
         let pace = store.timeout().clamp(Duration::from_secs(1), Duration::from_secs(10));
         let first = connect(store).await?;
-        // Lazy, so that it has no connections yet while the clients of `exclusion` need theirs.
+        // Lazy, so that fewer connections are open during `exclusion`, in case the server has few left.
         let second = store.builder()?.connect_lazy(store.url()?)?;
         Ok(Self { store, first, second, stem, pace })
     }

@@ -56,6 +56,8 @@ impl Wait {
 
 /// Replaces the limit that the library names after a timeout. That is the limit of one attempt, which follows from the
 /// time that is left. The user has never set it, and it would make each repetition of the error look new.
+///
+/// The limit exists only in the error's text. The error is only printed from here on, so its variant does not matter.
 fn replace_limit(error: &mut LockError, text: &str) {
     if let LockError::Unavailable { source, .. } = error
         && let Some((cause, _)) = source.to_string().split_once("; gave up ")

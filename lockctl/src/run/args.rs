@@ -66,8 +66,8 @@ pub(crate) struct Run {
     #[arg(long)]
     pub(crate) quiet: bool,
 
-    /// Stop the command after this time: SIGTERM, and SIGKILL after the grace. SIGTERM comes at the latest 24 hours
-    /// minus the grace after the start
+    /// Stop the command after this time: SIGTERM, and SIGKILL after the grace. At most 24h; near that limit, SIGTERM
+    /// comes early, so that the grace fits in
     #[arg(long, value_parser = parse_duration)]
     max_hold: Option<Duration>,
 

@@ -254,6 +254,7 @@ impl Patience {
     }
 
     /// Names the limit at which a caller has given up after a timeout, in the terms of `docs/reference/time.md`.
+    /// Each text begins with "gave up", which is where `lockctl run` cuts it off to name its own limit.
     pub fn describe_limit(&self, timeout: Duration, now: Instant) -> String {
         let limit = match self.caller {
             Caller::Call { wait_until: Some(until), .. } if until <= self.began => {
@@ -264,7 +265,7 @@ impl Patience {
             }
             Caller::Call { .. } | Caller::Job { .. } | Caller::Check { .. } => {
                 format!(
-                    "gave up after an outage of {:.1?}, which scales with `timeout`",
+                    "gave up after an outage of {:.1?}; raise `timeout` to wait longer",
                     self.limits().max_outage
                 )
             }
@@ -275,9 +276,9 @@ impl Patience {
         };
         match self.allowance {
             Duration::ZERO => limit,
-            allowance => format!(
-                "{limit}; the limit was raised for a slow server, by an allowance of {allowance:.1?}"
-            ),
+            allowance => {
+                format!("{limit}; the server was slow, and had an allowance of {allowance:.1?}")
+            }
         }
     }
 

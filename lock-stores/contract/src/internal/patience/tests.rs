@@ -81,7 +81,7 @@ fn passes_only_a_whole_outage_on_to_the_calls_behind() {
 
 #[test]
 fn names_the_limit_that_was_reached() {
-    let outage = "gave up after an outage of 5.0s, which scales with `timeout`";
+    let outage = "gave up after an outage of 5.0s; raise `timeout` to wait longer";
     for (caller, now, limit) in [
         (waits_until(0), 1_000, "gave up at the `timeout` of 1.0s, because the call has no `wait`"),
         (waits_until(3_000), 3_000, "gave up at the end of the `wait` of 3.0s"),
@@ -91,7 +91,7 @@ fn names_the_limit_that_was_reached() {
         (
             Caller::Check { timeout: TIMEOUT },
             3_000,
-            "gave up after an outage of 3.0s, which scales with `timeout`",
+            "gave up after an outage of 3.0s; raise `timeout` to wait longer",
         ),
         (
             Caller::Connect { limit: TIMEOUT * 10 },
@@ -104,7 +104,7 @@ fn names_the_limit_that_was_reached() {
     }
     assert_eq!(
         after(FOREVER, &[Event::Slow(TIMEOUT * 4)]).describe_limit(TIMEOUT, at(9_000)),
-        format!("{outage}; the limit was raised for a slow server, by an allowance of 4.0s")
+        format!("{outage}; the server was slow, and had an allowance of 4.0s")
     );
 }
 
