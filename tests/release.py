@@ -104,12 +104,14 @@ class Release(unittest.TestCase):
             "CARGO_REGISTRIES_MOCK_TOKEN": "token",
         }
 
-        def release(published, succeeds):
-            command = ["bash", ".ci/release", "--no-verify"]
+        def release(published, succeeds, arguments=()):
+            command = ["bash", ".ci/release", *arguments]
             run = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True)
             found = (list(registry.crates), run.returncode == 0, (folder / "released").exists())
             self.assertEqual(found, (names[:published], succeeds, succeeds), run.stdout + run.stderr)
 
+        for arguments in [["--help"], ["--allow-dirty", "--dry-run"]]:
+            release(published=0, succeeds=False, arguments=arguments)
         release(published=5, succeeds=False)
         release(published=5, succeeds=False)  # too early
         for published in range(6, len(names) + 1):
