@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use futures_util::future::join_all;
-use harness::free_address;
+use harness::{PATIENCE, free_address};
 use tokio::net::TcpListener;
 
 use crate::support::patient;
@@ -17,7 +17,7 @@ async fn balancer_without_servers() -> SocketAddr {
 }
 
 async fn error_of(url: String) -> String {
-    patient().connect(url).await.unwrap_err().to_string()
+    patient().connect_timeout(PATIENCE).connect(url).await.unwrap_err().to_string()
 }
 
 #[tokio::test]
