@@ -87,11 +87,11 @@ pub enum Event {
     /// A replacement is open, and makes a write to show that it is better than this connection.
     TestWriteBegan,
     TestWriteEnded,
-    /// No replacement could be opened, as on a server that has reached its limit of connections. `must_stay` is set if
+    /// No replacement could be opened, as on a server that has reached its limit of connections. `stays` is set if
     /// the replacement was wanted because another connection to this server was given up. This one then takes requests
     /// again for as long as it is healthy, because the callers would otherwise have no connection at all.
     ReplacementFailed {
-        must_stay: bool,
+        stays: bool,
     },
     /// A replacement would work, but can be opened only once this connection is closed, as in ZooKeeper.
     ReplacementPossible,
@@ -140,7 +140,7 @@ pub(super) struct HealthState {
     took_over_at: Option<Instant>,
     is_third_in_a_row: bool,
     test_write_since: Option<Instant>,
-    must_stay: bool,
+    stays: bool,
     is_replaced: bool,
 }
 
@@ -168,7 +168,7 @@ impl HealthState {
             took_over_at: None,
             is_third_in_a_row: false,
             test_write_since: None,
-            must_stay: false,
+            stays: false,
             is_replaced: false,
         }
     }
@@ -213,8 +213,8 @@ impl HealthState {
             }
             Event::TestWriteBegan => self.test_write_since = Some(now),
             Event::TestWriteEnded => self.test_write_since = None,
-            Event::ReplacementFailed { must_stay } => {
-                self.must_stay = must_stay;
+            Event::ReplacementFailed { stays } => {
+                self.stays = stays;
                 self.gap.may_be_stale = false;
             }
             Event::ReplacementPossible => self.change(Health::Suspect, Health::GivenUp),
@@ -323,7 +323,7 @@ impl HealthState {
     /// Whether new requests may take this connection. If another one to its server was given up, it `should_move`. It
     /// still serves if no replacement can be had, as on a full server.
     pub(super) fn takes_requests(&self, should_move: bool) -> bool {
-        self.health == Health::Healthy && (self.must_stay || !should_move)
+        self.health == Health::Healthy && (self.stays || !should_move)
     }
 
     /// Returns when this connection replaced a suspect one; `None` if its predecessor was not suspect.

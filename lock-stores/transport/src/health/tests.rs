@@ -131,7 +131,7 @@ fn delays_a_replacement_that_would_be_no_better() {
 fn stays_if_no_replacement_can_be_had() {
     assert!(after(&[]).takes_requests(false));
     assert!(!after(&[]).takes_requests(true));
-    assert!(after(&[(0, ReplacementFailed { must_stay: true })]).takes_requests(true));
+    assert!(after(&[(0, ReplacementFailed { stays: true })]).takes_requests(true));
     assert!(!after(&[timer(1_000, Caller, QUICK)]).takes_requests(false));
 }
 
@@ -139,7 +139,7 @@ fn stays_if_no_replacement_can_be_had() {
 fn blames_an_idle_time_until_a_replacement_fails() {
     assert!(!after(&[(999, Resumed)]).may_be_stale());
     assert!(after(&[(1_000, Resumed), (2_000, Resumed)]).may_be_stale());
-    for event in [Replied(None), ReplacementFailed { must_stay: false }] {
+    for event in [Replied(None), ReplacementFailed { stays: false }] {
         assert!(!after(&[(1_000, Resumed), (2_000, event)]).may_be_stale());
     }
 }

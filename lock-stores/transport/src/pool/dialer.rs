@@ -181,8 +181,8 @@ impl<C: Connect> Dialer<C> {
         let attempt = || Arc::clone(self).attempt(self.next_start(), retry_after);
         if let Err(error) = self.attempts.run(limit, attempt).await {
             if let Some(current) = self.last() {
-                let must_stay = C::should_move(&current);
-                C::progress(&current).note(Event::ReplacementFailed { must_stay });
+                let stays = C::should_move(&current);
+                C::progress(&current).note(Event::ReplacementFailed { stays });
             }
             return self.healthy().ok_or(error);
         }
