@@ -12,7 +12,7 @@ use crate::args::{Args, string, ungroup};
 use crate::errors::{all, both, refuse};
 use crate::func::Func;
 use crate::placeholder::Scope;
-use crate::template::{self, Part};
+use crate::template::{self, Part, Template};
 
 /// The runtime's limit for the keys of one call, repeated so that a longer list fails at compile
 /// time.
@@ -32,7 +32,7 @@ pub(crate) enum Keys {
 
 pub(crate) enum Key {
     /// The literal is kept beside its parts, because it names the lock in logs and metrics.
-    Template(LitStr, Vec<Part>),
+    Template(LitStr, Template),
     Expr(Expr),
 }
 
@@ -93,7 +93,9 @@ fn list(array: &ExprArray, params: &Scope) -> Result<Vec<Key>> {
 /// The macro cannot see types, so it takes the last placeholder for the collection: a key usually
 /// goes from the general to the particular, as in `"seat:<show>:<seats>"`.
 fn suggest_iterator(value: &Expr, params: &Scope) -> Option<String> {
-    let Key::Template(lit, parts) = key(value, params, LIST).ok()? else { return None };
+    let Key::Template(lit, Template { parts, .. }) = key(value, params, LIST).ok()? else {
+        return None;
+    };
     let name = parts.iter().rev().find_map(|part| match part {
         Part::Value(value) => Some(&value.name),
         Part::Text(_) => None,
@@ -131,8 +133,8 @@ fn without_templates(tokens: TokenStream) -> Result<()> {
 
 fn has_placeholder(lit: &Lit) -> bool {
     let Lit::Str(lit) = lit else { return false };
-    let parts = template::parse_with_variables(lit).unwrap_or_default();
-    parts.iter().any(|part| matches!(part, Part::Value(_)))
+    let Ok(template) = template::parse_with_variables(lit) else { return false };
+    template.parts.iter().any(|part| matches!(part, Part::Value(_)))
 }
 
 /// Rejects a key that another `#[redis_lock]` on this function locks too. Locks are not reentrant,

@@ -101,7 +101,8 @@ use crate::model::Lock;
 /// and `{:x}`; without a format, the value must implement `Display`. `<<` and `>>` are literal
 /// angle brackets. Braces are literal, too: they mark the hash tag of a key in Redis Cluster. Text
 /// that looks like a forgotten placeholder, such as `{}`, `{id}`, `$id` or `#event.id`, is an error.
-/// If you do mean that text, put the key into a `const`.
+/// Text that may also be a constant, such as `event.id`, gives a warning. If you do mean the text,
+/// put the key into a `const`.
 ///
 /// ```
 /// # use lock_runtime::{LockError, redis_lock};

@@ -6,8 +6,9 @@
 //! The checks are guesses, and a wrong guess rejects a valid key. That is why the weaker signs
 //! (`order:id`, `%s`, `{0}`) count only if the function has parameters and the template uses none.
 //!
-//! A bare field of a parameter, as in `event.id`, is the hardest case, because constants such as `db.migrate`
-//! look much the same. `keeps_constant_keys_that_mention_a_parameter` lists those that have to keep compiling.
+//! A parameter without any brackets, as in `event.id` or `#alerts`, may well be a constant that was meant, such as
+//! `db.next_id`. Programs with such keys have to keep compiling, so they get only a warning. The exception is a `#`
+//! before a field, as in `#event.id`, which is Spring's syntax and no likely name.
 
 use std::ops::Range;
 
@@ -17,12 +18,18 @@ use syn::ext::IdentExt as _;
 use crate::errors::{Mistake, message};
 use crate::placeholder::{self, Scope, Value};
 
+/// The text of a template that was probably meant as a placeholder.
+pub(crate) struct Lookalikes {
+    pub(crate) errors: Vec<Mistake>,
+    pub(crate) warnings: Vec<Mistake>,
+}
+
 /// Finds text that was probably meant as a placeholder.
 ///
 /// `template` has a `<` in place of each byte within a placeholder; `values` are the placeholders.
 /// Braces around other text are the hash tag of a key in Redis Cluster. They may have the name of a
 /// parameter if the key contains that parameter, as in `{order}:<order.id>`.
-pub(crate) fn find(template: &str, values: &[&Value], scope: &Scope) -> Vec<Mistake> {
+pub(crate) fn find(template: &str, values: &[&Value], scope: &Scope) -> Lookalikes {
     let names: Vec<String> = scope.idents.iter().map(|param| param.unraw().to_string()).collect();
     let first = names.iter().find(|name| *name != "self");
     let text = Text {
@@ -47,13 +54,17 @@ pub(crate) fn find(template: &str, values: &[&Value], scope: &Scope) -> Vec<Mist
         };
         Mistake(range, message)
     };
-    let mistakes: Vec<Mistake> = found.map(mistake).collect();
-    if !mistakes.is_empty() || !values.is_empty() {
-        return mistakes;
+    let errors: Vec<Mistake> = found.map(mistake).collect();
+    if !errors.is_empty() || !values.is_empty() {
+        return Lookalikes { errors, warnings: Vec::new() };
     }
     let unbracketed = text.without_brackets(scope.is_guessed).map(mistake);
     let advice = "; if you mean this text, put the key into a `const`";
-    unbracketed.map(|Mistake(range, message)| Mistake(range, message + advice)).collect()
+    let is_field_after_hash = |found: &str| found.starts_with('#') && found.contains('.');
+    let (errors, warnings) = unbracketed
+        .map(|Mistake(range, message)| Mistake(range, message + advice))
+        .partition(|Mistake(range, _)| is_field_after_hash(&template[range.clone()]));
+    Lookalikes { errors, warnings }
 }
 
 /// Returns the words of a template that are probably variables, where these are unknown: the names of
@@ -128,7 +139,7 @@ impl Text<'_> {
 
     /// Finds Spring's `#event` and `#event.id`, a field such as `event.id`, and a key that is only `event_id`.
     ///
-    /// `key!` cannot see which variables exist, so any word might be one. There, only an id after a `#` is refused.
+    /// `key!` cannot see which variables exist, so any word might be one. There, only an id after a `#` counts.
     fn without_brackets(&self, is_guessed: bool) -> impl Iterator<Item = Range<usize>> {
         let is_path = |c: char| is_word(c) || c == '.';
         let starts = self.template.char_indices().map(|(start, _)| start);
@@ -202,15 +213,21 @@ mod tests {
         Scope::params(names.iter().map(|name| format_ident!("{name}")))
     }
 
+    /// Returns the errors and the warnings.
+    fn mistakes(template: &str, values: &[&Value], scope: &Scope) -> Vec<Mistake> {
+        let Lookalikes { errors, warnings } = find(template, values, scope);
+        errors.into_iter().chain(warnings).collect()
+    }
+
     /// Returns what looks like a placeholder in a template without placeholders, for a method with
     /// the parameters `id` and `order`.
     fn found(template: &str) -> Vec<&str> {
-        let mistakes = find(template, &[], &params(&["self", "id", "order"]));
-        mistakes.into_iter().map(|Mistake(range, _)| &template[range]).collect()
+        let found = mistakes(template, &[], &params(&["self", "id", "order"]));
+        found.into_iter().map(|Mistake(range, _)| &template[range]).collect()
     }
 
     fn help(template: &str, names: &[&str]) -> String {
-        let Mistake(_, message) = find(template, &[], &params(names)).remove(0);
+        let Mistake(_, message) = mistakes(template, &[], &params(names)).remove(0);
         message.lines().last().unwrap().trim_start_matches("help: ").to_owned()
     }
 
@@ -292,7 +309,7 @@ mod tests {
             ("order_id:sequence", "order_id"),
             ("migrate order_id", "order_id"),
         ] {
-            assert!(find(template, &[], &params(&[param])).is_empty(), "{template}");
+            assert!(mistakes(template, &[], &params(&[param])).is_empty(), "{template}");
         }
     }
 
@@ -314,12 +331,33 @@ mod tests {
             ("event_id", "event_id", "event_id"),
             ("id", "id", "id"),
         ] {
-            assert_eq!(find(template, &[], &params(&[param])).len(), 1, "{template}");
+            assert_eq!(mistakes(template, &[], &params(&[param])).len(), 1, "{template}");
             let help = help(template, &[param]);
             assert!(help.starts_with(&format!("write `<{meant}>`")), "{template}: {help}");
         }
         let help = help("'pay:' + #orderId", &["order_id"]);
         assert!(help.starts_with("name a parameter, as in `<order_id>`"), "{help}");
+    }
+
+    #[test]
+    fn refuses_only_a_field_after_a_hash_without_brackets() {
+        for (template, param, errors, warnings) in [
+            ("db.next_id", "db", 0, 1),
+            ("slack:#alerts", "alerts", 0, 1),
+            ("slack:#alerts.", "alerts", 0, 1),
+            ("order_id", "order_id", 0, 1),
+            ("#orderId", "order_id", 0, 1),
+            ("pay#event.id", "event", 0, 1),
+            ("#event.id", "event", 1, 0),
+            ("'pay:' + #event.name", "event", 1, 0),
+        ] {
+            let found = find(template, &[], &params(&[param]));
+            assert_eq!(
+                (found.errors.len(), found.warnings.len()),
+                (errors, warnings),
+                "{template}"
+            );
+        }
     }
 
     #[test]
@@ -333,16 +371,16 @@ mod tests {
             "{id:a}:<<<>:%s:{0}",
             "#stock:<<<>:stock.id",
         ] {
-            assert!(find(template, &[&value], &params).is_empty(), "{template}");
+            assert!(mistakes(template, &[&value], &params).is_empty(), "{template}");
         }
-        assert_eq!(find("{stock}:{id.a}:<<<>", &[&value], &params).len(), 2);
+        assert_eq!(mistakes("{stock}:{id.a}:<<<>", &[&value], &params).len(), 2);
     }
 
     #[test]
     fn keeps_numbers_in_the_key_of_a_function_without_parameters() {
-        assert!(find("{0}:%s", &[], &params(&["self"])).is_empty());
-        assert_eq!(find("{}", &[], &params(&[])).len(), 1);
-        assert_eq!(find("{self.id}", &[], &params(&[])).len(), 1);
+        assert!(mistakes("{0}:%s", &[], &params(&["self"])).is_empty());
+        assert_eq!(mistakes("{}", &[], &params(&[])).len(), 1);
+        assert_eq!(mistakes("{self.id}", &[], &params(&[])).len(), 1);
     }
 
     #[test]

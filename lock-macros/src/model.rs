@@ -156,7 +156,7 @@ mod tests {
     fn takes_a_string_for_a_template_and_the_rest_for_expressions() {
         let key = |args| check(args).unwrap().keys;
         let template = key(quote!(key = "a:<id>", ttl = "5s"));
-        assert!(matches!(template, Keys::One(Key::Template(_, parts)) if parts.len() == 2));
+        assert!(matches!(template, Keys::One(Key::Template(_, it)) if it.parts.len() == 2));
         assert!(matches!(
             key(quote!(key = format!("a"), ttl = "5s")),
             Keys::One(Key::Expr(Expr::Macro(_)))

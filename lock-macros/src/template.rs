@@ -5,7 +5,8 @@
 //!
 //! 1. [`split`] cuts it into text and placeholders. `<<` and `>>` are literal angle brackets.
 //! 2. `placeholder` resolves each placeholder to a parameter, its fields and a format.
-//! 3. `lookalikes` finds text that was meant as a placeholder, such as `{id}`.
+//! 3. `lookalikes` finds text that was meant as a placeholder, such as `{id}`. Where it may be wrong, it
+//!    only warns.
 //! 4. [`missing_separators`] finds neighbouring values that could run into each other.
 
 use std::mem;
@@ -15,8 +16,15 @@ use proc_macro2::Span;
 use syn::{Error, LitStr};
 
 use crate::errors::{Mistake, all, message};
-use crate::lookalikes;
+use crate::lookalikes::{self, Lookalikes};
 use crate::placeholder::{self, Scope, Value};
+
+/// A checked template.
+pub(crate) struct Template {
+    pub(crate) parts: Vec<Part>,
+    /// What the compiler is to warn of. An `Error` only carries the message and its span here.
+    pub(crate) warnings: Vec<Error>,
+}
 
 /// A part of a checked template.
 pub(crate) enum Part {
@@ -29,7 +37,7 @@ pub(crate) enum Part {
 /// A macro cannot see which variables exist. So every name in a placeholder is assumed to be one,
 /// and the compiler reports those that are not. Words that look like variables are added, so that
 /// `lookalikes` still catches `key!("order:{id}")`.
-pub(crate) fn parse_with_variables(lit: &LitStr) -> syn::Result<Vec<Part>> {
+pub(crate) fn parse_with_variables(lit: &LitStr) -> syn::Result<Template> {
     let template = lit.value();
     let roots = template.split('<').skip(1).filter_map(|rest| rest.split(['.', ':', '>']).next());
     let names = roots.chain(lookalikes::probable_variables(&template));
@@ -37,7 +45,7 @@ pub(crate) fn parse_with_variables(lit: &LitStr) -> syn::Result<Vec<Part>> {
 }
 
 /// Parses a template whose placeholders name what is in `scope`.
-pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Vec<Part>> {
+pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Template> {
     let template = lit.value();
     let error = |Mistake(range, message)| Error::new(span_in(lit, range), message);
     if template.is_empty() {
@@ -65,10 +73,11 @@ pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Vec<Part>> {
         Part::Value(value) => Some(value),
         Part::Text(_) => None,
     });
-    let mut mistakes = lookalikes::find(&text, &values.collect::<Vec<_>>(), scope);
-    mistakes.extend(missing_separators(&template, &parts));
-    all(mistakes.into_iter().map(|mistake| Err::<(), _>(error(mistake))))?;
-    Ok(parts)
+    let Lookalikes { mut errors, warnings } =
+        lookalikes::find(&text, &values.collect::<Vec<_>>(), scope);
+    errors.extend(missing_separators(&template, &parts));
+    all(errors.into_iter().map(|mistake| Err::<(), _>(error(mistake))))?;
+    Ok(Template { parts, warnings: warnings.into_iter().map(error).collect() })
 }
 
 /// Rejects a placeholder with a call, such as `<user.id()>`, and shows the same key as a block.
@@ -189,7 +198,8 @@ mod tests {
     /// Parses a template, with `id`, `order`, `pair` and `r#type` as parameters.
     fn parts(template: &str) -> syn::Result<Vec<Part>> {
         let names = ["id", "order", "pair", "r#type"];
-        parse(&parse_quote!(#template), &Scope::params(names.map(|name| format_ident!("{name}"))))
+        let scope = Scope::params(names.map(|name| format_ident!("{name}")));
+        Ok(parse(&parse_quote!(#template), &scope)?.parts)
     }
 
     /// Returns the texts, and the names of the placeholders in angle brackets.

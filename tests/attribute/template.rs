@@ -182,3 +182,49 @@ async fn names_the_key_in_errors() {
     let AppError::Lock(error) = pair(&"x".repeat(513), "7").await.unwrap_err() else { panic!() };
     assert!(error.to_string().contains("`<a>` is longer than 512 bytes"), "{error}");
 }
+
+/// Constants that look like forgotten placeholders. `expect` fails the build if the compiler does not warn.
+mod constants {
+    #![deny(unfulfilled_lint_expectations)]
+
+    use async_trait::async_trait;
+    use lock_runtime::{key, redis_lock};
+
+    use crate::support::{AppError, locking};
+
+    #[redis_lock(key = "order_id", ttl = "5s")]
+    #[expect(deprecated)]
+    async fn reserve(order_id: u64) -> Result<u64, AppError> {
+        Ok(order_id)
+    }
+
+    trait Ids {
+        #[expect(deprecated)]
+        #[redis_lock(key = "db.next_id", ttl = "5s")]
+        async fn next(&self, db: u64) -> Result<u64, AppError> {
+            Ok(db)
+        }
+    }
+    impl Ids for () {}
+
+    #[async_trait]
+    trait Alerts {
+        #[expect(deprecated)]
+        #[redis_lock(key = "slack:#alerts", ttl = "5s")]
+        async fn send(&self, alerts: u64) -> Result<u64, AppError> {
+            Ok(alerts)
+        }
+    }
+    impl Alerts for () {}
+
+    #[tokio::test]
+    async fn keeps_a_constant_key_despite_its_warning() {
+        assert_eq!(locking("order_id", reserve(1)).await.unwrap(), 1);
+        assert_eq!(locking("db.next_id", ().next(2)).await.unwrap(), 2);
+        assert_eq!(locking("slack:#alerts", ().send(3)).await.unwrap(), 3);
+        // `key!` cannot see the variables, so it has no reason to warn.
+        #[deny(deprecated)]
+        let keys = [key!("order_id"), key!("db.next_id"), key!("slack:#alerts")];
+        assert_eq!(keys.map(|key| key.to_string()), ["order_id", "db.next_id", "slack:#alerts"]);
+    }
+}

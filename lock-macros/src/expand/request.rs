@@ -3,14 +3,14 @@
 use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::{ToTokens as _, quote_spanned};
 use syn::spanned::Spanned as _;
-use syn::{Expr, Ident, LitStr, Path};
+use syn::{Error, Expr, Ident, LitStr, Path};
 
 use crate::holders::Holders;
 use crate::keys::{Key, Keys};
 use crate::model::Lock;
 use crate::on_loss::OnLoss;
 use crate::placeholder::Value;
-use crate::template::Part;
+use crate::template::{Part, Template};
 use crate::times::{Time, Times, Wait};
 
 // request("order:<id>", KeyParts::new()….build()).ttl(…)
@@ -66,7 +66,7 @@ fn keys(keys: &Keys, runtime: &Path) -> (TokenStream, TokenStream) {
 fn key(key: &Key, runtime: &Path) -> (TokenStream, TokenStream) {
     let site = Span::mixed_site();
     match key {
-        Key::Template(lit, parts) => (lit.to_token_stream(), template(parts, runtime)),
+        Key::Template(lit, checked) => (lit.to_token_stream(), template(checked, runtime)),
         Key::Expr(expr) => (
             name_of(expr),
             quote_spanned!(site=> #runtime::__private::key(::core::stringify!(#expr), #expr)),
@@ -110,11 +110,24 @@ fn collect_templates(tokens: TokenStream, templates: &mut Vec<String>) {
 ///
 /// The `let` drops the arguments of the formatting, which are not `Send`, before an `await` in the
 /// surrounding statement.
-pub(crate) fn template(parts: &[Part], runtime: &Path) -> TokenStream {
-    let parts = parts.iter().map(|part| self::part(part, runtime));
+pub(crate) fn template(template: &Template, runtime: &Path) -> TokenStream {
+    let warnings = template.warnings.iter().map(warning);
+    let parts = template.parts.iter().map(|part| self::part(part, runtime));
     quote_spanned! {Span::mixed_site()=> {
+        #(#warnings)*
         let __redis_lock_key = #runtime::__private::KeyParts::new()#(#parts)*;
         __redis_lock_key.build()
+    }}
+}
+
+/// Makes the compiler warn at a key. Stable Rust gives a macro no way to emit a warning, so this uses
+/// a deprecated constant whose note is the message.
+fn warning(warning: &Error) -> TokenStream {
+    let note = warning.to_string();
+    quote_spanned! {Span::mixed_site().located_at(warning.span())=> {
+        #[deprecated(note = #note)]
+        const KEY_WITHOUT_PLACEHOLDER: () = ();
+        let () = KEY_WITHOUT_PLACEHOLDER;
     }}
 }
 

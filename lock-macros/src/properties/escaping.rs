@@ -9,7 +9,7 @@ use syn::LitStr;
 
 use super::{config, words};
 use crate::placeholder::Scope;
-use crate::template::{Part, parse};
+use crate::template::{Part, Template, parse};
 
 proptest! {
     #![proptest_config(config())]
@@ -40,7 +40,9 @@ fn check(texts: &[String], values: &[String]) {
         template.extend(["<", &name.to_string(), ">", &text]);
     }
     // Templates that would break the property are refused.
-    if let Ok(parts) = parse(&LitStr::new(&template, Span::call_site()), &Scope::params(names)) {
+    if let Ok(Template { parts, .. }) =
+        parse(&LitStr::new(&template, Span::call_site()), &Scope::params(names))
+    {
         let mut values_left = values.iter();
         let pieces = parts.iter().map(|part| match part {
             Part::Text(text) => text.clone(),

@@ -9,7 +9,7 @@ use syn::{Error, LitStr};
 
 use super::{check_message, config, words};
 use crate::placeholder::{Scope, Value};
-use crate::template::{Part, parse, parse_with_variables};
+use crate::template::{Part, Template, parse, parse_with_variables};
 
 proptest! {
     #![proptest_config(config())]
@@ -65,9 +65,12 @@ fn literals(text: &str) -> impl Iterator<Item = String> {
     [escaped].into_iter().chain(raw)
 }
 
-fn check_literal(literal: &LitStr, parsed: syn::Result<Vec<Part>>) {
+fn check_literal(literal: &LitStr, parsed: syn::Result<Template>) {
     match parsed {
-        Ok(parts) => {
+        Ok(Template { parts, warnings }) => {
+            for warning in &warnings {
+                check_refusal(literal, warning);
+            }
             let alternate = |pair: &[Part]| !matches!(pair, [Part::Text(_), Part::Text(_)]);
             assert!(parts.windows(2).all(alternate), "two texts in a row: {}", literal.value());
             assert_eq!(parts.iter().map(print).collect::<String>(), literal.value());

@@ -13,7 +13,8 @@ use std::{env, fs};
 pub(crate) const RELEASE: &str = "1.95";
 
 /// The beginnings of the errors that have no code, as those of the macro, but come from rustc.
-const BY_RUSTC: [&str; 1] = ["error: functions cannot be both"];
+const BY_RUSTC: [&str; 2] =
+    ["error: functions cannot be both", "error: use of deprecated constant"];
 
 /// Set in the process that runs trybuild for another compiler.
 const IN_CHILD: &str = "TEST_RUNS_TRYBUILD";

@@ -213,9 +213,4 @@ async fn writes_an_expression_of_spring(shop: &Shop) -> Result<usize, AppError> 
     Ok(shop.base as usize)
 }
 
-#[redis_lock(key = "event_id", ttl = "5s")]
-async fn writes_only_the_name_of_an_id(event_id: u64) -> Result<u64, AppError> {
-    Ok(event_id)
-}
-
 fn main() {}
