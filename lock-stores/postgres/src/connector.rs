@@ -124,7 +124,9 @@ impl Connector {
                 None => self.settings.url.password_source(),
             };
             let error = login::explain(&error, &hosts[index], &source, &found);
-            with_server_address(error, &self.settings.url.addresses[index], hosts.len())
+            // `prefer-standby` tries each server twice, so there may be more hosts than addresses.
+            let addresses = &self.settings.url.addresses;
+            with_server_address(error, &addresses[index % addresses.len()], addresses.len())
         })
     }
 

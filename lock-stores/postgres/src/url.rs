@@ -26,7 +26,7 @@ pub(super) struct Url {
     pub(super) name: String,
     /// The settings for each host, in the order in which they are tried.
     pub(super) hosts: Vec<Config>,
-    /// For each of `hosts`, its `host:port`.
+    /// The `host:port` of each server. With `prefer-standby`, `hosts` goes through this list twice.
     pub(super) addresses: Vec<String>,
     pub(super) ssl_mode: SslMode,
     pub(super) options: UrlOptions,

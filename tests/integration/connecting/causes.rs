@@ -53,3 +53,21 @@ async fn names_one_of_several_hosts() {
         assert!(hosts.split(',').any(|host| named.starts_with(host)), "{error}");
     }
 }
+
+/// That option tries each host twice.
+#[tokio::test]
+async fn names_a_host_that_is_down_with_prefer_standby() {
+    let (one, other) = (free_address(), free_address());
+    for (hosts, last) in [(one.to_string(), one), (format!("{one},{other}"), other)] {
+        let url = format!("postgres://app@{hosts}?target_session_attrs=prefer-standby");
+
+        let error = error_of(url).await;
+
+        assert!(error.contains("Connection refused") && error.contains(&hosts), "{error}");
+        assert_eq!(
+            error.ends_with(&format!("this error is from {last}")),
+            last == other,
+            "{error}"
+        );
+    }
+}
