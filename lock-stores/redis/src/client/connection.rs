@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use contract::StoreError;
-use contract::internal::lock;
+use contract::internal::{StoreErrorExt as _, lock};
 use futures_util::FutureExt as _;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, Value};
 use tokio::task::unconstrained;
-use transport::{Health, Lane, Latency, Progress, Sender, Sent};
+use transport::{Event, Health, Lane, Latency, Progress, Sender, Sent};
 
-use super::error::{Reply, unexpected};
+use super::error::{Cause, ErrorReply as _, Reply, unexpected};
 use super::replication::Replication;
 use super::socket::Driver;
 use super::state::{ConnectionState, ReservedWait};
@@ -100,7 +100,9 @@ impl Connection {
     ) -> Result<Sent<Value>, StoreError> {
         let Sent { at, reply } = self.inner.sender.send(lane, request).await?;
         self.hold_reply(lane).await;
-        Ok(Sent { at, reply: self.check(reply?)? })
+        // Deletions that share one script get its error reply as an `Err`, which `check` does not see.
+        let reply = reply.map_err(|error| self.move_if_without_replicas(error))?;
+        Ok(Sent { at, reply: self.check(reply)? })
     }
 
     /// Sends commands together in their lane, and returns the reply to each.
@@ -147,7 +149,23 @@ impl Connection {
     /// writes for some seconds, and would grant or renew a lock that the new master gives to another client.
     fn check(&self, reply: Value) -> Reply {
         self.state().check_trust()?;
-        reply.extract_error().map_err(|error| self.state().record_error(&error))
+        let failed = |error| self.move_if_without_replicas(self.state().record_error(&error));
+        reply.extract_error().map_err(failed)
+    }
+
+    /// Makes the pool try a new connection after `NOREPLICAS`, and returns the error.
+    ///
+    /// After a failover, the old master loses its replicas several seconds before it becomes read-only. A load balancer
+    /// may already send new connections to the new master. But the server may also be the right one, and accept no new
+    /// connection, as at its `maxclients`. So this connection is kept until its replacement works.
+    #[cold]
+    fn move_if_without_replicas(&self, error: StoreError) -> StoreError {
+        if !(error.is(&Cause::NoReplicas) && self.state().ask_to_move()) {
+            return error;
+        }
+        self.progress().note(Event::AskedToMove);
+        self.state().wake_waiters();
+        error.with_cause(Cause::Stale)
     }
 
     /// Reads a reply with `read`. If that fails, the reply may belong to another request, so the connection is given

@@ -72,8 +72,10 @@ pub(crate) enum Cause {
     TryAgain,
     /// Not executed: the server needs the script in full.
     NoScript,
-    /// Not executed, and the connection is given up: a new one may work.
+    /// Not executed, and the pool replaces the connection: a new one may work.
     Stale,
+    /// Not executed: the master has fewer replicas than its `min-replicas-to-write`.
+    NoReplicas,
     /// The key holds another type than the command expects.
     WrongType,
     /// The user may run the command, but not with these keys.
@@ -141,7 +143,7 @@ pub(crate) fn while_connecting(error: &RedisError, settings: &ConnectionInfo) ->
 
 /// Classifies an error after a command was passed to the connection.
 pub(crate) fn after_sending(error: &RedisError) -> StoreError {
-    let Some(code) = error.code() else {
+    let Some(code) = code(error) else {
         let variant =
             if error.is_io_error() { StoreError::Disconnected } else { StoreError::Unknown };
         return StoreError::new(variant, explained(error));
@@ -164,6 +166,27 @@ pub(crate) fn with_address(error: StoreError, address: &str) -> StoreError {
     error.map_message(|message| format!("{address}: {message}"))
 }
 
+/// Returns the code of an error reply, such as `READONLY`.
+///
+/// Before Redis 7, the error of a command in a script is wrapped, and its code is only in the text:
+///
+/// ```text
+/// ERR Error running script (call to f_0): @user_script:28: @user_script: 28: -NOREPLICAS Not enough good replicas …
+/// ```
+///
+/// If the script has caught the error and returns it, the reply begins at the second `@user_script`.
+pub(super) fn code(error: &RedisError) -> Option<&str> {
+    let (outer, detail) = (error.code()?, error.detail().unwrap_or_default());
+    if outer != "@user_script:" && !detail.starts_with("Error running script") {
+        return Some(outer);
+    }
+    let mut first_words =
+        detail.split(": ").filter_map(|part| part.trim_start_matches('-').split(' ').next());
+    let is_code =
+        |word: &&str| word.len() > 1 && word.bytes().all(|byte| byte.is_ascii_uppercase());
+    Some(first_words.find(is_code).unwrap_or(outer))
+}
+
 fn cause_of(code: &str, error: &RedisError) -> Cause {
     let node = || error.redirect_node().map(|(address, _)| address.to_owned());
     // Not the raw detail, which may quote a key or the name of the user, and so contain any of the words below.
@@ -173,8 +196,9 @@ fn cause_of(code: &str, error: &RedisError) -> Cause {
         "ASK" => node().map_or(Cause::Other, Cause::Ask),
         "TRYAGAIN" => Cause::TryAgain,
         "NOSCRIPT" => Cause::NoScript,
+        "NOREPLICAS" => Cause::NoReplicas,
         _ if breaks_connection(error) => Cause::Stale,
-        // Before Redis 7, an error inside a script has the code `ERR`, and its own code only in the text.
+        // By the text, because other servers than Redis wrap this error in their own ways.
         _ if text.contains("WRONGTYPE") => Cause::WrongType,
         // A forbidden key and a forbidden command have the same code, `NOPERM`.
         _ if text.contains("permissions to access") && text.contains("key") => Cause::ForbiddenKey,
@@ -218,7 +242,7 @@ pub(crate) fn quotes_password(error: &RedisError, settings: &ConnectionInfo) -> 
 
 /// Whether connecting failed for a permanent reason.
 pub(crate) fn is_refusal(error: &RedisError) -> bool {
-    matches!(error.code(), Some("DENIED" | "WRONGPASS" | "NOAUTH" | "NOPERM"))
+    matches!(code(error), Some("DENIED" | "WRONGPASS" | "NOAUTH" | "NOPERM"))
         || matches!(error.kind(), ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig)
         // A password was sent to a server that has none. This error has no code.
         || error.detail().is_some_and(|detail| detail.contains("AUTH"))
@@ -253,17 +277,8 @@ fn is_wrong_url(error: &RedisError) -> bool {
 
 /// Whether the connection is useless after this error. A read-only server was demoted, and its name
 /// may lead to the new master by now; a server that demands a login has forgotten the previous one.
-/// `NOREPLICAS` depends on the age of the connection, so `ConnectionState::record_error` decides that.
 pub(crate) fn breaks_connection(error: &RedisError) -> bool {
-    match error.code() {
-        Some(code) => code == "NOAUTH" || is_read_only(error),
-        None => true,
-    }
-}
-
-/// Whether a replica has refused a write. Before Redis 7, a script reports that only in the text of its error.
-fn is_read_only(error: &RedisError) -> bool {
-    error.code() == Some("READONLY") || text(error).contains("-READONLY You can't write")
+    matches!(code(error), None | Some("NOAUTH" | "READONLY"))
 }
 
 /// Whether the server does not know RESP3: Redis before 6, and some proxies.
@@ -282,7 +297,7 @@ fn lacks_data_commands(error: &RedisError) -> bool {
 
 /// The text of an error, with advice if there is any.
 fn explained(error: &RedisError) -> String {
-    let advice = match error.code() {
+    let advice = match code(error) {
         Some("WRONGPASS" | "NOAUTH") => "check the user and the password",
         code if code == Some("NOPERM") || is_forbidden_in_script(error) => SEE_PERMISSIONS,
         Some("ERR") if text(error).contains(NO_CLUSTER) => "use redis:// for a single server",
@@ -298,7 +313,7 @@ fn explained(error: &RedisError) -> String {
         Some("MOVED") => "this server is a cluster node; use redis-cluster://",
         Some("ASK" | "TRYAGAIN") => "its slot is being moved to another node",
         Some("CLUSTERDOWN") => "a part of the cluster is missing",
-        _ if is_read_only(error) => "this server is a replica; use the address of its master",
+        Some("READONLY") => "this server is a replica; use the address of its master",
         Some("FENCE") => "delete the key unless something else uses it",
         Some("WRONGTYPE") => {
             "a helper key of the lock is used for something else: \
@@ -317,6 +332,7 @@ fn explained(error: &RedisError) -> String {
 #[cfg(test)]
 mod tests {
     use std::io;
+    use std::mem::discriminant;
 
     use redis::IntoConnectionInfo as _;
 
@@ -343,6 +359,41 @@ mod tests {
             let value = redis::parse_redis_value(format!("-{reply}\r\n").as_bytes()).unwrap();
             let error = after_sending(&value.extract_error().unwrap_err());
             assert_eq!(error.find_cause(), Some(&cause), "{reply}");
+        }
+    }
+
+    #[test]
+    fn classifies_the_wrapped_errors_of_redis_6_like_plain_ones() {
+        let classify = |reply: &str| {
+            let value = redis::parse_redis_value(format!("-{reply}\r\n").as_bytes()).unwrap();
+            after_sending(&value.extract_error().unwrap_err())
+        };
+        let advice = |error: &StoreError| error.to_string().split("; ").nth(1).map(str::to_owned);
+        for reply in [
+            "NOREPLICAS Not enough good replicas to write.",
+            "READONLY You can't write against a read only replica.",
+            "OOM command not allowed when used memory > 'maxmemory'.",
+            "MISCONF Errors writing to the AOF file: No space left on device",
+            "WRONGTYPE Operation against a key holding the wrong kind of value",
+        ] {
+            let plain = classify(reply);
+            for wrapping in [
+                "ERR Error running script (call to f_0): @user_script:28: @user_script: 28: -",
+                "ERR Error running script (call to f_0): @user_script:28: ",
+                "@user_script: 28: -",
+            ] {
+                let wrapped = classify(&format!("{wrapping}{reply}"));
+                assert_eq!(discriminant(&wrapped), discriminant(&plain), "{wrapped}");
+                assert_eq!(wrapped.find_cause::<Cause>(), plain.find_cause(), "{wrapped}");
+                assert_eq!(advice(&wrapped), advice(&plain));
+            }
+        }
+        for reply in [
+            "ERR Error running script (call to f_0): @user_script:3: user_script:3: attempt to compare nil",
+            "ERR Error running script",
+            "ERR the key 'a: OOM b' is not known",
+        ] {
+            assert!(classify(reply).may_have_run(), "{reply}");
         }
     }
 

@@ -116,7 +116,7 @@ async fn finish_trial(
         // servers refuse `SUBSCRIBE` while their memory is full, and locks still have to be renewed then. A replica
         // that has lost its master may refuse scripts with `MASTERDOWN`, but can still list the nodes of its cluster.
         Err(error)
-            if matches!(error.code(), Some("OOM" | "MASTERDOWN"))
+            if matches!(error::code(&error), Some("OOM" | "MASTERDOWN"))
                 || error::after_sending(&error).is_rejection() =>
         {
             let _ = state.push.set(Err(error::text(&error)));

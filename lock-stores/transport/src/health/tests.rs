@@ -132,6 +132,10 @@ fn stays_if_no_replacement_can_be_had() {
     assert!(after(&[]).takes_requests(false));
     assert!(!after(&[]).takes_requests(true));
     assert!(after(&[(0, ReplacementFailed { stays: true })]).takes_requests(true));
+    assert!(
+        !after(&[(0, ReplacementFailed { stays: true }), (1, Event::AskedToMove)])
+            .takes_requests(true)
+    );
     assert!(!after(&[timer(1_000, Caller, QUICK)]).takes_requests(false));
 }
 

@@ -59,7 +59,8 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
     /// Whether a connection is open, and leads to the right server.
     fn is_usable(connection: &Self::Connection) -> bool;
 
-    /// Whether another connection to the same server was given up, so that this one is probably silent too.
+    /// Whether a new connection would probably be better, although this one is healthy. For example, another connection
+    /// to the same server was given up. This one is still used if no new one can be opened.
     fn should_move(_connection: &Self::Connection) -> bool {
         false
     }

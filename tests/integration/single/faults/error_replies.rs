@@ -140,6 +140,90 @@ async fn follows_a_name_away_from_a_master_without_replicas() {
     guard.release().await.unwrap();
 }
 
+/// Makes calls until one has got `NOREPLICAS` and has asked for a new connection, which the server has rejected.
+async fn fail_to_move(locks: &LockManager, redis: &mut MultiplexedConnection) {
+    let mut rejected = async || {
+        let info: redis::InfoDict = redis::cmd("INFO").query_async(redis).await.unwrap();
+        info.get::<u64>("rejected_connections").unwrap()
+    };
+    let before = rejected().await;
+    // One rejection may be that of the manager's thread.
+    while rejected().await < before + 3 {
+        let error = locks.lock("refused").await.unwrap_err();
+        assert!(has_code(&error, "NOREPLICAS"), "{error}");
+        sleep(ms(50)).await;
+    }
+}
+
+/// Waits until the manager's thread probes the server, and returns the id of its connection.
+async fn connection_of_thread(redis: &mut MultiplexedConnection) -> String {
+    let mut id = None;
+    eventually("the manager's thread probes the server", LONG, async || {
+        let clients: String = redis::cmd("CLIENT").arg("LIST").query_async(redis).await.unwrap();
+        let probing = clients.lines().find(|client| client.contains(" cmd=ping "));
+        id = probing.and_then(|client| client.split([' ', '=']).nth(1)).map(str::to_owned);
+        id.is_some()
+    })
+    .await;
+    id.unwrap()
+}
+
+#[tokio::test]
+async fn keeps_its_connections_to_a_full_master_without_replicas() {
+    let (server, locks, mut redis) = setup().await;
+    let log = server.log();
+    let held = locks.lock("held").ttl(ms(12_000)).await.unwrap();
+    connection_of_thread(&mut redis).await;
+    run(&mut redis, "CONFIG SET maxclients 1").await;
+    run(&mut redis, "CONFIG SET min-replicas-to-write 1").await;
+
+    fail_to_move(&locks, &mut redis).await;
+    log.wait_for(|entry| entry.name().starts_with("EVAL") && entry.has("held"), LONG).await;
+    run(&mut redis, "CONFIG SET min-replicas-to-write 0").await;
+
+    locks.lock("k").await.unwrap().release().await.unwrap();
+    held.run(eventually("the lease is renewed", LONG, async || held.remaining() > ms(8_000)))
+        .await
+        .unwrap();
+    held.release().await.unwrap();
+}
+
+/// The manager's thread has no connection of its own, and the caller makes no further request.
+#[tokio::test]
+async fn renews_on_a_borrowed_connection_after_replicas_were_missing() {
+    let (server, locks, mut redis) = setup().await;
+    let log = server.log();
+    let held = locks.lock("held").ttl(ms(12_000)).await.unwrap();
+    let id = connection_of_thread(&mut redis).await;
+    run(&mut redis, "CONFIG SET maxclients 1").await;
+    run(&mut redis, &format!("CLIENT KILL ID {id}")).await;
+    run(&mut redis, "CONFIG SET min-replicas-to-write 1").await;
+
+    log.wait_for(|entry| entry.name().starts_with("EVAL") && entry.has("held"), LONG).await;
+    run(&mut redis, "CONFIG SET min-replicas-to-write 0").await;
+
+    held.run(eventually("the lease is renewed", LONG, async || held.remaining() > ms(8_000)))
+        .await
+        .unwrap();
+}
+
+/// In the middle of a failover, a load balancer has no server to offer.
+#[tokio::test]
+async fn leaves_a_master_without_replicas_after_a_failed_try() {
+    let (server, other) = (Server::start().await, Server::start().await);
+    let (mut redis, name) = (server.connection().await, Proxy::start(server.addr()));
+    let locks = connect_with_timeout(&name.url(), LONG).await;
+    run(&mut redis, "CONFIG SET maxclients 1").await;
+    run(&mut redis, "CONFIG SET min-replicas-to-write 1").await;
+    fail_to_move(&locks, &mut redis).await;
+
+    name.redirect_to(other.addr()); // open connections stay
+
+    let guard = locks.lock("k").wait(LONG).await.unwrap();
+    assert!(other.connection().await.exists("k").await.unwrap());
+    guard.release().await.unwrap();
+}
+
 #[tokio::test]
 async fn reconnects_once_a_second_to_a_master_without_replicas() {
     let server = Server::start().await;
