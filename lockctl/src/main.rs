@@ -1,7 +1,8 @@
 //! Runs commands while holding a distributed lock, inspects locks, and checks stores.
 //!
-//! The tool uses only the public API of `lock-runtime`, so it shares its locks with any application
-//! that uses the same store and keys. Its parts:
+//! The tool takes its locks through the public API of `lock-runtime`, so it shares them with any
+//! application that uses the same store and keys. It uses `contract::internal` only to read the
+//! details of tokens, errors and log events. Its parts:
 //!
 //! - `args` and `store` are the command line. Their doc comments are the text of `--help`.
 //!   `duration` reads its times, and `secrets` keeps misplaced keys and URLs out of its errors.
@@ -36,6 +37,8 @@ use std::{fs, io};
 
 use anyhow::{Context as _, Error};
 use clap::{CommandFactory as _, Parser as _};
+use contract::internal::{ForbiddenCommand, StoreErrorExt as _};
+use lock_runtime::LockError;
 use tokio::runtime;
 
 use crate::args::{Action, Args, StoreAction};
@@ -99,10 +102,9 @@ async fn with_store(store: &Store, action: StoreAction) -> Result<u8, Error> {
     let locks = match builder.clone().connect(url).await {
         // Connecting checks that the user may take locks. A user with read-only permissions fails
         // that check, but may still list and inspect. A lazy connection skips the check, and the
-        // server still refuses each request that the user may not send. Only the text tells this case
-        // from a forbidden key, because Redis has the one code `NOPERM` for both.
-        Err(error)
-            if error.to_string().contains("no permissions to run") && action.only_reads() =>
+        // server still refuses each request that the user may not send.
+        Err(LockError::Unavailable { source, .. })
+            if source.find_cause::<ForbiddenCommand>().is_some() && action.only_reads() =>
         {
             builder.connect_lazy(url)?
         }

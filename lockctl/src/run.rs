@@ -103,10 +103,12 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         return Ok(code);
     }
     let mut message = error.to_string();
-    // The library's message quotes only the token of a holder, because services log it. An operator
-    // needs any other value too, to find the program that has written it.
-    if let LockError::Busy { holder: Some(value), .. } = &error
-        && !message.contains(&format!("{value:?}"))
+    // The library's message quotes only the token of a single holder whose lease runs, because
+    // services log it. An operator needs any other value too, to find the program that has written it.
+    if let LockError::Busy { holder: Some(value), retry_after, kept_by, .. } = &error
+        && (kept_by.is_some()
+            || retry_after.is_none()
+            || Token::parse(value).is_none_or(|token| token.is_group()))
     {
         message = format!("{message}; the key contains {value:?}");
     }

@@ -112,6 +112,16 @@ async fn shows_locks_to_a_user_that_may_not_take_them() {
 }
 
 #[tokio::test]
+async fn lists_redlock_for_a_user_that_may_not_take_locks() {
+    let start = || Server::builder().config("user viewer on >pw ~* +@all -@write").start();
+    let servers = futures_util::future::join_all([start(), start(), start()]).await;
+    let hosts: Vec<_> = servers.iter().map(|server| server.addr().to_string()).collect();
+    let url = format!("redlock://viewer:pw@{}", hosts.join(","));
+    assert_eq!(output(&servers[0], &["--url", &url, "list"]).await, (Some(0), vec![]));
+    assert_eq!(output(&servers[0], &["--url", &url, "forget", "k"]).await.0, Some(69));
+}
+
+#[tokio::test]
 async fn prints_the_time_of_a_change() {
     let redis = Server::start().await;
     let before = SystemTime::now();

@@ -1,11 +1,14 @@
 //! [`StoreError`]: why a store did not carry out a request. Every store reports its failures with this one type.
 //!
-//! An error has three parts, each for another reader:
+//! An error has four parts, each for another reader:
 //!
 //! - The **variant** is for the core. It says whether the request may have run, and whether a retry can help.
 //! - The **typed cause** is for the backend that created the error, such as "the slot has moved to this node". The
-//!   backend attaches it where it reads the server's reply, and looks it up where it decides what to do.
+//!   backend attaches it where it reads the server's reply, and looks it up where it decides what to do. Two
+//!   causes are shared, because code above the backends reads them: a timeout, and [`ForbiddenCommand`].
 //! - The **message** is for people. Code never searches it, so it can be reworded without changing behaviour.
+//! - The **limit** at which a caller gave up is printed after the message. It is kept apart, so that `lockctl run` can
+//!   name its own limit instead.
 
 use std::any::Any;
 use std::error::Error;
@@ -59,6 +62,10 @@ pub type Variant = fn(Box<dyn Error + Send + Sync>) -> StoreError;
 /// The typed cause of an error that means "the server has not replied in time".
 struct TimedOut;
 
+/// The typed cause of an error that means "this user may not run one of the commands". Other requests may still work.
+#[derive(Debug)]
+pub struct ForbiddenCommand;
+
 impl StoreError {
     /// Whether the request may have been executed, or may still be.
     #[must_use]
@@ -78,7 +85,7 @@ impl StoreError {
     fn details(&self) -> Details {
         let inner = self.parts().1;
         let details = inner.downcast_ref::<Details>().cloned();
-        details.unwrap_or_else(|| Details { message: inner.to_string(), cause: None })
+        details.unwrap_or_else(|| Details::new(inner.to_string()))
     }
 }
 
@@ -122,11 +129,14 @@ pub trait StoreErrorExt: Sized {
 
     /// Changes the message, and keeps the variant and the cause.
     fn map_message(self, change: impl FnOnce(String) -> String) -> Self;
+
+    /// Sets or removes the description of the limit at which the caller has given up.
+    fn with_limit(self, limit: Option<String>) -> Self;
 }
 
 impl StoreErrorExt for StoreError {
     fn new(variant: Variant, message: impl Into<String>) -> Self {
-        variant(Box::new(Details { message: message.into(), cause: None }))
+        variant(Box::new(Details::new(message.into())))
     }
 
     fn refused(message: impl Into<String>) -> Self {
@@ -182,8 +192,12 @@ impl StoreErrorExt for StoreError {
     }
 
     fn map_message(self, change: impl FnOnce(String) -> String) -> Self {
-        let Details { message, cause } = self.details();
-        self.parts().0(Box::new(Details { message: change(message), cause }))
+        let details = self.details();
+        self.parts().0(Box::new(Details { message: change(details.message), ..details }))
+    }
+
+    fn with_limit(self, limit: Option<String>) -> Self {
+        self.parts().0(Box::new(Details { limit, ..self.details() }))
     }
 }
 
@@ -210,15 +224,30 @@ impl Error for StoreError {
 
 /// What the built-in stores put into a variant.
 #[derive(Clone, thiserror::Error)]
-#[error("{message}")]
 struct Details {
     message: String,
     cause: Option<Arc<dyn Any + Send + Sync>>,
+    limit: Option<String>,
+}
+
+impl Details {
+    fn new(message: String) -> Self {
+        Self { message, cause: None, limit: None }
+    }
+}
+
+impl fmt::Display for Details {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.limit {
+            Some(limit) => write!(f, "{}; {limit}", self.message),
+            None => f.write_str(&self.message),
+        }
+    }
 }
 
 impl fmt::Debug for Details {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.message.fmt(f)
+        fmt::Debug::fmt(&self.to_string(), f)
     }
 }
 
@@ -234,6 +263,14 @@ mod tests {
         let error = error.with_variant(StoreError::NotExecuted).clone();
         assert!(error.is_timeout() && !error.may_have_run());
         assert_eq!(error.to_string(), "a:6379: no reply in time");
+    }
+
+    #[test]
+    fn prints_the_last_limit_after_the_message() {
+        let error = StoreError::no_reply().with_limit(Some("first".into()));
+        let error = error.with_limit(Some("last".into())).map_message(|text| text + " from a");
+        assert_eq!(error.to_string(), "no reply in time from a; last");
+        assert_eq!(error.with_limit(None).to_string(), "no reply in time from a");
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use contract::internal::StoreErrorExt as _;
 use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, LockRequest};
 use tokio::time::sleep;
@@ -44,10 +45,10 @@ impl Wait {
                 result => return result,
             };
             if self.left().is_zero() {
-                replace_limit(&mut error, "; gave up at the end of `--wait`");
+                replace_limit(&mut error, Some("gave up at the end of `--wait`"));
                 return Err(error);
             }
-            replace_limit(&mut error, "");
+            replace_limit(&mut error, None);
             report_error(&error);
             sleep(RETRY_INTERVAL.min(self.left())).await;
         }
@@ -56,13 +57,11 @@ impl Wait {
 
 /// Replaces the limit that the library names after a timeout. That is the limit of one attempt, which follows from the
 /// time that is left. The user has never set it, and it would make each repetition of the error look new.
-///
-/// The limit exists only in the error's text. The error is only printed from here on, so its variant does not matter.
-fn replace_limit(error: &mut LockError, text: &str) {
+fn replace_limit(error: &mut LockError, limit: Option<&str>) {
     if let LockError::Unavailable { source, .. } = error
-        && let Some((cause, _)) = source.to_string().split_once("; gave up ")
+        && source.is_timeout()
     {
-        *source = StoreError::Unknown(format!("{cause}{text}").into());
+        *source = source.clone().with_limit(limit.map(str::to_owned));
     }
 }
 

@@ -254,7 +254,6 @@ impl Patience {
     }
 
     /// Names the limit at which a caller has given up after a timeout, in the terms of `docs/reference/time.md`.
-    /// Each text begins with "gave up", which is where `lockctl run` cuts it off to name its own limit.
     pub fn describe_limit(&self, timeout: Duration, now: Instant) -> String {
         let limit = match self.caller {
             Caller::Call { wait_until: Some(until), .. } if until <= self.began => {

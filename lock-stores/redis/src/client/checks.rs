@@ -4,7 +4,7 @@
 //! cannot be made is skipped.
 
 use contract::StoreError;
-use contract::internal::StoreErrorExt as _;
+use contract::internal::{ForbiddenCommand, StoreErrorExt as _};
 use redis::Value;
 
 use super::connection::Connection;
@@ -107,11 +107,11 @@ fn check_commands(refused: &[String], store: &str, role: Role) -> Result<(), Sto
     let is_essential =
         |command: &str| ESSENTIAL.contains(&command) || role == Role::Voter && command == "TIME";
     if let Some(command) = refused.iter().find(|command| is_essential(command)) {
-        // In the words of Redis, by which `lockctl` recognizes a user that may only read.
         let command = command.to_ascii_lowercase();
-        return Err(StoreError::refused(format!(
+        let what = format!(
             "NOPERM this user has no permissions to run the '{command}' command; {SEE_PERMISSIONS}"
-        )));
+        );
+        return Err(StoreError::refused(what).with_cause(ForbiddenCommand));
     }
     if !refused.is_empty() {
         tracing::warn!(

@@ -8,7 +8,7 @@
 //! once, where the reply is read, and attaches a [`Cause`] for the rest of the code.
 
 use contract::StoreError;
-use contract::internal::{StoreErrorExt as _, Variant};
+use contract::internal::{ForbiddenCommand, StoreErrorExt as _, Variant};
 use redis::{ConnectionAddr, ConnectionInfo, ErrorKind, RedisError, Value};
 use transport::NO_BACKEND;
 
@@ -158,7 +158,11 @@ pub(crate) fn after_sending(error: &RedisError) -> StoreError {
         // A proxy may have forwarded the command before it failed.
         _ => StoreError::Unknown,
     };
-    StoreError::new(variant, explained(error)).with_cause(cause)
+    let classified = StoreError::new(variant, explained(error));
+    if code == "NOPERM" && text(error).contains("no permissions to run") {
+        return classified.with_cause(ForbiddenCommand);
+    }
+    classified.with_cause(cause)
 }
 
 /// Adds the address of the server that reported the error.
