@@ -13,37 +13,18 @@ use std::iter::successors;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use contract::internal::events;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_appender::non_blocking::WorkerGuard;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{Targets, filter_fn};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::output::printable;
 
-/// The warnings of the library about errors that it also returns. The tool reports those errors
-/// itself. These texts have to match the messages of the log events exactly.
-const RETURNED: [&str; 3] =
-    ["acquire failed", "lost", "release failed, will be retried in the background"];
-
-/// The beginnings of the library's warnings about how a store is set up. They come again at each run.
-const SETUP_WARNINGS: [&str; 11] = [
-    "a planned failover may lose",
-    "scripts may not run some commands",
-    "the URL repeats its scheme",
-    "the password file is ignored",
-    "the schema `lock_runtime` stays at version",
-    "the schema in the URL does not separate locks",
-    "the server may evict locks",
-    "this store ignores the option",
-    "this version may free a held lock",
-    "waiters poll, because notifications do not arrive",
-    "waiters poll, because push messages do not arrive",
-];
-
-/// The warnings that [`Warnings::EachOnce`] has printed, each as its message and its server.
-static PRINTED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
+/// The events that [`Warnings::EachOnce`] has seen, each as its name, its message and its server.
+static SEEN: Mutex<BTreeSet<(&str, String, String)>> = Mutex::new(BTreeSet::new());
 
 /// A message that has not occurred for this long is printed again, because it is probably about a
 /// new outage.
@@ -55,7 +36,7 @@ pub(crate) enum Warnings {
     All,
     /// For `check`, whose many clients would each repeat them.
     EachOnce,
-    /// For `--quiet`: all but the [`SETUP_WARNINGS`].
+    /// For `--quiet`: all but those about how the store is set up.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only `run` is quiet"))]
     ExceptSetup,
 }
@@ -68,17 +49,20 @@ impl<S: Subscriber> Layer<S> for Warnings {
             "server" | "store" => server = format!("{value:?}"),
             _ => {}
         });
-        match self {
+        let name = event.metadata().name();
+        let is_wanted = match self {
             Self::All => true,
-            Self::EachOnce => lock(&PRINTED).insert((message, server)),
-            Self::ExceptSetup => !SETUP_WARNINGS.iter().any(|setup| message.starts_with(setup)),
-        }
+            Self::EachOnce => lock(&SEEN).insert((name, message, server)),
+            Self::ExceptSetup => !matches!(name, events::SETUP | events::ALWAYS_POLLING),
+        };
+        // `check` reports this one in its own words.
+        is_wanted && name != events::EVICTION_UNKNOWN
     }
 }
 
-/// Returns whether [`Warnings::EachOnce`] has printed a warning with this beginning.
-pub(crate) fn has_warned(beginning: &str) -> bool {
-    lock(&PRINTED).iter().any(|(message, _)| message.starts_with(beginning))
+/// Returns whether [`Warnings::EachOnce`] has seen an event with this one of the names in [`events`].
+pub(crate) fn has_logged(name: &str) -> bool {
+    lock(&SEEN).iter().any(|(seen, ..)| *seen == name)
 }
 
 /// Starts printing the warnings of the library. Dropping the guard flushes those that are still
@@ -87,10 +71,15 @@ pub(crate) fn start(warnings: Warnings) -> WorkerGuard {
     // The library also logs from the thread that renews leases. If that thread blocked on a full
     // pipe, the lock would be lost, so another thread does the writing.
     let (writer, guard) = tracing_appender::non_blocking(io::stderr());
-    let format = tracing_subscriber::fmt().without_time().with_target(false);
+    let format =
+        tracing_subscriber::fmt().with_max_level(Level::DEBUG).without_time().with_target(false);
     // Even `list` creates or upgrades the schema of PostgreSQL, and the operator has to learn of that.
     let levels =
         Targets::new().with_default(Level::WARN).with_target("lock_runtime::schema", Level::INFO);
+    let levels = filter_fn(move |event| {
+        levels.would_enable(event.target(), event.level())
+            || event.name() == events::EVICTION_UNKNOWN
+    });
     // `LastMessage` is asked first, so that `warnings` sees only what would otherwise be printed.
     format.with_writer(writer).finish().with(levels).with(warnings).with(LastMessage::new()).init();
     guard
@@ -141,11 +130,12 @@ impl LastMessage {
 
 impl<S: Subscriber> Layer<S> for LastMessage {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        let mut is_new = true;
-        event.record(&mut |field: &Field, value: &dyn fmt::Debug| match field.name() {
-            "message" => is_new &= !RETURNED.contains(&&*format!("{value:?}")),
-            "error" => is_new &= self.replace(&format!("{value:?}")),
-            _ => {}
+        // The tool reports a returned error itself.
+        let mut is_new = event.metadata().name() != events::RETURNED;
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if field.name() == "error" {
+                is_new &= self.replace(&format!("{value:?}"));
+            }
         });
         is_new || *event.metadata().level() == Level::ERROR
     }

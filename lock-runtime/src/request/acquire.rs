@@ -3,7 +3,7 @@
 use std::slice;
 use std::time::Duration;
 
-use contract::internal::{KeyExt as _, TokenExt as _, now};
+use contract::internal::{KeyExt as _, TokenExt as _, events, now};
 use contract::{Key, Limit, Token};
 use tracing::Instrument as _;
 use tracing::field::display;
@@ -154,6 +154,8 @@ fn report_failure(
         error if is_quiet => {
             tracing::debug!(key = %key.logged(), template, ?waited, %error, "acquire failed");
         }
-        error => tracing::warn!(key = %key.logged(), template, ?waited, %error, "acquire failed"),
+        error => {
+            tracing::warn!(name: events::RETURNED, key = %key.logged(), template, ?waited, %error, "acquire failed");
+        }
     }
 }

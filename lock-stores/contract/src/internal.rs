@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`patience`], [`retry`] | when a caller gives up, and how long it waits before a retry |
 //! | `clock` | the clocks of timers and of leases |
+//! | [`events`] | the names of the log events that `lockctl` looks for |
 //! | `options` | carries the settings of a builder to a store |
 //! | `store`, `send_report`, `backpressure` | what a built-in store tells the manager beyond the public trait |
 //! | `background`, `backoff`, `jitter`, `sync`, `text` | small tools for tasks, delays, mutexes and logs |
@@ -15,6 +16,7 @@ pub(crate) mod background;
 pub(crate) mod backoff;
 pub(crate) mod backpressure;
 pub(crate) mod clock;
+pub mod events;
 pub(crate) mod jitter;
 pub(crate) mod options;
 pub mod patience;

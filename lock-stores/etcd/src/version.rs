@@ -1,7 +1,7 @@
 //! [`VersionCheck`]: refuses the versions of etcd that cannot keep a lock, and warns about those that may lose one.
 
 use contract::StoreError;
-use contract::internal::{StoreErrorExt as _, Throttle};
+use contract::internal::{StoreErrorExt as _, Throttle, events};
 
 /// Checks the version of each member that a manager connects to.
 #[derive(Debug)]
@@ -25,6 +25,7 @@ impl VersionCheck {
             }
             Some(numbers) if revokes_live_leases(numbers) && self.warning.allows() => {
                 tracing::warn!(
+                    name: events::SETUP,
                     store = self.store,
                     version,
                     "this version may free a held lock when the leader's disk hangs; upgrade etcd \

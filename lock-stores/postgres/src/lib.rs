@@ -56,7 +56,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use contract::internal::{Options, StoreInternals, Throttle, lock};
+use contract::internal::{Options, StoreInternals, Throttle, events, lock};
 use contract::{
     Acquired, Alarm, Batching, BoxFuture, Claim, Holder, Key, Owned, Record, RecordValue, Release,
     Renewal, Report, Store, StoreError,
@@ -101,6 +101,7 @@ pub fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
         && !options.has_key_prefix
     {
         tracing::warn!(
+            name: events::SETUP,
             store = connector.name(),
             option,
             "the schema in the URL does not separate locks, which all users of a database share; \

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use contract::internal::{
-    StoreErrorExt as _, Throttle, TokenExt as _, connection_name, lock, patience,
+    StoreErrorExt as _, Throttle, TokenExt as _, connection_name, events, lock, patience,
 };
 use contract::{Fence, StoreError, Token};
 use tokio::sync::{Notify, watch};
@@ -159,11 +159,11 @@ impl Listener {
             match ended {
                 // No call fails because of a mistake in the URL for notifications, so only this warning shows it.
                 Err(error) if error.is_refused() => {
-                    tracing::warn!(store, %error, "waiters poll, because the connection for notifications is refused");
+                    tracing::warn!(name: events::ALWAYS_POLLING, store, %error, "waiters poll, because the connection for notifications is refused");
                 }
                 // Without waiters, nothing is missed. A database that goes to sleep ends this connection each time.
                 Err(error) if !lock(&self.waiters).is_empty() && interruptions.allows() => {
-                    tracing::warn!(store, %error, "waiters poll, because notifications are interrupted");
+                    tracing::warn!(name: events::POLLING_FOR_NOW, store, %error, "waiters poll, because notifications are interrupted");
                 }
                 Err(error) => tracing::debug!(store, %error, "notifications are interrupted"),
                 Ok(_) => {}
@@ -229,6 +229,7 @@ impl Listener {
             }
         }
         tracing::warn!(
+            name: events::ALWAYS_POLLING,
             store = self.connector.name(),
             "waiters poll, because notifications do not arrive; pass the URL of a direct connection \
              to `Builder::notifications`"

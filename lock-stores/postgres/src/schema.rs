@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use contract::StoreError;
-use contract::internal::{StoreErrorExt as _, now};
+use contract::internal::{StoreErrorExt as _, events, now};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 use transport::reply_timer::timeout;
@@ -133,6 +133,7 @@ impl Migrator {
                         ", without `once`, `permits` and `shared`,"
                     };
                     tracing::warn!(
+                        name: events::SETUP,
                         store = self.store, %error,
                         "the schema `lock_runtime` stays at version {}{limits} until its owner runs `postgres::SCHEMA`",
                         database.version

@@ -6,6 +6,7 @@
 
 use std::net::IpAddr;
 
+use contract::internal::events;
 use percent_encoding::percent_decode_str;
 
 use super::authority;
@@ -158,6 +159,7 @@ impl ServerList {
         // Not an error, because a service that runs with such a URL keeps its locks below that accidental path.
         if is_list_of_urls(url) {
             tracing::warn!(
+                name: events::SETUP,
                 path = list.path,
                 "the URL repeats its scheme, so the second scheme is read as a host, and the rest as the path of \
                  the locks; write the scheme only once; that changes the path, so stop all instances first"

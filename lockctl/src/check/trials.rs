@@ -7,12 +7,13 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, bail, ensure};
+use contract::internal::events;
 use futures_util::future::join_all;
 use lock_runtime::{LockError, LockGuard, LockManager, LockRequest, LossCause, Token};
 use tokio::time::{sleep, timeout};
 use tokio::{join, select};
 
-use crate::log::has_warned;
+use crate::log::has_logged;
 use crate::store::Store;
 
 /// How many keys a plain lock is tried with. A cluster or a proxy spreads them over its servers.
@@ -115,7 +116,11 @@ impl<'a> Trials<'a> {
         let next = waiter.await?;
         let took = began.elapsed();
         next.release().await?;
-        let polling = if has_warned("waiters poll") { "; waiters have to poll" } else { "" };
+        let polling = if has_logged(events::ALWAYS_POLLING) || has_logged(events::POLLING_FOR_NOW) {
+            "; waiters have to poll"
+        } else {
+            ""
+        };
         Ok(format!("a waiter got the lock in {took:.1?}{polling}"))
     }
 

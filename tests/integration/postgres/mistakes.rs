@@ -210,4 +210,15 @@ async fn logs_why_notifications_fail() {
 
     let _waiter = tokio::spawn(mistaken.lock("k").wait(LONG_TTL).into_future());
     is_logged("the connection for notifications is refused").await;
+
+    // By these names, `lockctl run --quiet` prints only the first.
+    let names = ["are interrupted", "is refused"].map(|text| {
+        events
+            .containing(text)
+            .iter()
+            .find(|it| it.message().starts_with("waiters poll"))
+            .unwrap()
+            .name
+    });
+    assert_eq!(names, ["polling for now", "always polling"]);
 }

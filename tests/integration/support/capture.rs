@@ -14,6 +14,7 @@ use tracing_subscriber::registry::LookupSpan;
 #[derive(Debug, Clone)]
 pub(crate) struct Event {
     pub(crate) level: Level,
+    pub(crate) name: &'static str,
     pub(crate) fields: BTreeMap<&'static str, String>,
     /// The names of the spans around it, the innermost first.
     pub(crate) spans: Vec<&'static str>,
@@ -76,7 +77,12 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Capture {
         let level = *event.metadata().level();
         let spans = context.event_scope(event).into_iter().flatten().map(|span| span.name());
         let spans = spans.collect();
-        self.0.lock().unwrap().push(Event { level, fields: fields.0, spans });
+        self.0.lock().unwrap().push(Event {
+            level,
+            name: event.metadata().name(),
+            fields: fields.0,
+            spans,
+        });
     }
 }
 

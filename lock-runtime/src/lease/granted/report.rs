@@ -4,7 +4,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use contract::internal::{KeyExt as _, now};
+use contract::internal::{KeyExt as _, events, now};
 use contract::{Fence, StoreError};
 use tracing::Span;
 use tracing::span::Entered;
@@ -13,11 +13,11 @@ use super::GrantedLease;
 use crate::error::LossCause;
 use crate::lease::spec::Spec;
 
-/// Logs an event with the fields that describe a hold.
+/// Logs an event with the fields that describe a hold. `as` gives the event a name.
 macro_rules! log {
-    ($level:ident, $lease:expr, $($rest:tt)+) => {{
+    ($level:ident $(as $name:path)?, $lease:expr, $($rest:tt)+) => {{
         let GrantedLease { key, spec: Spec { template, .. }, waited, granted, .. } = $lease;
-        tracing::$level!(key = %key.logged(), template, ?waited, held = ?(now() - *granted), $($rest)+)
+        tracing::$level!($(name: $name,)? key = %key.logged(), template, ?waited, held = ?(now() - *granted), $($rest)+)
     }};
 }
 
@@ -84,7 +84,7 @@ impl GrantedLease {
         self.report(|| {
             self.meter.lost(self.spec.template, cause);
             self.count_end();
-            log!(warn, self, %cause, "lost");
+            log!(warn as events::RETURNED, self, %cause, "lost");
         });
     }
 
@@ -112,7 +112,7 @@ impl GrantedLease {
 
     pub(crate) fn report_failed_release(&self, error: &StoreError, store: &str) {
         self.report(|| {
-            log!(warn, self, store, %error, "release failed, will be retried in the background");
+            log!(warn as events::RETURNED, self, store, %error, "release failed, will be retried in the background");
         });
     }
 }

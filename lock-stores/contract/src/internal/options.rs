@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::events;
 use crate::error::{StoreError, StoreErrorExt as _};
 use crate::store::BoxFuture;
 
@@ -59,7 +60,7 @@ impl Options {
         ];
         for (option, is_set, stores) in options {
             if is_set && !stores.contains(&store) {
-                tracing::warn!(option, store, "this store ignores the option");
+                tracing::warn!(name: events::SETUP, option, store, "this store ignores the option");
             }
         }
     }

@@ -1,5 +1,6 @@
 //! The password file of libpq, whose lines are `host:port:database:user:password`.
 
+use contract::internal::events;
 use std::path::PathBuf;
 use std::{env, fs, mem};
 
@@ -17,7 +18,7 @@ pub(super) fn read(path: Option<&str>) -> Option<String> {
     let path = locate(path)?;
     #[cfg(unix)]
     if std::os::unix::fs::MetadataExt::mode(&path.metadata().ok()?) & 0o077 != 0 {
-        tracing::warn!(?path, "the password file is ignored until its permissions are 0600");
+        tracing::warn!(name: events::SETUP, ?path, "the password file is ignored until its permissions are 0600");
         return None;
     }
     Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned())

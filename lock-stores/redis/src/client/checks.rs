@@ -4,7 +4,7 @@
 //! cannot be made is skipped.
 
 use contract::StoreError;
-use contract::internal::{ForbiddenCommand, StoreErrorExt as _};
+use contract::internal::{ForbiddenCommand, StoreErrorExt as _, events};
 use redis::Value;
 
 use super::connection::Connection;
@@ -72,6 +72,9 @@ pub(crate) async fn verify(
     };
     let script =
         check(in_full).and(check(by_hash)).and_then(|()| check_commands(&refused, store, role));
+    if info.as_ref().ok().and_then(|info| info_field(info, "maxmemory_policy")).is_none() {
+        tracing::debug!(name: events::EVICTION_UNKNOWN, store, "whether the server may evict locks is unknown");
+    }
     // Without permission for `INFO`, the remaining checks are skipped.
     let Ok(info) = info else { return script };
     let field = |name| info_field(&info, name);
@@ -92,6 +95,7 @@ pub(crate) async fn verify(
         && field("maxmemory") != Some("0")
     {
         tracing::warn!(
+            name: events::SETUP,
             store,
             policy,
             "the server may evict locks, and records of `once`, when its memory is full; \
@@ -115,6 +119,7 @@ fn check_commands(refused: &[String], store: &str, role: Role) -> Result<(), Sto
     }
     if !refused.is_empty() {
         tracing::warn!(
+            name: events::SETUP,
             store,
             commands = refused.join(", "),
             "scripts may not run some commands, so calls that need them will fail, such as those with \

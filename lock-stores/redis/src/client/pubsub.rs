@@ -5,6 +5,7 @@
 //! subscribes only if its [handshake](mod@super::handshake) has shown that messages cannot be mistaken for replies.
 
 use contract::StoreError;
+use contract::internal::events;
 use redis::{PushInfo, PushKind, Value};
 use transport::{Lane, Purpose};
 
@@ -82,7 +83,7 @@ impl Connection {
     /// Logs once for all connections of a manager why push messages do not arrive.
     fn warn_no_push(&self, why: &str) {
         if self.state().config.no_push_warning.allows() {
-            tracing::warn!("waiters poll, because push messages do not arrive: {why}");
+            tracing::warn!(name: events::ALWAYS_POLLING, "waiters poll, because push messages do not arrive: {why}");
         }
     }
 }

@@ -14,7 +14,7 @@
 use std::time::{Duration, Instant};
 
 use contract::StoreError;
-use contract::internal::{StoreErrorExt as _, Throttle};
+use contract::internal::{StoreErrorExt as _, Throttle, events};
 use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ConnectionInfo, PushInfo, PushKind, RedisError};
@@ -179,6 +179,7 @@ impl Follower<'_> {
                 Err(error) if error.code() == Some("NOPERM") || error::is_rejected(&error) => {
                     if self.sentinels.no_pause_warning.allows() {
                         tracing::warn!(
+                            name: events::SETUP,
                             error = error::text(&error),
                             "a planned failover may lose locks and records; give the user of the \
                              sentinels the {permissions}"
@@ -242,6 +243,7 @@ impl Follower<'_> {
         let named = self.sentinels.settings.sentinels.len();
         if named < known && self.sentinels.unnamed_warning.allows() {
             tracing::warn!(
+                name: events::SETUP,
                 named,
                 known,
                 "a planned failover may lose locks and records; name all sentinels in the URL"

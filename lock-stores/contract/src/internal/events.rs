@@ -1,0 +1,15 @@
+//! The names of the log events that `lockctl` treats specially.
+//!
+//! It goes by these names, so that a message can be reworded without changing what the tool prints or reports. They are
+//! names and not fields, because a subscriber would add a field to each line of the log.
+
+/// A warning about how the store is set up. It comes again at each start of a process.
+pub const SETUP: &str = "setup";
+/// Like [`SETUP`], for a set-up in which waiters get no notifications, and have to poll.
+pub const ALWAYS_POLLING: &str = "always polling";
+/// A warning that waiters poll until their notifications are back.
+pub const POLLING_FOR_NOW: &str = "polling for now";
+/// A warning about an error that the caller gets too.
+pub const RETURNED: &str = "returned";
+/// A debug event: the server has not revealed whether it evicts keys.
+pub const EVICTION_UNKNOWN: &str = "eviction unknown";
