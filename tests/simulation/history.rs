@@ -27,7 +27,11 @@ pub(crate) enum Event {
     /// A call for this key has ended without its body.
     NotServed(&'static str, &'static str),
     /// The job has called `on_failure` for the run of this Unix time.
-    Reported(u64, String),
+    Reported {
+        due: u64,
+        why: String,
+        is_given_up: bool,
+    },
     /// The future of the job or the leader has ended, although its instance is up.
     LoopEnded(&'static str, String),
     /// The store has granted the lock of this run or event.
@@ -71,7 +75,7 @@ impl Event {
             Self::Step(_) | Self::LeftLocked(_) | Self::LoopEnded(..) => true,
             Self::Began(body) | Self::Ended(body, _) => body.keys.contains(&key),
             Self::NotServed(other, _) => *other == key,
-            Self::Reported(..) | Self::Noted(_) => key == JOB,
+            Self::Reported { .. } | Self::Noted(_) => key == JOB,
             Self::Recorded(record, _) | Self::Granted(record) => record.starts_with(key),
         }
     }

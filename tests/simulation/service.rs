@@ -5,7 +5,7 @@ use std::panic::resume_unwind;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, iter, thread};
 
-use lock_runtime::tasks::{Run, Term};
+use lock_runtime::tasks::{Failure, Run, Term};
 use lock_runtime::{LockError, LockManager, LockRequest};
 use tokio::select;
 use tokio::sync::oneshot;
@@ -77,7 +77,11 @@ impl Service {
                 if service.instance.has_crashed() {
                     return;
                 }
-                service.instance.log(Event::Reported(unix_seconds(due), why.to_string()));
+                service.instance.log(Event::Reported {
+                    due: unix_seconds(due),
+                    why: why.to_string(),
+                    is_given_up: matches!(why, Failure::GivenUp),
+                });
                 if service.misbehaves(50) {
                     panic_quietly();
                 }

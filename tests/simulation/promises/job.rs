@@ -115,7 +115,7 @@ impl Facts<'_> {
 
     pub(super) fn check_silence(&self) -> Checked {
         let reported = self.history.iter().filter_map(|entry| match entry.event {
-            Event::Reported(due, _) => Some(due),
+            Event::Reported { due, .. } => Some(due),
             _ => None,
         });
         let known: BTreeSet<_> = reported.chain(self.runs.keys().copied()).collect();
@@ -257,13 +257,13 @@ impl Facts<'_> {
     pub(super) fn check_reports(&self) -> Checked {
         let mut has_ended = BTreeMap::new();
         for Entry { at, instance, event } in self.history {
-            let Event::Reported(due, text) = event else { continue };
+            let Event::Reported { due, is_given_up, .. } = event else { continue };
             let is_last_try = |it: &Try| {
                 Some(it.instance) == *instance
                     && it.time.end <= *at
                     && (self.has_failed(it) || it.outcome == Outcome::Succeeded)
             };
-            let is_end = text.contains("given up")
+            let is_end = *is_given_up
                 || self.runs.get(due).is_some_and(|tries| tries.iter().any(is_last_try));
             // A clock that returns from a jump ahead brings its times a second time.
             if *at + MAX_SKEW >= time_of(*due)
