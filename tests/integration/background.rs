@@ -4,3 +4,4 @@ mod closing;
 mod failures;
 mod panics;
 mod probes;
+mod recovery;

@@ -1,9 +1,10 @@
 //! [`Latency`]: how late a server replies, and the time limits that follow from that.
 //!
 //! This file shares the measurements among all connections to the server. [`slow_period`] turns them into an allowance,
-//! and [`limits`] has the limit for each purpose.
+//! and [`limits`] has the limit for each purpose. [`outage`] logs the end of a time without any connection.
 
 mod limits;
+mod outage;
 mod slow_period;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,7 @@ use contract::internal::{lock, now};
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::limits::{Limits, Purpose};
+use self::outage::Outage;
 use self::slow_period::SlowPeriod;
 
 /// The reply times of a server. All connections to it share them through clones.
@@ -40,12 +42,13 @@ struct Measurements {
     slow: Mutex<Option<SlowPeriod>>,
     /// See [`Latency::keep_measuring`].
     overdue: Mutex<Option<AbortOnDropHandle<()>>>,
+    outage: Outage,
 }
 
 impl Latency {
     pub fn new(server: &str, usual: Limits) -> Self {
-        let (is_slow, slow, overdue) = Default::default();
-        let shared = Measurements { usual, is_slow, slow, overdue };
+        let (is_slow, slow, overdue, outage) = Default::default();
+        let shared = Measurements { usual, is_slow, slow, overdue, outage };
         Self { server: server.into(), shard: None, shared: Arc::new(shared) }
     }
 
@@ -131,6 +134,16 @@ impl Latency {
         } else if was_slow && !is_slow {
             tracing::info!(server, "the server is no longer slow");
         }
+    }
+
+    /// Records that no connection could be had, in a wait that `began` then.
+    pub fn record_unreachable(&self, began: Instant) {
+        self.shared.outage.record_failure(began);
+    }
+
+    /// Records that a new connection works, or that a silent one has had a reply.
+    pub fn record_reached(&self) {
+        self.shared.outage.record_success(&self.server);
     }
 
     /// Lets an attempt to connect go on after its caller has gone, where there is no pool to do that. If each were

@@ -114,7 +114,7 @@ impl Connector {
         min_wait: TimeLimit,
         ticket: Ticket,
     ) -> Result<Connection, StoreError> {
-        let longest = self.latency.growing(Purpose::SessionHandshake);
+        let (began, longest) = (now(), self.latency.growing(Purpose::SessionHandshake));
         let logins = Vec::from_iter(self.login(min_wait.get().max(longest.get())).await?);
         // Why the last server has failed, for the message of a timeout.
         let cause = Arc::new(Mutex::new(String::new()));
@@ -128,9 +128,12 @@ impl Connector {
         };
         tokio::select! {
             biased;
-            connected = &mut beginning => return connected,
+            connected = &mut beginning => {
+                return connected.inspect_err(|_| self.latency.record_unreachable(began));
+            }
             _ = expired => {}
         }
+        self.latency.record_unreachable(began);
         self.latency.keep_measuring(beginning);
         Err(StoreError::no_connection().map_message(|message| message + &lock(&cause)))
     }
@@ -187,6 +190,7 @@ impl Connector {
             }
             Ok(Err(_)) => false,
             Err(_) => {
+                self.latency.record_unreachable(began);
                 // Wait for the late reply before another trial begins. Otherwise, a stalled server would wake up to a
                 // pile of connections, each of which costs it a commit. Like any late reply, this one raises the
                 // server's limit. The wait is bounded, because the handshake may have been lost.
@@ -380,6 +384,7 @@ impl Connector {
         let latency = self.latency.of_member(&self.hosts[host]);
         let socket = Socket::open(address, ticket, logins, &silence, &latency).await?;
         self.preferred.store(host, Ordering::Relaxed);
+        latency.record_reached();
         let connection =
             Connection::new(socket, host, logins.to_vec(), Arc::clone(&self.tree), latency);
         *lock(&self.latest) =

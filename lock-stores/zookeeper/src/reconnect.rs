@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use contract::StoreError;
-use contract::internal::{StoreErrorExt as _, patience, restart_after_panic};
+use contract::internal::{StoreErrorExt as _, now, patience, restart_after_panic};
 use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -104,9 +104,11 @@ impl ReconnectingClient {
 
     async fn in_time<F: Future>(&self, wait: F) -> Result<F::Output, StoreError> {
         current_runtime()?; // outside Tokio, the timer below would panic
-        timeout(self.latency.limit(Purpose::Reply), wait)
-            .await
-            .map_err(|_| StoreError::no_connection())
+        let began = now();
+        timeout(self.latency.limit(Purpose::Reply), wait).await.map_err(|_| {
+            self.latency.record_unreachable(began);
+            StoreError::no_connection()
+        })
     }
 
     /// Waits until the session has ended, which closes the channel.
@@ -192,6 +194,9 @@ async fn supervise(connector: &Connector, connection: &Connection) {
             biased;
             () = progress.leaves(Health::Suspect) => {}
             () = connector.await_working_server(&socket.ticket, logins) => progress.note(Event::ReplacementPossible),
+        }
+        if progress.health() == Health::Healthy {
+            progress.latency.record_reached();
         }
     }
 }

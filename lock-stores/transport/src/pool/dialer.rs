@@ -170,8 +170,8 @@ impl<C: Connect> Dialer<C> {
     /// Joins the attempt in progress, or starts one. A renewal passes its `retry_after`, and joins no attempt that is
     /// older: that may have begun in an outage, and hang until the lease has expired, although the server is back.
     async fn replace(self: &Arc<Self>, retry_after: Option<Duration>) -> Outcome<C> {
-        let last_attempt = *lock(&self.last_attempt);
-        if last_attempt.zip(retry_after).is_some_and(|(since, limit)| now() - since > limit) {
+        let (began, last_attempt) = (now(), *lock(&self.last_attempt));
+        if last_attempt.zip(retry_after).is_some_and(|(since, limit)| began - since > limit) {
             self.attempts.detach();
         }
         let latency = self.connector.latency();
@@ -185,7 +185,7 @@ impl<C: Connect> Dialer<C> {
                 let stays = C::should_move(&current);
                 C::progress(&current).note(Event::ReplacementFailed { stays });
             }
-            return self.healthy().ok_or(error);
+            return self.healthy().ok_or(error).inspect_err(|_| latency.record_unreachable(began));
         }
         self.last().ok_or_else(StoreError::no_connection)
     }
@@ -298,6 +298,7 @@ impl<C: Connect> Dialer<C> {
             Current { connection, _supervisor: AbortOnDropHandle::new(tokio::spawn(supervisor)) };
         let _dropped_unlocked = lock(&self.current).replace(current);
         self.connected.notify_waiters();
+        self.connector.latency().record_reached();
     }
 
     /// Moves an attempt to the background. If an older attempt is still there, this one is dropped instead: the older
@@ -347,6 +348,9 @@ async fn supervise<C: Connect>(dialer: Weak<Dialer<C>>, progress: Arc<Progress>)
             }
             failures += 1;
             let _ = timeout_at(next.into(), progress.leaves(Health::Suspect)).await;
+        }
+        if progress.health() == Health::Healthy {
+            progress.latency.record_reached();
         }
     }
 }
