@@ -54,7 +54,7 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use contract::internal::StoreErrorExt as _;
+use contract::internal::{KeyExt as _, StoreErrorExt as _};
 use contract::{Key, Limit, StoreError};
 use lock_runtime_postgres::GRANT_ADVICE;
 use tokio_postgres::Transaction;
@@ -176,17 +176,17 @@ impl Hold {
                 "`postgres::hold` needs a lock in the database of the transaction, but this one is kept in {store}; \
                  keep the locks in PostgreSQL, or use a fence"
             );
-            return Err(LockError::invalid_option(key, reason));
+            return Err(logged(LockError::invalid_option(key, reason)));
         }
         if first.spec.limit != Limit::ONE {
             let reason = "`postgres::hold` needs a single holder; remove `permits` or `shared`";
-            return Err(LockError::invalid_option(key, reason));
+            return Err(logged(LockError::invalid_option(key, reason)));
         }
         // The next call of a run would begin without asking the database, and so beside a transaction that is still
         // open.
         if first.spec.is_hot {
             let reason = "`postgres::hold` needs a grant of the call's own; remove `hot`";
-            return Err(LockError::invalid_option(key, reason));
+            return Err(logged(LockError::invalid_option(key, reason)));
         }
         let holds = lease.grants().map(|grant| Self {
             key: grant.key.clone(),
@@ -213,7 +213,7 @@ impl Hold {
                     "`postgres::hold` needs a transaction in the database of the lock, {store}, but this one is in a \
                      database without the schema `lock_runtime`"
                 );
-                return LockError::invalid_option(key, reason);
+                return logged(LockError::invalid_option(key, reason));
             }
             Some(SqlState::INSUFFICIENT_PRIVILEGE) => StoreError::refused(format!(
                 "the user of the transaction lacks a privilege{GRANT_ADVICE}"
@@ -223,6 +223,15 @@ impl Hold {
             }
             _ => StoreError::Unknown(error.into()),
         };
-        LockError::Unavailable { key: Some(key), step: Step::Hold, store, source }
+        let is_refused = source.is_refused();
+        let error = LockError::Unavailable { key: Some(key), step: Step::Hold, store, source };
+        if is_refused { logged(error) } else { error }
     }
+}
+
+/// Logs an error that only a change of the program or its set-up can cure, and returns it. A web handler turns it into a
+/// bare 500, so the log is the only place that shows the reason.
+fn logged(error: LockError) -> LockError {
+    tracing::warn!(key = error.key().map(|key| tracing::field::display(key.logged())), %error, "the transaction cannot keep the lock");
+    error
 }

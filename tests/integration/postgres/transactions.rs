@@ -5,10 +5,12 @@ use std::time::Instant;
 use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, postgres};
 use tokio::time::sleep;
+use tracing::Level;
 
 use super::{client, count, setup};
 use crate::support::{
-    AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, outlast_ttl, take_turn,
+    AT_ONCE, Capture, LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, outlast_ttl,
+    take_turn,
 };
 
 /// A holder that stands still keeps the next one out for as long as its transaction is open.
@@ -157,6 +159,7 @@ async fn refuses_a_lease_that_allows_other_holders() {
 
 #[tokio::test]
 async fn refuses_a_lock_that_is_kept_elsewhere() {
+    let Some(capture) = Capture::in_own_process().await else { return };
     let (server, locks) = setup().await;
     client(&server.url()).await.batch_execute("CREATE DATABASE other").await.unwrap();
     let in_memory = connect("memory://elsewhere").await;
@@ -172,6 +175,8 @@ async fn refuses_a_lock_that_is_kept_elsewhere() {
         let error = postgres::hold(&transaction, &guard.lease()).await.unwrap_err();
         assert!(matches!(error, LockError::InvalidOption { .. }), "{error}");
         assert!(error.to_string().contains(place), "{error}");
+        let logged = capture.containing("the transaction cannot keep the lock").pop().unwrap();
+        assert_eq!((logged.level, &logged.fields["error"]), (Level::WARN, &error.to_string()));
         guard.release().await.unwrap();
     }
 }
