@@ -23,6 +23,7 @@ const MAX_PROCESSES: usize = 32;
 /// Prints the holders of a lock, its waiters, and its record.
 pub(crate) async fn inspect(
     locks: &LockManager,
+    key_prefix: &str,
     key: String,
     json: bool,
     long: bool,
@@ -73,7 +74,7 @@ pub(crate) async fn inspect(
         }
     }
     if lines.is_empty() {
-        hint_for_key(locks, &key, "list").await;
+        hint_for_key(locks, &key, key_prefix, "list").await;
     } else if json {
         print(&json_line(&fields))?;
     } else {

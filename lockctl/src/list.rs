@@ -30,8 +30,14 @@ const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 const AT_ONCE: usize = 64;
 
 /// Prints the held locks, in the order of their keys.
-pub(crate) async fn list(locks: &LockManager, pattern: &str, json: bool) -> Result<u8, Error> {
-    let held = matching_or_hint(pattern, async |prefix| locks.list(prefix).await).await?;
+pub(crate) async fn list(
+    locks: &LockManager,
+    key_prefix: &str,
+    pattern: &str,
+    json: bool,
+) -> Result<u8, Error> {
+    let held =
+        matching_or_hint(pattern, key_prefix, async |prefix| locks.list(prefix).await).await?;
     if json {
         held.iter().try_for_each(|(key, holder)| print(&json_line(&holder_json(key, holder))))?;
     } else {
@@ -42,8 +48,14 @@ pub(crate) async fn list(locks: &LockManager, pattern: &str, json: bool) -> Resu
 }
 
 /// Prints the held locks with the columns that show a stuck one, the oldest first.
-pub(crate) async fn list_long(locks: &LockManager, pattern: &str, json: bool) -> Result<u8, Error> {
-    let held = matching_or_hint(pattern, async |prefix| locks.list(prefix).await).await?;
+pub(crate) async fn list_long(
+    locks: &LockManager,
+    key_prefix: &str,
+    pattern: &str,
+    json: bool,
+) -> Result<u8, Error> {
+    let held =
+        matching_or_hint(pattern, key_prefix, async |prefix| locks.list(prefix).await).await?;
     let counts = stream::iter(&held).map(|(key, _)| count_waiters(locks, key));
     let counts: Vec<_> = counts.buffered(AT_ONCE).try_collect().await?;
     let tokens: Vec<_> = held.iter().map(|(_, holder)| &*holder.token).collect();
@@ -76,8 +88,14 @@ async fn count_waiters(locks: &LockManager, key: &Key) -> Result<Option<usize>, 
 }
 
 /// Prints the records of `once`, in the order of their keys.
-pub(crate) async fn records(locks: &LockManager, pattern: &str, json: bool) -> Result<u8, Error> {
-    let records = matching_or_hint(pattern, async |prefix| locks.records(prefix).await).await?;
+pub(crate) async fn records(
+    locks: &LockManager,
+    key_prefix: &str,
+    pattern: &str,
+    json: bool,
+) -> Result<u8, Error> {
+    let records =
+        matching_or_hint(pattern, key_prefix, async |prefix| locks.records(prefix).await).await?;
     if json {
         for (key, left) in records {
             print(&json_line(&json!({"key": key.as_str(), "done_for_ms": left.as_millis()})))?;
@@ -92,13 +110,14 @@ pub(crate) async fn records(locks: &LockManager, pattern: &str, json: bool) -> R
 /// Prints the changes of holders, until the process is interrupted.
 pub(crate) async fn watch(
     locks: &LockManager,
+    key_prefix: &str,
     pattern: &str,
     interval: Duration,
     json: bool,
 ) -> Result<u8, Error> {
     let mut before = BTreeMap::new();
     let with_prefix = async |prefix: &str| locks.list(prefix).await;
-    let mut held = matching_or_hint(pattern, &with_prefix).await;
+    let mut held = matching_or_hint(pattern, key_prefix, &with_prefix).await;
     loop {
         match held {
             Ok(held) => {

@@ -110,22 +110,27 @@ async fn with_store(store: &Store, action: StoreAction) -> Result<u8, Error> {
         }
         connected => connected?,
     };
+    let prefix = store.prefix();
     let code = match action {
         StoreAction::List { pattern, json, long: false } => {
-            list::list(&locks, &pattern, json).await
+            list::list(&locks, prefix, &pattern, json).await
         }
         StoreAction::List { pattern, json, long: true } => {
-            list::list_long(&locks, &pattern, json).await
+            list::list_long(&locks, prefix, &pattern, json).await
         }
-        StoreAction::Records { pattern, json } => list::records(&locks, &pattern, json).await,
+        StoreAction::Records { pattern, json } => {
+            list::records(&locks, prefix, &pattern, json).await
+        }
         StoreAction::Watch { pattern, interval, json } => {
-            list::watch(&locks, &pattern, interval, json).await
+            list::watch(&locks, prefix, &pattern, interval, json).await
         }
         StoreAction::Inspect { key, json, long, value } => {
-            inspect::inspect(&locks, key, json, long, value).await
+            inspect::inspect(&locks, prefix, key, json, long, value).await
         }
-        StoreAction::Release { key, token, .. } => release::release(&locks, key, token).await,
-        StoreAction::Forget { key } => release::forget(&locks, key).await,
+        StoreAction::Release { key, token, .. } => {
+            release::release(&locks, prefix, key, token).await
+        }
+        StoreAction::Forget { key } => release::forget(&locks, prefix, key).await,
     };
     locks.shutdown_within(store.shutdown_limit()).await;
     code

@@ -13,6 +13,7 @@ use crate::search::hint_for_key;
 /// Takes a lock away from the holder with this token, or from the current holder without one.
 pub(crate) async fn release(
     locks: &LockManager,
+    key_prefix: &str,
     key: String,
     token: Option<String>,
 ) -> Result<u8, Error> {
@@ -26,7 +27,7 @@ pub(crate) async fn release(
             Some(_) => return Ok(1),
             None => {
                 report(&format!("the lock {key:?} is free"));
-                hint_for_key(locks, &key, "list").await;
+                hint_for_key(locks, &key, key_prefix, "list").await;
                 return Ok(1);
             }
         },
@@ -34,7 +35,7 @@ pub(crate) async fn release(
     let is_released = locks.force_release(&key, &token).await?;
     if !is_released {
         report(&format!("the lock {key:?} is not held by {token}"));
-        hint_for_key(locks, &key, "list").await;
+        hint_for_key(locks, &key, key_prefix, "list").await;
     } else if locks.are_connected(&[&token]).await == [Some(true)] {
         report(&"warning: the holder is still connected, and may work until its next renewal");
     }
@@ -42,12 +43,16 @@ pub(crate) async fn release(
 }
 
 /// Deletes the record of `once`.
-pub(crate) async fn forget(locks: &LockManager, key: String) -> Result<u8, Error> {
+pub(crate) async fn forget(
+    locks: &LockManager,
+    key_prefix: &str,
+    key: String,
+) -> Result<u8, Error> {
     let key = Key::from(key);
     let was_done = locks.forget(&key).await?;
     if !was_done {
         report(&format!("the lock {key:?} has no record"));
-        hint_for_key(locks, &key, "records").await;
+        hint_for_key(locks, &key, key_prefix, "records").await;
     }
     Ok(u8::from(!was_done))
 }

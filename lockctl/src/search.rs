@@ -1,7 +1,10 @@
 //! Finding keys by a pattern, and the hints for an operator who has found nothing.
 //!
-//! Two mistakes are easy to make. A pattern has to match the whole key, so `export` misses `export:7`. And the values
-//! in a key are escaped, so `webhook:<id>` with the id `evt:1` is `webhook:evt%3A1`. Either looks as if all were well.
+//! Three mistakes are easy to make, and each looks as if all were well:
+//!
+//! - A pattern has to match the whole key, so `export` misses `export:7`.
+//! - The values in a key are escaped, so `webhook:<id>` with the id `evt:1` is `webhook:evt%3A1`.
+//! - The log prints a key with its prefix. Copied from there, it gets `--prefix` a second time.
 //!
 //! Another spelling is suggested only if it does find something. Hints go to standard error, and a look-up that fails
 //! just gives no hint, so that the output and the exit code stay the same for scripts.
@@ -19,6 +22,7 @@ use crate::log::report;
 /// number of colons.
 const MAX_SPELLINGS: usize = 16;
 const ESCAPING: &str = "the values in a key are escaped";
+const PREFIXING: &str = "`--prefix` is put before the key, so leave it out there";
 
 /// Locks or records by their keys.
 type Found<T> = Result<Vec<(Key, T)>, LockError>;
@@ -34,6 +38,7 @@ pub(crate) async fn matching<T>(
 /// Like [`matching`], with a spinner on a terminal, and with a hint if nothing matches.
 pub(crate) async fn matching_or_hint<T>(
     pattern: &str,
+    key_prefix: &str,
     with_prefix: impl AsyncFn(&str) -> Found<T>,
 ) -> Found<T> {
     let search = async |prefix: &str| {
@@ -55,6 +60,10 @@ pub(crate) async fn matching_or_hint<T>(
     let escaped = spellings(pattern);
     if finds(&others, &longer) {
         report(&format!("hint: a pattern has to match the whole key; try {}", quoted(&longer)));
+    } else if let Some(shorter) = without_prefix(pattern, key_prefix)
+        && finds(&search(prefix_of(shorter)).await.unwrap_or_default(), shorter)
+    {
+        report(&format!("hint: {PREFIXING}; try {}", quoted(shorter)));
     } else if !escaped.is_empty() {
         // An escaped key begins differently, so the first search has not seen it. All spellings agree up to here.
         let start = prefix_of(pattern).split_inclusive(':').next().unwrap_or_default();
@@ -69,8 +78,10 @@ pub(crate) async fn matching_or_hint<T>(
 
 /// Gives a hint for a key under which a command has found nothing, if another spelling has a holder or a record.
 /// If the key looks like a pattern, the hint names `listing`, the command that takes one.
-pub(crate) async fn hint_for_key(locks: &LockManager, key: &Key, listing: &str) {
-    for other in spellings(key.as_str()) {
+pub(crate) async fn hint_for_key(locks: &LockManager, key: &Key, key_prefix: &str, listing: &str) {
+    let shorter = without_prefix(key.as_str(), key_prefix).map(|key| (key.to_owned(), PREFIXING));
+    let escaped = spellings(key.as_str()).into_iter().map(|key| (key, ESCAPING));
+    for (other, reason) in shorter.into_iter().chain(escaped) {
         let is_used = match locks.holder(&*other).await {
             Ok(Some(_)) => true,
             Ok(None) => locks.record(&*other).await.is_ok_and(|record| record.is_some()),
@@ -78,7 +89,7 @@ pub(crate) async fn hint_for_key(locks: &LockManager, key: &Key, listing: &str) 
             Err(_) => return,
         };
         if is_used {
-            return report(&format!("hint: {ESCAPING}; try {}", quoted(&other)));
+            return report(&format!("hint: {reason}; try {}", quoted(&other)));
         }
     }
     // The pattern is not tried, because that would scan all keys of Redis. A `?` is too common in real keys for a hint.
@@ -88,6 +99,11 @@ pub(crate) async fn hint_for_key(locks: &LockManager, key: &Key, listing: &str) 
             "hint: this command takes one key, not a pattern; try {listing} {pattern}"
         ));
     }
+}
+
+/// Returns the rest of a key or a pattern that begins with `--prefix`.
+fn without_prefix<'a>(text: &'a str, key_prefix: &str) -> Option<&'a str> {
+    text.strip_prefix(key_prefix).filter(|rest| !key_prefix.is_empty() && !rest.is_empty())
 }
 
 /// Returns the part of a pattern before its first wildcard. The store can filter only by that.

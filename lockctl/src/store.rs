@@ -93,8 +93,7 @@ impl Store {
 
     #[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "only files fail"))]
     pub(crate) fn builder(&self) -> Result<Builder, Usage> {
-        let prefix = self.prefix.as_deref().unwrap_or_default();
-        let mut builder = LockManager::builder().key_prefix(prefix).replicas(self.replicas);
+        let mut builder = LockManager::builder().key_prefix(self.prefix()).replicas(self.replicas);
         if let Some(timeout) = self.timeout {
             builder = builder.timeout(timeout);
         }
@@ -104,6 +103,11 @@ impl Store {
         #[cfg(feature = "tls")]
         let builder = self.with_certificates(builder)?;
         Ok(builder)
+    }
+
+    /// Returns `--prefix`, which is empty by default.
+    pub(crate) fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
     }
 
     /// Returns how long the tool waits for its last releases before it exits: three timeouts, which

@@ -256,6 +256,32 @@ async fn hints_at_escaping_and_at_a_missing_star() {
 }
 
 #[tokio::test]
+async fn hints_at_a_key_that_repeats_the_prefix() {
+    let redis = Server::start().await;
+    let url = redis.url();
+    let locks = LockManager::builder().key_prefix("lock:").connect(&url).await.unwrap();
+    let _held = locks.lock("account:20").ttl(LIMIT * 10).await.unwrap();
+    let paid = locks.lock("charge:7").once(DAY).await.unwrap();
+    paid.mark_done();
+    paid.release().await.unwrap();
+
+    for (words, expected_code, hint) in [
+        ("inspect lock:account:20", 1, Some("'account:20'")),
+        ("release lock:account:20 --force", 1, Some("'account:20'")),
+        ("forget lock:charge:7", 1, Some("'charge:7'")),
+        ("list lock:account:*", 0, Some("'account:*'")),
+        ("records lock:*", 0, Some("'*'")),
+        ("inspect lock:account:21", 1, None),
+        ("inspect lock:", 1, None),
+        ("list lock:order:*", 0, None),
+    ] {
+        let (code, text, messages) = call(&url, &format!("--prefix lock: {words}"));
+        let given = messages.split_once("; try ").map(|(_, hint)| hint.trim_end());
+        assert_eq!((code, &*text, given), (expected_code, "", hint), "{words}");
+    }
+}
+
+#[tokio::test]
 async fn warns_that_a_capital_m_means_months() {
     let redis = Server::start().await;
     let url = redis.url();
