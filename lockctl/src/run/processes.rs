@@ -34,8 +34,9 @@ const KILL_LIMIT: Duration = Duration::from_secs(1);
 pub(crate) struct Processes {
     command: Pid,
     /// Whether the command has a process group of its own, through which one signal reaches its
-    /// children too. In the foreground of a terminal it stays in our group, because only that group
-    /// may read from the terminal, and receives Ctrl-C and Ctrl-Z.
+    /// children too. With a terminal it stays in our group, which is the job that the shell knows.
+    /// That holds in the background too, because `fg` may follow. In another group, the command could
+    /// not read from the terminal, and would work on while Ctrl-Z keeps us from renewing its lock.
     has_group: bool,
     /// Whether the command was asked to stop, by SIGTERM, SIGINT or SIGQUIT.
     has_to_end: bool,
@@ -76,7 +77,7 @@ impl Processes {
     pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
         let ended = signal(SignalKind::child())?;
         let inherited = descendants(&[]);
-        let has_group = !is_in_foreground();
+        let has_group = !has_terminal();
         if has_group {
             command.process_group(0);
         }
@@ -121,9 +122,13 @@ impl Processes {
         if self.has_group {
             self.has_terminated_group |= signal == Signal::TERM;
             report_failed_signal(ignore_exited(kill_process_group(self.command, signal)));
-        } else if !matches!(signal, Signal::INT | Signal::QUIT) {
-            // The terminal has already sent Ctrl-C and Ctrl-\ to the whole foreground group. Many
-            // programs take a second one as the order to quit without cleaning up.
+            return;
+        }
+        // The terminal sends Ctrl-C and Ctrl-\ to the whole foreground group. Many programs take a
+        // second one as the order to quit without cleaning up.
+        let has_received =
+            matches!(signal, Signal::INT | Signal::QUIT) && is_in_foreground(self.command);
+        if !has_received {
             report_failed_signal(ignore_exited(kill_process(self.command, signal)));
         }
     }
@@ -188,10 +193,16 @@ impl Processes {
     }
 }
 
-/// Whether this process belongs to the group that may use the terminal.
-fn is_in_foreground() -> bool {
-    // Not by `getpgrp`, whose result is no valid id if the group began outside a PID namespace.
-    Process::myself().and_then(|process| process.stat()).is_ok_and(|stat| stat.tpgid == stat.pgrp)
+/// Whether this process has a controlling terminal.
+fn has_terminal() -> bool {
+    Process::myself().and_then(|process| process.stat()).is_ok_and(|stat| stat.tty_nr != 0)
+}
+
+/// Whether a process belongs to the group that may use the terminal now.
+fn is_in_foreground(pid: Pid) -> bool {
+    // Not by `getpgid`, whose result is no valid id if the group began outside a PID namespace.
+    let stat = Process::new(pid.as_raw_pid()).and_then(|process| process.stat());
+    stat.is_ok_and(|stat| stat.tpgid == stat.pgrp)
 }
 
 /// Returns all descendants of this process, except `others` and their descendants.
