@@ -48,8 +48,12 @@ pub(crate) enum Action {
     Run(Run),
 
     /// Check that a store is fit to keep the locks of an application
-    #[command(long_about = check::ABOUT)]
+    #[command(long_about = check::ABOUT, after_help = UNITS)]
     Check {
+        /// The ttl of the application's locks; if it has several, the longest
+        #[arg(long, value_parser = parse_duration, default_value = "30s")]
+        ttl: Duration,
+
         /// Print one JSON object per row
         #[arg(long)]
         json: bool,

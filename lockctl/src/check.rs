@@ -6,15 +6,18 @@
 
 mod trials;
 
+use std::time::Duration;
+
 use anyhow::Error;
+use contract::internal::events;
 use lock_runtime::{LockError, LossCause};
 use serde_json::json;
-use tokio::select;
 use tokio::signal::ctrl_c;
+use tokio::{join, select};
 
 use self::trials::{SecondHolder, Trials, Unfinished};
 use crate::exit::{INTERRUPTED, UNAVAILABLE, Usage};
-use crate::log::{report, with_causes};
+use crate::log::{has_logged, report, with_causes};
 use crate::output::{json_line, print, printable};
 use crate::store::Store;
 
@@ -22,11 +25,16 @@ use crate::store::Store;
 pub(crate) const ABOUT: &str = "\
 Check that a store is fit to keep the locks of an application
 
-Pass the URL and the prefix that the application uses. The check takes, hands over, renews and lists locks, and tries \
+Pass the URL, the prefix and the ttl that the application uses. The check takes, hands over, renews and lists locks, and tries \
 fences, `once`, `replay`, `permits` and `shared`. It prints a row for each, and takes a few seconds.
 
-It is safe in production. Its keys are random, and begin with the prefix and `lockctl-check:`. It leaves only fence \
-counters behind, and what it cannot delete expires within a minute. With PostgreSQL, it may create the schema.
+It is safe in production, with the exception below. Its keys are random, and begin with the prefix and \
+`lockctl-check:`. It leaves only fence counters behind, and what it cannot delete expires within a minute, or with a \
+longer `--ttl`.
+
+With PostgreSQL, it may create the schema. If the database has a publication FOR ALL TABLES, that stops the \
+replication of your own rows, until each subscriber has the schema too. So install it there first; see \
+\"Logical replication\" in docs/reference/postgresql.md.
 
 It cannot see whether the store keeps locks over a restart or a failover.
 
@@ -42,10 +50,14 @@ const INCOMPLETE: u8 = 1;
 const SEVERAL_STORES: &str = "the URL probably leads to several unrelated servers, as behind a load balancer, and \
     each of them grants the same lock; every connection has to reach the same master or cluster";
 
+/// What to do if Redis has not revealed its `maxmemory-policy`.
+const EVICTION_UNKNOWN: &str = "not checked: whether Redis may evict locks; grant `+info` to this user, or make sure \
+    that `maxmemory-policy` is `noeviction`";
+
 /// Runs the check, and returns the exit code.
-pub(crate) async fn check(store: &Store, json: bool) -> Result<u8, Error> {
+pub(crate) async fn check(store: &Store, ttl: Duration, json: bool) -> Result<u8, Error> {
     let mut table = Table { json, code: 0 };
-    let trials = match Trials::connect(store).await {
+    let trials = match Trials::connect(store, ttl).await {
         Ok(trials) => trials,
         Err(error) => {
             // `main` does the same for the errors that are returned.
@@ -75,12 +87,14 @@ async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
     if table.code != 0 {
         return Ok(());
     }
-    table.add("hand-over", trials.hand_over().await, INCOMPLETE)?;
+    // Side by side, because each of these keeps its queues waiting for several seconds.
+    let (hand_over, permits, shared) = join!(trials.hand_over(), trials.permits(), trials.shared());
+    table.add("hand-over", hand_over, INCOMPLETE)?;
     table.add("fences", trials.fences().await, INCOMPLETE)?;
     table.add("once", trials.once().await, INCOMPLETE)?;
     table.add("replay", trials.replay().await, INCOMPLETE)?;
-    table.add("permits", trials.permits().await, INCOMPLETE)?;
-    table.add("shared", trials.shared().await, INCOMPLETE)?;
+    table.add("permits", permits, INCOMPLETE)?;
+    table.add("shared", shared, INCOMPLETE)?;
     table.add("list", trials.list().await, INCOMPLETE)?;
     // The rows may have failed because the store has gone down meanwhile, and then plain locks do not work either.
     if table.code == INCOMPLETE
@@ -88,6 +102,9 @@ async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
     {
         report(&format!("plain locks no longer work: {}", with_causes(error.as_ref())));
         table.code = UNAVAILABLE;
+    }
+    if has_logged(events::EVICTION_UNKNOWN) {
+        report(&EVICTION_UNKNOWN);
     }
     report(&"not checked: whether locks and records survive a restart of the store, or a failover");
     Ok(())
@@ -117,6 +134,10 @@ impl Table {
                 ("failed", format!("{error}; {SEVERAL_STORES}"), UNAVAILABLE)
             }
             Err(error) => match error.downcast_ref() {
+                // Every store offers plain locks, so there the invalid option is `--ttl`.
+                Some(LockError::InvalidOption { reason, .. }) if failure_code == UNAVAILABLE => {
+                    return Err(Usage::new(reason.to_string()).into());
+                }
                 Some(LockError::InvalidOption { reason, .. }) => {
                     ("unsupported", reason.to_string(), 0)
                 }
@@ -128,6 +149,7 @@ impl Table {
             },
         };
         self.code = self.code.max(code);
+        let detail = detail + further_users(name);
         let line = if self.json {
             json_line(&json!({ "check": name, "result": result, "detail": detail }))
         } else {
@@ -135,6 +157,15 @@ impl Table {
             format!("{name:10} {result:12} {}", printable(&detail))
         };
         Ok(print(line.trim_end())?)
+    }
+}
+
+/// Returns the end of a row whose feature is also needed by code that never names it.
+fn further_users(row: &str) -> &'static str {
+    match row {
+        "fences" => "; jobs, leaders and `lockctl run` need this too",
+        "once" | "replay" => "; jobs need this too",
+        _ => "",
     }
 }
 

@@ -79,7 +79,7 @@ async fn execute(store: &Store, action: Action) -> Result<u8, Error> {
     match action {
         #[cfg(target_os = "linux")]
         Action::Run(options) => run::run(store, &options).await,
-        Action::Check { json } => check::check(store, json).await,
+        Action::Check { ttl, json } => check::check(store, ttl, json).await,
         Action::WithStore(action) => with_store(store, action).await,
         Action::Completions { shell } => {
             clap_complete::generate(shell, &mut Args::command(), "lockctl", &mut io::stdout());

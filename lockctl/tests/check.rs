@@ -2,17 +2,22 @@
 
 #[path = "support/balancer.rs"]
 mod balancer;
+#[path = "support/service.rs"]
+mod service;
 
 use std::collections::BTreeMap;
 use std::process::Command;
 
 use every_store::{Backend, Restricted, backends};
 use futures_util::future::join_all;
-use harness::{Child, Deployment, Layout, Mode, PATIENCE, Proxy, Server, Signal, run};
+use harness::{
+    Child, Cluster, Deployment, Layout, Mode, PATIENCE, Proxy, Server, Signal, ZooKeeper, run,
+};
 use redis::AsyncTypedCommands as _;
 use serde_json::Value;
 
 use self::balancer::balancer;
+use self::service::Service;
 
 const ROWS: [&str; 10] = [
     "lock",
@@ -66,7 +71,11 @@ fn start(url: &str, args: &[&str]) -> Child {
 }
 
 async fn check(url: &str, prefix: &str) -> Report {
-    let process = start(url, &["--json", "--prefix", prefix]);
+    check_with(url, &["--prefix", prefix]).await
+}
+
+async fn check_with(url: &str, args: &[&str]) -> Report {
+    let process = start(url, &[args, &["--json"]].concat());
     let code = process.exited(PATIENCE * 4).await.code().unwrap();
     let (rows, messages): (Vec<_>, _) =
         process.lines().into_iter().partition(|line| line.starts_with('{'));
@@ -90,7 +99,7 @@ async fn passes<B: Backend>(unsupported: &[&str]) {
         report.assert_failed(0, &[]);
         assert_eq!(report.with("unsupported"), unsupported, "{report:#?}");
         assert_eq!(report.with("ok").len(), ROWS.len() - unsupported.len(), "{report:#?}");
-        assert_eq!(report.count_messages("not checked"), 1, "{report:#?}");
+        assert_eq!(report.count_messages("survive a restart"), 1, "{report:#?}");
     }
     store.check().await;
     let locks = lock_runtime::LockManager::builder().timeout(PATIENCE).key_prefix(B::KEY_PREFIX);
@@ -179,10 +188,18 @@ fn documented_permissions() -> Vec<String> {
     plain.split_whitespace().chain(further.split(' ')).map(str::to_owned).collect()
 }
 
+/// Adds a user with the password `pw`, and with those of the documented permissions that `is_granted` accepts.
+async fn add_user(redis: &Server, user: &str, is_granted: impl Fn(&str) -> bool) {
+    let mut permissions = documented_permissions();
+    permissions.retain(|permission| is_granted(permission));
+    let add = format!("ACL SETUSER {user} on >pw resetchannels {}", permissions.join(" "));
+    run(&mut redis.connection().await, &add).await;
+}
+
 #[tokio::test]
 async fn fails_the_rows_whose_permissions_are_missing_in_redis() {
     let redis = &Server::start().await;
-    let cases: [(&str, i32, &[&str]); 10] = [
+    let cases: [(&str, i32, &[&str]); 11] = [
         ("nothing", 0, &[]),
         ("subscribe", 0, &[]),
         ("lock-runtime:done", 1, &["once", "replay"]),
@@ -190,16 +207,14 @@ async fn fails_the_rows_whose_permissions_are_missing_in_redis() {
         ("lock-runtime:members", 1, &["permits", "shared"]),
         ("scan", 1, &["list"]),
         ("+time", 1, &["hand-over", "fences", "permits", "shared"]),
+        ("+zcard", 1, &["hand-over", "permits", "shared"]),
         ("~{lock:*}", 69, &["exclusion"]),
         ("~lock:*", 69, &["lock"]),
         ("pexpire", 69, &["lock"]),
     ];
     join_all(cases.into_iter().enumerate().map(async |(number, (missing, code, failed))| {
-        let mut permissions = documented_permissions();
-        permissions.retain(|permission| !permission.contains(missing));
         let user = format!("user{number}");
-        let add = format!("ACL SETUSER {user} on >pw resetchannels {}", permissions.join(" "));
-        run(&mut redis.connection().await, &add).await;
+        add_user(redis, &user, |permission| !permission.contains(missing)).await;
 
         let report = check(&redis.url_as(&user, "pw"), "lock:").await;
 
@@ -210,9 +225,66 @@ async fn fails_the_rows_whose_permissions_are_missing_in_redis() {
         );
         if code != 69 {
             assert_eq!(report.detail("hand-over").contains("poll"), missing == "subscribe");
+            assert!(report.detail("fences").contains("jobs, leaders and `lockctl run` need"));
+            // The manual's user lacks `+info`.
+            assert_eq!(report.count_messages("may evict locks; grant `+info`"), 1, "{report:#?}");
         }
     }))
     .await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes"]
+async fn nightly_passes_only_what_works_without_a_permission() {
+    let mut wrong = Vec::new();
+    for missing in documented_permissions().into_iter().chain(["nothing".to_owned()]) {
+        let redis = Server::start().await;
+        add_user(&redis, "app", |permission| permission != missing).await;
+        let url = redis.url_as("app", "pw");
+
+        let report = check(&url, "lock:").await;
+
+        println!("without {missing}: {:?} failed", report.with("failed"));
+        assert!(missing != "nothing" || report.with("ok") == ROWS, "{report:#?}");
+        // With this code, the check has said that the store is unfit, whatever the rows before the failure say.
+        if report.code == 69 {
+            continue;
+        }
+        let (service, passed) = (Service::connect(&url, "lock:").await.unwrap(), report.with("ok"));
+        let mut results =
+            join_all(passed.iter().map(async |&row| (row, service.work(row).await))).await;
+        if ["hand-over", "fences", "once", "replay"].iter().all(|row| passed.contains(row)) {
+            results.push(("a job", service.run_job().await));
+        }
+        for (row, result) in results {
+            wrong.extend(result.err().map(|error| format!("without {missing}, {row}: {error}")));
+        }
+    }
+    assert_eq!(wrong, [""; 0]);
+}
+
+/// Each node of a cluster has its own users.
+#[tokio::test]
+async fn fails_a_row_that_only_one_node_of_a_cluster_refuses() {
+    let cluster = Cluster::start().await;
+    let lacking = cluster.owner("k").await;
+    cluster.run(lacking, "ACL SETUSER default -time").await;
+
+    let report = check(&cluster.url(), "").await;
+
+    report.assert_failed(1, &["hand-over", "fences", "permits", "shared"]);
+}
+
+#[tokio::test]
+async fn takes_the_ttl_of_the_service_in_zookeeper() {
+    let zookeeper = ZooKeeper::start_with(1, "tickTime=1000\nmaxSessionTimeout=20000").await;
+    let url = zookeeper.url();
+
+    check_with(&url, &["--ttl", "10s"]).await.assert_failed(0, &[]);
+
+    let report = check(&url, "").await;
+    report.assert_failed(69, &["lock"]);
+    assert!(report.detail("lock").contains("a ttl of 30s is too long"), "{report:#?}");
 }
 
 #[tokio::test]
@@ -291,7 +363,7 @@ async fn releases_its_locks_at_ctrl_c() {
     let mut connection = redis.connection().await;
     let process = start(&redis.url(), &[]);
     harness::eventually("a client waits for a held lock", PATIENCE * 2, async || {
-        !connection.keys("*:hand-over}:queue").await.unwrap().is_empty()
+        !connection.keys("*:hand-over:*}:queue").await.unwrap().is_empty()
     })
     .await;
 
@@ -308,6 +380,10 @@ async fn blames_no_store_for_wrong_arguments() {
         [("memory://", ""), ("redis://a,b", ""), (&redis.url(), &"x".repeat(5_000))]
     {
         let report = check(url, prefix).await;
+        assert_eq!((report.code, report.rows.len()), (64, 0), "{report:#?}");
+    }
+    for ttl in ["0s", "100ms", "25h", "10"] {
+        let report = check_with(&redis.url(), &["--ttl", ttl]).await;
         assert_eq!((report.code, report.rows.len()), (64, 0), "{report:#?}");
     }
 }

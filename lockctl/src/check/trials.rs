@@ -1,22 +1,26 @@
 //! [`Trials`]: the things that `lockctl check` does with a store. Each returns the detail for its row, or why it has
 //! failed.
 //!
+//! A row may be `ok` only if its feature would work with any key and any number of callers. So each trial uses many
+//! keys, and a lock that calls can wait for gets a queue.
+//!
 //! A guard that is dropped after a failure is released by the shutdown at the end.
 
+use std::convert::identity;
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, bail, ensure};
 use contract::internal::events;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use lock_runtime::{LockError, LockGuard, LockManager, LockRequest, LossCause, Token};
+use tokio::join;
 use tokio::time::{sleep, timeout};
-use tokio::{join, select};
 
 use crate::log::has_logged;
 use crate::store::Store;
 
-/// How many keys a plain lock is tried with. A cluster or a proxy spreads them over its servers.
+/// How many keys each trial uses. A cluster or a proxy spreads them over its servers, whose permissions may differ.
 const KEYS: usize = 32;
 /// How many pairs of fresh clients ask for a held lock. A balancer that picks one of two servers at random sends all
 /// eight clients to the holder's server only once in 256 runs.
@@ -35,17 +39,19 @@ pub(super) struct Trials<'a> {
     stem: String,
     /// The unit of the times in the trials, so that `--timeout` adapts them to a slow store.
     pace: Duration,
+    /// The ttl of the application. ZooKeeper and Redlock grant a lock or refuse it depending on its ttl.
+    ttl: Duration,
 }
 
 impl<'a> Trials<'a> {
-    pub(super) async fn connect(store: &'a Store) -> Result<Self, Error> {
+    pub(super) async fn connect(store: &'a Store, ttl: Duration) -> Result<Self, Error> {
         let stem = format!("lockctl-check:{}:", Token::random()?);
-        // With at most ten seconds, no lease lasts longer than with the default ttl.
+        // At most ten seconds, or the check would take many minutes.
         let pace = store.timeout().clamp(Duration::from_secs(1), Duration::from_secs(10));
         let first = connect(store).await?;
         // Lazy, so that fewer connections are open during `exclusion`, in case the server has few left.
         let second = store.builder()?.connect_lazy(store.url()?)?;
-        Ok(Self { store, first, second, stem, pace })
+        Ok(Self { store, first, second, stem, pace, ttl })
     }
 
     pub(super) async fn shut_down(&self) {
@@ -54,13 +60,12 @@ impl<'a> Trials<'a> {
     }
 
     pub(super) async fn lock(&self) -> Result<String, Error> {
-        let take_and_release = async |number: usize| {
-            self.first.lock(self.key(&format!("lock:{number}"))).await?.release().await
-        };
-        join_all((0..KEYS).map(take_and_release)).await.into_iter().collect::<Result<(), _>>()?;
+        let take_and_release =
+            async |key: &str| Ok(self.request(&self.first, key).await?.release().await?);
+        self.with_each_key("lock", &take_and_release).await?;
         // Timed alone, now that the connection and its scripts or session are there.
         let began = Instant::now();
-        take_and_release(KEYS).await?;
+        take_and_release(&self.key("timed")).await?;
         Ok(format!("taken and released in {:.1?}", began.elapsed()))
     }
 
@@ -68,93 +73,119 @@ impl<'a> Trials<'a> {
     /// balancer could send the same connection of each to the same server. All at once, they could use up the
     /// connections that a production server has left.
     pub(super) async fn exclusion(&self) -> Result<String, Error> {
-        let key = self.key("exclusion");
-        let held = self.first.lock(&key).await?;
+        let held = self.hold_each_key("exclusion").await?;
         let ask = async || {
             let client = connect(self.store).await?;
-            let is_granted = is_granted(client.lock(&key)).await;
+            let ask_for = async |key: &str| is_granted(self.request(&client, key)).await;
+            let granted = self.with_each_key("exclusion", ask_for).await;
             client.shutdown_within(self.store.shutdown_limit()).await;
-            is_granted
+            granted.map(|granted| granted.contains(&true))
         };
         for _ in 0..PAIRS {
             let (one, other) = join!(ask(), ask());
             if one? || other? {
-                return Err(match held.release().await {
+                return Err(match release_all(held).await {
                     // The grant was right if the lease had run out.
                     Err(lost @ LockError::Lost { cause: LossCause::Expired, .. }) => lost.into(),
                     _ => SecondHolder.into(),
                 });
             }
         }
-        held.release().await?;
+        release_all(held).await?;
         Ok(format!("{} other clients were refused", PAIRS * 2))
     }
 
     pub(super) async fn renewal(&self) -> Result<String, Error> {
-        let ttl = self.pace * 3;
-        let held = self.first.lock(self.key("renewal")).ttl(ttl).await?;
-        held.run(sleep(ttl + ttl / 10)).await?;
-        // This fails unless the store still has the lock.
-        held.release().await?;
-        Ok(format!("held beyond a ttl of {ttl:?}"))
+        self.with_each_key("renewal", async |key| {
+            let held = self.first.lock(key).ttl(self.short_ttl()).await?;
+            self.outlast_ttl(&held).await?;
+            // This fails unless the store still has the lock.
+            Ok(held.release().await?)
+        })
+        .await?;
+        Ok(format!("held beyond a ttl of {:?}", self.short_ttl()))
     }
 
     pub(super) async fn hand_over(&self) -> Result<String, Error> {
-        let key = self.key("hand-over");
-        let held = self.first.lock(&key).await?;
-        let mut waiter = self.second.lock(&key).wait(self.pace * 10).into_future();
-        // Longer than a timeout, in which the waiter joins the queue and finds out whether notifications reach it.
-        select! {
-            granted = &mut waiter => {
-                drop(granted?);
-                bail!(SecondHolder);
-            }
-            () = sleep(self.pace * 3 / 2) => {}
-        }
-        let began = Instant::now();
-        held.release().await?;
-        let next = waiter.await?;
-        let took = began.elapsed();
-        next.release().await?;
-        let polling = if has_logged(events::ALWAYS_POLLING) || has_logged(events::POLLING_FOR_NOW) {
-            "; waiters have to poll"
-        } else {
-            ""
-        };
+        let times = self.with_each_key("hand-over", async |key| {
+            let held = self.first.lock(key).ttl(self.short_ttl()).await?;
+            self.serve_queue(vec![held], || self.request(&self.second, key)).await
+        });
+        // The shortest, because the other hand-overs had to share the connection with it.
+        let took = times.await?.into_iter().min().unwrap_or_default();
+        let polls = has_logged(events::ALWAYS_POLLING) || has_logged(events::POLLING_FOR_NOW);
+        let polling = if polls { "; waiters have to poll" } else { "" };
         Ok(format!("a waiter got the lock in {took:.1?}{polling}"))
     }
 
-    pub(super) async fn fences(&self) -> Result<String, Error> {
-        let draw = async |client: &LockManager| {
-            // With a wait, because a release may still be on its way to a minority of the servers.
-            let held = client.lock(self.key("fences")).fenced().wait(self.pace).await?;
-            let fence = held.lease().fence();
-            held.release().await.map(|()| fence)
+    /// Keeps a lock while three `waiter`s queue for it, and then releases it. Returns how long the first hand-over took.
+    ///
+    /// A single waiter would miss most of what a queue needs from the store. Here, waiters join behind each other and
+    /// poll, one gives up, and the holders are renewed meanwhile.
+    async fn serve_queue(
+        &self,
+        holders: Vec<LockGuard>,
+        waiter: impl Fn() -> LockRequest,
+    ) -> Result<Duration, Error> {
+        let hold = async {
+            try_join_all(holders.iter().map(|held| self.outlast_ttl(held))).await?;
+            let released_at = Instant::now();
+            release_all(holders).await.map(|()| released_at)
         };
-        let (earlier, later) = (draw(&self.first).await?, draw(&self.second).await?);
-        ensure!(earlier < later, "the fence {later} has followed the fence {earlier}");
+        let take_turn = async || {
+            let held = waiter().wait(self.pace * 20).await?;
+            let granted_at = Instant::now();
+            held.release().await.map(|()| granted_at)
+        };
+        let give_up = is_granted(waiter().wait(self.pace));
+        let (released_at, one, other, is_granted) = join!(hold, take_turn(), take_turn(), give_up);
+        // The holders' error comes first, because an early grant was right if their lease had run out.
+        let released_at = released_at?;
+        let granted_at = one?.min(other?);
+        ensure!(!is_granted? && granted_at >= released_at, SecondHolder);
+        Ok(granted_at - released_at)
+    }
+
+    pub(super) async fn fences(&self) -> Result<String, Error> {
+        self.with_each_key("fences", async |key| {
+            let draw = async |client: &LockManager| {
+                // With a wait, because a release may still be on its way to a minority of the servers.
+                let held = self.request(client, key).fenced().wait(self.pace * 5).await?;
+                let fence = held.lease().fence();
+                held.release().await.map(|()| fence)
+            };
+            let (earlier, later) = (draw(&self.first).await?, draw(&self.second).await?);
+            ensure!(earlier < later, "the fence {later} has followed the fence {earlier}");
+            Ok(())
+        })
+        .await?;
         Ok("the next holder got a higher one".to_owned())
     }
 
     pub(super) async fn once(&self) -> Result<String, Error> {
-        let key = self.key("once");
-        let request = |client: &LockManager| client.lock(&key).once(KEEP);
-        let held = request(&self.first).await?;
-        held.mark_done();
-        self.record_and_repeat(held, request(&self.second)).await?;
+        self.with_each_key("once", async |key| {
+            let request = |client: &LockManager| self.request(client, key).once(KEEP);
+            let held = request(&self.first).await?;
+            held.mark_done();
+            self.record_and_repeat(held, request(&self.second)).await
+        })
+        .await?;
         Ok("a duplicate was skipped".to_owned())
     }
 
-    /// This covers jobs too, which need the same permissions. A real job would leave its note for an hour.
+    /// A job stores its notes in the same way. A real job is not tried, because it would leave its note for an hour.
     pub(super) async fn replay(&self) -> Result<String, Error> {
-        let key = self.key("replay");
-        let request = |client: &LockManager| client.lock(&key).once(KEEP).replay();
-        let held = request(&self.first).await?;
-        held.mark_done_with(RESULT);
-        let done = self.record_and_repeat(held, request(&self.second)).await?;
-        let result = done.replayed::<String>();
-        ensure!(result.as_deref() == Some(RESULT), "the store has not kept the result");
-        Ok("a duplicate got the first result; jobs can keep their notes".to_owned())
+        self.with_each_key("replay", async |key| {
+            let request = |client: &LockManager| self.request(client, key).once(KEEP).replay();
+            let held = request(&self.first).await?;
+            held.mark_done_with(RESULT);
+            let done = self.record_and_repeat(held, request(&self.second)).await?;
+            let result = done.replayed::<String>();
+            ensure!(result.as_deref() == Some(RESULT), "the store has not kept the result");
+            Ok(())
+        })
+        .await?;
+        Ok("a duplicate got the first result".to_owned())
     }
 
     /// Releases a lock whose work is done, and returns the [`LockError::Done`] of its duplicate. Deletes the record.
@@ -175,44 +206,81 @@ impl<'a> Trials<'a> {
     }
 
     pub(super) async fn permits(&self) -> Result<String, Error> {
-        let request = |client: &LockManager| client.lock(self.key("permits")).permits(2);
-        self.admit_two(request, request(&self.second)).await?;
+        let member = |request: LockRequest| request.permits(2);
+        self.with_each_key("permits", async |key| self.admit_two(key, member, member).await)
+            .await?;
         Ok("two holders were admitted, and a third was refused".to_owned())
     }
 
     pub(super) async fn shared(&self) -> Result<String, Error> {
-        let writer = |client: &LockManager| client.lock(self.key("shared"));
-        self.admit_two(|client| writer(client).shared(), writer(&self.second)).await?;
+        let (reader, writer) = (LockRequest::shared, identity);
+        self.with_each_key("shared", async |key| self.admit_two(key, reader, writer).await).await?;
         Ok("two readers were admitted, and a writer was refused".to_owned())
     }
 
-    /// Checks that both clients get the lock with the request of a `member`, and that `third` is then refused.
+    /// Checks that both clients get the lock as a `member`, and that a `third` is refused, or waits for its turn.
     async fn admit_two(
         &self,
-        member: impl Fn(&LockManager) -> LockRequest,
-        third: LockRequest,
+        key: &str,
+        member: impl Fn(LockRequest) -> LockRequest,
+        third: impl Fn(LockRequest) -> LockRequest,
     ) -> Result<(), Error> {
-        let (one, other) = (member(&self.first).await?, member(&self.second).await?);
-        ensure!(!is_granted(third).await?, "the store has admitted a third holder");
-        one.release().await?;
-        Ok(other.release().await?)
+        let member = |client: &LockManager| member(client.lock(key).ttl(self.short_ttl()));
+        let third = || third(self.request(&self.second, key));
+        let holders = vec![member(&self.first).await?, member(&self.second).await?];
+        ensure!(!is_granted(third()).await?, "the store has admitted a third holder");
+        self.serve_queue(holders, third).await.map(drop)
     }
 
     pub(super) async fn list(&self) -> Result<String, Error> {
-        let key = self.key("list");
-        let held = self.first.lock(&key).await?;
+        let held = self.hold_each_key("list").await?;
         // Some stores scan all their keys for a list, which can take minutes in a large cache.
         let limit = self.pace * 5;
-        let listed = timeout(limit, self.second.list(&key)).await;
-        held.release().await?;
+        let listed = timeout(limit, self.second.list(&self.key("list:"))).await;
+        release_all(held).await?;
         let listed = listed.map_err(|_| Unfinished(limit))??;
-        ensure!(listed.iter().any(|(name, _)| name.as_str() == key), "a held lock is not listed");
+        ensure!(listed.len() == KEYS, "a held lock is not listed");
         Ok("a held lock was found".to_owned())
+    }
+
+    /// Runs a trial with each of its keys at once. Returns all results, or the first error.
+    async fn with_each_key<T>(
+        &self,
+        name: &str,
+        trial: impl AsyncFn(&str) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
+        let keys: Vec<String> =
+            (0..KEYS).map(|number| self.key(&format!("{name}:{number}"))).collect();
+        // After an error, the others still run to their end, so that they delete their records.
+        join_all(keys.iter().map(|key| trial(key))).await.into_iter().collect()
+    }
+
+    async fn hold_each_key(&self, name: &str) -> Result<Vec<LockGuard>, Error> {
+        self.with_each_key(name, async |key| Ok(self.request(&self.first, key).await?)).await
     }
 
     fn key(&self, name: &str) -> String {
         format!("{}{name}", self.stem)
     }
+
+    /// Returns a request with the ttl of the application.
+    fn request(&self, client: &LockManager, key: &str) -> LockRequest {
+        client.lock(key).ttl(self.ttl)
+    }
+
+    /// Returns the ttl of a lock that has to be renewed. With the application's, the check could take minutes.
+    fn short_ttl(&self) -> Duration {
+        self.ttl.min(self.pace * 3)
+    }
+
+    /// Holds a lock for longer than the [`short_ttl`](Self::short_ttl), and fails if it is lost.
+    async fn outlast_ttl(&self, held: &LockGuard) -> Result<(), LockError> {
+        held.run(sleep(self.pace * 33 / 10)).await
+    }
+}
+
+async fn release_all(held: Vec<LockGuard>) -> Result<(), LockError> {
+    join_all(held.into_iter().map(LockGuard::release)).await.into_iter().collect()
 }
 
 async fn connect(store: &Store) -> Result<LockManager, Error> {
