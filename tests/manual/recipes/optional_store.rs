@@ -5,7 +5,7 @@ use lock_runtime::LockManager;
 
 async fn connect(url: Option<&str>, is_single_instance: bool) -> anyhow::Result<LockManager> {
     match url {
-        Some(url) => Ok(LockManager::connect(url).await?),
+        Some(url) => Ok(LockManager::builder().key_prefix("lock:").connect(url).await?),
         None if is_single_instance => Ok(LockManager::in_memory()),
         None => anyhow::bail!("set LOCK_URL, or SINGLE_INSTANCE=true if only one instance runs"),
     }

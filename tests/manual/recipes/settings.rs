@@ -9,7 +9,8 @@ use lock_runtime::{LockError, LockManager};
 async fn connect(settings: Settings) -> Result<LockManager, LockError> {
     let Settings { host, port, user, password } = settings;
     let login = move || ready(Ok::<_, Infallible>((user.clone(), password.clone())));
-    LockManager::builder().credentials(login).connect(format!("redis://{host}:{port}")).await
+    let builder = LockManager::builder().key_prefix("lock:").credentials(login);
+    builder.connect(format!("redis://{host}:{port}")).await
 }
 
 struct Settings {
