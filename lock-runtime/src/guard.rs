@@ -37,12 +37,15 @@ use crate::manager::hot::Place;
 /// A held lock, or [several](LockManager::lock_all).
 ///
 /// It is renewed until it is released, dropped or lost. [`release`](Self::release) releases it and
-/// reports whether it was held to the end; dropping the guard releases it in the background.
+/// reports whether it was held to the end.
+///
+/// Dropping the guard only begins the release, and the write of the record after [`mark_done`](Self::mark_done). Both
+/// are lost if the process exits first. So await `release`, or [`LockManager::shutdown_within`] before `main` returns.
 ///
 /// After a loss, the holder must not touch what the lock protects. [`run`](Self::run) stops the
 /// work in that case. **A guard alone stops nothing**: code outside `run` goes on after a loss.
 ///
-/// Keep the guard in a variable: `let _guard = …` holds the lock to the end of the block, but `let _ = …` releases it
+/// Keep the guard in a variable: `let _guard = …` holds the lock to the end of the block, but `let _ = …` drops it
 /// at once. A guard can move to another task, or into a [stream](Self::stream).
 ///
 /// ```
@@ -52,8 +55,9 @@ use crate::manager::hot::Place;
 /// # async fn main() -> Result<(), LockError> {
 /// # let locks = LockManager::in_memory();
 /// let guard = locks.lock("index").await?;
-/// guard.run(rebuild_index()).await?;
-/// guard.release().await
+/// let result = guard.run(rebuild_index()).await;
+/// guard.release().await?;
+/// result
 /// # }
 /// ```
 #[must_use = "the lock is released when this is dropped"]

@@ -11,9 +11,9 @@
 //! # async fn main() -> Result<(), LockError> {
 //! let locks = LockManager::in_memory();
 //! let guard = locks.lock("stock:7").ttl(Duration::from_secs(10)).wait(Duration::from_secs(2)).await?;
-//! let left = guard.run(async { 41 + 1 }).await?; // stopped if the lease is lost
-//! guard.release().await?; // or drop it, to release in the background
-//! # assert_eq!(left, 42);
+//! let result = guard.run(async { 41 + 1 }).await; // stopped if the lease is lost
+//! guard.release().await?; // also after a failure, because a drop only begins the release
+//! assert_eq!(result?, 42);
 //! # Ok(())
 //! # }
 //! ```

@@ -13,7 +13,9 @@ async fn print(shop: &Shop, locks: &LockManager, printers: &[u32]) -> Result<boo
             Err(error) if error.is_busy() => continue,
             other => other?,
         };
-        guard.run(shop.print_label(printer)).await??; // a lost lock, or an error of the printer
+        let printed = guard.run(shop.print_label(printer)).await;
+        guard.release().await?; // after a drop, the next call could still find this printer busy
+        printed??; // a lost lock, or an error of the printer
         return Ok(true);
     }
     Ok(false) // all printers are busy
@@ -40,7 +42,6 @@ async fn gives_each_call_its_own_printer_while_one_is_free() {
     let call = || print(&shop, &locks, &[1, 2]);
 
     assert_eq!(tokio::try_join!(call(), call(), call()).unwrap(), (true, true, false));
-    sleep(Duration::from_millis(1)).await; // a dropped guard is released in the background
     assert!(call().await.unwrap());
 
     assert_eq!(*shop.used.borrow(), [1, 2, 1]);

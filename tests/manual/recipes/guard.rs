@@ -4,9 +4,9 @@ use lock_runtime::{LockError, LockManager, key};
 
 async fn pay(locks: &LockManager, id: u64) -> Result<String, LockError> {
     let guard = locks.lock(key!("order:<id>")).await?;
-    let receipt = guard.run(charge(id)).await?; // stops `charge` if the lock is lost
-    guard.release().await?; // dropping the guard releases it too
-    Ok(receipt)
+    let result = guard.run(charge(id)).await; // stops `charge` if the lock is lost
+    guard.release().await?; // also after a failure, because a drop only begins the release
+    result
 }
 
 async fn charge(id: u64) -> String {
