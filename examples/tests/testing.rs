@@ -58,7 +58,7 @@ async fn busy_answers_409() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_stops_the_body() {
+async fn loss_answers_503() {
     let (store, provider) = (TestStore::new(), Provider::default());
     let fault = async {
         sleep(Duration::from_millis(100)).await;
@@ -68,7 +68,6 @@ async fn loss_stops_the_body() {
     let (response, ()) = tokio::join!(grab(&store, &provider), fault);
 
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
-    assert_eq!(provider.charged(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,4 +79,26 @@ async fn two_requests_do_not_overlap() {
 
     provider.history.assert_exclusive();
     assert_eq!(provider.charged(), 2);
+}
+
+/// The page says what `loss_answers_503` would show on a real server.
+#[tokio::test]
+async fn loss_on_redis_answers_503_after_the_charge() {
+    let (redis, provider) = (harness::Server::start().await, Provider::default());
+    let builder = lock_runtime::LockManager::builder().timeout(harness::PATIENCE);
+    let locks = builder.connect(redis.url()).await.unwrap();
+    let mut connection = redis.connection().await;
+    let app = Router::new().route("/coupons/{id}", post(sell)).with_state(provider.clone());
+    let request = Request::post("/coupons/7").body(Body::empty()).unwrap();
+    let mut response = std::pin::pin!(locks.scope(app.oneshot(request)));
+    let has_begun = async || provider.history.count("coupon 7") == 1;
+    tokio::select! {
+        _ = &mut response => panic!("the request has ended before the loss"),
+        () = harness::eventually("the charge begins", harness::PATIENCE, has_begun) => {}
+    }
+
+    harness::run(&mut connection, "DEL coupon:7").await;
+
+    assert_eq!(response.await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(provider.charged(), 1);
 }

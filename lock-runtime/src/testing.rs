@@ -245,6 +245,9 @@ impl TestStore {
     /// whose work may begin a moment earlier. A lease without renewal notices nothing and runs to its end. A body with
     /// `on_loss = "finish"` sees the loss in its lease, and goes on.
     ///
+    /// **A holder notices this at once, but with a real store only at its next renewal, or at its release.** A short
+    /// body then runs to its end, so do not conclude from a test that a loss prevents its work.
+    ///
     /// ```
     /// # use lock_runtime::testing::TestStore;
     /// # use lock_runtime::{LockError, LossCause};
