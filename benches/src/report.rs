@@ -68,6 +68,11 @@ fn summary_page(results: &Results) -> Result<String> {
     summary::write(&mut text, results, TABLES_PAGE)?;
     text.push_str("\n## How it was measured\n");
     write_conditions(&mut text, results)?;
+    paragraph(
+        &mut text,
+        "The factors for free keys depend on the machine: on a faster one, 64 tasks took 0.74 to 1.36 \
+         times as many locks a second as with the lock by hand, depending on their threads and cores.",
+    );
     writeln!(text, "\n[All results]({TABLES_PAGE}) include further scenarios, and the versions.")?;
     Ok(text)
 }
