@@ -28,6 +28,7 @@ fn jobs(redis: &Server, folder: &Path) -> Vec<Command> {
         let command = line.splitn(6, ' ').last().unwrap().split('%').next().unwrap();
         let mut shell = Command::new("env");
         shell
+            .current_dir(folder)
             .arg("-i")
             .args(&variables)
             .arg("LOCKCTL_TIMEOUT=10s")
@@ -46,7 +47,7 @@ async fn runs_each_job_of_the_readme_on_one_of_three_hosts() {
     let (redis, folder) = (evicting_server().await, tempfile::tempdir().unwrap());
     run(&mut redis.connection().await, "ACL SETUSER app on >p#ss ~* &* +@all").await;
     symlink(env!("CARGO_BIN_EXE_lockctl"), folder.path().join("lockctl")).unwrap();
-    for name in ["sync-stock", "send-report"] {
+    for name in ["sync-stock", "send-report", "prune", "dump"] {
         fs::write(folder.path().join(name), "#!/bin/sh\necho \"$LOCK_KEY\"\n").unwrap();
         fs::set_permissions(folder.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
@@ -60,9 +61,10 @@ async fn runs_each_job_of_the_readme_on_one_of_three_hosts() {
     }
 
     assert!(
-        matches!(&mails[..], [sync, report] if sync == "sync" && report.starts_with("report:20")),
+        matches!(&mails[..], [sync, report, prune] if sync == "sync" && report.starts_with("report:20") && prune == "backup"),
         "{mails:?}"
     );
+    assert_eq!(fs::read_to_string(folder.path().join("shop.sql")).unwrap(), "backup\n");
 }
 
 #[test]
