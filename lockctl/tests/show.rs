@@ -80,8 +80,24 @@ async fn writes_a_manual_page_for_each_command() {
     let (redis, folder) = (Server::start().await, tempfile::tempdir().unwrap());
     let path = folder.path().to_str().unwrap();
     assert_eq!(output(&redis, &["man", path]).await.0, Some(0));
-    let page = std::fs::read_to_string(folder.path().join("lockctl-run.1")).unwrap();
-    assert!(page.contains("max\\-hold") && !folder.path().join("lockctl-exec.1").exists());
+    let (_, help) = output(&redis, &["--help"]).await;
+    let listed = help.iter().skip_while(|line| *line != "Commands:").skip(1);
+    let commands: Vec<_> = listed
+        .map_while(|line| line.split_whitespace().next())
+        .filter(|name| *name != "help")
+        .collect();
+    assert!(commands.contains(&"run") && commands.contains(&"man"), "{help:?}");
+
+    for command in commands {
+        let page = folder.path().join(format!("lockctl-{command}.1"));
+        let page = std::fs::read_to_string(page).expect(command).replace("\\-", "-");
+        let (_, help) = output(&redis, &[command, "-h"]).await;
+        let words = help.iter().filter_map(|line| line.split_whitespace().next());
+        for option in words.filter(|word| word.starts_with("--")) {
+            assert!(page.contains(option), "the page of `{command}` lacks {option}");
+        }
+    }
+    assert!(!folder.path().join("lockctl-exec.1").exists());
 }
 
 #[tokio::test]
