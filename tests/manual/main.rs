@@ -2,6 +2,7 @@
 
 mod failures;
 mod pages;
+mod symptoms;
 
 use std::path::{Path, PathBuf};
 
