@@ -68,10 +68,10 @@ def write(path, text):
 
 
 def create_workspace(folder, names):
-    """Each crate depends on the one before it. The check of the API does nothing, and `gh` only writes a file."""
+    """Each crate depends on the one before it. The check of the API and `gh` only write a file."""
     for script in [".ci/release", ".ci/parts", "tests/tools.sh"]:
         write(folder / script, (ROOT / script).read_text())
-    write(folder / ".ci/compat", "")
+    write(folder / ".ci/compat", "echo checked >>checks\n")
     write(folder / "bin/gh", "#!/bin/sh\ncase $2 in view) test -e released ;; create) echo $3 >>released ;; esac\n")
     (folder / "bin/gh").chmod(0o755)
     write(folder / "CHANGELOG.md", f"## {VERSION} - 2030-01-01\n\nNotes.\n")
@@ -114,11 +114,14 @@ class Release(unittest.TestCase):
             release(published=0, succeeds=False, arguments=arguments)
         release(published=5, succeeds=False)
         release(published=5, succeeds=False)  # too early
+        self.assertEqual((folder / "checks").read_text(), "checked\n" * 2)
+        variables["IS_API_CHECKED"] = "true"  # as in the workflow
         for published in range(6, len(names) + 1):
             registry.allowed = 1  # ten minutes later
             release(published, succeeds=published == len(names))
         release(len(names), succeeds=True)
         self.assertEqual((folder / "released").read_text(), f"v{VERSION}\n")
+        self.assertEqual((folder / "checks").read_text(), "checked\n" * 2)
 
 
 unittest.main()

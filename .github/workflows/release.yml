@@ -20,9 +20,12 @@ jobs:
         with:
           fetch-depth: 0 # the check of the API builds the earlier releases
       - uses: ./.github/actions/rust
+      # Before the login, whose token lasts only 30 minutes.
+      - run: bash .ci/compat api
       - uses: rust-lang/crates-io-auth-action@v1
         id: login
       - run: bash .ci/release
         env:
+          IS_API_CHECKED: true
           CARGO_REGISTRY_TOKEN: ${{ steps.login.outputs.token }}
           GH_TOKEN: ${{ github.token }}
