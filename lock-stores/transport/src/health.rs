@@ -88,13 +88,14 @@ pub enum Event {
     TestWriteBegan,
     TestWriteEnded,
     /// No replacement could be opened, as on a server that has reached its limit of connections. `stays` is set if
-    /// the replacement was wanted because of `Connect::should_move`. This connection then takes requests again for as
-    /// long as it is healthy, because the callers would otherwise have no connection at all.
+    /// the replacement was wanted because another connection to this server was given up. This one then takes requests
+    /// again for as long as it is healthy, because the callers would otherwise have no connection at all.
     ReplacementFailed {
         stays: bool,
     },
-    /// The backend has a new reason for `Connect::should_move`, so a replacement is tried even if one has failed.
-    AskedToMove,
+    /// A reply suggests that a new connection may reach a better server. The next request tries to open one, and takes
+    /// this one again if that fails.
+    ReplacementWanted,
     /// A replacement would work, but can be opened only once this connection is closed, as in ZooKeeper.
     ReplacementPossible,
     /// New requests take another connection. Those in flight may still finish here. But as soon as one is overdue,
@@ -143,6 +144,7 @@ pub(super) struct HealthState {
     is_third_in_a_row: bool,
     test_write_since: Option<Instant>,
     stays: bool,
+    wants_replacement: bool,
     is_replaced: bool,
 }
 
@@ -171,6 +173,7 @@ impl HealthState {
             is_third_in_a_row: false,
             test_write_since: None,
             stays: false,
+            wants_replacement: false,
             is_replaced: false,
         }
     }
@@ -217,9 +220,10 @@ impl HealthState {
             Event::TestWriteEnded => self.test_write_since = None,
             Event::ReplacementFailed { stays } => {
                 self.stays = stays;
+                self.wants_replacement = false;
                 self.gap.may_be_stale = false;
             }
-            Event::AskedToMove => self.stays = false,
+            Event::ReplacementWanted => self.wants_replacement = true,
             Event::ReplacementPossible => self.change(Health::Suspect, Health::GivenUp),
             Event::Replaced => self.is_replaced = true,
             Event::Ended => {
@@ -323,10 +327,15 @@ impl HealthState {
         kept_until.max(self.test_write_since.map(|since| since + pause(AWAIT_TEST_WRITE)))
     }
 
-    /// Whether new requests may take this connection. One that `should_move` serves only if no replacement can be had,
-    /// as on a full server.
+    /// Whether new requests may take this connection. If another one to its server was given up, it `should_move`. It
+    /// still serves if no replacement can be had, as on a full server.
     pub(super) fn takes_requests(&self, should_move: bool) -> bool {
         self.health == Health::Healthy && (self.stays || !should_move)
+    }
+
+    /// Whether a replacement was [asked for](Event::ReplacementWanted), and has not been tried yet.
+    pub(super) fn wants_replacement(&self) -> bool {
+        self.wants_replacement
     }
 
     /// Returns when this connection replaced a suspect one; `None` if its predecessor was not suspect.

@@ -102,7 +102,7 @@ impl<C: Connect> Pool<C> {
             return Err(error);
         }
         let entries = lock(&self.by_runtime).clone();
-        let Some(connection) = entries.iter().find_map(|(_, entry)| entry.dialer.healthy()) else {
+        let Some(connection) = entries.iter().find_map(|(_, entry)| entry.dialer.lend()) else {
             return Err(error);
         };
         let server = self.latency().server();

@@ -100,8 +100,8 @@ impl Connection {
     ) -> Result<Sent<Value>, StoreError> {
         let Sent { at, reply } = self.inner.sender.send(lane, request).await?;
         self.hold_reply(lane).await;
-        // Deletions that share one script get its error reply as an `Err`, which `check` does not see.
-        let reply = reply.map_err(|error| self.move_if_without_replicas(error))?;
+        // An error reply to the script that deletions share arrives as an `Err`, and bypasses `check`.
+        let reply = reply.map_err(|error| self.replace_if_without_replicas(error))?;
         Ok(Sent { at, reply: self.check(reply)? })
     }
 
@@ -149,21 +149,23 @@ impl Connection {
     /// writes for some seconds, and would grant or renew a lock that the new master gives to another client.
     fn check(&self, reply: Value) -> Reply {
         self.state().check_trust()?;
-        let failed = |error| self.move_if_without_replicas(self.state().record_error(&error));
+        let failed = |error| self.replace_if_without_replicas(self.state().record_error(&error));
         reply.extract_error().map_err(failed)
     }
 
-    /// Makes the pool try a new connection after `NOREPLICAS`, and returns the error.
+    /// Makes the pool try a new connection after `NOREPLICAS`. Returns the error, then with the cause `Stale`, so that
+    /// the router repeats the request.
     ///
     /// After a failover, the old master loses its replicas several seconds before it becomes read-only. A load balancer
     /// may already send new connections to the new master. But the server may also be the right one, and accept no new
     /// connection, as at its `maxclients`. So this connection is kept until its replacement works.
     #[cold]
-    fn move_if_without_replicas(&self, error: StoreError) -> StoreError {
-        if !(error.is(&Cause::NoReplicas) && self.state().ask_to_move()) {
+    fn replace_if_without_replicas(&self, error: StoreError) -> StoreError {
+        if !(error.is(&Cause::NoReplicas) && self.state().may_try_replacement()) {
             return error;
         }
-        self.progress().note(Event::AskedToMove);
+        self.progress().note(Event::ReplacementWanted);
+        // Otherwise, they would reach the new master only with their next poll.
         self.state().wake_waiters();
         error.with_cause(Cause::Stale)
     }

@@ -96,10 +96,6 @@ impl Connect for Connector {
     fn is_usable(connection: &Connection) -> bool {
         connection.is_usable()
     }
-
-    fn should_move(connection: &Connection) -> bool {
-        connection.state().should_move()
-    }
 }
 
 impl Connector {

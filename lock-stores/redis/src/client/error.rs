@@ -178,7 +178,8 @@ pub(crate) fn with_address(error: StoreError, address: &str) -> StoreError {
 /// ERR Error running script (call to f_0): @user_script:28: @user_script: 28: -NOREPLICAS Not enough good replicas …
 /// ```
 ///
-/// If the script has caught the error and returns it, the reply begins at the second `@user_script`.
+/// If the script has caught the error and returns it, the reply begins at the second `@user_script`. In both forms, the
+/// code is the first word in capitals that follows a `: `. Without such a word, this returns the outer code.
 pub(super) fn code(error: &RedisError) -> Option<&str> {
     let (outer, detail) = (error.code()?, error.detail().unwrap_or_default());
     if outer != "@user_script:" && !detail.starts_with("Error running script") {

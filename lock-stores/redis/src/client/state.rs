@@ -3,15 +3,14 @@
 //! It stands apart from `Connection`, because the handshake, the receiver of push messages and the transport all need
 //! it before the connection exists. Two things that make a connection unusable are recorded here: it is *broken*
 //! (closed, or given up because of a reply), or *stale* (the sentinels have replaced its server). Its socket is then
-//! [reset](transport::socket) when it is closed. A connection that only *should move* stays usable until the pool has
-//! a replacement.
+//! [reset](transport::socket) when it is closed.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use contract::StoreError;
-use contract::internal::{IS_MANAGER_THREAD, StoreErrorExt as _, lock};
+use contract::internal::{StoreErrorExt as _, lock};
 use redis::RedisError;
 use tokio::sync::Notify;
 use transport::socket::Sockets;
@@ -24,7 +23,7 @@ use super::replication::Unacknowledged;
 
 /// The shortest time between two connections that `NOREPLICAS` makes us try. If the server is still the master, and
 /// only its replicas are down, every runtime of every client would otherwise reconnect ten times a second.
-const MOVE_INTERVAL: Duration = Duration::from_secs(1);
+const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What all users of a connection share.
 #[derive(Debug)]
@@ -37,11 +36,8 @@ pub(super) struct ConnectionState {
     pub(super) is_resp3: bool,
     /// Empty if the `redis` crate has opened the [socket](super::socket).
     pub(super) sockets: Sockets,
-    opened: Instant,
-    /// Whether the manager's own thread has opened the connection, and not a caller's runtime.
-    is_of_manager_thread: bool,
-    /// When a replacement was last [asked for](Self::ask_to_move).
-    asked_to_move: Mutex<Option<Instant>>,
+    /// From when `NOREPLICAS` may make us try another connection.
+    next_replacement: Mutex<Instant>,
     broken: AtomicBool,
     /// Whether the socket has failed. `broken` is also set for an open one, such as that to a demoted master.
     closed: AtomicBool,
@@ -98,9 +94,7 @@ impl ConnectionState {
             config,
             is_resp3,
             sockets: Sockets::default(),
-            opened: Instant::now(),
-            is_of_manager_thread: IS_MANAGER_THREAD.get(),
-            asked_to_move: Mutex::new(None),
+            next_replacement: Mutex::new(Instant::now() + REPLACEMENT_INTERVAL),
             broken: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             out_of_step: AtomicBool::new(false),
@@ -163,21 +157,14 @@ impl ConnectionState {
         error
     }
 
-    /// Asks for a replacement of this connection, and returns whether it is time to try one.
-    pub(super) fn ask_to_move(&self) -> bool {
-        // The manager's thread may have borrowed this connection, but only its own runtime can replace it. If that
-        // runtime is idle, the connection would not be lent again, and no lease could be renewed.
-        let is_borrowed = IS_MANAGER_THREAD.get() && !self.is_of_manager_thread;
-        let mut asked = lock(&self.asked_to_move);
-        let is_due = !is_borrowed && asked.unwrap_or(self.opened).elapsed() >= MOVE_INTERVAL;
+    /// Returns `true` at most once in each [`REPLACEMENT_INTERVAL`].
+    pub(super) fn may_try_replacement(&self) -> bool {
+        let (now, mut next) = (Instant::now(), lock(&self.next_replacement));
+        let is_due = now >= *next;
         if is_due {
-            *asked = Some(Instant::now());
+            *next = now + REPLACEMENT_INTERVAL;
         }
         is_due
-    }
-
-    pub(super) fn should_move(&self) -> bool {
-        lock(&self.asked_to_move).is_some()
     }
 
     /// Records that a reply did not fit its request. Replies are matched to requests only by their order, so after one

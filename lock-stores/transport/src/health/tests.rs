@@ -132,10 +132,6 @@ fn stays_if_no_replacement_can_be_had() {
     assert!(after(&[]).takes_requests(false));
     assert!(!after(&[]).takes_requests(true));
     assert!(after(&[(0, ReplacementFailed { stays: true })]).takes_requests(true));
-    assert!(
-        !after(&[(0, ReplacementFailed { stays: true }), (1, Event::AskedToMove)])
-            .takes_requests(true)
-    );
     assert!(!after(&[timer(1_000, Caller, QUICK)]).takes_requests(false));
 }
 
@@ -146,4 +142,13 @@ fn blames_an_idle_time_until_a_replacement_fails() {
     for event in [Replied(None), ReplacementFailed { stays: false }] {
         assert!(!after(&[(1_000, Resumed), (2_000, event)]).may_be_stale());
     }
+}
+
+#[test]
+fn wants_a_replacement_until_one_has_failed() {
+    let (wanted, failed) = (Event::ReplacementWanted, ReplacementFailed { stays: false });
+    assert!(!after(&[]).wants_replacement());
+    assert!(after(&[(0, wanted)]).wants_replacement());
+    assert!(!after(&[(0, wanted), (1, failed)]).wants_replacement());
+    assert!(after(&[(0, wanted), (1, failed), (2, wanted)]).wants_replacement());
 }

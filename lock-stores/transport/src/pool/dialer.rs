@@ -59,8 +59,7 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
     /// Whether a connection is open, and leads to the right server.
     fn is_usable(connection: &Self::Connection) -> bool;
 
-    /// Whether a new connection would probably be better, although this one is healthy. For example, another connection
-    /// to the same server was given up. This one is still used if no new one can be opened.
+    /// Whether another connection to the same server was given up, so that this one is probably silent too.
     fn should_move(_connection: &Self::Connection) -> bool {
         false
     }
@@ -151,10 +150,21 @@ impl<C: Connect> Dialer<C> {
         (progress.health() == Health::Suspect).then_some(progress)
     }
 
-    pub(super) fn healthy(&self) -> Option<C::Connection> {
+    fn healthy(&self) -> Option<C::Connection> {
+        self.healthy_unless(HealthState::wants_replacement)
+    }
+
+    /// Returns a connection for the manager's thread to borrow. It may be one that wants a replacement: only this
+    /// runtime can open that, and while the runtime is idle, no lease could be renewed otherwise.
+    pub(super) fn lend(&self) -> Option<C::Connection> {
+        self.healthy_unless(|_| false)
+    }
+
+    fn healthy_unless(&self, is_unwanted: impl Fn(&HealthState) -> bool) -> Option<C::Connection> {
         let connection = self.last().filter(C::is_usable)?;
         let should_move = C::should_move(&connection);
-        let is_healthy = C::progress(&connection).read(|state| state.takes_requests(should_move));
+        let is_healthy = C::progress(&connection)
+            .read(|state| state.takes_requests(should_move) && !is_unwanted(state));
         is_healthy.then_some(connection)
     }
 
