@@ -6,9 +6,9 @@
 //! The checks are guesses, and a wrong guess rejects a valid key. That is why the weaker signs
 //! (`order:id`, `%s`, `{0}`) count only if the function has parameters and the template uses none.
 //!
-//! A parameter without any brackets, as in `event.id` or `#alerts`, may well be a constant that was meant, such as
-//! `db.next_id`. Programs with such keys have to keep compiling, so they get only a warning. The exception is a `#`
-//! before a field, as in `#event.id`, which is Spring's syntax and no likely name.
+//! Three forms may well be constants that were meant: `db.next_id`, `slack:#alerts`, and a key that is only `order_id`.
+//! Programs with such keys have to keep compiling, so they get only a warning. Spring's `#event.id` and `#event_id` are
+//! no likely names, and are errors.
 
 use std::ops::Range;
 

@@ -5,8 +5,8 @@
 //!
 //! 1. [`split`] cuts it into text and placeholders. `<<` and `>>` are literal angle brackets.
 //! 2. `placeholder` resolves each placeholder to a parameter, its fields and a format.
-//! 3. `lookalikes` finds text that was meant as a placeholder, such as `{id}`. Where it may be wrong, it
-//!    only warns.
+//! 3. `lookalikes` finds text that was meant as a placeholder, such as `{id}`. Text that may also be
+//!    a constant gets a warning instead of an error.
 //! 4. [`missing_separators`] finds neighbouring values that could run into each other.
 
 use std::mem;

@@ -169,7 +169,7 @@ impl LockManager {
         if source.is_timeout() {
             let limit =
                 patience::refresh_allowance(self.store()).describe_limit(self.timeout(), now());
-            source = source.with_limit(Some(limit));
+            source = source.with_time_limit(Some(limit));
         }
         LockError::Unavailable { key, step, store: self.store_name(), source }
     }

@@ -1,8 +1,8 @@
 //! `lockctl check`: finds out whether a store is fit for an application, by doing what the application would do.
 //!
-//! `trials` does each thing, through the public API and under random keys. This file runs the trials in order, prints
-//! a row for each, and decides the exit code. Neither knows any one store: what a store never offers shows as
-//! [`LockError::InvalidOption`].
+//! `trials` does each thing, through the public API and under random keys. This file runs the trials, prints their
+//! rows in a fixed order, and decides the exit code. Apart from the advice on eviction in Redis, neither knows a
+//! particular store: what a store never offers shows as [`LockError::InvalidOption`].
 
 mod trials;
 
@@ -28,13 +28,12 @@ Check that a store is fit to keep the locks of an application
 Pass the URL, the prefix and the ttl that the application uses. The check takes, hands over, renews and lists locks, and tries \
 fences, `once`, `replay`, `permits` and `shared`. It prints a row for each, and takes a few seconds.
 
-It is safe in production, with the exception below. Its keys are random, and begin with the prefix and \
-`lockctl-check:`. It leaves only fence counters behind, and what it cannot delete expires within a minute, or with a \
-longer `--ttl`.
+It is safe in production, except on PostgreSQL with a publication FOR ALL TABLES. There, the check may create the \
+tables of the locks, and a subscriber that lacks them stops replicating your own rows too. So install them on each \
+subscriber first; see \"Logical replication\" in docs/reference/postgresql.md.
 
-With PostgreSQL, it may create the schema. If the database has a publication FOR ALL TABLES, that stops the \
-replication of your own rows, until each subscriber has the schema too. So install it there first; see \
-\"Logical replication\" in docs/reference/postgresql.md.
+Its keys are random, and begin with the prefix and `lockctl-check:`. It leaves only fence counters behind. What it \
+cannot delete expires after a minute, or after `--ttl` if that is longer. With PostgreSQL, it may create the schema.
 
 It cannot see whether the store keeps locks over a restart or a failover.
 
@@ -51,7 +50,7 @@ const SEVERAL_STORES: &str = "the URL probably leads to several unrelated server
     each of them grants the same lock; every connection has to reach the same master or cluster";
 
 /// What to do if Redis has not revealed its `maxmemory-policy`.
-const EVICTION_UNKNOWN: &str = "not checked: whether Redis may evict locks; grant `+info` to this user, or make sure \
+const EVICTION_ADVICE: &str = "not checked: whether Redis may evict locks; grant `+info` to this user, or make sure \
     that `maxmemory-policy` is `noeviction`";
 
 /// Runs the check, and returns the exit code.
@@ -104,7 +103,7 @@ async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
         table.code = UNAVAILABLE;
     }
     if has_logged(events::EVICTION_UNKNOWN) {
-        report(&EVICTION_UNKNOWN);
+        report(&EVICTION_ADVICE);
     }
     report(&"not checked: whether locks and records survive a restart of the store, or a failover");
     Ok(())
@@ -134,7 +133,8 @@ impl Table {
                 ("failed", format!("{error}; {SEVERAL_STORES}"), UNAVAILABLE)
             }
             Err(error) => match error.downcast_ref() {
-                // Every store offers plain locks, so there the invalid option is `--ttl`.
+                // The rows with this code use only plain locks, which every store offers. So the invalid option can
+                // only be `--ttl`.
                 Some(LockError::InvalidOption { reason, .. }) if failure_code == UNAVAILABLE => {
                     return Err(Usage::new(reason.to_string()).into());
                 }

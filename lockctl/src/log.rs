@@ -60,7 +60,7 @@ impl<S: Subscriber> Layer<S> for Warnings {
     }
 }
 
-/// Returns whether [`Warnings::EachOnce`] has seen an event with this one of the names in [`events`].
+/// Returns whether [`Warnings::EachOnce`] has seen an event named `name`, one of the constants in [`events`].
 pub(crate) fn has_logged(name: &str) -> bool {
     lock(&SEEN).iter().any(|(seen, ..)| *seen == name)
 }
@@ -76,6 +76,7 @@ pub(crate) fn start(warnings: Warnings) -> WorkerGuard {
     // Even `list` creates or upgrades the schema of PostgreSQL, and the operator has to learn of that.
     let levels =
         Targets::new().with_default(Level::WARN).with_target("lock_runtime::schema", Level::INFO);
+    // `EVICTION_UNKNOWN` is a debug event. It passes, so that `Warnings` can record it for `check`.
     let levels = filter_fn(move |event| {
         levels.would_enable(event.target(), event.level())
             || event.name() == events::EVICTION_UNKNOWN

@@ -103,8 +103,8 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         return Ok(code);
     }
     let mut message = error.to_string();
-    // The library's message quotes only the token of a single holder whose lease runs, because
-    // services log it. An operator needs any other value too, to find the program that has written it.
+    // Services log the library's message, so it quotes the value only if that is the token of a single
+    // holder with an unexpired lease. An operator needs any other value too.
     if let LockError::Busy { holder: Some(value), retry_after, kept_by, .. } = &error
         && (kept_by.is_some()
             || retry_after.is_none()

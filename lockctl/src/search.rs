@@ -22,7 +22,7 @@ use crate::log::report;
 /// number of colons.
 const MAX_SPELLINGS: usize = 16;
 const ESCAPING: &str = "the values in a key are escaped";
-const PREFIXING: &str = "`--prefix` is put before the key, so leave it out there";
+const PREFIXING: &str = "the prefix is added automatically, so write the key without it";
 
 /// Locks or records by their keys.
 type Found<T> = Result<Vec<(Key, T)>, LockError>;

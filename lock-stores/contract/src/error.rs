@@ -1,14 +1,15 @@
 //! [`StoreError`]: why a store did not carry out a request. Every store reports its failures with this one type.
 //!
-//! An error has four parts, each for another reader:
+//! An error has three parts, each for another reader:
 //!
 //! - The **variant** is for the core. It says whether the request may have run, and whether a retry can help.
 //! - The **typed cause** is for the backend that created the error, such as "the slot has moved to this node". The
 //!   backend attaches it where it reads the server's reply, and looks it up where it decides what to do. Two
 //!   causes are shared, because code above the backends reads them: a timeout, and [`ForbiddenCommand`].
 //! - The **message** is for people. Code never searches it, so it can be reworded without changing behaviour.
-//! - The **limit** at which a caller gave up is printed after the message. It is kept apart, so that `lockctl run` can
-//!   name its own limit instead.
+//!
+//! After a timeout, the message is followed by the time limit at which the caller gave up. That is a separate field, so
+//! that `lockctl run` can name its own limit instead.
 
 use std::any::Any;
 use std::error::Error;
@@ -131,7 +132,7 @@ pub trait StoreErrorExt: Sized {
     fn map_message(self, change: impl FnOnce(String) -> String) -> Self;
 
     /// Sets or removes the description of the limit at which the caller has given up.
-    fn with_limit(self, limit: Option<String>) -> Self;
+    fn with_time_limit(self, limit: Option<String>) -> Self;
 }
 
 impl StoreErrorExt for StoreError {
@@ -196,7 +197,7 @@ impl StoreErrorExt for StoreError {
         self.parts().0(Box::new(Details { message: change(details.message), ..details }))
     }
 
-    fn with_limit(self, limit: Option<String>) -> Self {
+    fn with_time_limit(self, limit: Option<String>) -> Self {
         self.parts().0(Box::new(Details { limit, ..self.details() }))
     }
 }
@@ -267,10 +268,10 @@ mod tests {
 
     #[test]
     fn prints_the_last_limit_after_the_message() {
-        let error = StoreError::no_reply().with_limit(Some("first".into()));
-        let error = error.with_limit(Some("last".into())).map_message(|text| text + " from a");
+        let error = StoreError::no_reply().with_time_limit(Some("first".into()));
+        let error = error.with_time_limit(Some("last".into())).map_message(|text| text + " from a");
         assert_eq!(error.to_string(), "no reply in time from a; last");
-        assert_eq!(error.with_limit(None).to_string(), "no reply in time from a");
+        assert_eq!(error.with_time_limit(None).to_string(), "no reply in time from a");
     }
 
     #[test]

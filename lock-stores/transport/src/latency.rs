@@ -1,7 +1,7 @@
 //! [`Latency`]: how late a server replies, and the time limits that follow from that.
 //!
 //! This file shares the measurements among all connections to the server. [`slow_period`] turns them into an allowance,
-//! and [`limits`] has the limit for each purpose. [`outage`] logs the end of a time without any connection.
+//! and [`limits`] has the limit for each purpose. [`outage`] logs the first success after a failure to connect.
 
 mod limits;
 mod outage;
@@ -136,7 +136,7 @@ impl Latency {
         }
     }
 
-    /// Records that no connection could be had, in a wait that `began` then.
+    /// Records that a wait for a connection has failed, for any reason. `began` is the start of that wait.
     pub fn record_unreachable(&self, began: Instant) {
         self.shared.outage.record_failure(began);
     }

@@ -1,8 +1,8 @@
 //! [`Trials`]: the things that `lockctl check` does with a store. Each returns the detail for its row, or why it has
 //! failed.
 //!
-//! A row may be `ok` only if its feature would work with any key and any number of callers. So each trial uses many
-//! keys, and a lock that calls can wait for gets a queue.
+//! One key and one waiter would miss failures that a service meets, and the row would wrongly be `ok`. So each trial
+//! uses many keys, and `hand-over`, `permits` and `shared` queue three waiters for each.
 //!
 //! A guard that is dropped after a failure is released by the shutdown at the end.
 
@@ -109,16 +109,19 @@ impl<'a> Trials<'a> {
     pub(super) async fn hand_over(&self) -> Result<String, Error> {
         let times = self.with_each_key("hand-over", async |key| {
             let held = self.first.lock(key).ttl(self.short_ttl()).await?;
-            self.serve_queue(vec![held], || self.request(&self.second, key)).await
+            let took = self.serve_queue(vec![held], || self.request(&self.second, key)).await?;
+            Ok(took.ok_or(SecondHolder)?)
         });
-        // The shortest, because the other hand-overs had to share the connection with it.
-        let took = times.await?.into_iter().min().unwrap_or_default();
+        let mut times = times.await?;
+        times.sort();
+        let took = times[KEYS / 2];
         let polls = has_logged(events::ALWAYS_POLLING) || has_logged(events::POLLING_FOR_NOW);
         let polling = if polls { "; waiters have to poll" } else { "" };
         Ok(format!("a waiter got the lock in {took:.1?}{polling}"))
     }
 
-    /// Keeps a lock while three `waiter`s queue for it, and then releases it. Returns how long the first hand-over took.
+    /// Keeps a lock while three `waiter`s queue for it, and then releases it. Returns how long the first hand-over took,
+    /// or `None` if a waiter got the lock before its release.
     ///
     /// A single waiter would miss most of what a queue needs from the store. Here, waiters join behind each other and
     /// poll, one gives up, and the holders are renewed meanwhile.
@@ -126,7 +129,7 @@ impl<'a> Trials<'a> {
         &self,
         holders: Vec<LockGuard>,
         waiter: impl Fn() -> LockRequest,
-    ) -> Result<Duration, Error> {
+    ) -> Result<Option<Duration>, Error> {
         let hold = async {
             try_join_all(holders.iter().map(|held| self.outlast_ttl(held))).await?;
             let released_at = Instant::now();
@@ -138,12 +141,11 @@ impl<'a> Trials<'a> {
             held.release().await.map(|()| granted_at)
         };
         let give_up = is_granted(waiter().wait(self.pace));
-        let (released_at, one, other, is_granted) = join!(hold, take_turn(), take_turn(), give_up);
+        let (released_at, one, other, was_granted) = join!(hold, take_turn(), take_turn(), give_up);
         // The holders' error comes first, because an early grant was right if their lease had run out.
         let released_at = released_at?;
         let granted_at = one?.min(other?);
-        ensure!(!is_granted? && granted_at >= released_at, SecondHolder);
-        Ok(granted_at - released_at)
+        Ok(if was_granted? { None } else { granted_at.checked_duration_since(released_at) })
     }
 
     pub(super) async fn fences(&self) -> Result<String, Error> {
@@ -228,8 +230,10 @@ impl<'a> Trials<'a> {
         let member = |client: &LockManager| member(client.lock(key).ttl(self.short_ttl()));
         let third = || third(self.request(&self.second, key));
         let holders = vec![member(&self.first).await?, member(&self.second).await?];
-        ensure!(!is_granted(third()).await?, "the store has admitted a third holder");
-        self.serve_queue(holders, third).await.map(drop)
+        let is_kept_out =
+            !is_granted(third()).await? && self.serve_queue(holders, third).await?.is_some();
+        ensure!(is_kept_out, "the store has admitted a third holder");
+        Ok(())
     }
 
     pub(super) async fn list(&self) -> Result<String, Error> {

@@ -61,7 +61,7 @@ fn replace_limit(error: &mut LockError, limit: Option<&str>) {
     if let LockError::Unavailable { source, .. } = error
         && source.is_timeout()
     {
-        *source = source.clone().with_limit(limit.map(str::to_owned));
+        *source = source.clone().with_time_limit(limit.map(str::to_owned));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The names of the log events that `lockctl` treats specially.
 //!
-//! It goes by these names, so that a message can be reworded without changing what the tool prints or reports. They are
+//! `lockctl` recognises them by name, so that a message can be reworded without changing what the tool does. They are
 //! names and not fields, because a subscriber would add a field to each line of the log.
 
 /// A warning about how the store is set up. It comes again at each start of a process.

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use contract::internal::{lock, now};
 
-/// Whether a server is unreachable. All connections to it share this, so that only the first one to return logs it.
+/// Whether connecting to a server has failed. All its connections share this, so that only the first to work logs it.
 #[derive(Debug, Default)]
 pub(super) struct Outage(Mutex<OutageState>);
 
@@ -19,7 +19,7 @@ struct OutageState {
 }
 
 impl Outage {
-    /// Records that a wait for a connection, which `began` then, has failed.
+    /// Records that a wait for a connection has failed. `began` is the start of that wait.
     pub(super) fn record_failure(&self, began: Instant) {
         let mut state = lock(&self.0);
         // An attempt from the time of the outage may time out after another one has succeeded. That is no new outage.
