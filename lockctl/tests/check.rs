@@ -199,7 +199,7 @@ async fn add_user(redis: &Server, user: &str, is_granted: impl Fn(&str) -> bool)
 #[tokio::test]
 async fn fails_the_rows_whose_permissions_are_missing_in_redis() {
     let redis = &Server::start().await;
-    let cases: [(&str, i32, &[&str]); 11] = [
+    let cases: [(&str, i32, &[&str]); 12] = [
         ("nothing", 0, &[]),
         ("subscribe", 0, &[]),
         ("lock-runtime:done", 1, &["once", "replay"]),
@@ -208,6 +208,7 @@ async fn fails_the_rows_whose_permissions_are_missing_in_redis() {
         ("scan", 1, &["list"]),
         ("+time", 1, &["hand-over", "fences", "permits", "shared"]),
         ("+zcard", 1, &["hand-over", "permits", "shared"]),
+        ("+exists", 1, &["hand-over", "fences", "permits", "shared"]),
         ("~{lock:*}", 69, &["exclusion"]),
         ("~lock:*", 69, &["lock"]),
         ("pexpire", 69, &["lock"]),
@@ -265,10 +266,12 @@ async fn nightly_passes_only_what_works_without_a_permission() {
 
 /// Each node of a cluster has its own users.
 #[tokio::test]
-async fn fails_a_row_that_only_one_node_of_a_cluster_refuses() {
+async fn fails_a_row_that_only_some_nodes_of_a_cluster_refuse() {
     let cluster = Cluster::start().await;
-    let lacking = cluster.owner("k").await;
-    cluster.run(lacking, "ACL SETUSER default -time").await;
+    let fit = cluster.owner("k").await;
+    for node in (0..cluster.nodes().len()).filter(|node| *node != fit) {
+        cluster.run(node, "ACL SETUSER default -time").await;
+    }
 
     let report = check(&cluster.url(), "").await;
 

@@ -2,7 +2,7 @@
 //! failed.
 //!
 //! One key and one waiter would miss failures that a service meets, and the row would wrongly be `ok`. So each trial
-//! uses many keys, and `hand-over`, `permits` and `shared` queue three waiters for each.
+//! uses many keys, and `hand-over`, `permits` and `shared` queue two waiters for each.
 //!
 //! A guard that is dropped after a failure is released by the shutdown at the end.
 
@@ -20,8 +20,10 @@ use tokio::time::{sleep, timeout};
 use crate::log::has_logged;
 use crate::store::Store;
 
-/// How many keys each trial uses. A cluster or a proxy spreads them over its servers, whose permissions may differ.
+/// How many keys a trial uses. A cluster or a proxy spreads them over its servers, whose permissions may differ.
 const KEYS: usize = 32;
+/// How many keys a trial with waiters uses. Fewer, because all waiters poll, and the store may be a busy one.
+const QUEUES: usize = 16;
 /// How many pairs of fresh clients ask for a held lock. A balancer that picks one of two servers at random sends all
 /// eight clients to the holder's server only once in 256 runs.
 const PAIRS: usize = 4;
@@ -62,7 +64,7 @@ impl<'a> Trials<'a> {
     pub(super) async fn lock(&self) -> Result<String, Error> {
         let take_and_release =
             async |key: &str| Ok(self.request(&self.first, key).await?.release().await?);
-        self.with_each_key("lock", &take_and_release).await?;
+        self.with_keys(KEYS, "lock", &take_and_release).await?;
         // Timed alone, now that the connection and its scripts or session are there.
         let began = Instant::now();
         take_and_release(&self.key("timed")).await?;
@@ -77,7 +79,7 @@ impl<'a> Trials<'a> {
         let ask = async || {
             let client = connect(self.store).await?;
             let ask_for = async |key: &str| is_granted(self.request(&client, key)).await;
-            let granted = self.with_each_key("exclusion", ask_for).await;
+            let granted = self.with_keys(KEYS, "exclusion", ask_for).await;
             client.shutdown_within(self.store.shutdown_limit()).await;
             granted.map(|granted| granted.contains(&true))
         };
@@ -96,7 +98,7 @@ impl<'a> Trials<'a> {
     }
 
     pub(super) async fn renewal(&self) -> Result<String, Error> {
-        self.with_each_key("renewal", async |key| {
+        self.with_keys(KEYS, "renewal", async |key| {
             let held = self.first.lock(key).ttl(self.short_ttl()).await?;
             self.outlast_ttl(&held).await?;
             // This fails unless the store still has the lock.
@@ -107,24 +109,24 @@ impl<'a> Trials<'a> {
     }
 
     pub(super) async fn hand_over(&self) -> Result<String, Error> {
-        let times = self.with_each_key("hand-over", async |key| {
+        let times = self.with_keys(QUEUES, "hand-over", async |key| {
             let held = self.first.lock(key).ttl(self.short_ttl()).await?;
             let took = self.serve_queue(vec![held], || self.request(&self.second, key)).await?;
             Ok(took.ok_or(SecondHolder)?)
         });
         let mut times = times.await?;
         times.sort();
-        let took = times[KEYS / 2];
+        let took = times[QUEUES / 2];
         let polls = has_logged(events::ALWAYS_POLLING) || has_logged(events::POLLING_FOR_NOW);
         let polling = if polls { "; waiters have to poll" } else { "" };
         Ok(format!("a waiter got the lock in {took:.1?}{polling}"))
     }
 
-    /// Keeps a lock while three `waiter`s queue for it, and then releases it. Returns how long the first hand-over took,
-    /// or `None` if a waiter got the lock before its release.
+    /// Keeps a lock while two `waiter`s queue for it, and then releases it. Returns how long the hand-over took, or
+    /// `None` if a waiter got the lock before its release.
     ///
-    /// A single waiter would miss most of what a queue needs from the store. Here, waiters join behind each other and
-    /// poll, one gives up, and the holders are renewed meanwhile.
+    /// A single waiter would miss most of what a queue needs from the store. Here, one waiter joins behind the other,
+    /// both poll, one gives up, and the holders are renewed meanwhile.
     async fn serve_queue(
         &self,
         holders: Vec<LockGuard>,
@@ -135,21 +137,27 @@ impl<'a> Trials<'a> {
             let released_at = Instant::now();
             release_all(holders).await.map(|()| released_at)
         };
-        let take_turn = async || {
-            let held = waiter().wait(self.pace * 20).await?;
+        let take_turn = async |wait: Duration| {
+            let held = waiter().wait(wait).await?;
             let granted_at = Instant::now();
             held.release().await.map(|()| granted_at)
         };
-        let give_up = is_granted(waiter().wait(self.pace));
-        let (released_at, one, other, was_granted) = join!(hold, take_turn(), take_turn(), give_up);
+        let (long, short) = (self.pace * 20, self.pace);
+        let (released_at, patient, impatient) = join!(hold, take_turn(long), take_turn(short));
         // The holders' error comes first, because an early grant was right if their lease had run out.
         let released_at = released_at?;
-        let granted_at = one?.min(other?);
-        Ok(if was_granted? { None } else { granted_at.checked_duration_since(released_at) })
+        let granted_at = match impatient {
+            Err(error) if error.is_busy() => patient?,
+            // On a slow store, its request may run only after the release.
+            impatient => impatient?.min(patient?),
+        };
+        // A client that has just met a queue may ask for a free lock in another way than it did at first.
+        take_turn(long).await?;
+        Ok(granted_at.checked_duration_since(released_at))
     }
 
     pub(super) async fn fences(&self) -> Result<String, Error> {
-        self.with_each_key("fences", async |key| {
+        self.with_keys(KEYS, "fences", async |key| {
             let draw = async |client: &LockManager| {
                 // With a wait, because a release may still be on its way to a minority of the servers.
                 let held = self.request(client, key).fenced().wait(self.pace * 5).await?;
@@ -165,7 +173,7 @@ impl<'a> Trials<'a> {
     }
 
     pub(super) async fn once(&self) -> Result<String, Error> {
-        self.with_each_key("once", async |key| {
+        self.with_keys(KEYS, "once", async |key| {
             let request = |client: &LockManager| self.request(client, key).once(KEEP);
             let held = request(&self.first).await?;
             held.mark_done();
@@ -177,7 +185,7 @@ impl<'a> Trials<'a> {
 
     /// A job stores its notes in the same way. A real job is not tried, because it would leave its note for an hour.
     pub(super) async fn replay(&self) -> Result<String, Error> {
-        self.with_each_key("replay", async |key| {
+        self.with_keys(KEYS, "replay", async |key| {
             let request = |client: &LockManager| self.request(client, key).once(KEEP).replay();
             let held = request(&self.first).await?;
             held.mark_done_with(RESULT);
@@ -209,14 +217,15 @@ impl<'a> Trials<'a> {
 
     pub(super) async fn permits(&self) -> Result<String, Error> {
         let member = |request: LockRequest| request.permits(2);
-        self.with_each_key("permits", async |key| self.admit_two(key, member, member).await)
+        self.with_keys(QUEUES, "permits", async |key| self.admit_two(key, member, member).await)
             .await?;
         Ok("two holders were admitted, and a third was refused".to_owned())
     }
 
     pub(super) async fn shared(&self) -> Result<String, Error> {
         let (reader, writer) = (LockRequest::shared, identity);
-        self.with_each_key("shared", async |key| self.admit_two(key, reader, writer).await).await?;
+        self.with_keys(QUEUES, "shared", async |key| self.admit_two(key, reader, writer).await)
+            .await?;
         Ok("two readers were admitted, and a writer was refused".to_owned())
     }
 
@@ -247,20 +256,21 @@ impl<'a> Trials<'a> {
         Ok("a held lock was found".to_owned())
     }
 
-    /// Runs a trial with each of its keys at once. Returns all results, or the first error.
-    async fn with_each_key<T>(
+    /// Runs a trial with `count` keys at once. Returns all results, or the first error.
+    async fn with_keys<T>(
         &self,
+        count: usize,
         name: &str,
         trial: impl AsyncFn(&str) -> Result<T, Error>,
     ) -> Result<Vec<T>, Error> {
         let keys: Vec<String> =
-            (0..KEYS).map(|number| self.key(&format!("{name}:{number}"))).collect();
+            (0..count).map(|number| self.key(&format!("{name}:{number}"))).collect();
         // After an error, the others still run to their end, so that they delete their records.
         join_all(keys.iter().map(|key| trial(key))).await.into_iter().collect()
     }
 
     async fn hold_each_key(&self, name: &str) -> Result<Vec<LockGuard>, Error> {
-        self.with_each_key(name, async |key| Ok(self.request(&self.first, key).await?)).await
+        self.with_keys(KEYS, name, async |key| Ok(self.request(&self.first, key).await?)).await
     }
 
     fn key(&self, name: &str) -> String {

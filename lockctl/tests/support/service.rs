@@ -109,6 +109,9 @@ impl Service {
             try_join!(try_join_all(callers), cancelled, impatient)
         };
         try_join!(hold(request(0), TTL + MOMENT), behind)?;
+        for caller in 0..2 {
+            hold(request(caller), MOMENT).await?;
+        }
         Ok(())
     }
 }
