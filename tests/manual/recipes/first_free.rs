@@ -7,6 +7,8 @@ use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager, key};
 use tokio::time::sleep;
 
+use crate::support::{IN_A_ROW, setup};
+
 async fn print(shop: &Shop, locks: &LockManager, printers: &[u32]) -> Result<bool, Error> {
     for &printer in printers {
         let guard = match locks.lock(key!("printer:<printer>")).await {
@@ -31,7 +33,7 @@ struct Shop {
 impl Shop {
     async fn print_label(&self, printer: u32) -> Result<(), Error> {
         self.used.borrow_mut().push(printer);
-        sleep(Duration::from_secs(1)).await;
+        sleep(Duration::from_millis(1)).await;
         Ok(())
     }
 }
@@ -55,4 +57,12 @@ async fn does_not_mistake_an_outage_for_busy_printers() {
     let error = print(&shop, &store.manager(), &[1, 2]).await.unwrap_err();
 
     assert!(error.is_unavailable(), "{error}");
+}
+
+#[tokio::test]
+async fn finds_the_only_printer_free_after_each_label() {
+    let ((_server, locks), shop) = (setup().await, Shop::default());
+    for _ in 0..IN_A_ROW {
+        assert!(print(&shop, &locks, &[1]).await.unwrap());
+    }
 }

@@ -7,6 +7,8 @@ use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager, key};
 use tokio::time::{Instant, sleep};
 
+use crate::support::{IN_A_ROW, setup};
+
 async fn preview(shop: &Shop, locks: &LockManager, id: u64) -> Result<(), Error> {
     let request = || locks.lock(key!("preview:<id>"));
     let acquired = match request().await {
@@ -25,7 +27,7 @@ async fn preview(shop: &Shop, locks: &LockManager, id: u64) -> Result<(), Error>
 
 type Error = anyhow::Error;
 
-const WORK: Duration = Duration::from_secs(1);
+const WORK: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 struct Shop {
@@ -72,4 +74,13 @@ async fn reports_a_loss_without_repeating_the_work() {
 
     assert!(result.unwrap_err().downcast::<LockError>().unwrap().is_lost());
     assert_eq!(shop.begun.get(), 1);
+}
+
+#[tokio::test]
+async fn renders_one_preview_after_another() {
+    let ((_server, locks), shop) = (setup().await, Shop::default());
+    for _ in 0..IN_A_ROW {
+        preview(&shop, &locks, 7).await.unwrap();
+    }
+    assert_eq!(u64::from(shop.begun.get()), IN_A_ROW);
 }

@@ -8,6 +8,8 @@ use lock_runtime::{LockError, redis_lock};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::support::{IN_A_ROW, setup};
+
 #[redis_lock(key = "coupon:<id>", ttl = "3s", wait = "10s", hot)]
 async fn grab(shop: Shop, id: u64, customer: u64) -> Result<bool, Error> {
     let left = shop.coupons_left(id).await?;
@@ -88,4 +90,12 @@ async fn resumes_the_sale_seconds_after_the_holder_dies() {
     assert!(store.peer().manager().scope(grab(shop, 7, 2)).await.unwrap());
 
     assert!((2..4).contains(&died.elapsed().as_secs()), "{:?}", died.elapsed());
+}
+
+#[tokio::test]
+async fn sells_the_only_coupon_to_the_first_of_many_calls() {
+    let ((_server, locks), shop) = (setup().await, Shop::with_coupons(1));
+    for customer in 0..IN_A_ROW {
+        assert_eq!(locks.scope(grab(shop.clone(), 7, customer)).await.unwrap(), customer == 0);
+    }
 }

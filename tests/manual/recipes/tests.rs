@@ -1,6 +1,7 @@
 //! Each recipe does what its page says.
 
 use axum::body::{Body, to_bytes};
+use axum::extract::{Path, State};
 use axum::http::{Request, StatusCode};
 use harness::{PATIENCE, eventually};
 use lock_runtime::testing::TestStore;
@@ -12,8 +13,10 @@ use tokio::time::timeout;
 use tower::ServiceExt as _;
 
 use super::shop::{Error, Shop};
-use super::{Event, browse, check_out, download, import, rebuild, receive, routes, transfer};
-use crate::support::setup;
+use super::{
+    Event, browse, check_out, download, export, import, rebuild, receive, routes, transfer,
+};
+use crate::support::{IN_A_ROW, setup};
 
 async fn wait_for_waiter(locks: &LockManager, key: &str) {
     eventually("a call waits", PATIENCE, async || {
@@ -116,4 +119,31 @@ async fn stops_the_importing_thread_at_a_loss() {
     timeout(PATIENCE, async { while rows.recv().await.is_some() {} })
         .await
         .expect("the thread ends");
+}
+
+#[tokio::test]
+async fn serves_one_caller_again_and_again() {
+    let ((_server, locks), shop) = (setup().await, Shop::default());
+    shop.open();
+    let calls = async {
+        for id in 0..IN_A_ROW {
+            let request = Request::post("/pay/7").body(Body::empty()).unwrap();
+            let paid = routes(shop.clone(), &locks).oneshot(request).await.unwrap();
+            assert_eq!(paid.status(), StatusCode::OK);
+            transfer(shop.clone(), 1, 1).await.unwrap();
+            check_out(shop.clone(), vec!["tea".into()]).await.unwrap();
+            receive(shop.clone(), Event { id }).await.unwrap();
+            let exported = export(State(shop.clone()), Path("acme".into())).await;
+            assert_eq!(exported.status(), StatusCode::OK);
+            browse(shop.clone()).await.unwrap();
+            rebuild(shop.clone()).await.unwrap();
+            import(|| false).await.unwrap();
+        }
+        // On their own, so that no other call gives a release the time to finish.
+        for _ in 0..IN_A_ROW {
+            let body = download(shop.clone(), locks.clone(), 7).await.unwrap();
+            assert_eq!(to_bytes(body, 100).await.unwrap(), "row");
+        }
+    };
+    locks.scope(calls).await;
 }
