@@ -27,6 +27,9 @@ use super::wire::{Request, Wire};
 /// For how long a reply proves that a connection is open. It spares a busy RESP2 connection the cost of
 /// [`Connection::has_ended`].
 const RECENT: Duration = Duration::from_millis(5);
+/// How old a connection has to be before `NOREPLICAS` makes us replace it. If the server is still the master, and only
+/// its replicas are down, every runtime of every client would otherwise reconnect ten times a second.
+const MIN_AGE_TO_RECONNECT: Duration = Duration::from_secs(1);
 
 /// One connection to a server, which executes commands in the order in which they are sent.
 #[derive(Debug, Clone)]
@@ -161,7 +164,7 @@ impl Connection {
     /// connection, as at its `maxclients`. So this connection is kept until its replacement works.
     #[cold]
     fn replace_if_without_replicas(&self, error: StoreError) -> StoreError {
-        if !(error.is(&Cause::NoReplicas) && self.state().may_try_replacement()) {
+        if !error.is(&Cause::NoReplicas) || self.state().opened.elapsed() < MIN_AGE_TO_RECONNECT {
             return error;
         }
         self.progress().note(Event::ReplacementWanted);

@@ -21,10 +21,6 @@ use super::config::{Config, Epoch};
 use super::error::{self, Cause, after_sending};
 use super::replication::Unacknowledged;
 
-/// The shortest time between two connections that `NOREPLICAS` makes us try. If the server is still the master, and
-/// only its replicas are down, every runtime of every client would otherwise reconnect ten times a second.
-const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
-
 /// What all users of a connection share.
 #[derive(Debug)]
 pub(super) struct ConnectionState {
@@ -36,8 +32,7 @@ pub(super) struct ConnectionState {
     pub(super) is_resp3: bool,
     /// Empty if the `redis` crate has opened the [socket](super::socket).
     pub(super) sockets: Sockets,
-    /// From when `NOREPLICAS` may make us try another connection.
-    next_replacement: Mutex<Instant>,
+    pub(super) opened: Instant,
     broken: AtomicBool,
     /// Whether the socket has failed. `broken` is also set for an open one, such as that to a demoted master.
     closed: AtomicBool,
@@ -94,7 +89,7 @@ impl ConnectionState {
             config,
             is_resp3,
             sockets: Sockets::default(),
-            next_replacement: Mutex::new(Instant::now() + REPLACEMENT_INTERVAL),
+            opened: Instant::now(),
             broken: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             out_of_step: AtomicBool::new(false),
@@ -155,16 +150,6 @@ impl ConnectionState {
             return error.with_variant(StoreError::Refused);
         }
         error
-    }
-
-    /// Returns `true` at most once in each [`REPLACEMENT_INTERVAL`].
-    pub(super) fn may_try_replacement(&self) -> bool {
-        let (now, mut next) = (Instant::now(), lock(&self.next_replacement));
-        let is_due = now >= *next;
-        if is_due {
-            *next = now + REPLACEMENT_INTERVAL;
-        }
-        is_due
     }
 
     /// Records that a reply did not fit its request. Replies are matched to requests only by their order, so after one

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use harness::{Entry, Proxy, Server, eventually, run};
 use lock_runtime::{LockError, LockManager, LossCause};
 use redis::AsyncTypedCommands;
@@ -219,9 +220,9 @@ async fn leaves_a_master_without_replicas_after_a_failed_try() {
 
     name.redirect_to(other.addr()); // open connections stay
 
-    let guard = locks.lock("k").wait(LONG).await.unwrap();
-    assert!(other.connection().await.exists("k").await.unwrap());
-    guard.release().await.unwrap();
+    // Without a `wait`: each call has to be repeated on the new connection, and not only the first.
+    let guards = join_all((0..20).map(|key| locks.lock(key.to_string()).into_future())).await;
+    assert_eq!(count_keys(&mut other.connection().await).await, 20, "{guards:?}");
 }
 
 #[tokio::test]
