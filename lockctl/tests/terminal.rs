@@ -30,10 +30,10 @@ struct Terminal {
 }
 
 impl Terminal {
-    /// Starts [`COMMAND`] under `lockctl run`, in the background.
-    async fn with_background_job(redis: &Server) -> Self {
+    /// Starts a script under `lockctl run`, in the background. It has to print its id and that of its parent.
+    async fn with_background_job(redis: &Server, script: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("command"), COMMAND).unwrap();
+        fs::write(folder.path().join("command"), script).unwrap();
         let keys = folder.path().join("keys");
         assert!(Command::new("mkfifo").arg(&keys).status().unwrap().success());
         // Opened for reading too, or this would block until the shell has opened its end.
@@ -89,7 +89,7 @@ fn send(signal: &str, process: &str) {
 #[tokio::test]
 async fn suspends_the_command_of_a_job_from_the_background() {
     let redis = Server::start().await;
-    let mut terminal = Terminal::with_background_job(&redis).await;
+    let mut terminal = Terminal::with_background_job(&redis, COMMAND).await;
     terminal.bring_to_foreground().await;
 
     terminal.press(CTRL_Z);
@@ -105,7 +105,7 @@ async fn suspends_the_command_of_a_job_from_the_background() {
 #[tokio::test]
 async fn lets_a_job_from_the_background_read_the_terminal() {
     let redis = Server::start().await;
-    let mut terminal = Terminal::with_background_job(&redis).await;
+    let mut terminal = Terminal::with_background_job(&redis, COMMAND).await;
     terminal.bring_to_foreground().await;
 
     send("-USR2", &terminal.lockctl);
@@ -117,7 +117,7 @@ async fn lets_a_job_from_the_background_read_the_terminal() {
 #[tokio::test]
 async fn delivers_each_interrupt_once_on_a_terminal() {
     let redis = Server::start().await;
-    let mut terminal = Terminal::with_background_job(&redis).await;
+    let mut terminal = Terminal::with_background_job(&redis, COMMAND).await;
 
     send("-INT", &terminal.lockctl);
     terminal.screen.line_matching("interrupted 1", PATIENCE).await;
@@ -129,4 +129,17 @@ async fn delivers_each_interrupt_once_on_a_terminal() {
     // `lockctl` passes this on after any second SIGINT.
     send("-USR1", &terminal.lockctl);
     assert!(terminal.screen.line_matching("counted", PATIENCE).await.ends_with("counted 2"));
+}
+
+/// The shell runs its trap only when its child has ended.
+#[tokio::test]
+async fn signals_the_children_of_a_job_in_the_background() {
+    let redis = Server::start().await;
+    let script =
+        r#"trap 'echo cleaned up; exit' TERM; sh -c "echo started $$ $PPID; exec sleep 600""#;
+    let terminal = Terminal::with_background_job(&redis, script).await;
+
+    send("-TERM", &terminal.lockctl);
+
+    terminal.screen.line_matching("cleaned up", PATIENCE).await;
 }

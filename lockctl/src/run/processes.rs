@@ -11,10 +11,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Error, anyhow};
-use procfs::process::{Process, all_processes};
+use procfs::process::{Process, Stat, all_processes};
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, kill_process, kill_process_group,
+    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group,
     set_child_subreaper, wait,
 };
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -40,8 +40,8 @@ pub(crate) struct Processes {
     has_group: bool,
     /// Whether the command was asked to stop, by SIGTERM, SIGINT or SIGQUIT.
     has_to_end: bool,
-    /// Whether the group of the command has received SIGTERM.
-    has_terminated_group: bool,
+    /// The process group whose members have received SIGTERM, if they all have.
+    terminated_group: Option<i32>,
     /// When SIGHUP was last passed on. Some programs exit at that signal and others reload their
     /// settings, so it counts as a request to stop only if the command ends within the grace.
     hung_up: Option<Instant>,
@@ -86,7 +86,7 @@ impl Processes {
             command,
             has_group,
             has_to_end: false,
-            has_terminated_group: false,
+            terminated_group: None,
             hung_up: None,
             inherited,
             ended,
@@ -120,16 +120,29 @@ impl Processes {
             _ => return report_failed_signal(ignore_exited(kill_process(self.command, signal))),
         }
         if self.has_group {
-            self.has_terminated_group |= signal == Signal::TERM;
-            report_failed_signal(ignore_exited(kill_process_group(self.command, signal)));
-            return;
+            self.note_signal_to_group(signal, self.command.as_raw_pid());
+            return report_failed_signal(ignore_exited(kill_process_group(self.command, signal)));
         }
-        // The terminal sends Ctrl-C and Ctrl-\ to the whole foreground group. Many programs take a
-        // second one as the order to quit without cleaning up.
-        let has_received =
-            matches!(signal, Signal::INT | Signal::QUIT) && is_in_foreground(self.command);
-        if !has_received {
+        // Without an entry, the command has ended.
+        let Some(command) = stat(self.command) else { return };
+        if command.pgrp != command.tpgid {
+            // In the background, the signal has to reach the same processes as without a terminal: a
+            // script acts on it only when its child has ended. They are signalled one by one, because
+            // the group also has this process, and perhaps others.
+            let mut members = descendants(&self.inherited);
+            members.retain(|pid| group_of(*pid) == Some(command.pgrp));
+            self.note_signal_to_group(signal, command.pgrp);
+            report_failed_signal(send(signal, members));
+        } else if !matches!(signal, Signal::INT | Signal::QUIT) {
+            // The terminal has already sent Ctrl-C and Ctrl-\ to the whole foreground group. Many
+            // programs take a second one as the order to quit without cleaning up.
             report_failed_signal(ignore_exited(kill_process(self.command, signal)));
+        }
+    }
+
+    fn note_signal_to_group(&mut self, signal: Signal, group: i32) {
+        if signal == Signal::TERM {
+            self.terminated_group = Some(group);
         }
     }
 
@@ -161,7 +174,7 @@ impl Processes {
     async fn stop_all(&mut self, grace: Duration) {
         // A second SIGTERM could interrupt the clean-up that the first one has started.
         let has_received =
-            |pid| self.has_terminated_group && getpgid(Some(pid)) == Ok(self.command);
+            |pid| self.terminated_group.is_some_and(|group| group_of(pid) == Some(group));
         let mut others = descendants(&self.inherited);
         others.retain(|pid| !has_received(*pid));
         report_failed_signal(send(Signal::TERM, others));
@@ -198,11 +211,13 @@ fn has_terminal() -> bool {
     Process::myself().and_then(|process| process.stat()).is_ok_and(|stat| stat.tty_nr != 0)
 }
 
-/// Whether a process belongs to the group that may use the terminal now.
-fn is_in_foreground(pid: Pid) -> bool {
+fn group_of(pid: Pid) -> Option<i32> {
     // Not by `getpgid`, whose result is no valid id if the group began outside a PID namespace.
-    let stat = Process::new(pid.as_raw_pid()).and_then(|process| process.stat());
-    stat.is_ok_and(|stat| stat.tpgid == stat.pgrp)
+    Some(stat(pid)?.pgrp)
+}
+
+fn stat(pid: Pid) -> Option<Stat> {
+    Process::new(pid.as_raw_pid()).and_then(|process| process.stat()).ok()
 }
 
 /// Returns all descendants of this process, except `others` and their descendants.
