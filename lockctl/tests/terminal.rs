@@ -89,15 +89,14 @@ fn send(signal: &str, process: &str) {
 #[tokio::test]
 async fn suspends_the_command_of_a_job_from_the_background() {
     let redis = Server::start().await;
-    let mut terminal = Terminal::with_background_job(&redis, COMMAND).await;
+    let script = "echo started $$ $PPID; exec sleep 600";
+    let mut terminal = Terminal::with_background_job(&redis, script).await;
     terminal.bring_to_foreground().await;
 
     terminal.press(CTRL_Z);
 
     eventually("both are stopped", PATIENCE, async || {
-        // The shell may be inside `vfork`, where it waits for a child that is stopped.
-        stat(&terminal.lockctl)[STATE] == "T"
-            && ["T", "D"].contains(&&*stat(&terminal.command)[STATE])
+        [&terminal.lockctl, &terminal.command].iter().all(|process| stat(process)[STATE] == "T")
     })
     .await;
 }
