@@ -132,6 +132,7 @@ pub enum Waiting {
 
 /// All that is known about the replies of one connection.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent of each other")]
 pub(super) struct HealthState {
     usual: Limits,
     health: Health,

@@ -132,7 +132,7 @@ impl<'a> Trials<'a> {
         holders: Vec<LockGuard>,
         waiter: impl Fn() -> LockRequest,
     ) -> Result<Option<Duration>, Error> {
-        let hold = async {
+        let keep_and_release = async {
             try_join_all(holders.iter().map(|held| self.outlast_ttl(held))).await?;
             let released_at = Instant::now();
             release_all(holders).await.map(|()| released_at)
@@ -143,7 +143,8 @@ impl<'a> Trials<'a> {
             held.release().await.map(|()| granted_at)
         };
         let (long, short) = (self.pace * 20, self.pace);
-        let (released_at, patient, impatient) = join!(hold, take_turn(long), take_turn(short));
+        let (released_at, patient, impatient) =
+            join!(keep_and_release, take_turn(long), take_turn(short));
         // The holders' error comes first, because an early grant was right if their lease had run out.
         let released_at = released_at?;
         let granted_at = match impatient {

@@ -49,9 +49,9 @@ impl Service {
                 };
                 let held = request(one).await?;
                 if row == "replay" {
-                    held.mark_done_with(&7)
+                    held.mark_done_with(&7);
                 } else {
-                    held.mark_done()
+                    held.mark_done();
                 }
                 held.release().await?;
                 let done = request(other).await.unwrap_err();
