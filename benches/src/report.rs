@@ -71,7 +71,7 @@ fn summary_page(results: &Results) -> Result<String> {
     paragraph(
         &mut text,
         "The factors for free keys depend on the machine: on a faster one, 64 tasks took 0.74 to 1.36 \
-         times as many locks a second as with the lock by hand, depending on their threads and cores.",
+         times as many locks a second as with the lock by hand, depending on threads and pinning.",
     );
     writeln!(text, "\n[All results]({TABLES_PAGE}) include further scenarios, and the versions.")?;
     Ok(text)

@@ -243,6 +243,8 @@ impl LockGuard {
     /// Declares the work of a request with [`once`](crate::LockRequest::once) done. Releasing or dropping the guard
     /// then writes the record first, even if the lease is lost. Without `once`, this only logs an error.
     ///
+    /// A dropped guard writes the record in the background, where an exit of the process loses it.
+    ///
     /// The last declaration counts: after `mark_done_with`, this drops the result from the record.
     ///
     /// ```

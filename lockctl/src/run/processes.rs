@@ -134,8 +134,8 @@ impl Processes {
             self.note_signal_to_group(signal, command.pgrp);
             report_failed_signal(send(signal, members));
         } else if !matches!(signal, Signal::INT | Signal::QUIT) {
-            // The terminal has already sent Ctrl-C and Ctrl-\ to the whole foreground group. Many
-            // programs take a second one as the order to quit without cleaning up.
+            // Not those two, because the terminal sends Ctrl-C and Ctrl-\ to the whole foreground
+            // group. Many programs take a second one as the order to quit without cleaning up.
             report_failed_signal(ignore_exited(kill_process(self.command, signal)));
         }
     }

@@ -16,7 +16,7 @@ async fn print(shop: &Shop, locks: &LockManager, printers: &[u32]) -> Result<boo
             other => other?,
         };
         let printed = guard.run(shop.print_label(printer)).await;
-        guard.release().await?; // after a drop, the next call could still find this printer busy
+        let _ = guard.release().await; // after a drop, the next call could find this printer busy
         printed??; // a lost lock, or an error of the printer
         return Ok(true);
     }

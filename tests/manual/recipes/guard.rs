@@ -1,5 +1,6 @@
 //! The guard, as the README shows it.
 
+use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager, key};
 
 use crate::support::{IN_A_ROW, setup};
@@ -7,8 +8,11 @@ use crate::support::{IN_A_ROW, setup};
 async fn pay(locks: &LockManager, id: u64) -> Result<String, LockError> {
     let guard = locks.lock(key!("order:<id>")).await?;
     let result = guard.run(charge(id)).await; // stops `charge` if the lock is lost
-    guard.release().await?; // also after a failure, because a drop only begins the release
-    result
+    // Also after a failure, because dropping the guard only begins the release.
+    match guard.release().await {
+        Err(error) if error.is_lost() => Err(error),
+        _ => result, // if the store is down, the release is retried in the background
+    }
 }
 
 async fn charge(id: u64) -> String {
@@ -33,4 +37,18 @@ async fn finds_the_order_free_after_each_payment() {
     for _ in 0..IN_A_ROW {
         assert_eq!(pay(&locks, 7).await.unwrap(), "order 7 is paid");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keeps_the_receipt_if_the_store_goes_down() {
+    let store = TestStore::new();
+    let locks = store.manager();
+    let outage = async {
+        store.assert_locked("order:7");
+        store.disconnect();
+    };
+
+    let (receipt, ()) = tokio::join!(biased; pay(&locks, 7), outage);
+
+    assert_eq!(receipt.unwrap(), "order 7 is paid");
 }

@@ -16,7 +16,11 @@ async fn preview(shop: &Shop, locks: &LockManager, id: u64) -> Result<(), Error>
         other => other,
     };
     match acquired {
-        Ok(guard) => guard.run(shop.render_preview(id)).await?,
+        Ok(guard) => {
+            let result = guard.run(shop.render_preview(id)).await;
+            let _ = guard.release().await; // a failure is logged, and retried
+            result?
+        }
         Err(error) if error.is_unavailable() => {
             tracing::warn!(%error, "going on without the lock");
             shop.render_preview(id).await
@@ -82,5 +86,6 @@ async fn renders_one_preview_after_another() {
     for _ in 0..IN_A_ROW {
         preview(&shop, &locks, 7).await.unwrap();
     }
+    assert_eq!(locks.stats().busy, 0);
     assert_eq!(u64::from(shop.begun.get()), IN_A_ROW);
 }

@@ -156,7 +156,7 @@ impl Connection {
         reply.extract_error().map_err(failed)
     }
 
-    /// Makes the pool try a new connection after `NOREPLICAS`. Returns the error, then with the cause `Stale`, so that
+    /// Makes the pool try a new connection after `NOREPLICAS`. In that case, it marks the error as `Stale`, so that
     /// the router repeats the request.
     ///
     /// After a failover, the old master loses its replicas several seconds before it becomes read-only. A load balancer
@@ -168,7 +168,7 @@ impl Connection {
             return error;
         }
         self.progress().note(Event::ReplacementWanted);
-        // Otherwise, they would reach the new master only with their next poll.
+        // Waiters would otherwise reach the new master only with their next poll.
         self.state().wake_waiters();
         error.with_cause(Cause::Stale)
     }
