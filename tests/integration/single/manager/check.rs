@@ -88,6 +88,7 @@ async fn counts_and_logs_nothing_even_in_an_outage() {
     // These are news about the server and its connections, and not about the check.
     let others = [
         "the server is slow",
+        "the server can be reached again",
         "a connection without replies was not replaced",
         "the manager's thread tries a caller's connection",
     ];
