@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::signal::ctrl_c;
 use tokio::{join, select};
 
-use self::trials::{SecondHolder, Trials, Unfinished};
+use self::trials::{SecondHolder, Trials, Unknown};
 use crate::exit::{INTERRUPTED, UNAVAILABLE, Usage};
 use crate::log::{has_logged, report, with_causes};
 use crate::output::{json_line, print, printable};
@@ -128,7 +128,7 @@ impl Table {
             Ok(detail) => ("ok", detail, 0),
             // A mistake in the arguments says nothing about the store.
             Err(error) if is_in_arguments(&error) => return Err(error),
-            Err(error) if error.is::<Unfinished>() => ("unknown", error.to_string(), 0),
+            Err(error) if error.is::<Unknown>() => ("unknown", error.to_string(), 0),
             Err(error) if error.is::<SecondHolder>() => {
                 ("failed", format!("{error}; {SEVERAL_STORES}"), UNAVAILABLE)
             }

@@ -53,7 +53,9 @@ impl<S: Subscriber> Layer<S> for Warnings {
         let is_wanted = match self {
             Self::All => true,
             Self::EachOnce => lock(&SEEN).insert((name, message, server)),
-            Self::ExceptSetup => !matches!(name, events::SETUP | events::ALWAYS_POLLING),
+            Self::ExceptSetup => {
+                !matches!(name, events::SETUP | events::ALWAYS_POLLING | events::PARTLY_FORBIDDEN)
+            }
         };
         // `check` reports this one in its own words.
         is_wanted && name != events::EVICTION_UNKNOWN

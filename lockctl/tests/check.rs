@@ -208,7 +208,7 @@ async fn fails_the_rows_whose_permissions_are_missing_in_redis() {
         ("scan", 1, &["list"]),
         ("+time", 1, &["hand-over", "fences", "permits", "shared"]),
         ("+zcard", 1, &["hand-over", "permits", "shared"]),
-        ("+exists", 1, &["hand-over", "fences", "permits", "shared"]),
+        ("+hmget", 0, &[]),
         ("~{lock:*}", 69, &["exclusion"]),
         ("~lock:*", 69, &["lock"]),
         ("pexpire", 69, &["lock"]),
@@ -226,6 +226,9 @@ async fn fails_the_rows_whose_permissions_are_missing_in_redis() {
         );
         if code != 69 {
             assert_eq!(report.detail("hand-over").contains("poll"), missing == "subscribe");
+            let unknown: &[&str] =
+                if missing == "+hmget" { &["hand-over", "permits", "shared"] } else { &[] };
+            assert_eq!(report.with("unknown"), unknown, "{missing}: {report:#?}");
             assert!(report.detail("fences").contains("jobs, leaders and `lockctl run` need"));
             // The manual's user lacks `+info`.
             assert_eq!(report.count_messages("may evict locks; grant `+info`"), 1, "{report:#?}");
@@ -251,7 +254,9 @@ async fn nightly_passes_only_what_works_without_a_permission() {
         if report.code == 69 {
             continue;
         }
-        let (service, passed) = (Service::connect(&url, "lock:").await.unwrap(), report.with("ok"));
+        let service = Service::connect(&url, "lock:").await.unwrap();
+        // If no row has failed, those that are `unknown` have to work too.
+        let passed = if report.code == 0 { ROWS.to_vec() } else { report.with("ok") };
         let mut results =
             join_all(passed.iter().map(async |&row| (row, service.work(row).await))).await;
         if ["hand-over", "fences", "once", "replay"].iter().all(|row| passed.contains(row)) {

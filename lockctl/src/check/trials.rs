@@ -115,6 +115,7 @@ impl<'a> Trials<'a> {
             Ok(took.ok_or(SecondHolder)?)
         });
         let mut times = times.await?;
+        require_all_permissions()?;
         times.sort();
         let took = times[QUEUES / 2];
         let polls = has_logged(events::ALWAYS_POLLING) || has_logged(events::POLLING_FOR_NOW);
@@ -152,8 +153,6 @@ impl<'a> Trials<'a> {
             // On a slow store, its request may run only after the release.
             impatient => impatient?.min(patient?),
         };
-        // A client that has just met a queue may ask for a free lock in another way than it did at first.
-        take_turn(long).await?;
         Ok(granted_at.checked_duration_since(released_at))
     }
 
@@ -220,6 +219,7 @@ impl<'a> Trials<'a> {
         let member = |request: LockRequest| request.permits(2);
         self.with_keys(QUEUES, "permits", async |key| self.admit_two(key, member, member).await)
             .await?;
+        require_all_permissions()?;
         Ok("two holders were admitted, and a third was refused".to_owned())
     }
 
@@ -227,6 +227,7 @@ impl<'a> Trials<'a> {
         let (reader, writer) = (LockRequest::shared, identity);
         self.with_keys(QUEUES, "shared", async |key| self.admit_two(key, reader, writer).await)
             .await?;
+        require_all_permissions()?;
         Ok("two readers were admitted, and a writer was refused".to_owned())
     }
 
@@ -252,7 +253,7 @@ impl<'a> Trials<'a> {
         let limit = self.pace * 5;
         let listed = timeout(limit, self.second.list(&self.key("list:"))).await;
         release_all(held).await?;
-        let listed = listed.map_err(|_| Unfinished(limit))??;
+        let listed = listed.map_err(|_| Unknown::Unfinished(limit))??;
         ensure!(listed.len() == KEYS, "a held lock is not listed");
         Ok("a held lock was found".to_owned())
     }
@@ -294,6 +295,15 @@ impl<'a> Trials<'a> {
     }
 }
 
+/// Keeps a queue from being `ok` if the library has warned of a missing permission. Which commands a queue uses depends
+/// on the timing of its calls, so no trial is sure to meet them all.
+fn require_all_permissions() -> Result<(), Unknown> {
+    if has_logged(events::PARTLY_FORBIDDEN) {
+        return Err(Unknown::PartlyForbidden);
+    }
+    Ok(())
+}
+
 async fn release_all(held: Vec<LockGuard>) -> Result<(), LockError> {
     join_all(held.into_iter().map(LockGuard::release)).await.into_iter().collect()
 }
@@ -323,14 +333,26 @@ impl fmt::Display for SecondHolder {
 
 impl std::error::Error for SecondHolder {}
 
-/// A list was given up after this time, without an error of the store.
+/// Why a trial without an error of the store still does not show that its feature works.
 #[derive(Debug)]
-pub(super) struct Unfinished(Duration);
+pub(super) enum Unknown {
+    /// A list was given up after this time.
+    Unfinished(Duration),
+    /// The user lacks a permission that the trial did not need.
+    PartlyForbidden,
+}
 
-impl fmt::Display for Unfinished {
+impl fmt::Display for Unknown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no result after {:?}; the store may have many keys to scan", self.0)
+        match self {
+            Self::Unfinished(limit) => {
+                write!(f, "no result after {limit:?}; the store may have many keys to scan")
+            }
+            Self::PartlyForbidden => f.write_str(
+                "it worked this time, but other calls may need a permission that is missing; see the warning",
+            ),
+        }
     }
 }
 
-impl std::error::Error for Unfinished {}
+impl std::error::Error for Unknown {}

@@ -7,6 +7,8 @@
 pub const SETUP: &str = "setup";
 /// Like [`SETUP`], for a set-up in which waiters get no notifications, and have to poll.
 pub const ALWAYS_POLLING: &str = "always polling";
+/// Like [`SETUP`], for a user that lacks a permission which only some calls need.
+pub const PARTLY_FORBIDDEN: &str = "partly forbidden";
 /// A warning that waiters poll until their notifications are back.
 pub const POLLING_FOR_NOW: &str = "polling for now";
 /// A warning about an error that the caller gets too.

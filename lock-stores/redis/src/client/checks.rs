@@ -119,7 +119,7 @@ fn check_commands(refused: &[String], store: &str, role: Role) -> Result<(), Sto
     }
     if !refused.is_empty() {
         tracing::warn!(
-            name: events::SETUP,
+            name: events::PARTLY_FORBIDDEN,
             store,
             commands = refused.join(", "),
             "scripts may not run some commands, so calls that need them will fail, such as those with \
