@@ -209,6 +209,8 @@ async fn leaves_nothing_of_an_acquire_dropped_at_any_poll() {
         };
         tokio::select! { biased; _ = request => {} () = limit => {} }
     }
+    // Before the shutdown, which awaits each release only on a majority, and may cut off the one to the third server.
+    group.wait_until_empty(PATIENCE).await;
     locks.shutdown_within(PATIENCE).await;
     group.wait_until_empty(AT_ONCE).await;
 }
