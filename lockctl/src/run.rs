@@ -103,12 +103,10 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
         return Ok(code);
     }
     let mut message = error.to_string();
-    // Services log the library's message, so it quotes the value only if that is the token of a single
-    // holder with an unexpired lease. An operator needs any other value too.
-    if let LockError::Busy { holder: Some(value), retry_after, kept_by, .. } = &error
-        && (kept_by.is_some()
-            || retry_after.is_none()
-            || Token::parse(value).is_none_or(|token| token.is_group()))
+    // The library's message quotes only the token of a holder, because services log it. An operator
+    // needs any other value too, to find the program that has written it.
+    if let LockError::Busy { holder: Some(value), .. } = &error
+        && !message.contains(&format!("{value:?}"))
     {
         message = format!("{message}; the key contains {value:?}");
     }
