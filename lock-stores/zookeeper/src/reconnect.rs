@@ -195,9 +195,6 @@ async fn supervise(connector: &Connector, connection: &Connection) {
             () = progress.leaves(Health::Suspect) => {}
             () = connector.await_working_server(&socket.ticket, logins) => progress.note(Event::ReplacementPossible),
         }
-        if progress.health() == Health::Healthy {
-            progress.latency.record_reached();
-        }
     }
 }
 

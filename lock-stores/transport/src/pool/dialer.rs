@@ -359,8 +359,5 @@ async fn supervise<C: Connect>(dialer: Weak<Dialer<C>>, progress: Arc<Progress>)
             failures += 1;
             let _ = timeout_at(next.into(), progress.leaves(Health::Suspect)).await;
         }
-        if progress.health() == Health::Healthy {
-            progress.latency.record_reached();
-        }
     }
 }

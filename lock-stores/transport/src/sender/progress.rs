@@ -82,7 +82,11 @@ impl Progress {
             self.changed.notify_waiters();
             match action {
                 Action::TryAnother => (self.on_change)(Health::Suspect),
-                Action::Keep => (self.on_change)(Health::Healthy),
+                Action::Keep => {
+                    // No new connection will be opened, so nothing else would log the end of the outage.
+                    self.latency.record_reached();
+                    (self.on_change)(Health::Healthy);
+                }
                 Action::Close => (self.on_change)(Health::GivenUp),
                 Action::FailRequests => {}
             }
