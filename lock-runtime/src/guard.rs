@@ -56,8 +56,10 @@ use crate::manager::hot::Place;
 /// # let locks = LockManager::in_memory();
 /// let guard = locks.lock("index").await?;
 /// let result = guard.run(rebuild_index()).await;
-/// guard.release().await?;
-/// result
+/// match guard.release().await {
+///     Err(error) if error.is_lost() => Err(error),
+///     _ => result, // if the store is down, the release is retried in the background
+/// }
 /// # }
 /// ```
 #[must_use = "the lock is released when this is dropped"]

@@ -7,14 +7,18 @@
 //! use std::time::Duration;
 //! use lock_runtime::{LockError, LockManager};
 //!
+//! async fn count_stock(locks: &LockManager) -> Result<u32, LockError> {
+//!     let guard = locks.lock("stock:7").ttl(Duration::from_secs(10)).wait(Duration::from_secs(2)).await?;
+//!     let result = guard.run(async { 41 + 1 }).await; // stopped if the lease is lost
+//!     // Also after a failure, because a drop only begins the release.
+//!     match guard.release().await {
+//!         Err(error) if error.is_lost() => Err(error),
+//!         _ => result, // if the store is down, the release is retried in the background
+//!     }
+//! }
 //! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), LockError> {
-//! let locks = LockManager::in_memory();
-//! let guard = locks.lock("stock:7").ttl(Duration::from_secs(10)).wait(Duration::from_secs(2)).await?;
-//! let result = guard.run(async { 41 + 1 }).await; // stopped if the lease is lost
-//! guard.release().await?; // also after a failure, because a drop only begins the release
-//! assert_eq!(result?, 42);
-//! # Ok(())
+//! # async fn main() {
+//! # assert_eq!(count_stock(&LockManager::in_memory()).await.unwrap(), 42);
 //! # }
 //! ```
 

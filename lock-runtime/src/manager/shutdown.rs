@@ -79,8 +79,11 @@ impl LockManager {
     /// # let locks = LockManager::in_memory();
     /// let guard = locks.lock("import").await?;
     /// let import = tokio::spawn(async move {
-    ///     guard.run(sleep(Duration::from_secs(2))).await?;
-    ///     guard.release().await
+    ///     let result = guard.run(sleep(Duration::from_secs(2))).await;
+    ///     match guard.release().await {
+    ///         Err(error) if error.is_lost() => Err(error),
+    ///         _ => result,
+    ///     }
     /// });
     ///
     /// locks.shutdown_within(Duration::from_secs(9)).await;
