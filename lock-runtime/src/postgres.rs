@@ -232,6 +232,10 @@ impl Hold {
 /// Logs an error that only a change of the program or its set-up can cure, and returns it. A web handler turns it into a
 /// bare 500, so the log is the only place that shows the reason.
 fn logged(error: LockError) -> LockError {
-    tracing::warn!(key = error.key().map(|key| tracing::field::display(key.logged())), %error, "the transaction cannot keep the lock");
+    tracing::warn!(
+        key = error.key().map(|key| tracing::field::display(key.logged())),
+        %error,
+        "the transaction cannot keep the lock"
+    );
     error
 }

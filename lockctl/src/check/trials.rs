@@ -116,6 +116,7 @@ impl<'a> Trials<'a> {
         });
         let mut times = times.await?;
         require_all_permissions()?;
+        // The median, so that one key that has met a stall does not make the store look slow.
         times.sort();
         let took = times[QUEUES / 2];
         let polls = has_logged(events::ALWAYS_POLLING) || has_logged(events::POLLING_FOR_NOW);
@@ -143,6 +144,8 @@ impl<'a> Trials<'a> {
             let granted_at = Instant::now();
             held.release().await.map(|()| granted_at)
         };
+        // The holders keep the lock for a little over three paces. The short wait ends before that, and the long one
+        // leaves a slow store plenty of time for the hand-over.
         let (long, short) = (self.pace * 20, self.pace);
         let (released_at, patient, impatient) =
             join!(keep_and_release, take_turn(long), take_turn(short));
@@ -249,7 +252,8 @@ impl<'a> Trials<'a> {
 
     pub(super) async fn list(&self) -> Result<String, Error> {
         let held = self.hold_each_key("list").await?;
-        // Some stores scan all their keys for a list, which can take minutes in a large cache.
+        // Some stores scan all their keys for a list, which can take minutes in a large cache. The check
+        // gives up instead, after about as long as all its other trials take.
         let limit = self.pace * 5;
         let listed = timeout(limit, self.second.list(&self.key("list:"))).await;
         release_all(held).await?;
@@ -291,6 +295,7 @@ impl<'a> Trials<'a> {
 
     /// Holds a lock for longer than the [`short_ttl`](Self::short_ttl), and fails if it is lost.
     async fn outlast_ttl(&self, held: &LockGuard) -> Result<(), LockError> {
+        // A tenth longer than the longest such ttl, so that the lock would have expired without a renewal.
         held.run(sleep(self.pace * 33 / 10)).await
     }
 }

@@ -1,8 +1,9 @@
 //! The password file of libpq, whose lines are `host:port:database:user:password`.
 
-use contract::internal::events;
 use std::path::PathBuf;
 use std::{env, fs, mem};
+
+use contract::internal::events;
 
 /// The default folders of the socket in common builds of libpq, which `localhost` matches.
 const DEFAULT_SOCKETS: [&str; 3] = ["/var/run/postgresql", "/run/postgresql", "/tmp"];
