@@ -85,6 +85,17 @@ async fn sends_nothing_for_a_hit() {
     assert_eq!((requests().await, services.queries.load(SeqCst)), (for_the_miss, 1));
 }
 
+#[tokio::test]
+async fn reads_each_change_at_once() {
+    let (redis, services) = (Server::start().await, Services::default());
+    let prices = Prices::new(LockManager::connect(redis.url()).await.unwrap(), services, YEAR);
+
+    for cents in 1..=50 {
+        prices.change(7, cents).await.unwrap();
+        assert_eq!(prices.get(7).await, Ok(cents));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn runs_a_failing_query_once_on_each_instance() {
     let ((instances, services), began) = (two_instances(&TestStore::new()), Instant::now());

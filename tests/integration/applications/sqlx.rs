@@ -31,6 +31,15 @@ async fn commits_in_a_locked_function_on_another_task() {
     assert_eq!(balance.await.unwrap().unwrap(), 40);
 }
 
+/// The call has no `wait`, so it fails if the transaction before it still keeps the lock.
+#[tokio::test]
+async fn serves_one_caller_again_and_again() {
+    let (_server, locks, pool) = setup().await;
+    for balance in (50..100).rev() {
+        assert_eq!(withdraw(&locks, &pool, 1).await.unwrap(), balance);
+    }
+}
+
 #[tokio::test]
 async fn keeps_all_keys_and_then_reports_the_lost_one() {
     let (_server, locks, pool) = setup().await;

@@ -5,6 +5,8 @@ use std::cell::Cell;
 use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::task::yield_now;
 
+use crate::support::{IN_A_ROW, setup};
+
 async fn order(shop: &Shop, customer: u64, key: Option<&str>) -> Result<u64, Error> {
     match key {
         Some(key) => order_once(shop, customer, key).await,
@@ -43,4 +45,13 @@ async fn replays_only_requests_that_have_a_key() {
     }
 
     assert_eq!(numbers, [1, 2, 3, 1]);
+}
+
+#[tokio::test]
+async fn replays_requests_that_follow_at_once() {
+    let ((_server, locks), shop) = (setup().await, Shop::default());
+
+    for _ in 0..IN_A_ROW {
+        assert_eq!(locks.scope(order(&shop, 7, Some("a"))).await.unwrap(), 1);
+    }
 }

@@ -7,6 +7,8 @@ use error_stack::{Report, ResultExt as _};
 use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::task::yield_now;
 
+use crate::support::{IN_A_ROW, setup};
+
 #[derive(Debug, thiserror::Error)]
 #[error("the order was not paid")]
 struct PayError;
@@ -43,4 +45,15 @@ async fn keeps_the_lock_error_in_the_report() {
 
     assert!(report.downcast_ref::<LockError>().is_some_and(LockError::is_busy), "{report:?}");
     assert_eq!(*shop.charged.borrow(), [8]);
+}
+
+#[tokio::test]
+async fn serves_one_caller_again_and_again() {
+    let ((_server, locks), shop) = (setup().await, Shop::default());
+
+    for _ in 0..IN_A_ROW {
+        locks.scope(pay(&shop, 7)).await.unwrap();
+    }
+
+    assert_eq!(shop.charged.borrow().len() as u64, IN_A_ROW);
 }

@@ -7,7 +7,7 @@ use harness::{PATIENCE, eventually};
 use lock_runtime::redis_lock;
 use tokio::sync::{Notify, RwLock};
 
-use crate::support::setup;
+use crate::support::{IN_A_ROW, setup};
 
 #[redis_lock(key = "token:<id>", ttl = "30s", wait = "10s", max_hold = "1m", on_loss = "finish")]
 async fn refresh(shop: Shop, id: u64) -> Result<Token, Error> {
@@ -72,4 +72,14 @@ async fn saves_the_new_token_although_redis_restarts_empty() {
 
     assert_eq!(call.await.unwrap().unwrap(), Token(1));
     assert_eq!(locks.scope(refresh(shop, 7)).await.unwrap(), Token(1));
+}
+
+#[tokio::test]
+async fn exchanges_the_token_once_for_calls_in_a_row() {
+    let ((_server, locks), shop) = (setup().await, Shop::default());
+    shop.reply.notify_one();
+
+    for _ in 0..IN_A_ROW {
+        assert_eq!(locks.scope(refresh(shop.clone(), 7)).await.unwrap(), Token(1));
+    }
 }
