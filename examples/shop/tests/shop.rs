@@ -58,6 +58,20 @@ async fn reads_the_url_from_either_variable() {
     }
 }
 
+#[tokio::test]
+async fn starts_together_with_another_instance_on_a_new_database() {
+    // Only some of the pairs reach the new file at the same moment.
+    for _ in 0..50 {
+        let folder = TempDir::new().unwrap();
+        let open = || Shop::open(folder.path(), "memory://", &[]);
+
+        let (first, second) = tokio::join!(open(), open());
+
+        assert_eq!(first.stats().await["coupons"]["remaining"], 100);
+        assert_eq!(second.stats().await["coupons"]["remaining"], 100);
+    }
+}
+
 /// Sends `count` requests that compete, spread over the shops, and returns the status of each.
 async fn rush(shops: &[Shop], path: &str, count: usize) -> Vec<StatusCode> {
     let urls: Vec<&str> = shops.iter().map(|shop| &*shop.url).collect();
