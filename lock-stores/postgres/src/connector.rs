@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use contract::StoreError;
 use contract::internal::{Credentials, Options, StoreErrorExt as _, connection_name};
-use futures_util::future::join;
 use tokio_postgres::Config;
 use tokio_postgres::config::{SslMode as Encryption, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
@@ -22,6 +21,7 @@ use transport::{
 use super::connection::Connection;
 use super::dialect::GROUPS_SINCE;
 use super::error::refuse_if_read_only;
+use super::login;
 use super::schema::Migrator;
 use super::session::Session;
 use super::settings::{Settings, SettingsReader};
@@ -29,7 +29,6 @@ use super::socket::{self, OpenError, Opened};
 use super::statement::Statement;
 use super::tls::Tls;
 use super::url::{PasswordSource, SslMode, Url, UrlOptions, is_tcp};
-use super::{inspect, login};
 
 /// Connects to a database.
 pub(super) struct Connector {
@@ -39,7 +38,7 @@ pub(super) struct Connector {
     credentials: Option<Credentials>,
     latency: Latency,
     migrator: Migrator,
-    /// Whether the last connection has turned out to be [named](inspect::is_named).
+    /// Whether the last connection has turned out to be [named](super::schema::Database::is_named).
     pub(super) is_named: Arc<AtomicBool>,
     /// Whether the URL has ever led to a server that accepts writes. From then on, a read-only server is taken for a
     /// failover, which is worth a retry. Before that, it is taken for a wrong URL.
@@ -208,16 +207,14 @@ impl Connect for Connector {
         let (opened, silence) = self.log_in(timer).await?;
         let mut session = Session::new(opened, silence);
         session.has_other_hosts = self.silences.len() > 1;
-        // Both are sent at once, and share a round trip.
-        let handshake = self.migrator.handshake(&session.client, timer);
-        let (is_named, database) = join(inspect::is_named(&session.client), handshake).await;
+        let database = self.migrator.handshake(&session.client, timer).await;
         let is_primary = database.as_ref().is_ok_and(|database| !database.is_read_only);
         let has_found_primary =
             self.has_found_primary.fetch_or(is_primary, Ordering::Relaxed) || is_primary;
         let database = database.map_err(|error| {
             if has_found_primary { not_sent(error) } else { refuse_if_read_only(not_sent(error)) }
         })?;
-        self.is_named.store(is_named, Ordering::Relaxed);
+        self.is_named.store(database.is_named, Ordering::Relaxed);
         session.reads_committed = database.reads_committed;
         session.is_wrong_server = !has_found_primary;
         Ok(Connection::new(session, &database, self.latency.clone()))

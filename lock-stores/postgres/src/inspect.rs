@@ -5,9 +5,9 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use contract::internal::{connection_name, connection_name_of};
+use contract::internal::connection_name_of;
 use contract::{Holder, Key, Limit, StoreError};
-use tokio_postgres::{Client, Row};
+use tokio_postgres::Row;
 use transport::Lane;
 
 use super::connection::Connection;
@@ -75,17 +75,6 @@ pub(super) async fn process(connection: &Connection, token: &str) -> Option<Box<
                            FROM pg_stat_activity WHERE application_name = $1";
     let rows = look_up(connection, PROCESS, &connection_name_of(token)?).await.ok()?;
     read(rows.first()?, "process").ok()?
-}
-
-/// Returns whether `pg_stat_activity` lists a connection under the name of this process for exactly as long as it is
-/// open. That is so if the name reached the server with the login, which makes it the setting's `reset_val`.
-///
-/// A pooler logs in by itself, and sets the name of each client later. That name is replaced when the backend serves
-/// another client, and stays when this one dies. A failure gives `false`, because no lock depends on the result.
-pub(super) async fn is_named(client: &Client) -> bool {
-    const NAME: &str = "SELECT reset_val FROM pg_settings WHERE name = 'application_name'";
-    let rows = client.query_typed(NAME, &[]).await.unwrap_or_default();
-    rows.first().and_then(|row| read(row, "reset_val").ok()) == Some(connection_name())
 }
 
 /// Returns the names of the connections to a primary, which every role may see. A standby does not know them.

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use contract::StoreError;
-use contract::internal::{StoreErrorExt as _, events, now};
+use contract::internal::{StoreErrorExt as _, connection_name, events, now};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 use transport::reply_timer::timeout;
@@ -73,6 +73,12 @@ pub(super) struct Database {
     pub(super) reads_committed: bool,
     /// Whether the server is a standby, or makes transactions read-only by default.
     pub(super) is_read_only: bool,
+    /// Whether `pg_stat_activity` lists the connection under the name of this process for exactly as long as it is
+    /// open. That is so if the name reached the server with the login, which makes it the setting's `reset_val`.
+    ///
+    /// A pooler logs in by itself, and sets the name of each client later. That name is replaced when the backend
+    /// serves another client, and stays when this one dies.
+    pub(super) is_named: bool,
     /// When to repeat a migration that has failed for a temporary reason.
     pub(super) retry_at: Option<Instant>,
 }
@@ -146,6 +152,9 @@ impl Migrator {
     }
 
     /// Returns `None` if the database has no usable schema.
+    ///
+    /// It asks for everything in one statement. If two were in flight and the process ended between their replies,
+    /// PgBouncer 1.18 would take the backend for idle, and pass the second reply to another client.
     async fn read_database(
         client: &Client,
         timer: &ReplyTimer,
@@ -153,7 +162,17 @@ impl Migrator {
         const QUERY: &str = "SELECT lock_runtime.version(), \
                             current_setting('transaction_isolation') = 'read committed' AS reads_committed, \
                             current_setting('transaction_read_only')::boolean AS is_read_only";
-        let rows = match client.query_typed(QUERY, &[]).await {
+        const LOGIN_NAME: &str =
+            "(SELECT reset_val FROM pg_settings WHERE name = 'application_name') AS login_name";
+        let reply = match client.query_typed(&format!("{QUERY}, {LOGIN_NAME}"), &[]).await {
+            // The role may lack only the right to read `pg_settings`, and no lock depends on the name.
+            Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                timer.restart();
+                client.query_typed(QUERY, &[]).await
+            }
+            reply => reply,
+        };
+        let rows = match reply {
             Ok(rows) => Some(rows),
             Err(error) if is_missing(&error) => None,
             Err(error) => return Err(explain(&error)),
@@ -168,6 +187,7 @@ impl Migrator {
             dialect,
             reads_committed: read(row, "reads_committed")?,
             is_read_only: read(row, "is_read_only")?,
+            is_named: read(row, "login_name").ok() == Some(connection_name()),
             retry_at: None,
         }))
     }

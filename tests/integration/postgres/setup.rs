@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use harness::{PgBouncer, Postgres};
+use harness::{PgBouncer, Postgres, Proxy};
 use lock_runtime::store::StoreError;
 use lock_runtime::{LockError, LockManager, postgres};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::{WAITERS, client, count, prepare, setup, until, url_as};
+use super::{WAITERS, client, count, prepare, setup, until, url_as, url_through};
 use crate::support::{
     LONG_TTL, PATIENCE, assert_fails, connect, ms, patient, take_turn, wait_until,
 };
@@ -131,6 +131,42 @@ async fn works_behind_a_pooler_in_transaction_mode() {
     let owner = client(&server.url()).await;
     let listening = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%'";
     wait_until("it listens", async || count(&owner, listening).await > 0).await;
+}
+
+/// A short process may end while its manager is connecting. If PgBouncer takes the backend for idle then, the next
+/// client waits for our statement, and gets its reply.
+#[tokio::test]
+async fn leaves_no_statement_behind_for_the_next_client_of_a_pooler() {
+    let (server, _locks) = setup().await;
+    let (pooler, owner) = (PgBouncer::start(&server).await, client(&server.url()).await);
+    let hanging = "CREATE OR REPLACE FUNCTION lock_runtime.version() RETURNS integer \
+                   LANGUAGE sql AS 'SELECT 7 FROM pg_sleep(600)'";
+    owner.batch_execute(hanging).await.unwrap();
+    let proxy = Proxy::start(pooler.addr());
+    let is_hanging = async || {
+        count(&owner, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'").await
+            > 0
+    };
+    tokio::select! {
+        connected = patient().connect(url_through(&proxy)) => panic!("{connected:?}"),
+        () = wait_until("the handshake hangs", is_hanging) => proxy.cut(),
+    }
+
+    let next = client(&pooler.url()).await;
+    let rows = timeout(PATIENCE, next.query_typed("SELECT 42", &[])).await;
+
+    assert_eq!(rows.expect("the backend is idle").unwrap()[0].get::<_, i32>(0), 42);
+}
+
+#[tokio::test]
+async fn works_for_a_role_that_may_not_read_the_settings() {
+    let (server, _) = prepare(&[
+        "CREATE ROLE app LOGIN",
+        "GRANT CREATE ON DATABASE postgres TO app",
+        "REVOKE SELECT ON pg_settings FROM PUBLIC",
+    ])
+    .await;
+    exercise(&connect(url_as(&server, "app")).await).await;
 }
 
 /// Whatever the number of locks and waiters.
