@@ -73,6 +73,11 @@ fn summary_page(results: &Results) -> Result<String> {
         "The factors for free keys depend on the machine: on a faster one, 64 tasks took 0.74 to 1.36 \
          times as many locks a second as with the lock by hand, depending on threads and pinning.",
     );
+    paragraph(
+        &mut text,
+        "The figures for PostgreSQL are for a direct connection. Behind [a pooler](postgresql.md#poolers), a call \
+         does more work on the server, and a connection has only one transaction in flight.",
+    );
     writeln!(text, "\n[All results]({TABLES_PAGE}) include further scenarios, and the versions.")?;
     Ok(text)
 }

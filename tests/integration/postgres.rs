@@ -10,6 +10,7 @@ mod idle;
 mod load;
 mod mistakes;
 mod one_connection;
+mod pooler;
 mod queue;
 mod records;
 mod row_locks;

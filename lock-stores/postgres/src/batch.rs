@@ -6,14 +6,14 @@
 //!
 //! 1. [`Batcher::joins`] decides where the batch ends.
 //! 2. [`Batcher::send`] makes one statement for each kind of [`Call`] in the batch, and sends them without waiting for
-//!    replies in between. Any other request is a statement already.
+//!    replies in between, unless there is a pooler. Any other request is a statement already.
 //! 3. [`distribute`] gives each call its row of the reply.
 
 use std::collections::{BTreeMap, HashMap};
 use std::iter;
 use std::sync::Arc;
 
-use contract::Key;
+use contract::{Key, Limit, Renewal};
 use futures_util::future::join_all;
 use tokio_postgres::Row;
 use transport::{Event, Health, Lane, Latency, Progress, Transport};
@@ -35,11 +35,20 @@ const MAX_FENCED: usize = 32;
 const MAX_WAITERS: usize = 32;
 /// The most values of `replay` in a batch. Each may have 256 KiB, and the batch has to finish within one timeout.
 const MAX_VALUES: usize = 32;
+/// The most plain leases that one statement renews.
+pub(super) const MAX_RENEWALS: usize = 2_000;
+/// The most members that one statement renews. Each may have a group of its own, which costs much more than a plain
+/// lease.
+pub(super) const MAX_MEMBERS: usize = 256;
 
 /// What the `Sender` of a connection queues.
 pub(super) enum Request {
     /// A request that can share a statement with others.
     Call(Call, BatchRules),
+    /// Renewals behind a pooler, either of plain leases or of members. They share a statement with the others of their
+    /// kind. If each took a round trip of its own, one delay would start a backlog: the manager repeats late renewals,
+    /// so the queue would grow until the leases are lost.
+    Renew(Vec<Renewal>),
     /// A complete statement, such as a query or a whole batch of renewals.
     Other(Statement),
 }
@@ -47,6 +56,10 @@ pub(super) enum Request {
 impl Request {
     fn is_fenced(&self) -> bool {
         matches!(self, Self::Call(Call::Acquire(Acquire { is_fenced: true, .. }), _))
+    }
+
+    fn renewals(&self) -> &[Renewal] {
+        if let Self::Renew(leases) = self { leases } else { &[] }
     }
 
     /// Returns the key whose value the request reads or writes.
@@ -105,7 +118,7 @@ impl Transport for Batcher {
         match (batch.first(), next) {
             (Some(Request::Call(first_call, first_rules)), Request::Call(call, rules)) => {
                 let max_len =
-                    if self.dialect.has_batches { rules.max_batch } else { MAX_STATEMENTS };
+                    if self.dialect.has_batches { rules.max_batch } else { self.max_statements() };
                 // A batch is answered as a whole. Releases stay apart from acquires, so that they need not wait
                 // for the commit of a grant to reach the disk.
                 let is_alike = first_call.is_acquire() == call.is_acquire()
@@ -117,29 +130,40 @@ impl Transport for Batcher {
                     && first_rules.max_batch == rules.max_batch
                     && batch.len() < max_len
             }
+            (Some(Request::Renew(_)), Request::Renew(_)) => {
+                let leases = batch.iter().chain([next]).flat_map(Request::renewals);
+                let members = leases.clone().filter(|lease| is_member(lease)).count();
+                members <= MAX_MEMBERS && leases.count() - members <= MAX_RENEWALS
+            }
             // A large statement is a batch in itself. Several of them might not finish within one timeout.
             (Some(Request::Other(_)), Request::Other(statement)) => {
-                !statement.is_large && batch.len() < MAX_STATEMENTS
+                !statement.is_large && batch.len() < self.max_statements()
             }
             _ => false,
         }
     }
 
     /// The client stops reading its socket while the rows of a long reply are not taken. A look-up whose caller hangs
-    /// would then block all requests of the connection.
+    /// would then block all requests of the connection. Behind a pooler, any request would, because the next
+    /// transaction is sent only when the caller has taken its reply.
     fn may_go_directly(&self, lane: Lane<'_>, request: &Request) -> bool {
-        !matches!((lane, request), (Lane::Other, Request::Other(_)))
+        !self.session.is_pooled() && !matches!((lane, request), (Lane::Other, Request::Other(_)))
     }
 
     async fn send(&self, batch: Vec<Request>, progress: &Progress) -> Vec<Reply> {
-        // `joins` never mixes the two, so one list stays empty, and the replies keep the order of the batch.
+        // `joins` never mixes the variants, so only one list is filled, and the replies keep the order of the batch.
         let mut calls = Vec::new();
+        let mut renewals = Vec::new();
         let mut statements = Vec::new();
         for request in batch {
             match request {
                 Request::Call(call, rules) => calls.push(self.allow_for_delay(call, rules)),
+                Request::Renew(leases) => renewals.push(leases),
                 Request::Other(statement) => statements.push(statement),
             }
+        }
+        if !renewals.is_empty() {
+            return self.send_renewals(&renewals, progress).await;
         }
         if self.dialect.has_batches && calls.len() > 1 {
             return self.send_by_kind(&calls, progress).await;
@@ -156,7 +180,7 @@ impl Transport for Batcher {
     }
 
     fn is_closed(&self) -> bool {
-        self.session.client.is_closed()
+        self.session.is_closed()
     }
 
     fn health_changed(&self, health: Health) {
@@ -169,6 +193,12 @@ impl Transport for Batcher {
 }
 
 impl Batcher {
+    /// Returns the most requests in a batch if each needs a statement of its own. Behind a pooler, each statement
+    /// takes a round trip. A longer batch would save nothing there, and the next call would have to wait for all of it.
+    fn max_statements(&self) -> usize {
+        if self.session.is_pooled() { 1 } else { MAX_STATEMENTS }
+    }
+
     /// Keeps a slow server from taking a waiter for dead. This is done only when the request is sent, because it may have
     /// been queued before the first late reply.
     fn allow_for_delay(&self, mut call: Call, mut rules: BatchRules) -> (Call, BatchRules) {
@@ -183,17 +213,33 @@ impl Batcher {
         (call, rules)
     }
 
-    /// Executes the statements of a batch. Each waits for a flush of its own, so on a slow disk, the connection would
-    /// look silent if only the last reply counted.
-    async fn execute(&self, statements: &[Statement], progress: &Progress) -> Vec<Reply> {
-        let execute = |statement| async move {
+    /// Returns a future for each statement of a batch, which executes it. Each waits for a flush of its own, so on a
+    /// slow disk, the connection would look silent if only the last reply counted.
+    fn executions(
+        &self,
+        statements: &[Statement],
+        progress: &Progress,
+    ) -> impl Iterator<Item = impl Future<Output = Reply>> {
+        statements.iter().map(move |statement| async move {
             let reply = self.session.execute(statement).await;
             if statements.len() > 1 && reply.is_ok() {
                 progress.note(Event::Replied(None));
             }
             reply
-        };
-        join_all(statements.iter().map(execute)).await
+        })
+    }
+
+    async fn execute(&self, statements: &[Statement], progress: &Progress) -> Vec<Reply> {
+        let executions = self.executions(statements, progress);
+        if !self.session.is_pooled() {
+            return join_all(executions).await;
+        }
+        // If they all asked for their turns at once, a renewal would have to wait for a round trip of each.
+        let mut replies = Vec::new();
+        for execution in executions {
+            replies.push(execution.await);
+        }
+        replies
     }
 
     /// Sends one statement for each kind of call, such as plain locks and members of groups. If a batch ended at each
@@ -225,6 +271,28 @@ impl Batcher {
         }
         replies
     }
+
+    /// Sends one statement for the plain leases, and one for the members. Each request gets all rows of its statement.
+    async fn send_renewals(&self, requests: &[Vec<Renewal>], progress: &Progress) -> Vec<Reply> {
+        // By token, because a renewal that was repeated may be in the batch twice.
+        let mut kinds = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for lease in requests.iter().flatten() {
+            kinds.entry(is_member(lease)).or_default().insert(lease.token, lease);
+        }
+        let statement = |leases: &BTreeMap<_, _>| {
+            let leases: Vec<_> = leases.values().copied().collect();
+            call::renewals(self.dialect, &leases, None)
+        };
+        let statements: Vec<_> = kinds.values().map(statement).collect();
+        // Both ask for their turns at once, so that no other request gets between them.
+        let replies = join_all(self.executions(&statements, progress)).await;
+        let replies: BTreeMap<_, _> = kinds.keys().zip(replies).collect();
+        requests.iter().map(|leases| replies[&leases.iter().any(is_member)].clone()).collect()
+    }
+}
+
+fn is_member(lease: &Renewal) -> bool {
+    lease.limit != Limit::ONE
 }
 
 /// Splits the reply to a statement into one reply for each claimant: its row, or a copy of the failure. The functions

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use contract::{Key, Limit, RecordValue, Release, Standing, Token};
+use contract::{Key, Limit, RecordValue, Release, Renewal, Standing, Token};
 use tokio_postgres::types::Type;
 
 use super::dialect::Dialect;
@@ -21,6 +21,8 @@ const ACQUIRE_UNRECORDED: &str = "\
     ) END AS is_unrecorded \
     FROM lock_runtime.acquire_all($1, $2, $3, $4, $5, $6, $7, '200ms') AS reply";
 const RELEASE_MEMBERS: &str = "SELECT * FROM lock_runtime.release_members($1, $2, $3)";
+const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members(\
+                             CASE WHEN $4 THEN lock_runtime.await_leases($1, $5) ELSE $1 END, $2, $3, $4)";
 const READ_RECORDS: &str = "SELECT * FROM lock_runtime.read_records($1)";
 const WRITE_RECORDS: &str = "SELECT * FROM lock_runtime.write_records($1, $2)";
 const READ_VALUES: &str = "SELECT * FROM lock_runtime.read_values($1)";
@@ -180,4 +182,26 @@ fn release(sql: &'static str, batch: &[(&Release, &BatchRules)]) -> Statement {
         .bind_all(Type::BOOL_ARRAY, batch.iter().map(|(_, rules)| rules.may_wait))
         .bind_all(Type::INT8_ARRAY, each().map(|release| release.keep().map(millis)))
         .bind_all(Type::BOOL_ARRAY, each().map(|release| release.standing == Standing::Revoked))
+}
+
+/// Makes one statement of renewals that are all of plain leases, or all of members. `wait` is how long it may wait for
+/// locked rows.
+pub(super) fn renewals(
+    dialect: &Dialect,
+    leases: &[&Renewal],
+    wait: Option<Duration>,
+) -> Statement {
+    let keys = leases.iter().map(|lease| lease.key.as_str());
+    let statement = match leases.first() {
+        Some(lease) if lease.limit != Limit::ONE => {
+            Statement::for_keys(RENEW_MEMBERS, keys).flushed()
+        }
+        _ => Statement::for_keys(dialect.renew, keys),
+    };
+    statement
+        .about(leases.iter().map(|lease| lease.token.as_bytes()))
+        .bind_all(Type::TEXT_ARRAY, leases.iter().map(|lease| lease.token.to_string()))
+        .bind_all(Type::INT8_ARRAY, leases.iter().map(|lease| millis(lease.ttl)))
+        .bind(Type::BOOL, wait.is_some())
+        .bind(Type::INT8, wait.map_or(0, millis))
 }

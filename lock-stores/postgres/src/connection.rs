@@ -16,8 +16,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use contract::StoreError;
 use contract::internal::{Backoff, StoreErrorExt as _, now};
+use contract::{Renewal, StoreError};
 use tokio::time::sleep;
 use tokio_postgres::Row;
 use transport::{
@@ -25,7 +25,7 @@ use transport::{
 };
 
 use super::batch::{Batcher, Reply, Request};
-use super::call::{BatchRules, Call};
+use super::call::{self, BatchRules, Call};
 use super::dialect::{Dialect, GROUPS_SINCE, VALUES_SINCE};
 use super::error::StatementError;
 use super::schema::Database;
@@ -127,6 +127,17 @@ impl Connection {
     /// Executes a statement in a transaction of its own.
     pub(super) async fn query(&self, lane: Lane<'_>, statement: Statement) -> Reply {
         self.sender.send(lane, Request::Other(statement)).await.map_err(StoreError::from)?.reply
+    }
+
+    /// Renews leases that are all plain, or all members. `wait` is how long the server may wait for locked rows. The
+    /// reply may have the rows of other leases too.
+    pub(super) async fn renew(&self, leases: &[&Renewal], wait: Option<Duration>) -> Reply {
+        let request = if self.session.is_pooled() && wait.is_none() {
+            Request::Renew(leases.iter().copied().cloned().collect())
+        } else {
+            Request::Other(call::renewals(self.dialect, leases, wait))
+        };
+        self.sender.send(Lane::Renewal, request).await.map_err(StoreError::from)?.reply
     }
 
     /// Sends a call, and returns its row.

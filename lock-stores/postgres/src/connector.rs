@@ -38,7 +38,9 @@ pub(super) struct Connector {
     credentials: Option<Credentials>,
     latency: Latency,
     migrator: Migrator,
-    /// Whether the last connection has turned out to be [named](super::schema::Database::is_named).
+    /// Whether `pg_stat_activity` lists the last connection under the name of this process for exactly as long as it
+    /// is open. Behind a pooler, the name is replaced when the backend serves another client, and stays when this
+    /// process dies.
     pub(super) is_named: Arc<AtomicBool>,
     /// Whether the URL has ever led to a server that accepts writes. From then on, a read-only server is taken for a
     /// failover, which is worth a retry. Before that, it is taken for a wrong URL.
@@ -214,7 +216,13 @@ impl Connect for Connector {
         let database = database.map_err(|error| {
             if has_found_primary { not_sent(error) } else { refuse_if_read_only(not_sent(error)) }
         })?;
-        self.is_named.store(database.is_named, Ordering::Relaxed);
+        let login_name = database.login_name.as_deref();
+        self.is_named.store(login_name == Some(&connection_name()), Ordering::Relaxed);
+        // All hosts of a URL have the same name. If the role cannot see the name of the login, a pooler is assumed:
+        // that only slows a direct connection down, whereas the opposite mistake would harm the pooler's other clients.
+        if login_name != self.settings.url.hosts[0].get_application_name() {
+            session.assume_pooler();
+        }
         session.reads_committed = database.reads_committed;
         session.is_wrong_server = !has_found_primary;
         Ok(Connection::new(session, &database, self.latency.clone()))

@@ -163,7 +163,7 @@ impl Store for PostgresStore {
     /// Each statement that writes costs a flush of the server's disk, so renewals are sent early and in large batches.
     fn batching(&self) -> Batching {
         let mut batching = Batching::default();
-        batching.size = 2_000;
+        batching.size = batch::MAX_RENEWALS;
         batching.early = 10;
         batching
     }

@@ -8,21 +8,16 @@ use std::time::Duration;
 use contract::{Limit, Owned, Renewal, Report, StoreError};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
-use tokio_postgres::types::Type;
-use transport::{Lane, Need, Pool, Purpose};
+use transport::{Need, Pool, Purpose};
 
-use super::batch::{Reply, distribute};
+use super::batch::{MAX_MEMBERS, Reply, distribute};
 use super::connection::Connection;
 use super::connector::Connector;
 use super::error::StatementError;
-use super::statement::{Statement, millis, only_row, read, unexpected};
+use super::statement::{only_row, read, unexpected};
 
 /// The longest wait for locked rows. All other renewals on the connection wait behind it.
 const MAX_WAIT: Duration = Duration::from_millis(200);
-/// The most members in one statement. Each may have a group of its own, which costs much more than a plain lease.
-const MAX_MEMBERS: usize = 256;
-const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members(\
-                             CASE WHEN $4 THEN lock_runtime.await_leases($1, $5) ELSE $1 END, $2, $3, $4)";
 
 /// Leases that share a statement, each with its index for the report.
 type Leases<'a> = [(usize, &'a Renewal)];
@@ -78,20 +73,8 @@ async fn send(connection: &Connection, leases: &Leases<'_>, may_wait: bool) -> R
     let waits = leases.iter().map(|(_, lease)| lease.patience / 2);
     let wait = waits
         .fold(MAX_WAIT.min(connection.progress().latency.limit(Purpose::Optional)), Duration::min);
-    let keys = leases.iter().map(|(_, lease)| lease.key.as_str());
-    let statement = match leases.first() {
-        Some((_, lease)) if lease.limit != Limit::ONE => {
-            Statement::for_keys(RENEW_MEMBERS, keys).flushed()
-        }
-        _ => Statement::for_keys(connection.dialect.renew, keys),
-    };
-    let statement = statement
-        .about(leases.iter().map(|(_, lease)| lease.token.as_bytes()))
-        .bind_all(Type::TEXT_ARRAY, leases.iter().map(|(_, lease)| lease.token.to_string()))
-        .bind_all(Type::INT8_ARRAY, leases.iter().map(|(_, lease)| millis(lease.ttl)))
-        .bind(Type::BOOL, may_wait)
-        .bind(Type::INT8, millis(wait));
-    connection.query(Lane::Renewal, statement).await
+    let leases: Vec<_> = leases.iter().map(|(_, lease)| *lease).collect();
+    connection.renew(&leases, may_wait.then_some(wait)).await
 }
 
 /// Returns the result for each lease, in order. A locked row becomes [`StatementError::Conflict`].

@@ -20,15 +20,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use contract::StoreError;
-use contract::internal::{StoreErrorExt as _, connection_name, events, now};
+use contract::internal::{StoreErrorExt as _, events, now};
+use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, SimpleQueryMessage};
 use transport::reply_timer::timeout;
 use transport::{Latency, Purpose, ReplyTimer};
 
 use super::dialect::{Dialect, GROUPS_SINCE};
 use super::error::{explain, is_missing, text};
-use super::statement::{only_row, read, unexpected};
+use super::statement::{run_until_ready, unexpected};
 
 /// Joins files of `schema/`, with an empty line after each.
 macro_rules! script {
@@ -73,12 +73,12 @@ pub(super) struct Database {
     pub(super) reads_committed: bool,
     /// Whether the server is a standby, or makes transactions read-only by default.
     pub(super) is_read_only: bool,
-    /// Whether `pg_stat_activity` lists the connection under the name of this process for exactly as long as it is
-    /// open. That is so if the name reached the server with the login, which makes it the setting's `reset_val`.
+    /// The `application_name` that the backend has had since its login. `None` if the login had none, if the name was
+    /// changed later, or if the role may not read `pg_settings`.
     ///
-    /// A pooler logs in by itself, and sets the name of each client later. That name is replaced when the backend
-    /// serves another client, and stays when this one dies.
-    pub(super) is_named: bool,
+    /// On a direct connection, this is the name that we have sent. A pooler logs in by itself, and sets the name of
+    /// each client later.
+    pub(super) login_name: Option<String>,
     /// When to repeat a migration that has failed for a temporary reason.
     pub(super) retry_at: Option<Instant>,
 }
@@ -122,7 +122,7 @@ impl Migrator {
                         target: "lock_runtime::schema", store = self.store, version = CURRENT,
                         "{verb} the schema `lock_runtime`"
                     );
-                    timer.suspend(self.warn_of_publications(client)).await;
+                    timer.suspend(self.warn_of_publications(client)).await?;
                 }
                 Self::read_database(client, timer).await?.ok_or_else(|| unexpected("no schema"))
             }
@@ -153,8 +153,8 @@ impl Migrator {
 
     /// Returns `None` if the database has no usable schema.
     ///
-    /// It asks for everything in one statement. If two were in flight and the process ended between their replies,
-    /// PgBouncer 1.18 would take the backend for idle, and pass the second reply to another client.
+    /// It asks for everything in one statement. There may be a pooler, so a second one could not be sent before the
+    /// first is answered (see the module `session`).
     async fn read_database(
         client: &Client,
         timer: &ReplyTimer,
@@ -162,13 +162,14 @@ impl Migrator {
         const QUERY: &str = "SELECT lock_runtime.version(), \
                             current_setting('transaction_isolation') = 'read committed' AS reads_committed, \
                             current_setting('transaction_read_only')::boolean AS is_read_only";
-        const LOGIN_NAME: &str =
-            "(SELECT reset_val FROM pg_settings WHERE name = 'application_name') AS login_name";
-        let reply = match client.query_typed(&format!("{QUERY}, {LOGIN_NAME}"), &[]).await {
+        const LOGIN_NAME: &str = "(SELECT setting FROM pg_settings \
+                                 WHERE name = 'application_name' AND source = 'client') AS login_name";
+        let reply = match run_until_ready(client, &format!("{QUERY}, {LOGIN_NAME}")).await {
             // The role may lack only the right to read `pg_settings`, and no lock depends on the name.
             Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                // Otherwise, both round trips would have to fit into one timeout.
                 timer.restart();
-                client.query_typed(QUERY, &[]).await
+                run_until_ready(client, QUERY).await
             }
             reply => reply,
         };
@@ -179,37 +180,39 @@ impl Migrator {
         };
         timer.restart();
         let Some(rows) = rows else { return Ok(None) };
-        let row = only_row(&rows)?;
-        let version = read(row, "version")?;
+        let column = |name: &str| rows.first()?.try_get(name).ok()?;
+        let version = column("version").and_then(|version| version.parse().ok());
+        let version = version.ok_or_else(|| unexpected("no version"))?;
         let Some(dialect) = Dialect::of(version) else { return Ok(None) };
         Ok(Some(Database {
             version,
             dialect,
-            reads_committed: read(row, "reads_committed")?,
-            is_read_only: read(row, "is_read_only")?,
-            is_named: read(row, "login_name").ok() == Some(connection_name()),
+            reads_committed: column("reads_committed") == Some("t"),
+            is_read_only: column("is_read_only") == Some("t"),
+            login_name: column("login_name").map(str::to_owned),
             retry_at: None,
         }))
     }
 
     /// Warns if logical replication publishes our tables, as `FOR ALL TABLES` does. A subscriber that lacks one of them
     /// stops at its first row, and the application's own rows wait behind it.
-    async fn warn_of_publications(&self, client: &Client) {
+    ///
+    /// Fails only if the server does not reply, because no further statement could be sent on the connection.
+    async fn warn_of_publications(&self, client: &Client) -> Result<(), StoreError> {
         const QUERY: &str =
             "SELECT DISTINCT pubname FROM pg_publication_tables WHERE schemaname = 'lock_runtime'";
-        // The locks work without this check, so its failure is no reason to refuse the connection.
-        let Ok(Ok(rows)) =
-            timeout(self.latency.limit(Purpose::Reply), client.query_typed(QUERY, &[])).await
-        else {
-            return;
-        };
-        for name in rows.iter().filter_map(|row| read::<&str>(row, "pubname").ok()) {
+        let reply =
+            timeout(self.latency.limit(Purpose::SetUp), run_until_ready(client, QUERY)).await;
+        // The locks work without this check, so an error of the query is no reason to refuse the connection.
+        let rows = reply.map_err(|_| StoreError::no_reply())?.unwrap_or_default();
+        for name in rows.iter().filter_map(|row| row.try_get("pubname").ok()?) {
             tracing::warn!(
                 store = self.store,
                 "the publication `{name}` includes the schema `lock_runtime`, which has just been created or \
                  upgraded; run `postgres::SCHEMA` on each subscriber, or its replication stops at a table that it lacks"
             );
         }
+        Ok(())
     }
 
     /// Runs the script. Returns `false` if it had nothing to do, because another connection was faster.
@@ -225,10 +228,8 @@ impl Migrator {
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; \
              SET LOCAL lock_timeout = {lock_timeout_ms};\n{SCHEMA}{HAS_WRITTEN}"
         );
-        match timeout(limit, client.simple_query(&script)).await {
-            Ok(Ok(replies)) => {
-                Ok(replies.iter().any(|reply| matches!(reply, SimpleQueryMessage::Row(_))))
-            }
+        match timeout(limit, run_until_ready(client, &script)).await {
+            Ok(Ok(rows)) => Ok(!rows.is_empty()),
             Ok(Err(error)) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 let advice = "; connect once as the owner of the database or of the schema \
                               `lock_runtime`, or run the SQL of `postgres::SCHEMA` as that owner";

@@ -4,27 +4,31 @@
 //! cannot leave one open with its rows locked. No setting is changed beyond a transaction, because a pooler may pass
 //! the backend on to other clients.
 //!
-//! A task drives the connection. It watches for commits that a synchronous standby has not confirmed, and cancels the
-//! running statements when the connection is given up.
+//! On a direct connection, a transaction is also sent while earlier ones are still unanswered. Behind a pooler, it has
+//! to wait for their replies. PgBouncer before 1.21 takes a backend for idle after each transaction, even if it has
+//! passed on another. If our connection ended then, the next client of that backend would get our reply, and each later
+//! query would get the reply to the one before it.
+//!
+//! The task in [`driving`] reads the replies, and closes the connection.
+
+mod driving;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use contract::StoreError;
 use contract::internal::{StoreErrorExt as _, lock, process_label};
 use futures_util::future::join3;
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
-use tokio_postgres::{AsyncMessage, CancelToken, Client, Error, Row};
-use transport::socket::Sockets;
+use tokio::sync::Mutex as AsyncMutex;
+use tokio_postgres::{Client, Error, Row};
 use transport::{Health, SilenceWatch};
 
-use super::error::{StatementError, explain, is_stale, refuse_if_read_only};
-use super::socket::{Driver, Opened, Route};
-use super::statement::{Statement, unexpected};
+use self::driving::{Signals, drive};
+use super::error::{StatementError, is_stale, refuse_if_read_only};
+use super::socket::Opened;
+use super::statement::{Statement, run_until_ready, unexpected};
 
 /// The functions need `read committed`: after locking a row, their next statement has to see what was committed
 /// meanwhile. The timeout frees the rows if the network fails just before the `COMMIT`.
@@ -32,16 +36,6 @@ const BEGIN: &str =
     "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '2s'";
 /// One message, so that a pooler gives both transactions to the same backend.
 const COMMIT_AND_FLUSH: &str = "COMMIT; SELECT lock_runtime.flush()";
-
-/// How many statements to cancel: the server may have read the next ones before it notices the end of the
-/// connection.
-const CANCELS: u32 = 3;
-/// The delay between two cancellations, in which the server can begin its next statement.
-const CANCEL_DELAY: Duration = Duration::from_millis(50);
-/// How long one cancellation may take. It needs a new connection, to a server that may be unreachable.
-const CANCEL_LIMIT: Duration = Duration::from_secs(1);
-/// How long the statements of a dropped session may go on.
-const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Session {
@@ -57,19 +51,12 @@ pub(super) struct Session {
     /// Held while a transaction is handed to the driver. A block is three messages, and the statement of another thread
     /// must not get between them.
     sending: Mutex<()>,
+    /// Behind a pooler, this is held until a transaction has been answered. It is fair, so renewals and other requests
+    /// alternate.
+    turn: AsyncMutex<()>,
     signals: Arc<Signals>,
     /// Ends each statement, so that `pg_stat_activity` and the server's log name this process.
     comment: String,
-}
-
-/// What a session shares with the task that drives it.
-#[derive(Debug, Default)]
-struct Signals {
-    /// How many commits have stopped waiting for a synchronous standby.
-    unconfirmed: AtomicU64,
-    given_up: Notify,
-    dropped: Notify,
-    sockets: Sockets,
 }
 
 impl Session {
@@ -87,9 +74,24 @@ impl Session {
             silence,
             is_stale: AtomicBool::new(false),
             sending: Mutex::new(()),
+            turn: AsyncMutex::new(()),
             signals,
             comment,
         }
+    }
+
+    /// Switches to the rules for a pooler. Call this before the first [`execute`](Self::execute).
+    pub(super) fn assume_pooler(&self) {
+        self.signals.is_pooled.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_pooled(&self) -> bool {
+        self.signals.is_pooled.load(Ordering::Relaxed)
+    }
+
+    /// Whether nothing more can be sent. Behind a pooler, that begins before the socket is closed.
+    pub(super) fn is_closed(&self) -> bool {
+        self.client.is_closed() || self.signals.given_up.is_cancelled()
     }
 
     pub(super) fn is_usable(&self) -> bool {
@@ -111,14 +113,44 @@ impl Session {
     /// Follows the health of the connection. Once it is given up, it is reset, and its statements are cancelled.
     pub(super) fn health_changed(&self, health: Health) {
         self.silence.share(health);
-        self.signals.sockets.follow(health);
+        if health == Health::GivenUp && self.is_pooled() {
+            // `drive` resets the socket after the cancellation. This covers a process that ends before then.
+            self.signals.sockets.reset_on_close(true);
+        } else {
+            self.signals.sockets.follow(health);
+        }
         if health == Health::GivenUp {
-            self.signals.given_up.notify_one();
+            self.signals.given_up.cancel();
         }
     }
 
-    /// Executes a statement in a transaction of its own, which the first poll sends whole.
+    /// Executes a statement in a transaction of its own. On a direct connection, the first poll sends it. Behind a
+    /// pooler, it waits for its turn.
+    ///
+    /// # Cancel safety
+    ///
+    /// Behind a pooler, dropping the future would pass the turn on too early. The `Sender` drops it only together with
+    /// the connection, or when that is given up.
     pub(super) async fn execute(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
+        if !self.is_pooled() {
+            return self.execute_now(statement).await;
+        }
+        let in_turn = async {
+            let _turn = self.turn.lock().await;
+            self.execute_now(statement).await
+        };
+        // The socket stays open for the cancellation, so the driver would not fail these statements until then.
+        tokio::select! {
+            biased;
+            () = self.signals.given_up.cancelled() => {
+                Err(StoreError::disconnected("the silent connection was given up").into())
+            }
+            reply = in_turn => reply,
+        }
+    }
+
+    /// Sends a transaction whole with the first poll, and checks its reply.
+    async fn execute_now(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
         let unconfirmed = || self.signals.unconfirmed.load(Ordering::Relaxed);
         let before = unconfirmed();
         let mut transaction = pin!(self.transact(statement));
@@ -145,8 +177,10 @@ impl Session {
     ///
     /// - to set the isolation level, if the default is another one;
     /// - to be followed by a flush on the same backend;
-    /// - if it is large. PgBouncer takes the backend away when the previous statement ends, even if it has already
-    ///   passed on a part of this one.
+    /// - behind a pooler. The driver returns the error of a statement before the server is ready for the next one, and
+    ///   only the reply to the `COMMIT` shows when it is;
+    /// - if it is large, in case the handshake has missed a pooler. PgBouncer takes the backend away when the previous
+    ///   statement ends, even if it has already passed on a part of this one.
     async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
         let failed = |error: Error| {
             self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
@@ -161,18 +195,22 @@ impl Session {
         let parameters = statement.parameters();
         let sql = [statement.sql, &self.comment].concat();
         let query = client.query_typed(&sql, &parameters);
-        if self.reads_committed && !statement.is_large && !statement.needs_flush {
+        let needs_block = !self.reads_committed
+            || statement.needs_flush
+            || self.is_pooled()
+            || statement.is_large;
+        if !needs_block {
             return query.await.map_err(failed);
         }
         let commit = if statement.needs_flush { COMMIT_AND_FLUSH } else { "COMMIT" };
         let commit = [commit, &self.comment].concat();
         let (_, rows, committed) =
-            join3(client.batch_execute(BEGIN), query, client.batch_execute(&commit)).await;
+            join3(client.batch_execute(BEGIN), query, run_until_ready(client, &commit)).await;
         // After a failed `COMMIT`, the block may still be open, and would swallow later statements.
         self.is_stale.fetch_or(committed.is_err(), Ordering::Relaxed);
         let rows = rows.map_err(failed)?;
         match committed.map_err(failed) {
-            Ok(()) => Ok(rows),
+            Ok(_) => Ok(rows),
             // A flush fails after its statement has committed.
             Err(failure) if statement.needs_flush => Err(failure.after_commit()),
             Err(failure) => Err(failure),
@@ -183,52 +221,5 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         self.signals.dropped.notify_one();
-    }
-}
-
-/// Drives a connection until it ends or is given up. In the latter case, its statements are cancelled. A backend that
-/// is stuck in a statement does not notice a closed socket, so each reconnect would use up another of the server's
-/// connections.
-async fn drive(driver: Driver, signals: Arc<Signals>, statement: CancelToken, route: Route) {
-    let closing = async {
-        signals.dropped.notified().await;
-        sleep(CLOSE_LIMIT).await;
-        signals.sockets.reset();
-    };
-    tokio::select! {
-        () = receive(driver, &signals) => {
-            // A reset ends the driver too.
-            if !signals.sockets.is_reset() {
-                return;
-            }
-        }
-        () = signals.given_up.notified() => {}
-        () = closing => {}
-    }
-    for _ in 0..CANCELS {
-        let cancelled = timeout(CANCEL_LIMIT, route.cancel(&statement)).await;
-        // No warning, because the requests that made us give up have reported the same outage.
-        if !matches!(cancelled, Ok(Ok(()))) {
-            tracing::debug!("the statement of a closed connection was not cancelled");
-        }
-        sleep(CANCEL_DELAY).await;
-    }
-}
-
-/// Polls the connection, and counts the commits whose wait for a standby was cancelled. Such a commit succeeds with a
-/// warning. That warning has no code of its own and a translated text, so it is recognized by the server function that
-/// raises it.
-async fn receive(mut driver: Driver, signals: &Signals) {
-    while let Some(message) = poll_fn(|cx| driver.poll_message(cx)).await {
-        match message {
-            Ok(AsyncMessage::Notice(notice)) if notice.routine() == Some("SyncRepWaitForLSN") => {
-                signals.unconfirmed.fetch_add(1, Ordering::Relaxed);
-            }
-            Ok(_) => {}
-            // No warning, because requests in flight fail, and the next request connects again.
-            Err(error) => {
-                return tracing::debug!(error = %explain(&error), "the connection has ended");
-            }
-        }
     }
 }

@@ -4,6 +4,8 @@
 //! [reset](transport::socket). So the options of a URL that concern the socket are applied here, as is
 //! `target_session_attrs`.
 
+mod await_close;
+
 use std::io;
 use std::net::SocketAddr;
 
@@ -19,6 +21,7 @@ use tokio_util::either::Either;
 use transport::socket::{self, Socket, Sockets};
 use transport::{ReplyTimer, first_to_succeed, resolve};
 
+use self::await_close::AwaitClose;
 use super::tls::Tls;
 
 /// A TCP socket or a Unix socket.
@@ -98,10 +101,11 @@ impl Route {
         Ok(Opened { client, driver, sockets, route: self })
     }
 
-    /// Asks the server to cancel the statement that a connection is running.
+    /// Asks the server to cancel the statement that a connection is running. Returns when the server has dealt with
+    /// the request.
     pub(super) async fn cancel(&self, statement: &CancelToken) -> Result<(), OpenError> {
         let stream = self.connect(&Sockets::default()).await?;
-        Ok(statement.cancel_query_raw(stream, self.secure()?).await?)
+        Ok(statement.cancel_query_raw(AwaitClose(stream), AwaitClose(self.secure()?)).await?)
     }
 
     /// Returns what turns a socket into a TLS connection to this host.

@@ -1,12 +1,14 @@
 //! [`Statement`]: SQL with its parameters, and the values in its rows.
 
 use std::collections::HashSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use contract::internal::StoreErrorExt as _;
 use contract::{Fence, StoreError};
-use tokio_postgres::Row;
+use futures_util::StreamExt as _;
 use tokio_postgres::types::{FromSql, ToSql, Type};
+use tokio_postgres::{Client, Error, Row, SimpleQueryMessage, SimpleQueryRow};
 
 /// How many bytes of parameters fit into one packet with their statement.
 const PACKET_BYTES: usize = 1_000;
@@ -78,6 +80,30 @@ impl Statement {
     pub(super) fn parameters(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
         self.parameters.iter().map(|(value, kind)| (&**value as _, kind.clone())).collect()
     }
+}
+
+/// Runs SQL without parameters, and returns its rows once the server is ready for the next request.
+///
+/// The driver's own methods return an error as soon as it arrives, which is one message earlier. Behind a pooler, the
+/// next request must not be sent then (see the module `session`).
+pub(super) async fn run_until_ready(
+    client: &Client,
+    sql: &str,
+) -> Result<Vec<SimpleQueryRow>, Error> {
+    let mut messages = pin!(client.simple_query_raw(sql).await?);
+    let mut rows = Vec::new();
+    while let Some(message) = messages.next().await {
+        match message {
+            Ok(SimpleQueryMessage::Row(row)) => rows.push(row),
+            Ok(_) => {}
+            Err(error) => {
+                // What follows an error is either `ReadyForQuery` or the end of the connection.
+                messages.next().await;
+                return Err(error);
+            }
+        }
+    }
+    Ok(rows)
 }
 
 /// Converts a duration for the SQL functions. It rounds up, so that no lease ends earlier than its holder expects.

@@ -1,0 +1,117 @@
+//! The task that drives the connection of a session, and ends it.
+//!
+//! It watches for commits that a synchronous standby has not confirmed. When the connection is given up, it resets the
+//! socket and cancels the running statement. A backend that is stuck in a statement does not notice a closed socket, so
+//! each reconnect would otherwise use up another of the server's connections.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::{AsyncMessage, CancelToken};
+use tokio_util::sync::CancellationToken;
+use transport::socket::Sockets;
+
+use crate::error::explain;
+use crate::socket::{Driver, Route};
+
+/// How many statements to cancel on a direct connection: the server may have read the next ones before it notices the
+/// end of the connection.
+const CANCELS: u32 = 3;
+/// The delay between two cancellations, in which the server can begin its next statement.
+const CANCEL_DELAY: Duration = Duration::from_millis(50);
+/// How long to wait for one cancellation. It needs a new connection, to a server that may be unreachable.
+const CANCEL_LIMIT: Duration = Duration::from_secs(1);
+/// How long the connection of a cancellation stays open behind a pooler. The pooler closes it only when the server has
+/// reacted, and PgBouncer 1.18.0 and 1.19.0 crash if we close it first. So this has to outlast a stall of the server.
+const POOLER_LIMIT: Duration = Duration::from_secs(3_600);
+/// The delay before a cancellation behind a pooler. A process often ends just after a connection was given up, because
+/// a shutdown has caused that, or because a call has failed. Its exit would close the cancellation's connection.
+const EXIT_DELAY: Duration = Duration::from_millis(300);
+/// How long the statements of a dropped session may go on.
+const CLOSE_LIMIT: Duration = Duration::from_secs(1);
+
+/// What a session shares with the task that drives it.
+#[derive(Debug, Default)]
+pub(super) struct Signals {
+    /// How many commits have stopped waiting for a synchronous standby.
+    pub(super) unconfirmed: AtomicU64,
+    /// Whether the handshake has found a pooler, or could not rule one out. It is unset during the handshake, whose
+    /// query hangs only if the whole server stalls. A cancellation would not help then, and could crash a pooler (see
+    /// [`POOLER_LIMIT`]).
+    pub(super) is_pooled: AtomicBool,
+    pub(super) given_up: CancellationToken,
+    pub(super) dropped: Notify,
+    pub(super) sockets: Sockets,
+}
+
+/// Drives a connection until it ends, is given up, or has outlived its session by [`CLOSE_LIMIT`].
+pub(super) async fn drive(
+    mut driver: Driver,
+    signals: Arc<Signals>,
+    statement: CancelToken,
+    route: Route,
+) {
+    let closing = async {
+        signals.dropped.notified().await;
+        sleep(CLOSE_LIMIT).await;
+    };
+    tokio::select! {
+        () = receive(&mut driver, &signals) => {
+            // A reset ends the driver too.
+            if !signals.sockets.is_reset() {
+                return;
+            }
+        }
+        () = signals.given_up.cancelled() => {}
+        () = closing => {}
+    }
+    let reset = || {
+        signals.sockets.reset();
+        drop(driver); // closes a Unix socket, which has no reset
+    };
+    if signals.is_pooled.load(Ordering::Relaxed) {
+        // A pooler ignores the cancellation of a client that has gone, so the reset comes last. One cancellation is
+        // enough, because only one transaction is in flight.
+        sleep(EXIT_DELAY).await;
+        let cancelling =
+            tokio::spawn(async move { cancel(&route, &statement, POOLER_LIMIT).await });
+        // After this limit, the cancellation goes on in its own task.
+        let _ = timeout(CANCEL_LIMIT, cancelling).await;
+        reset();
+    } else {
+        reset();
+        for _ in 0..CANCELS {
+            cancel(&route, &statement, CANCEL_LIMIT).await;
+            sleep(CANCEL_DELAY).await;
+        }
+    }
+}
+
+async fn cancel(route: &Route, statement: &CancelToken, limit: Duration) {
+    // No warning, because the requests that made us give up have reported the same outage.
+    if !matches!(timeout(limit, route.cancel(statement)).await, Ok(Ok(()))) {
+        tracing::debug!("the statement of a closed connection was not cancelled");
+    }
+}
+
+/// Polls the connection, and counts the commits whose wait for a standby was cancelled. Such a commit succeeds with a
+/// warning. That warning has no code of its own and a translated text, so it is recognized by the server function that
+/// raises it.
+async fn receive(driver: &mut Driver, signals: &Signals) {
+    while let Some(message) = poll_fn(|cx| driver.poll_message(cx)).await {
+        match message {
+            Ok(AsyncMessage::Notice(notice)) if notice.routine() == Some("SyncRepWaitForLSN") => {
+                signals.unconfirmed.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(_) => {}
+            // No warning, because requests in flight fail, and the next request connects again.
+            Err(error) => {
+                return tracing::debug!(error = %explain(&error), "the connection has ended");
+            }
+        }
+    }
+}
