@@ -6,19 +6,20 @@
 //!
 //! 1. [`Batcher::joins`] decides where the batch ends.
 //! 2. [`Batcher::send`] makes one statement for each kind of [`Call`] in the batch, and sends them without waiting for
-//!    replies in between, unless there is a pooler. Any other request is a statement already.
+//!    replies in between, unless there is a pooler. There, it also merges renewals. Any other request is a statement
+//!    already.
 //! 3. [`distribute`] gives each call its row of the reply.
 
 use std::collections::{BTreeMap, HashMap};
 use std::iter;
 use std::sync::Arc;
 
-use contract::{Key, Limit, Renewal};
+use contract::{Key, Renewal};
 use futures_util::future::join_all;
 use tokio_postgres::Row;
 use transport::{Event, Health, Lane, Latency, Progress, Transport};
 
-use super::call::{self, Acquire, BatchRules, Call};
+use super::call::{self, Acquire, BatchRules, Call, is_member};
 use super::dialect::Dialect;
 use super::error::StatementError;
 use super::session::Session;
@@ -45,11 +46,11 @@ pub(super) const MAX_MEMBERS: usize = 256;
 pub(super) enum Request {
     /// A request that can share a statement with others.
     Call(Call, BatchRules),
-    /// Renewals behind a pooler, either of plain leases or of members. They share a statement with the others of their
-    /// kind. If each took a round trip of its own, one delay would start a backlog: the manager repeats late renewals,
-    /// so the queue would grow until the leases are lost.
+    /// Renewals behind a pooler, which share one statement with the others in the queue. If each request took a round
+    /// trip of its own, one delay would start a backlog: the manager repeats late renewals, so the queue would grow
+    /// until the leases are lost.
     Renew(Vec<Renewal>),
-    /// A complete statement, such as a query or a whole batch of renewals.
+    /// A complete statement, such as a query, or renewals that share their statement with no others.
     Other(Statement),
 }
 
@@ -163,7 +164,7 @@ impl Transport for Batcher {
             }
         }
         if !renewals.is_empty() {
-            return self.send_renewals(&renewals, progress).await;
+            return self.send_renewals(&renewals).await;
         }
         if self.dialect.has_batches && calls.len() > 1 {
             return self.send_by_kind(&calls, progress).await;
@@ -213,33 +214,17 @@ impl Batcher {
         (call, rules)
     }
 
-    /// Returns a future for each statement of a batch, which executes it. Each waits for a flush of its own, so on a
-    /// slow disk, the connection would look silent if only the last reply counted.
-    fn executions(
-        &self,
-        statements: &[Statement],
-        progress: &Progress,
-    ) -> impl Iterator<Item = impl Future<Output = Reply>> {
-        statements.iter().map(move |statement| async move {
+    /// Executes the statements of a batch. Each waits for a flush of its own, so on a slow disk, the connection would
+    /// look silent if only the last reply counted.
+    async fn execute(&self, statements: &[Statement], progress: &Progress) -> Vec<Reply> {
+        let execute = |statement| async move {
             let reply = self.session.execute(statement).await;
             if statements.len() > 1 && reply.is_ok() {
                 progress.note(Event::Replied(None));
             }
             reply
-        })
-    }
-
-    async fn execute(&self, statements: &[Statement], progress: &Progress) -> Vec<Reply> {
-        let executions = self.executions(statements, progress);
-        if !self.session.is_pooled() {
-            return join_all(executions).await;
-        }
-        // If they all asked for their turns at once, a renewal would have to wait for a round trip of each.
-        let mut replies = Vec::new();
-        for execution in executions {
-            replies.push(execution.await);
-        }
-        replies
+        };
+        join_all(statements.iter().map(execute)).await
     }
 
     /// Sends one statement for each kind of call, such as plain locks and members of groups. If a batch ended at each
@@ -272,27 +257,15 @@ impl Batcher {
         replies
     }
 
-    /// Sends one statement for the plain leases, and one for the members. Each request gets all rows of its statement.
-    async fn send_renewals(&self, requests: &[Vec<Renewal>], progress: &Progress) -> Vec<Reply> {
-        // By token, because a renewal that was repeated may be in the batch twice.
-        let mut kinds = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for lease in requests.iter().flatten() {
-            kinds.entry(is_member(lease)).or_default().insert(lease.token, lease);
-        }
-        let statement = |leases: &BTreeMap<_, _>| {
-            let leases: Vec<_> = leases.values().copied().collect();
-            call::renewals(self.dialect, &leases, None)
-        };
-        let statements: Vec<_> = kinds.values().map(statement).collect();
-        // Both ask for their turns at once, so that no other request gets between them.
-        let replies = join_all(self.executions(&statements, progress)).await;
-        let replies: BTreeMap<_, _> = kinds.keys().zip(replies).collect();
-        requests.iter().map(|leases| replies[&leases.iter().any(is_member)].clone()).collect()
+    /// Sends one statement for all renewals of a batch. Each request gets all of its rows.
+    async fn send_renewals(&self, requests: &[Vec<Renewal>]) -> Vec<Reply> {
+        // This puts the plain leases first, and drops the copy of a renewal that was repeated.
+        let by_kind =
+            requests.iter().flatten().map(|lease| ((is_member(lease), lease.token), lease));
+        let leases: Vec<_> = by_kind.collect::<BTreeMap<_, _>>().into_values().collect();
+        let reply = self.session.execute(&call::renewals(self.dialect, &leases, None)).await;
+        vec![reply; requests.len()]
     }
-}
-
-fn is_member(lease: &Renewal) -> bool {
-    lease.limit != Limit::ONE
 }
 
 /// Splits the reply to a statement into one reply for each claimant: its row, or a copy of the failure. The functions

@@ -23,6 +23,11 @@ const ACQUIRE_UNRECORDED: &str = "\
 const RELEASE_MEMBERS: &str = "SELECT * FROM lock_runtime.release_members($1, $2, $3)";
 const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members(\
                              CASE WHEN $4 THEN lock_runtime.await_leases($1, $5) ELSE $1 END, $2, $3, $4)";
+/// Renews the first `$6` leases as plain ones, and the rest as members. The members make the commit asynchronous, so the
+/// plain leases also count only after the flush.
+const RENEW_BOTH: &str = "\
+    SELECT * FROM lock_runtime.renew_all($1[:$6], $2[:$6], $3[:$6], false) UNION ALL \
+    SELECT * FROM lock_runtime.renew_members($1[$6 + 1:], $2[$6 + 1:], $3[$6 + 1:], false)";
 const READ_RECORDS: &str = "SELECT * FROM lock_runtime.read_records($1)";
 const WRITE_RECORDS: &str = "SELECT * FROM lock_runtime.write_records($1, $2)";
 const READ_VALUES: &str = "SELECT * FROM lock_runtime.read_values($1)";
@@ -184,19 +189,19 @@ fn release(sql: &'static str, batch: &[(&Release, &BatchRules)]) -> Statement {
         .bind_all(Type::BOOL_ARRAY, each().map(|release| release.standing == Standing::Revoked))
 }
 
-/// Makes one statement of renewals that are all of plain leases, or all of members. `wait` is how long it may wait for
-/// locked rows.
+/// Makes one statement of renewals. Plain leases have to come before members. `wait` is how long the statement may wait
+/// for locked rows, which only one with a single kind of lease does.
 pub(super) fn renewals(
     dialect: &Dialect,
     leases: &[&Renewal],
     wait: Option<Duration>,
 ) -> Statement {
     let keys = leases.iter().map(|lease| lease.key.as_str());
-    let statement = match leases.first() {
-        Some(lease) if lease.limit != Limit::ONE => {
-            Statement::for_keys(RENEW_MEMBERS, keys).flushed()
-        }
-        _ => Statement::for_keys(dialect.renew, keys),
+    let plain = leases.partition_point(|lease| !is_member(lease));
+    let statement = if plain == leases.len() {
+        Statement::for_keys(dialect.renew, keys)
+    } else {
+        Statement::for_keys(if plain == 0 { RENEW_MEMBERS } else { RENEW_BOTH }, keys).flushed()
     };
     statement
         .about(leases.iter().map(|lease| lease.token.as_bytes()))
@@ -204,4 +209,10 @@ pub(super) fn renewals(
         .bind_all(Type::INT8_ARRAY, leases.iter().map(|lease| millis(lease.ttl)))
         .bind(Type::BOOL, wait.is_some())
         .bind(Type::INT8, wait.map_or(0, millis))
+        .bind(Type::INT4, i32::try_from(plain).unwrap_or(i32::MAX))
+}
+
+/// Whether a lease has `permits` or `shared`, and so is a member of a group.
+pub(super) fn is_member(lease: &Renewal) -> bool {
+    lease.limit != Limit::ONE
 }

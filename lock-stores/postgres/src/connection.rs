@@ -132,6 +132,7 @@ impl Connection {
     /// Renews leases that are all plain, or all members. `wait` is how long the server may wait for locked rows. The
     /// reply may have the rows of other leases too.
     pub(super) async fn renew(&self, leases: &[&Renewal], wait: Option<Duration>) -> Reply {
+        // A statement that waits for rows is not shared, or its wait would apply to the other leases too.
         let request = if self.session.is_pooled() && wait.is_none() {
             Request::Renew(leases.iter().copied().cloned().collect())
         } else {

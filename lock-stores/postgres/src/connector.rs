@@ -42,6 +42,8 @@ pub(super) struct Connector {
     /// is open. Behind a pooler, the name is replaced when the backend serves another client, and stays when this
     /// process dies.
     pub(super) is_named: Arc<AtomicBool>,
+    /// Whether the last connection has led to a pooler. Until the first handshake, that is assumed.
+    pub(super) is_pooled: Arc<AtomicBool>,
     /// Whether the URL has ever led to a server that accepts writes. From then on, a read-only server is taken for a
     /// failover, which is worth a retry. Before that, it is taken for a wrong URL.
     has_found_primary: Arc<AtomicBool>,
@@ -78,6 +80,7 @@ impl Connector {
             latency,
             migrator,
             is_named: Arc::default(),
+            is_pooled: Arc::new(AtomicBool::new(true)),
             has_found_primary: Arc::default(),
         })
     }
@@ -208,6 +211,8 @@ impl Connect for Connector {
     async fn connect(&self, timer: &ReplyTimer) -> Result<Connection, StoreError> {
         let (opened, silence) = self.log_in(timer).await?;
         let mut session = Session::new(opened, silence);
+        // This decides how the connection is closed if its handshake hangs.
+        session.set_pooled(self.is_pooled.load(Ordering::Relaxed));
         session.has_other_hosts = self.silences.len() > 1;
         let database = self.migrator.handshake(&session.client, timer).await;
         let is_primary = database.as_ref().is_ok_and(|database| !database.is_read_only);
@@ -218,11 +223,13 @@ impl Connect for Connector {
         })?;
         let login_name = database.login_name.as_deref();
         self.is_named.store(login_name == Some(&connection_name()), Ordering::Relaxed);
-        // All hosts of a URL have the same name. If the role cannot see the name of the login, a pooler is assumed:
-        // that only slows a direct connection down, whereas the opposite mistake would harm the pooler's other clients.
-        if login_name != self.settings.url.hosts[0].get_application_name() {
-            session.assume_pooler();
-        }
+        // A pooler logs in by itself, so its backend lacks the `application_name` that we have sent. If the role cannot
+        // see the name, a pooler is assumed too. That only slows a direct connection down, whereas the opposite mistake
+        // would harm the pooler's other clients.
+        let sent_name = self.settings.url.hosts[0].get_application_name(); // the same for all hosts
+        let is_pooled = login_name != sent_name;
+        session.set_pooled(is_pooled);
+        self.is_pooled.store(is_pooled, Ordering::Relaxed);
         session.reads_committed = database.reads_committed;
         session.is_wrong_server = !has_found_primary;
         Ok(Connection::new(session, &database, self.latency.clone()))

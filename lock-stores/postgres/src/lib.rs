@@ -115,7 +115,7 @@ pub fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
     Ok(Arc::new(PostgresStore {
         name: connector.name().to_owned(),
         listener: Listener::new(for_notifications),
-        renewer: Renewer::default(),
+        renewer: Renewer::new(open(url)?, &connector),
         is_named: Arc::clone(&connector.is_named),
         unanswered: Unanswered::new(connector.name()),
         pool: Pool::new(connector),
@@ -186,6 +186,8 @@ impl Store for PostgresStore {
     fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
         let probe = async {
             let connection = self.pool.connection().await?;
+            // Opens it ahead of the first renewal.
+            self.renewer.own_connection(Need::Ordinary);
             let before = lock(&self.probed).replace(connection.clone());
             if before.is_none_or(|before| !before.is_same(&connection)) {
                 alarm();
@@ -302,6 +304,7 @@ impl StoreInternals for PostgresStore {
 
     fn close_connections(&self) {
         self.pool.close();
+        self.renewer.close();
     }
 
     fn pending_releases(&self) -> usize {

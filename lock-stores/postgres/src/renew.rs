@@ -2,15 +2,22 @@
 //!
 //! The first statement skips locked rows, so that one of them cannot delay the rest. A second statement waits briefly
 //! for the skipped ones. If that fails too, the manager retries them.
+//!
+//! Behind a pooler, renewals have a connection to themselves. Each transaction there waits for a free backend, which
+//! can take seconds in a busy pool. Behind a probe or a release, a renewal would sit out that request's wait too.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use contract::{Limit, Owned, Renewal, Report, StoreError};
+use contract::{Owned, Renewal, Report, StoreError};
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use transport::{Need, Pool, Purpose};
 
 use super::batch::{MAX_MEMBERS, Reply, distribute};
+use super::call::is_member;
 use super::connection::Connection;
 use super::connector::Connector;
 use super::error::StatementError;
@@ -22,13 +29,39 @@ const MAX_WAIT: Duration = Duration::from_millis(200);
 /// Leases that share a statement, each with its index for the report.
 type Leases<'a> = [(usize, &'a Renewal)];
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Renewer {
     /// Lets one statement at a time wait for locked rows, because it delays all behind it.
     waiting: Mutex<()>,
+    /// Has the connection for renewals behind a pooler.
+    own_pool: Pool<Connector>,
+    /// The store's [`Connector::is_pooled`].
+    is_pooled: Arc<AtomicBool>,
 }
 
 impl Renewer {
+    pub(super) fn new(own: Connector, of_store: &Connector) -> Self {
+        Self {
+            waiting: Mutex::default(),
+            own_pool: Pool::new(own.with_latency_of(of_store)),
+            is_pooled: Arc::clone(&of_store.is_pooled),
+        }
+    }
+
+    /// Returns the connection for renewals, if there is a pooler and that connection is healthy. It never waits: if the
+    /// connection has to be opened, that goes on in the background, and renewals use the store's meanwhile.
+    pub(super) fn own_connection(&self, need: Need) -> Option<Connection> {
+        if !self.is_pooled.load(Ordering::Relaxed) {
+            return None;
+        }
+        // An error is no news, because the request goes to the same server on the store's connection.
+        self.own_pool.connection_for(need).now_or_never()?.ok()
+    }
+
+    pub(super) fn close(&self) {
+        self.own_pool.close();
+    }
+
     pub(super) async fn renew(
         &self,
         pool: &Pool<Connector>,
@@ -36,7 +69,7 @@ impl Renewer {
         report: &Report<'_>,
     ) {
         let (plain, members): (Vec<_>, Vec<_>) =
-            leases.iter().enumerate().partition(|(_, lease)| lease.limit == Limit::ONE);
+            leases.iter().enumerate().partition(|(_, lease)| !is_member(lease));
         // All plain leases form one part. Unlike a slice, `chunks` yields nothing if there are none.
         let parts = plain.chunks(usize::MAX).chain(members.chunks(MAX_MEMBERS));
         join_all(parts.map(|part| self.renew_part(pool, part, report))).await;
@@ -48,7 +81,13 @@ impl Renewer {
             report(index, owned.map_err(StoreError::from));
         };
         let retry_after = leases.iter().map(|(_, lease)| lease.patience).min().unwrap_or_default();
-        let connection = || pool.connection_for(Need::Renewal { retry_after });
+        let need = Need::Renewal { retry_after };
+        let connection = || async move {
+            match self.own_connection(need) {
+                Some(own) => Ok(own),
+                None => pool.connection_for(need).await,
+            }
+        };
         let reply = async { send(&connection().await?, leases, false).await }.await;
         let mut locked = Vec::new();
         for (&(index, lease), owned) in leases.iter().zip(outcomes(reply, leases)) {

@@ -162,10 +162,11 @@ impl Migrator {
         const QUERY: &str = "SELECT lock_runtime.version(), \
                             current_setting('transaction_isolation') = 'read committed' AS reads_committed, \
                             current_setting('transaction_read_only')::boolean AS is_read_only";
+        // The source `client` rules out a name from `ALTER ROLE`, and one that a pooler has set after the login.
         const LOGIN_NAME: &str = "(SELECT setting FROM pg_settings \
                                  WHERE name = 'application_name' AND source = 'client') AS login_name";
         let reply = match run_until_ready(client, &format!("{QUERY}, {LOGIN_NAME}")).await {
-            // The role may lack only the right to read `pg_settings`, and no lock depends on the name.
+            // The role may lack only the right to read `pg_settings`, and locks work without the name.
             Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 // Otherwise, both round trips would have to fit into one timeout.
                 timer.restart();

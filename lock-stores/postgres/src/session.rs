@@ -25,7 +25,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio_postgres::{Client, Error, Row};
 use transport::{Health, SilenceWatch};
 
-use self::driving::{Signals, drive};
+use self::driving::{Signals, Stage, drive};
 use super::error::{StatementError, is_stale, refuse_if_read_only};
 use super::socket::Opened;
 use super::statement::{Statement, run_until_ready, unexpected};
@@ -51,8 +51,8 @@ pub(super) struct Session {
     /// Held while a transaction is handed to the driver. A block is three messages, and the statement of another thread
     /// must not get between them.
     sending: Mutex<()>,
-    /// Behind a pooler, this is held until a transaction has been answered. It is fair, so renewals and other requests
-    /// alternate.
+    /// Behind a pooler, this is held until a transaction has been answered. It is granted in order of arrival, so
+    /// the statements of a batch keep their order.
     turn: AsyncMutex<()>,
     signals: Arc<Signals>,
     /// Ends each statement, so that `pg_stat_activity` and the server's log name this process.
@@ -80,9 +80,10 @@ impl Session {
         }
     }
 
-    /// Switches to the rules for a pooler. Call this before the first [`execute`](Self::execute).
-    pub(super) fn assume_pooler(&self) {
-        self.signals.is_pooled.store(true, Ordering::Relaxed);
+    /// Chooses between the rules for a pooler and those for a direct connection. Call this before the first
+    /// [`execute`](Self::execute).
+    pub(super) fn set_pooled(&self, is_pooled: bool) {
+        self.signals.is_pooled.store(is_pooled, Ordering::Relaxed);
     }
 
     pub(super) fn is_pooled(&self) -> bool {
@@ -110,7 +111,7 @@ impl Session {
         unexpected(what)
     }
 
-    /// Follows the health of the connection. Once it is given up, it is reset, and its statements are cancelled.
+    /// Follows the health of the connection. Once it is given up, [`drive`] cancels its statements.
     pub(super) fn health_changed(&self, health: Health) {
         self.silence.share(health);
         if health == Health::GivenUp && self.is_pooled() {
@@ -129,8 +130,8 @@ impl Session {
     ///
     /// # Cancel safety
     ///
-    /// Behind a pooler, dropping the future would pass the turn on too early. The `Sender` drops it only together with
-    /// the connection, or when that is given up.
+    /// Not cancel safe behind a pooler: a drop unlocks `turn` before the reply, so the next transaction would be sent
+    /// too early. The `Sender` drops the future only when nothing more is sent on the connection.
     pub(super) async fn execute(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
         if !self.is_pooled() {
             return self.execute_now(statement).await;
@@ -139,7 +140,8 @@ impl Session {
             let _turn = self.turn.lock().await;
             self.execute_now(statement).await
         };
-        // The socket stays open for the cancellation, so the driver would not fail these statements until then.
+        // Without this, a statement of a connection that is given up would fail only when `drive` closes the socket,
+        // which it keeps open for the cancellation.
         tokio::select! {
             biased;
             () = self.signals.given_up.cancelled() => {
@@ -177,8 +179,8 @@ impl Session {
     ///
     /// - to set the isolation level, if the default is another one;
     /// - to be followed by a flush on the same backend;
-    /// - behind a pooler. The driver returns the error of a statement before the server is ready for the next one, and
-    ///   only the reply to the `COMMIT` shows when it is;
+    /// - behind a pooler. If the statement fails, the driver returns before the server is ready for the next one.
+    ///   A `COMMIT` can be awaited to its end, with [`run_until_ready`];
     /// - if it is large, in case the handshake has missed a pooler. PgBouncer takes the backend away when the previous
     ///   statement ends, even if it has already passed on a part of this one.
     async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
@@ -204,8 +206,13 @@ impl Session {
         }
         let commit = if statement.needs_flush { COMMIT_AND_FLUSH } else { "COMMIT" };
         let commit = [commit, &self.comment].concat();
-        let (_, rows, committed) =
-            join3(client.batch_execute(BEGIN), query, run_until_ready(client, &commit)).await;
+        let begin = async {
+            *lock(&self.signals.stage) = Stage::Sent;
+            if client.batch_execute(BEGIN).await.is_ok() {
+                *lock(&self.signals.stage) = Stage::Begun;
+            }
+        };
+        let ((), rows, committed) = join3(begin, query, run_until_ready(client, &commit)).await;
         // After a failed `COMMIT`, the block may still be open, and would swallow later statements.
         self.is_stale.fetch_or(committed.is_err(), Ordering::Relaxed);
         let rows = rows.map_err(failed)?;

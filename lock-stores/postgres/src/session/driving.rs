@@ -1,14 +1,18 @@
 //! The task that drives the connection of a session, and ends it.
 //!
-//! It watches for commits that a synchronous standby has not confirmed. When the connection is given up, it resets the
-//! socket and cancels the running statement. A backend that is stuck in a statement does not notice a closed socket, so
-//! each reconnect would otherwise use up another of the server's connections.
+//! It watches for commits that a synchronous standby has not confirmed. When the connection is given up, it cancels
+//! the running statement. A backend that is stuck in a statement does not notice a closed socket, so each reconnect
+//! would otherwise use up another of the server's connections.
+//!
+//! A direct connection is reset before the cancellation. Behind a pooler, the cancellation comes first, because a pooler
+//! ignores that of a client that has gone.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use contract::internal::lock;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{AsyncMessage, CancelToken};
@@ -27,9 +31,10 @@ const CANCEL_DELAY: Duration = Duration::from_millis(50);
 const CANCEL_LIMIT: Duration = Duration::from_secs(1);
 /// How long the connection of a cancellation stays open behind a pooler. The pooler closes it only when the server has
 /// reacted, and PgBouncer 1.18.0 and 1.19.0 crash if we close it first. So this has to outlast a stall of the server.
-const POOLER_LIMIT: Duration = Duration::from_secs(3_600);
-/// The delay before a cancellation behind a pooler. A process often ends just after a connection was given up, because
-/// a shutdown has caused that, or because a call has failed. Its exit would close the cancellation's connection.
+const CANCEL_KEEP_OPEN: Duration = Duration::from_secs(3_600);
+/// The delay before a cancellation behind a pooler. A process often exits just after it has given up a connection, as
+/// in a shutdown. An exit in the middle of a cancellation would crash those versions of PgBouncer too. With the delay,
+/// such a process has gone before it sends one.
 const EXIT_DELAY: Duration = Duration::from_millis(300);
 /// How long the statements of a dropped session may go on.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
@@ -39,20 +44,43 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 pub(super) struct Signals {
     /// How many commits have stopped waiting for a synchronous standby.
     pub(super) unconfirmed: AtomicU64,
-    /// Whether the handshake has found a pooler, or could not rule one out. It is unset during the handshake, whose
-    /// query hangs only if the whole server stalls. A cancellation would not help then, and could crash a pooler (see
-    /// [`POOLER_LIMIT`]).
+    /// Whether there is a pooler, or may be one.
     pub(super) is_pooled: AtomicBool,
+    pub(super) stage: Mutex<Stage>,
     pub(super) given_up: CancellationToken,
     pub(super) dropped: Notify,
     pub(super) sockets: Sockets,
+}
+
+/// How far the last transaction block has come.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) enum Stage {
+    /// There has been none yet.
+    #[default]
+    Handshake,
+    Sent,
+    /// The server has replied to its `BEGIN`.
+    Begun,
+}
+
+impl Signals {
+    /// Whether a backend may be stuck in our statement, as opposed to a server that does not react at all. Such a server
+    /// leaves a cancellation pending, and a process that exits meanwhile would crash PgBouncer 1.18.0 and 1.19.0.
+    fn may_be_stuck(&self) -> bool {
+        match *lock(&self.stage) {
+            Stage::Handshake => false,
+            // If the session was dropped instead, the reply to `BEGIN` may have come without being read.
+            Stage::Sent => !self.given_up.is_cancelled(),
+            Stage::Begun => true,
+        }
+    }
 }
 
 /// Drives a connection until it ends, is given up, or has outlived its session by [`CLOSE_LIMIT`].
 pub(super) async fn drive(
     mut driver: Driver,
     signals: Arc<Signals>,
-    statement: CancelToken,
+    cancel_token: CancelToken,
     route: Route,
 ) {
     let closing = async {
@@ -74,26 +102,28 @@ pub(super) async fn drive(
         drop(driver); // closes a Unix socket, which has no reset
     };
     if signals.is_pooled.load(Ordering::Relaxed) {
-        // A pooler ignores the cancellation of a client that has gone, so the reset comes last. One cancellation is
-        // enough, because only one transaction is in flight.
+        if !signals.may_be_stuck() {
+            return reset();
+        }
         sleep(EXIT_DELAY).await;
+        // One cancellation is enough, because only one transaction is in flight.
         let cancelling =
-            tokio::spawn(async move { cancel(&route, &statement, POOLER_LIMIT).await });
+            tokio::spawn(async move { cancel(&route, &cancel_token, CANCEL_KEEP_OPEN).await });
         // After this limit, the cancellation goes on in its own task.
         let _ = timeout(CANCEL_LIMIT, cancelling).await;
         reset();
     } else {
         reset();
         for _ in 0..CANCELS {
-            cancel(&route, &statement, CANCEL_LIMIT).await;
+            cancel(&route, &cancel_token, CANCEL_LIMIT).await;
             sleep(CANCEL_DELAY).await;
         }
     }
 }
 
-async fn cancel(route: &Route, statement: &CancelToken, limit: Duration) {
+async fn cancel(route: &Route, cancel_token: &CancelToken, limit: Duration) {
     // No warning, because the requests that made us give up have reported the same outage.
-    if !matches!(timeout(limit, route.cancel(statement)).await, Ok(Ok(()))) {
+    if !matches!(timeout(limit, route.cancel(cancel_token)).await, Ok(Ok(()))) {
         tracing::debug!("the statement of a closed connection was not cancelled");
     }
 }

@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 
+use futures_util::FutureExt as _;
 use harness::{Certificates, Mode, PgBouncer, Proxy};
 use lock_runtime::{LockManager, postgres};
 use tokio::join;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::postgres::{client, count, prepare, until, url_through};
-use crate::support::{PATIENCE, connect, patient, take_turn, wait_until};
+use crate::support::{PATIENCE, connect, ms, patient, take_turn, wait_until};
 
 /// The code that marks a `CancelRequest`.
 const CANCEL_REQUEST: [u8; 4] = 80_877_102_u32.to_be_bytes();
@@ -106,4 +107,25 @@ async fn resets_the_connection_if_a_cancellation_cannot_connect() {
     locks.shutdown_within(PATIENCE).await;
 
     until_manager_has_left(&pooler).await;
+}
+
+/// The cancellation would stay pending, and PgBouncer 1.18.0 would crash if the process exited before the server is
+/// back. This covers the connection that was in use, and the handshakes of its replacements.
+#[tokio::test]
+async fn sends_no_cancellation_to_a_server_that_does_not_react() {
+    let (server, _) = prepare(&[postgres::SCHEMA]).await;
+    let pooler = PgBouncer::start(&server).await;
+    let proxy = Proxy::start(pooler.addr());
+    // A silent connection is given up after ten timeouts.
+    let locks = LockManager::builder().timeout(ms(300)).connect_lazy(url_through(&proxy)).unwrap();
+    let is_connected = async || locks.holder("k").await.is_ok();
+    wait_until("the manager has connected", is_connected).await;
+
+    server.pause();
+    let (cancellation, before) = (proxy.until_sent(CANCEL_REQUEST), proxy.connections());
+    while proxy.connections() < before + 15 {
+        locks.holder("k").await.unwrap_err();
+    }
+
+    assert!(cancellation.now_or_never().is_none());
 }

@@ -39,8 +39,8 @@ impl Relay {
         relay
     }
 
-    pub(super) fn url_as(&self, user: &str) -> String {
-        format!("postgres://{user}@{}/postgres?sslmode=disable", self.addr)
+    pub(super) fn url_as(&self, login: &str) -> String {
+        format!("postgres://{login}@{}/postgres?sslmode=disable", self.addr)
     }
 
     /// Returns how many transactions have ended while their client had already sent a further request.

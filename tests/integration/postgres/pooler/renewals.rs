@@ -8,7 +8,8 @@ use harness::{PgBouncer, Postgres};
 use lock_runtime::store::{Limit, Owned, Renewal, Store};
 
 use super::relay::Relay;
-use crate::support::{LONG_TTL, PATIENCE, connect};
+use crate::postgres::{client, until};
+use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, connect, outlast_ttl};
 
 async fn renew(store: &dyn Store, lease: &Renewal) -> Owned {
     let owned = OnceLock::new();
@@ -45,5 +46,31 @@ async fn shares_a_statement_among_the_renewals_that_wait() {
     let outcomes = join_all(twice.map(|lease| renew(&*store, lease))).await;
 
     assert_eq!(outcomes, [&[Owned::No; 2][..], &[Owned::Yes; 18]].concat().repeat(2));
-    assert_eq!((relay.count("renew_all"), relay.count("renew_members")), (1, 1));
+    assert_eq!(relay.count("lock_runtime.renew_"), 1);
+}
+
+/// In a busy pool, each request waits for a backend. A slow write stands in for that wait.
+#[tokio::test]
+async fn renews_while_another_request_of_the_watchdog_waits() {
+    let server = Postgres::start().await;
+    let (pooler, owner) = (PgBouncer::start(&server).await, client(&server.url()).await);
+    let locks = connect(pooler.url()).await;
+    let held = locks.lock("held").ttl(RENEWED_TTL).await.unwrap();
+    let dropped = locks.lock("dropped").once(LONG_TTL).await.unwrap();
+    // A replacement would pass its test write, and take over the renewals.
+    let hanging = "CREATE OR REPLACE FUNCTION lock_runtime.flush() RETURNS void \
+                   LANGUAGE sql AS 'SELECT pg_sleep(600)'; \
+                   CREATE FUNCTION hang() RETURNS trigger \
+                   LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(600); END'; \
+                   CREATE TRIGGER hang BEFORE INSERT ON lock_runtime.done EXECUTE FUNCTION hang()";
+    owner.batch_execute(hanging).await.unwrap();
+
+    // The watchdog writes the record of a guard that is dropped.
+    dropped.mark_done();
+    drop(dropped);
+    let writing = "SELECT count(*) FROM pg_stat_activity \
+                   WHERE wait_event = 'PgSleep' AND query LIKE '%write_records%'";
+    until(&owner, writing, 1).await;
+
+    outlast_ttl(&held).await;
 }

@@ -98,7 +98,7 @@ async fn sends_nothing_ahead_for_callers_that_give_up() {
         let _ = timeout(ms(millis), take_turn(locks.lock("dropped").wait(PATIENCE))).await;
     }
 
-    // The replacement of the silent connection passes its test write, so that connection is given up.
+    // The table lock blocks the first connection. A new one can still write, so the manager gives up the first.
     owner.batch_execute("BEGIN; LOCK TABLE lock_runtime.lease").await.unwrap();
     let (call, look_up) = join!(locks.lock("late").into_future(), locks.holder("late"));
     assert!(call.unwrap_err().is_unavailable() && look_up.unwrap_err().is_unavailable());
@@ -160,7 +160,7 @@ async fn serves_others_while_a_caller_is_not_polled() {
 }
 
 #[tokio::test]
-async fn sends_nothing_behind_a_slow_check_of_publications() {
+async fn sends_nothing_ahead_during_a_slow_publication_check() {
     let slow = "CREATE VIEW public.pg_publication_tables AS \
                 SELECT '' AS pubname, pg_sleep(2)::text AS schemaname";
     let first = "ALTER ROLE postgres SET search_path = public, pg_catalog";
