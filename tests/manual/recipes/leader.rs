@@ -148,3 +148,34 @@ async fn job_that_loses_its_lock_saves_the_token_only_in_a_task() {
         assert_eq!(accounts.saved.load(Ordering::Relaxed) == 1, has_own_task);
     }
 }
+
+/// Unlike a job, a leader is elected again after each error, so it needs no loop around its inner lock.
+#[tokio::test(start_paused = true)]
+async fn leader_repeats_a_step_after_a_crash_and_an_outage() {
+    for is_crash in [true, false] {
+        let (store, accounts) = (TestStore::new(), Accounts::default());
+        let (locks, state) = (store.manager(), accounts.clone());
+        if is_crash {
+            // The lock that a crashed leader has left behind.
+            let crashed = store.peer();
+            let guard = crashed.manager().lock("token:7").await.unwrap();
+            crashed.disconnect();
+            drop(guard);
+        }
+        tokio::spawn(locks.lead("leader", async move |_| {
+            sleep(Duration::from_secs(2)).await;
+            refresh_step(&state, 7).await
+        }));
+        sleep(Duration::from_secs(1)).await;
+        if !is_crash {
+            store.disconnect();
+        }
+
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(accounts.saved.load(Ordering::Relaxed), 0);
+        store.reconnect();
+        sleep(Duration::from_secs(40)).await;
+
+        assert!(accounts.saved.load(Ordering::Relaxed) > 0, "{is_crash}");
+    }
+}

@@ -1,6 +1,7 @@
 //! The code that `docs/guide/recipes.md`, `docs/guide/webhook.md` and `docs/reference/recipes.md` quote.
 //! A recipe that needs a fake of its own has a module, with its tests.
 
+mod billing;
 mod first_free;
 mod guard;
 mod jobs;

@@ -1,0 +1,52 @@
+//! The recipe for many items, in `docs/reference/recipes.md`.
+
+mod on_servers;
+mod shop;
+mod tests;
+
+use self::shop::Shop;
+
+// The page quotes the imports from here on.
+use std::mem;
+use std::time::{Duration, SystemTime};
+
+use chrono::{DateTime, Utc};
+use lock_runtime::{LockError, LossCause, redis_lock};
+
+/// Ten seconds apart, the rounds outlast the lock of a crashed instance, and a short outage.
+const ROUNDS: u32 = 12;
+
+async fn bill_all(shop: &Shop, due: SystemTime) -> anyhow::Result<()> {
+    // From the scheduled time, so that a repeated run has the same keys.
+    let month = DateTime::<Utc>::from(due).format("%Y-%m").to_string();
+    let mut open = shop.customers().await?;
+    let mut failures = Vec::new();
+    for round in 1..=ROUNDS {
+        for customer in mem::take(&mut open) {
+            match bill(shop, customer, &month).await {
+                Ok(()) => {}
+                Err(error) if is_temporary(&error) && round < ROUNDS => open.push(customer),
+                Err(error) => failures.push(format!("customer {customer}: {error:#}")),
+            }
+        }
+        if open.is_empty() {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    anyhow::ensure!(failures.is_empty(), "not billed: {}", failures.join("; "));
+    Ok(())
+}
+
+#[redis_lock(key = "invoice:<customer>:<month>", ttl = "30s", max_hold = "1m", once = "40d", done = Ok(()))]
+async fn bill(shop: &Shop, customer: u64, month: &str) -> anyhow::Result<()> {
+    shop.send_invoice(customer, month).await
+}
+
+fn is_temporary(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(LockError::Lost { cause, .. }) => *cause != LossCause::MaxHold,
+        Some(error) => error.is_busy() || error.is_unavailable(),
+        None => false,
+    }
+}
