@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::log::report;
+use crate::note;
 use crate::output::{
     TITLE, count_text, cut, ends_in, escape_controls, holder_json, json_line, print, printable,
 };
@@ -47,8 +48,11 @@ pub(crate) async fn inspect(
     match locks.record(&key).await {
         Ok(left) => {
             fields["done_for_ms"] = json!(left.map(|left| left.as_millis()));
-            let left = left.map(|left| format_duration(Duration::from_secs(left.as_secs())));
-            lines.extend(left.map(|left| ("done", format!("for another {left}"))));
+            if let Some(left) = left {
+                let left = format_duration(Duration::from_secs(left.as_secs()));
+                let done = vec![("done", format!("for another {left}"))];
+                lines.extend(note::lines_of(locks, &key).await.unwrap_or(done));
+            }
         }
         // Reading a record needs permissions that a user of plain locks may lack. The holder is
         // still worth showing.

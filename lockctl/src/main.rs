@@ -10,7 +10,8 @@
 //!   because it relies on the kernel to track and kill the command's processes.
 //! - `check` tries out all that an application may ask of a store.
 //! - `list`, `inspect` and `release` are the commands for operators. `search` finds their keys and
-//!   gives hints, and `client` is what `--long` says about a holder or a waiter.
+//!   gives hints, `client` is what `--long` says about a holder or a waiter, and `note` is what
+//!   `inspect` says about a job's last run.
 //! - `output` formats results, `log` prints messages, and `exit` turns errors into exit codes.
 //!
 //! Scripts depend on the exit codes and on standard output, so both stay stable. Standard output
@@ -24,6 +25,7 @@ mod exit;
 mod inspect;
 mod list;
 mod log;
+mod note;
 mod output;
 mod release;
 #[cfg(target_os = "linux")]

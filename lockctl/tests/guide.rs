@@ -3,9 +3,10 @@
 use std::env;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use harness::{Child, Server, eventually};
+use lock_runtime::LockManager;
 
 const PAGE: &str = include_str!("../../docs/operators/operations.md");
 const LIMIT: Duration = Duration::from_secs(30);
@@ -55,6 +56,9 @@ async fn incident(redis: &Server) -> Vec<Child> {
     for key in ["webhook:evt%3A1", "webhook:evt%3A2"] {
         output(redis, &format!("lockctl run --key {key} --once 2d -- true")).await;
     }
+    let locks = LockManager::builder().timeout(LIMIT).connect(redis.url()).await.unwrap();
+    let job = locks.job("billing").catch_up(LIMIT * 2);
+    job.at([SystemTime::now() - LIMIT], async |_| Err("no address")).await.unwrap();
     eventually("two clients wait, and one is gone", LIMIT, async || {
         let text = output(redis, "lockctl list --long").await.join("\n");
         text.contains("\t2\tyes") && text.contains("\tno")

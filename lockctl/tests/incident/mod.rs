@@ -1,7 +1,7 @@
 //! `--long`, `records` and the hints: what helps an operator to find a stuck lock.
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use harness::{Child, Clock, PgBouncer, Postgres, Server, eventually, run};
 use lock_runtime::{Key, LockManager, redis_lock};
@@ -300,4 +300,40 @@ async fn warns_that_a_capital_m_means_months() {
     for words in ["--help", "run --help", "watch --help"] {
         assert!(call(&url, words).1.contains("m (minutes)"), "{words}");
     }
+}
+
+#[tokio::test]
+async fn shows_the_outcome_of_a_job_in_place_of_done() {
+    let (redis, postgres) = (Server::start().await, Postgres::start().await);
+    for url in [redis.url(), postgres.url()] {
+        let locks = LockManager::builder().timeout(LIMIT).connect(&*url).await.unwrap();
+        let due = SystemTime::now() - Duration::from_secs(60);
+        for (job, result, outcome) in [("bad", Err("no"), "failed"), ("good", Ok(()), "succeeded")]
+        {
+            locks.job(job).catch_up(DAY).at([due], async |_| result).await.unwrap();
+
+            let (code, text, _) = call(&url, &format!("inspect {job}#begun"));
+            let (_, json, _) = call(&url, &format!("inspect {job}#begun --json"));
+
+            let due = humantime::format_rfc3339_seconds(due);
+            let shown = format!(
+                "note    on the last run of the job {job:?}\ndue     {due}\noutcome {outcome}\n"
+            );
+            assert_eq!((code, text), (1, shown));
+            let fields: serde_json::Map<_, _> = serde_json::from_str(&json).unwrap();
+            assert_eq!(fields.keys().collect::<Vec<_>>(), ["done_for_ms", "holder", "key"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn calls_a_record_done_only_if_it_is_known_to_be_no_note() {
+    let redis = Server::start().await;
+    let user = "ACL SETUSER viewer on >secret ~k* ~{k*}* ~lock-runtime:done:* &* +@all";
+    run(&mut redis.connection().await, user).await;
+    call(&redis.url(), "run --key k#begun --once 1d -- true");
+
+    assert!(call(&redis.url(), "inspect k#begun").1.starts_with("done "));
+    let (_, text, _) = call(&redis.url_as("viewer", "secret"), "inspect k#begun");
+    assert!(text.contains("outcome unknown: ") && !text.contains("done "), "{text}");
 }

@@ -1,0 +1,36 @@
+//! The note of a job, which says how its last run has ended. It is stored as a record, but unlike
+//! other records, it does not mean that any work is done. `docs/maintainers/job-protocol.md` has
+//! its format.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use humantime::format_rfc3339_seconds;
+use lock_runtime::{Key, LockManager};
+use serde_json::Value;
+
+/// Returns the lines of `inspect` for the record under `key`, or `None` if that is not a note.
+pub(crate) async fn lines_of(
+    locks: &LockManager,
+    key: &Key,
+) -> Option<Vec<(&'static str, String)>> {
+    let job = key.as_str().strip_suffix("#begun")?;
+    let mut lines = vec![("note", format!("on the last run of the job {job:?}"))];
+    match locks.record_value(key).await {
+        Ok(value) => {
+            let note: Value = serde_json::from_slice(value?.as_bytes()).ok()?;
+            let due = UNIX_EPOCH + Duration::from_nanos(note["due"].as_u64()?);
+            let outcome = match note["outcome"].as_str() {
+                Some("unknown") => {
+                    "unknown: the run is still going, or has crashed or lost its lock"
+                }
+                Some(outcome) => outcome,
+                None => "unknown: an older version has written this note",
+            };
+            lines.push(("due", format_rfc3339_seconds(due).to_string()));
+            lines.push(("outcome", outcome.to_owned()));
+        }
+        // A user that only looks at locks may lack the permission for values.
+        Err(error) => lines.push(("outcome", format!("unknown: {error}"))),
+    }
+    Some(lines)
+}
