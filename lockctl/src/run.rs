@@ -12,10 +12,12 @@
 //! 4. The lock is released, after `--once` has recorded a success.
 //!
 //! `signals` receives the signals that are meant for the command. `processes` finds, signals and
-//! awaits the command and everything that it has started.
+//! awaits the command and everything that it has started. `nested` warns a script that asks for its
+//! own lock.
 
 mod acquire;
 pub(crate) mod args;
+mod nested;
 mod processes;
 mod signals;
 
@@ -73,10 +75,15 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
         locks = wait.retry(connect) => locks?,
         signal = signals.next() => return Ok(code_of_signal(signal.as_raw())),
     };
+    let acquire = async {
+        // This comes first, because the wait may never end.
+        let is_nested = nested::report_outer_holder(&locks, options).await;
+        (wait.retry(async || request(&locks, options).wait(wait.left()).await).await, is_nested)
+    };
     let code = select! {
-        acquired = wait.retry(async || request(&locks, options).wait(wait.left()).await) => match acquired {
+        (acquired, is_nested) = acquire => match acquired {
             Ok(guard) => run_holding(guard, options, &mut signals).await,
-            Err(error) => skip(error, options),
+            Err(error) => skip(error, options, is_nested),
         },
         signal = signals.next() => Ok(code_of_signal(signal.as_raw())),
     };
@@ -87,7 +94,7 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
 }
 
 /// Reports why the command does not run, and returns the exit code.
-fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
+fn skip(error: LockError, options: &Run, is_nested: bool) -> Result<u8, Error> {
     let code = match error {
         LockError::Done { .. } => 0,
         LockError::Busy { .. } => options.busy_exit_code,
@@ -110,8 +117,8 @@ fn skip(error: LockError, options: &Run) -> Result<u8, Error> {
     {
         message = format!("{message}; the key contains {value:?}");
     }
-    // Users of `flock` expect `--timeout` to wait for the lock.
-    if error.is_busy() && options.wait.is_zero() && !is_foreign {
+    // Users of `flock` expect `--timeout` to wait for the lock. A nested run would wait for itself.
+    if error.is_busy() && options.wait.is_zero() && !is_foreign && !is_nested {
         message += "; to wait for the lock, add `--wait`";
     }
     report(&message);

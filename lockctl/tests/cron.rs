@@ -159,3 +159,43 @@ async fn accepts_each_option_at_its_limit() {
         assert_eq!(found, Some(code), "{options:.60}: {lines:?}");
     }
 }
+
+/// Returns the arguments of a `run` whose command is another `run`, each with these options.
+fn nested<'a>(outer: &'a str, inner: &'a str) -> Vec<&'a str> {
+    let words = ["run", outer, "--"].into_iter().flat_map(|part| part.split(' '));
+    let inner = ["run", inner, "-- true"].into_iter().flat_map(|part| part.split(' '));
+    words.chain([env!("CARGO_BIN_EXE_lockctl")]).chain(inner).collect()
+}
+
+const OWN_LOCK: &str = "is held by the `lockctl run` that has started this one";
+
+#[tokio::test]
+async fn tells_a_script_that_it_asks_for_its_own_lock() {
+    let redis = Server::start().await;
+    for (outer, inner, code, is_told) in [
+        ("--key k", "--key k", 75, true),
+        ("--key k", "--key k --quiet --busy-exit-code 0", 0, true),
+        ("--key k", "--key other --key k", 75, true),
+        ("--key k --shared", "--key k", 75, true),
+        ("--key k --shared", "--key k --shared", 0, false),
+        ("--key k", "--key other", 0, false),
+        ("--key k", "--key k --prefix other:", 0, false),
+    ] {
+        let (exit, lines) = output(&redis, &nested(outer, inner)).await;
+        let told = lines.iter().filter(|line| line.contains(OWN_LOCK)).count();
+        assert_eq!((exit, told), (Some(code), is_told.into()), "{outer}, {inner}: {lines:?}");
+        assert!(!lines.concat().contains("--wait"), "{lines:?}");
+    }
+}
+
+#[tokio::test]
+async fn tells_a_script_before_it_waits_for_its_own_lock() {
+    let redis = Server::start().await;
+    let outer = lockctl(&redis, &nested("--key k --ttl 5m", "--key k --quiet --wait forever"));
+    outer.line_matching(OWN_LOCK, LIMIT).await;
+
+    // It does wait, and runs once the lock is free.
+    output(&redis, &["release", "k", "--force"]).await;
+
+    assert_eq!(outer.exited(LIMIT).await.code(), Some(70));
+}
