@@ -1,4 +1,4 @@
-//! What the runtime and the built-in stores share. Any version may change it.
+//! What the runtime, the built-in stores and `lockctl` share. Any version may change it.
 //!
 //! | part | job |
 //! | --- | --- |
