@@ -20,10 +20,9 @@ pub(crate) async fn lines_of(
             let note: Value = serde_json::from_slice(value?.as_bytes()).ok()?;
             let due = UNIX_EPOCH + Duration::from_nanos(note["due"].as_u64()?);
             let outcome = match note["outcome"].as_str() {
-                Some("unknown") => {
-                    "unknown: the run is still going, or has crashed or lost its lock"
-                }
-                Some(outcome) => outcome,
+                Some(outcome @ ("succeeded" | "failed" | "stopped")) => outcome,
+                Some(_) => "unknown: the run is still going, or has crashed or lost its lock",
+                // A job would guess the outcome from the other fields. An operator should not get a guess.
                 None => "unknown: an older version has written this note",
             };
             lines.push(("due", format_rfc3339_seconds(due).to_string()));

@@ -23,8 +23,8 @@ const ACQUIRE_UNRECORDED: &str = "\
 const RELEASE_MEMBERS: &str = "SELECT * FROM lock_runtime.release_members($1, $2, $3)";
 const RENEW_MEMBERS: &str = "SELECT * FROM lock_runtime.renew_members(\
                              CASE WHEN $4 THEN lock_runtime.await_leases($1, $5) ELSE $1 END, $2, $3, $4)";
-/// Renews the first `$6` leases as plain ones, and the rest as members. The members make the commit asynchronous, so the
-/// plain leases also count only after the flush.
+/// Renews the first `$6` leases as plain ones, and the rest as members. `renew_members` turns `synchronous_commit` off
+/// for the whole transaction, so the plain leases too are durable only after the flush.
 const RENEW_BOTH: &str = "\
     SELECT * FROM lock_runtime.renew_all($1[:$6], $2[:$6], $3[:$6], false) UNION ALL \
     SELECT * FROM lock_runtime.renew_members($1[$6 + 1:], $2[$6 + 1:], $3[$6 + 1:], false)";
@@ -190,7 +190,7 @@ fn release(sql: &'static str, batch: &[(&Release, &BatchRules)]) -> Statement {
 }
 
 /// Makes one statement of renewals. Plain leases have to come before members. `wait` is how long the statement may wait
-/// for locked rows, which only one with a single kind of lease does.
+/// for locked rows. It has to be `None` if there are leases of both kinds, because [`RENEW_BOTH`] never waits.
 pub(super) fn renewals(
     dialect: &Dialect,
     leases: &[&Renewal],

@@ -186,8 +186,7 @@ impl Store for PostgresStore {
     fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
         let probe = async {
             let connection = self.pool.connection().await?;
-            // Opens it ahead of the first renewal.
-            self.renewer.own_connection(Need::Ordinary);
+            self.renewer.start_connecting();
             let before = lock(&self.probed).replace(connection.clone());
             if before.is_none_or(|before| !before.is_same(&connection)) {
                 alarm();

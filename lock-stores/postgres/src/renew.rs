@@ -4,7 +4,8 @@
 //! for the skipped ones. If that fails too, the manager retries them.
 //!
 //! Behind a pooler, renewals have a connection to themselves. Each transaction there waits for a free backend, which
-//! can take seconds in a busy pool. Behind a probe or a release, a renewal would sit out that request's wait too.
+//! can take seconds in a busy pool. If it were queued after a probe or a release, a renewal would sit out that
+//! request's wait too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,12 +51,17 @@ impl Renewer {
 
     /// Returns the connection for renewals, if there is a pooler and that connection is healthy. It never waits: if the
     /// connection has to be opened, that goes on in the background, and renewals use the store's meanwhile.
-    pub(super) fn own_connection(&self, need: Need) -> Option<Connection> {
+    fn own_connection(&self, need: Need) -> Option<Connection> {
         if !self.is_pooled.load(Ordering::Relaxed) {
             return None;
         }
-        // An error is no news, because the request goes to the same server on the store's connection.
+        // The error is dropped: the renewal falls back to the store's connection, which reports an outage itself.
         self.own_pool.connection_for(need).now_or_never()?.ok()
+    }
+
+    /// Behind a pooler, opens the connection for renewals in the background, so that the first renewal can use it.
+    pub(super) fn start_connecting(&self) {
+        self.own_connection(Need::Ordinary);
     }
 
     pub(super) fn close(&self) {

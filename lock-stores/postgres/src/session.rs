@@ -111,7 +111,7 @@ impl Session {
         unexpected(what)
     }
 
-    /// Follows the health of the connection. Once it is given up, [`drive`] cancels its statements.
+    /// Follows the health of the connection. Once it is given up, [`drive`] closes it.
     pub(super) fn health_changed(&self, health: Health) {
         self.silence.share(health);
         if health == Health::GivenUp && self.is_pooled() {

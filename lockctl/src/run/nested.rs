@@ -10,8 +10,9 @@ use lock_runtime::LockManager;
 use super::args::Run;
 use crate::log::report;
 
-/// Reports it if the outer `lockctl run` keeps this one from its lock, and returns whether it does.
+/// Warns if the outer `lockctl run` holds a lock that this run needs. Returns whether it has warned.
 pub(super) async fn report_outer_holder(locks: &LockManager, options: &Run) -> bool {
+    // An outer run sets this variable only if it has exactly one key.
     let Ok(token) = env::var("LOCK_TOKEN") else { return false };
     // With `--permits` or `--shared` on both, the two runs may well hold the lock together.
     let is_exclusive = options.permits == 1 && !options.shared;

@@ -13,8 +13,9 @@ use std::time::{Duration, SystemTime};
 use chrono::{DateTime, Utc};
 use lock_runtime::{LockError, LossCause, redis_lock};
 
-/// Ten seconds apart, the rounds outlast the lock of a crashed instance, and a short outage.
+// Together, the rounds have to last longer than the ttl of `bill`, for which a crashed instance keeps its lock.
 const ROUNDS: u32 = 12;
+const ROUND_DELAY: Duration = Duration::from_secs(10);
 
 async fn bill_all(shop: &Shop, due: SystemTime) -> anyhow::Result<()> {
     // From the scheduled time, so that a repeated run has the same keys.
@@ -32,7 +33,7 @@ async fn bill_all(shop: &Shop, due: SystemTime) -> anyhow::Result<()> {
         if open.is_empty() {
             break;
         }
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        tokio::time::sleep(ROUND_DELAY).await;
     }
     anyhow::ensure!(failures.is_empty(), "not billed: {}", failures.join("; "));
     Ok(())

@@ -5,7 +5,8 @@
 //! would otherwise use up another of the server's connections.
 //!
 //! A direct connection is reset before the cancellation. Behind a pooler, the cancellation comes first, because a pooler
-//! ignores that of a client that has gone.
+//! ignores that of a client that has gone. There, it is left out if the server has stalled: see
+//! [`Signals::should_cancel`].
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -58,20 +59,25 @@ pub(super) enum Stage {
     /// There has been none yet.
     #[default]
     Handshake,
+    /// It is sent, and its `BEGIN` has had no reply.
     Sent,
     /// The server has replied to its `BEGIN`.
     Begun,
 }
 
 impl Signals {
-    /// Whether a backend may be stuck in our statement, as opposed to a server that does not react at all. Such a server
-    /// leaves a cancellation pending, and a process that exits meanwhile would crash PgBouncer 1.18.0 and 1.19.0.
-    fn may_be_stuck(&self) -> bool {
+    /// Whether to cancel behind a pooler. That helps if a backend is stuck in our statement, and harms if the whole
+    /// server has stalled: the cancellation stays pending, and PgBouncer 1.18.0 and 1.19.0 crash if the process exits
+    /// meanwhile.
+    fn should_cancel(&self) -> bool {
+        let is_given_up = self.given_up.is_cancelled();
         match *lock(&self.stage) {
+            // The usual reason for a handshake to hang is a stalled server.
             Stage::Handshake => false,
-            // If the session was dropped instead, the reply to `BEGIN` may have come without being read.
-            Stage::Sent => !self.given_up.is_cancelled(),
-            Stage::Begun => true,
+            // Without a reply even to `BEGIN`, the server has stalled, or the pooler has no backend for us.
+            Stage::Sent if is_given_up => false,
+            // Otherwise, the session was dropped, and that reply may have come without being read.
+            Stage::Sent | Stage::Begun => true,
         }
     }
 }
@@ -102,7 +108,7 @@ pub(super) async fn drive(
         drop(driver); // closes a Unix socket, which has no reset
     };
     if signals.is_pooled.load(Ordering::Relaxed) {
-        if !signals.may_be_stuck() {
+        if !signals.should_cancel() {
             return reset();
         }
         sleep(EXIT_DELAY).await;
