@@ -22,8 +22,8 @@ pub(super) async fn report_outer_holder(locks: &LockManager, options: &Run) -> b
         let is_member = held.members.iter().flatten().any(|member| *member.token == token);
         if *held.holder.token == token || (is_member && is_exclusive) {
             report(&format!(
-                "the lock {key:?} is held by the `lockctl run` that has started this one, and stays held until \
-                 its command ends"
+                "the lock {key:?} is held by the `lockctl run` that has started this one; it cannot be taken \
+                 while that run's command is still going"
             ));
             return true;
         }

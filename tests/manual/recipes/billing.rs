@@ -8,9 +8,12 @@ use self::shop::Shop;
 
 // The page quotes the imports from here on.
 use std::mem;
+use std::panic::AssertUnwindSafe;
 use std::time::{Duration, SystemTime};
 
+use anyhow::anyhow;
 use chrono::{DateTime, Utc};
+use futures_util::FutureExt as _;
 use lock_runtime::{LockError, LossCause, redis_lock};
 
 // Together, the rounds have to last longer than the ttl of `bill`, for which a crashed instance keeps its lock.
@@ -18,13 +21,15 @@ const ROUNDS: u32 = 12;
 const ROUND_DELAY: Duration = Duration::from_secs(10);
 
 async fn bill_all(shop: &Shop, due: SystemTime) -> anyhow::Result<()> {
-    // From the scheduled time, so that a repeated run has the same keys.
+    // From the scheduled time, so that a repeated run has the same keys. Use the time zone of your schedule: in
+    // another, two runs can fall into one month, and the second would bill no customer.
     let month = DateTime::<Utc>::from(due).format("%Y-%m").to_string();
     let mut open = shop.customers().await?;
     let mut failures = Vec::new();
     for round in 1..=ROUNDS {
         for customer in mem::take(&mut open) {
-            match bill(shop, customer, &month).await {
+            let billed = AssertUnwindSafe(bill(shop, customer, &month)).catch_unwind().await;
+            match billed.unwrap_or_else(|_| Err(anyhow!("panicked"))) {
                 Ok(()) => {}
                 Err(error) if is_temporary(&error) && round < ROUNDS => open.push(customer),
                 Err(error) => failures.push(format!("customer {customer}: {error:#}")),

@@ -20,6 +20,8 @@ pub(super) struct Shop {
     pub(super) time_per_invoice: Duration,
     /// The customer whose invoice always fails.
     pub(super) fails: Option<u64>,
+    /// The customer whose invoice always panics.
+    pub(super) panics: Option<u64>,
     /// The customer whose invoice never ends.
     pub(super) hangs: Option<u64>,
     pub(super) seen: Arc<Mutex<Seen>>,
@@ -47,6 +49,7 @@ impl Shop {
     pub(super) async fn send_invoice(&self, customer: u64, _month: &str) -> anyhow::Result<()> {
         self.seen.lock().unwrap().begun.push(customer);
         println!("billing customer {customer}.");
+        assert_ne!(self.panics, Some(customer));
         if self.hangs == Some(customer) {
             pending::<()>().await;
         }

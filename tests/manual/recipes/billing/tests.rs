@@ -99,7 +99,7 @@ async fn skips_the_items_that_are_done() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn names_an_item_that_fails_or_hangs() {
+async fn names_an_item_that_fails_panics_or_hangs() {
     let run = async |shop: Shop, cause: &str| {
         shop.start(&TestStore::new().manager(), soon());
         sleep(SECOND * 3_600).await;
@@ -112,6 +112,7 @@ async fn names_an_item_that_fails_or_hangs() {
     };
     join!(
         run(Shop { fails: Some(3), ..Shop::slow() }, "no address"),
+        run(Shop { panics: Some(3), ..Shop::slow() }, "panicked"),
         run(Shop { hangs: Some(3), ..Shop::slow() }, "max_hold"),
     );
 }
