@@ -76,7 +76,7 @@ fn summary_page(results: &Results) -> Result<String> {
     paragraph(
         &mut text,
         "The figures for PostgreSQL are for a direct connection. Behind [a pooler](postgresql.md#poolers), a call \
-         does more work on the server, and a connection has only one transaction in flight.",
+         does more work on the server, and a connection has only one batch in flight.",
     );
     writeln!(text, "\n[All results]({TABLES_PAGE}) include further scenarios, and the versions.")?;
     Ok(text)

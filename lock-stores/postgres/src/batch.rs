@@ -6,8 +6,7 @@
 //!
 //! 1. [`Batcher::joins`] decides where the batch ends.
 //! 2. [`Batcher::send`] makes one statement for each kind of [`Call`] in the batch, and sends them without waiting for
-//!    replies in between, unless there is a pooler. There, it also merges renewals. Any other request is a statement
-//!    already.
+//!    replies in between. Behind a pooler, it also merges renewals. Any other request is a statement already.
 //! 3. [`distribute`] gives each call its row of the reply.
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,7 +14,6 @@ use std::iter;
 use std::sync::Arc;
 
 use contract::{Key, Renewal};
-use futures_util::future::join_all;
 use tokio_postgres::Row;
 use transport::{Event, Health, Lane, Latency, Progress, Transport};
 
@@ -46,9 +44,9 @@ pub(super) const MAX_MEMBERS: usize = 256;
 pub(super) enum Request {
     /// A request that can share a statement with others.
     Call(Call, BatchRules),
-    /// Renewals behind a pooler, which share one statement with the others in the queue. If each request took a round
-    /// trip of its own, one delay would start a backlog: the manager repeats late renewals, so the queue would grow
-    /// until the leases are lost.
+    /// Renewals behind a pooler, which share one statement with the others in the queue. A large statement is a batch of
+    /// its own, and each batch waits for a backend. That could start a backlog: the manager repeats late renewals, so
+    /// the queue would grow until the leases are lost.
     Renew(Vec<Renewal>),
     /// A complete statement, such as a query, or renewals that share their statement with no others.
     Other(Statement),
@@ -119,7 +117,7 @@ impl Transport for Batcher {
         match (batch.first(), next) {
             (Some(Request::Call(first_call, first_rules)), Request::Call(call, rules)) => {
                 let max_len =
-                    if self.dialect.has_batches { rules.max_batch } else { self.max_statements() };
+                    if self.dialect.has_batches { rules.max_batch } else { MAX_STATEMENTS };
                 // A batch is answered as a whole. Releases stay apart from acquires, so that they need not wait
                 // for the commit of a grant to reach the disk.
                 let is_alike = first_call.is_acquire() == call.is_acquire()
@@ -138,7 +136,7 @@ impl Transport for Batcher {
             }
             // A large statement is a batch in itself. Several of them might not finish within one timeout.
             (Some(Request::Other(_)), Request::Other(statement)) => {
-                !statement.is_large && batch.len() < self.max_statements()
+                !statement.is_large && batch.len() < MAX_STATEMENTS
             }
             _ => false,
         }
@@ -146,7 +144,7 @@ impl Transport for Batcher {
 
     /// The client stops reading its socket while the rows of a long reply are not taken. A look-up whose caller hangs
     /// would then block all requests of the connection. Behind a pooler, any request would, because the next
-    /// transaction is sent only when the caller has taken its reply.
+    /// batch is sent only when the caller has taken its reply.
     fn may_go_directly(&self, lane: Lane<'_>, request: &Request) -> bool {
         !self.session.is_pooled() && !matches!((lane, request), (Lane::Other, Request::Other(_)))
     }
@@ -164,7 +162,7 @@ impl Transport for Batcher {
             }
         }
         if !renewals.is_empty() {
-            return self.send_renewals(&renewals).await;
+            return self.send_renewals(&renewals, progress).await;
         }
         if self.dialect.has_batches && calls.len() > 1 {
             return self.send_by_kind(&calls, progress).await;
@@ -194,12 +192,6 @@ impl Transport for Batcher {
 }
 
 impl Batcher {
-    /// Returns the most requests in a batch if each needs a statement of its own. Behind a pooler, each statement
-    /// takes a round trip. A longer batch would save nothing there, and the next call would have to wait for all of it.
-    fn max_statements(&self) -> usize {
-        if self.session.is_pooled() { 1 } else { MAX_STATEMENTS }
-    }
-
     /// Keeps a slow server from taking a waiter for dead. This is done only when the request is sent, because it may have
     /// been queued before the first late reply.
     fn allow_for_delay(&self, mut call: Call, mut rules: BatchRules) -> (Call, BatchRules) {
@@ -217,14 +209,12 @@ impl Batcher {
     /// Executes the statements of a batch. Each waits for a flush of its own, so on a slow disk, the connection would
     /// look silent if only the last reply counted.
     async fn execute(&self, statements: &[Statement], progress: &Progress) -> Vec<Reply> {
-        let execute = |statement| async move {
-            let reply = self.session.execute(statement).await;
-            if statements.len() > 1 && reply.is_ok() {
+        let note_reply = || {
+            if statements.len() > 1 {
                 progress.note(Event::Replied(None));
             }
-            reply
         };
-        join_all(statements.iter().map(execute)).await
+        self.session.execute(statements, note_reply).await
     }
 
     /// Sends one statement for each kind of call, such as plain locks and members of groups. If a batch ended at each
@@ -258,13 +248,13 @@ impl Batcher {
     }
 
     /// Sends one statement for all renewals of a batch. Each request gets all of its rows.
-    async fn send_renewals(&self, requests: &[Vec<Renewal>]) -> Vec<Reply> {
+    async fn send_renewals(&self, requests: &[Vec<Renewal>], progress: &Progress) -> Vec<Reply> {
         // This puts the plain leases first, and drops the copy of a renewal that was repeated.
         let by_kind =
             requests.iter().flatten().map(|lease| ((is_member(lease), lease.token), lease));
         let leases: Vec<_> = by_kind.collect::<BTreeMap<_, _>>().into_values().collect();
-        let reply = self.session.execute(&call::renewals(self.dialect, &leases, None)).await;
-        vec![reply; requests.len()]
+        let reply = self.execute(&[call::renewals(self.dialect, &leases, None)], progress).await;
+        reply.iter().cycle().take(requests.len()).cloned().collect()
     }
 }
 

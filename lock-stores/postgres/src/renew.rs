@@ -3,7 +3,7 @@
 //! The first statement skips locked rows, so that one of them cannot delay the rest. A second statement waits briefly
 //! for the skipped ones. If that fails too, the manager retries them.
 //!
-//! Behind a pooler, renewals have a connection to themselves. Each transaction there waits for a free backend, which
+//! Behind a pooler, renewals have a connection to themselves. Each batch there waits for a free backend, which
 //! can take seconds in a busy pool. If it were queued after a probe or a release, a renewal would sit out that
 //! request's wait too.
 

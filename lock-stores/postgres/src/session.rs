@@ -4,10 +4,13 @@
 //! cannot leave one open with its rows locked. No setting is changed beyond a transaction, because a pooler may pass
 //! the backend on to other clients.
 //!
-//! On a direct connection, a transaction is also sent while earlier ones are still unanswered. Behind a pooler, it has
-//! to wait for their replies. PgBouncer before 1.21 takes a backend for idle after each transaction, even if it has
-//! passed on another. If our connection ended then, the next client of that backend would get our reply, and each later
-//! query would get the reply to the one before it.
+//! On a direct connection, a batch is also sent while earlier ones are still unanswered. Behind a pooler, the backend
+//! must never be idle while more is on its way. PgBouncer before 1.21 takes an idle backend for free, even if it has
+//! passed on a further request. If our connection ended then, the next client of that backend would get our reply, and
+//! each later query would get the reply to the one before it. So there:
+//!
+//! - A batch is sent only when the previous one has been answered.
+//! - The transactions of a batch are *chained*: the message that commits one also begins the next.
 //!
 //! The task in [`driving`] reads the replies, and closes the connection.
 
@@ -20,7 +23,7 @@ use std::sync::{Arc, Mutex};
 
 use contract::StoreError;
 use contract::internal::{StoreErrorExt as _, lock, process_label};
-use futures_util::future::join3;
+use futures_util::future::{join_all, join3};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio_postgres::{Client, Error, Row};
 use transport::{Health, SilenceWatch};
@@ -51,12 +54,20 @@ pub(super) struct Session {
     /// Held while a transaction is handed to the driver. A block is three messages, and the statement of another thread
     /// must not get between them.
     sending: Mutex<()>,
-    /// Behind a pooler, this is held until a transaction has been answered. It is granted in order of arrival, so
-    /// the statements of a batch keep their order.
+    /// Behind a pooler, this is held until a batch has been answered. It is granted in order of arrival.
     turn: AsyncMutex<()>,
     signals: Arc<Signals>,
     /// Ends each statement, so that `pg_stat_activity` and the server's log name this process.
     comment: String,
+}
+
+/// The place of a transaction in a chain. On a direct connection, each stands alone.
+#[derive(Clone, Copy)]
+struct Chain {
+    /// Whether the commit of the previous transaction begins this one.
+    has_previous: bool,
+    /// Whether the commit of this transaction begins the next one.
+    has_next: bool,
 }
 
 impl Session {
@@ -125,37 +136,56 @@ impl Session {
         }
     }
 
-    /// Executes a statement in a transaction of its own. On a direct connection, the first poll sends it. Behind a
-    /// pooler, it waits for its turn.
+    /// Executes the statements of a batch, each in a transaction of its own, and calls `on_success` after each that
+    /// succeeds. On a direct connection, the first poll sends them. Behind a pooler, they wait for their turn.
     ///
     /// # Cancel safety
     ///
-    /// Not cancel safe behind a pooler: a drop unlocks `turn` before the reply, so the next transaction would be sent
-    /// too early. The `Sender` drops the future only when nothing more is sent on the connection.
-    pub(super) async fn execute(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
-        if !self.is_pooled() {
-            return self.execute_now(statement).await;
+    /// Not cancel safe behind a pooler: a drop unlocks `turn` before the reply, so the next batch would be sent too
+    /// early. The `Sender` drops the future only when nothing more is sent on the connection.
+    pub(super) async fn execute(
+        &self,
+        statements: &[Statement],
+        on_success: impl Fn(),
+    ) -> Vec<Result<Vec<Row>, StatementError>> {
+        let is_pooled = self.is_pooled();
+        let execute = async |(index, statement)| {
+            let chain = Chain {
+                has_previous: is_pooled && index > 0,
+                has_next: is_pooled && index + 1 < statements.len(),
+            };
+            self.execute_one(statement, chain).await.inspect(|_| on_success())
+        };
+        let all = join_all(statements.iter().enumerate().map(execute));
+        if !is_pooled {
+            return all.await;
         }
         let in_turn = async {
             let _turn = self.turn.lock().await;
-            self.execute_now(statement).await
+            self.signals.transactions.store(statements.len(), Ordering::Relaxed);
+            all.await
         };
-        // Without this, a statement of a connection that is given up would fail only when `drive` closes the socket,
-        // which it keeps open for the cancellation.
+        // Without this, the statements of a connection that is given up would fail only when `drive` closes the socket,
+        // which it keeps open for the cancellations.
         tokio::select! {
             biased;
             () = self.signals.given_up.cancelled() => {
-                Err(StoreError::disconnected("the silent connection was given up").into())
+                let error = StoreError::disconnected("the silent connection was given up");
+                vec![Err(error.into()); statements.len()]
             }
-            reply = in_turn => reply,
+            replies = in_turn => replies,
         }
     }
 
     /// Sends a transaction whole with the first poll, and checks its reply.
-    async fn execute_now(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
+    async fn execute_one(
+        &self,
+        statement: &Statement,
+        chain: Chain,
+    ) -> Result<Vec<Row>, StatementError> {
         let unconfirmed = || self.signals.unconfirmed.load(Ordering::Relaxed);
         let before = unconfirmed();
-        let mut transaction = pin!(self.transact(statement));
+        let mut transaction = pin!(self.transact(statement, chain));
         let reply = poll_fn(|cx| {
             let _sending = lock(&self.sending);
             transaction.as_mut().poll(cx)
@@ -183,7 +213,11 @@ impl Session {
     ///   A `COMMIT` can be awaited to its end, with [`run_until_ready`];
     /// - if it is large, in case the handshake has missed a pooler. PgBouncer takes the backend away when the previous
     ///   statement ends, even if it has already passed on a part of this one.
-    async fn transact(&self, statement: &Statement) -> Result<Vec<Row>, StatementError> {
+    async fn transact(
+        &self,
+        statement: &Statement,
+        chain: Chain,
+    ) -> Result<Vec<Row>, StatementError> {
         let failed = |error: Error| {
             self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
             match StatementError::new(&error) {
@@ -204,9 +238,17 @@ impl Session {
         if !needs_block {
             return query.await.map_err(failed);
         }
-        let commit = if statement.needs_flush { COMMIT_AND_FLUSH } else { "COMMIT" };
-        let commit = [commit, &self.comment].concat();
+        let commit = match (statement.needs_flush, chain.has_next) {
+            (false, false) => "COMMIT".to_owned(),
+            (true, false) => COMMIT_AND_FLUSH.to_owned(),
+            (false, true) => format!("COMMIT; {BEGIN}"),
+            // The flush needs a block here, or it would become a part of the next transaction.
+            (true, true) => format!("COMMIT; BEGIN; SELECT lock_runtime.flush(); COMMIT; {BEGIN}"),
+        } + &self.comment;
         let begin = async {
+            if chain.has_previous {
+                return;
+            }
             *lock(&self.signals.stage) = Stage::Sent;
             if client.batch_execute(BEGIN).await.is_ok() {
                 *lock(&self.signals.stage) = Stage::Begun;

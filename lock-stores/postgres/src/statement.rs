@@ -85,7 +85,7 @@ impl Statement {
 /// Runs SQL as a simple query, and returns its rows once the server is ready for the next request.
 ///
 /// The driver's own methods return an error as soon as it arrives, which is one message earlier. Behind a pooler, the
-/// next transaction must not be sent before that message (see the module `session`).
+/// next request must not be sent before that message (see the module `session`).
 pub(super) async fn run_until_ready(
     client: &Client,
     sql: &str,

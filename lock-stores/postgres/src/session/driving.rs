@@ -9,7 +9,7 @@
 //! [`Signals::should_cancel`].
 
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,10 +25,11 @@ use crate::socket::{Driver, Route};
 
 /// How many statements to cancel on a direct connection: the server may have read the next ones before it notices the
 /// end of the connection.
-const CANCELS: u32 = 3;
+const CANCELS: usize = 3;
 /// The delay between two cancellations, in which the server can begin its next statement.
 const CANCEL_DELAY: Duration = Duration::from_millis(50);
-/// How long to wait for one cancellation. It needs a new connection, to a server that may be unreachable.
+/// How long to wait for one cancellation, or behind a pooler for all of them. Each needs a new connection, to a server
+/// that may be unreachable.
 const CANCEL_LIMIT: Duration = Duration::from_secs(1);
 /// How long the connection of a cancellation stays open behind a pooler. The pooler closes it only when the server has
 /// reacted, and PgBouncer 1.18.0 and 1.19.0 crash if we close it first. So this has to outlast a stall of the server.
@@ -48,20 +49,22 @@ pub(super) struct Signals {
     /// Whether there is a pooler, or may be one.
     pub(super) is_pooled: AtomicBool,
     pub(super) stage: Mutex<Stage>,
+    /// Behind a pooler, how many transactions the last batch has.
+    pub(super) transactions: AtomicUsize,
     pub(super) given_up: CancellationToken,
     pub(super) dropped: Notify,
     pub(super) sockets: Sockets,
 }
 
-/// How far the last transaction block has come.
+/// How far the last batch has come.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) enum Stage {
     /// There has been none yet.
     #[default]
     Handshake,
-    /// It is sent, and its `BEGIN` has had no reply.
+    /// It is sent, and its first `BEGIN` has had no reply.
     Sent,
-    /// The server has replied to its `BEGIN`.
+    /// The server has replied to that `BEGIN`.
     Begun,
 }
 
@@ -112,25 +115,26 @@ pub(super) async fn drive(
             return reset();
         }
         sleep(EXIT_DELAY).await;
-        // One cancellation is enough, because only one transaction is in flight.
-        let cancelling =
-            tokio::spawn(async move { cancel(&route, &cancel_token, CANCEL_KEEP_OPEN).await });
-        // After this limit, the cancellation goes on in its own task.
+        // When one transaction is cancelled, the next one may get stuck.
+        let count = signals.transactions.load(Ordering::Relaxed);
+        let cancelling = tokio::spawn(cancel(route, cancel_token, count, CANCEL_KEEP_OPEN));
+        // After this limit, a cancellation that is pending goes on in its own task.
         let _ = timeout(CANCEL_LIMIT, cancelling).await;
         reset();
     } else {
         reset();
-        for _ in 0..CANCELS {
-            cancel(&route, &cancel_token, CANCEL_LIMIT).await;
-            sleep(CANCEL_DELAY).await;
-        }
+        cancel(route, cancel_token, CANCELS, CANCEL_LIMIT).await;
     }
 }
 
-async fn cancel(route: &Route, cancel_token: &CancelToken, limit: Duration) {
-    // No warning, because the requests that made us give up have reported the same outage.
-    if !matches!(timeout(limit, route.cancel(cancel_token)).await, Ok(Ok(()))) {
-        tracing::debug!("the statement of a closed connection was not cancelled");
+/// Sends `count` cancellations, one after another. Each has `limit` for itself.
+async fn cancel(route: Route, cancel_token: CancelToken, count: usize, limit: Duration) {
+    for _ in 0..count {
+        // No warning, because the requests that made us give up have reported the same outage.
+        if !matches!(timeout(limit, route.cancel(&cancel_token)).await, Ok(Ok(()))) {
+            tracing::debug!("the statement of a closed connection was not cancelled");
+        }
+        sleep(CANCEL_DELAY).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use harness::{Certificates, Mode, PgBouncer, Proxy};
 use lock_runtime::{LockManager, postgres};
 use tokio::join;
@@ -59,7 +60,10 @@ async fn frees_a_backend_that_waits_for_the_standby() {
         let owner = client(&server.url()).await;
         let locks = LockManager::builder().connect_lazy(url).unwrap();
 
-        let call = tokio::spawn(locks.lock("k").wait_forever().into_future());
+        // These make one batch of two transactions, each of which waits for the standby.
+        let requests = [locks.lock("a").shared(), locks.lock("b")];
+        let call =
+            tokio::spawn(join_all(requests.map(|request| request.wait_forever().into_future())));
         let stuck = format!("SELECT count(*) {STUCK}");
         wait_until("a commit waits", async || count(&owner, &stuck).await > 0).await;
         let first = format!("SELECT pid::bigint {STUCK} ORDER BY state_change LIMIT 1");

@@ -1,4 +1,4 @@
-//! A relay that notices when a client sends a request before its previous transaction has been answered.
+//! A relay that notices when a backend becomes idle although its client has sent a further request.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,6 +24,7 @@ pub(super) struct Relay {
 struct Seen {
     requests: Mutex<Vec<String>>,
     sent_ahead: AtomicUsize,
+    idle: AtomicUsize,
 }
 
 impl Relay {
@@ -46,6 +47,11 @@ impl Relay {
     /// Returns how many transactions have ended while their client had already sent a further request.
     pub(super) fn sent_ahead(&self) -> usize {
         self.seen.sent_ahead.load(Ordering::SeqCst)
+    }
+
+    /// Returns how often a backend has become idle. Behind a pooler, that is once for each round trip.
+    pub(super) fn round_trips(&self) -> usize {
+        self.seen.idle.load(Ordering::SeqCst)
     }
 
     /// Returns how many requests have contained this SQL.
@@ -79,6 +85,7 @@ async fn pass(mut client: TcpStream, target: SocketAddr, seen: Arc<Seen>) -> io:
             let message = read_message(&mut from_server, 1).await?;
             if let [READY_FOR_QUERY, .., status] = *message {
                 if status == IDLE {
+                    seen.idle.fetch_add(1, Ordering::SeqCst);
                     // Lets a client that does not wait for this message send its next request.
                     sleep(ms(10)).await;
                 }

@@ -1,12 +1,13 @@
-//! Behind a pooler, nothing is sent before the previous transaction has been answered.
+//! Behind a pooler, no request is on its way when a backend reports that it is idle.
 //!
 //! The harm of sending ahead shows only if the connection ends between two replies, so these tests count its cause.
 
 use std::pin::pin;
 
+use contract::internal::Options;
 use futures_util::future::join_all;
 use harness::{PgBouncer, Postgres};
-use lock_runtime::{LockError, LockManager, postgres};
+use lock_runtime::{Key, LockError, LockManager, postgres};
 use tokio::join;
 use tokio::time::timeout;
 
@@ -172,4 +173,24 @@ async fn sends_nothing_ahead_during_a_slow_publication_check() {
     take_turn(locks.lock("k").wait(PATIENCE)).await;
 
     assert_eq!(relay.sent_ahead(), 0);
+}
+
+/// With a round trip for each kind of call, waiters would miss their turns on a slow server. An error in one transaction
+/// must not affect the others of its batch.
+#[tokio::test]
+async fn takes_one_round_trip_for_a_batch() {
+    let (server, _) = prepare(&[postgres::SCHEMA]).await;
+    let (_pooler, relay) = pooler_with_relay(&server).await;
+    let options = Options::new(PATIENCE);
+    let store = lock_runtime_postgres::open(&relay.url_as("postgres:pw"), &options).unwrap();
+    store.verify().await.unwrap();
+    let locks = connect(server.url()).await;
+    let _held = locks.lock("k").await.unwrap();
+    let (keys, before) = (["k", "invalid\0", "k", "free"].map(Key::from), relay.round_trips());
+
+    let holders = join_all(keys.iter().map(|key| store.holder(key))).await;
+
+    let are_held: Vec<_> = holders.into_iter().map(|holder| holder.unwrap().is_some()).collect();
+    assert_eq!(are_held, [true, false, true, false]);
+    assert_eq!((relay.round_trips() - before, relay.sent_ahead()), (1, 0));
 }
