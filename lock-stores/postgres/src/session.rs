@@ -260,8 +260,8 @@ impl Session {
         let rows = rows.map_err(failed)?;
         match committed.map_err(failed) {
             Ok(_) => Ok(rows),
-            // A flush fails after its statement has committed.
-            Err(failure) if statement.needs_flush => Err(failure.after_commit()),
+            // A flush, or the next `BEGIN`, fails after this statement has committed.
+            Err(failure) if statement.needs_flush || chain.has_next => Err(failure.after_commit()),
             Err(failure) => Err(failure),
         }
     }
