@@ -30,7 +30,7 @@ use super::dialect::{Dialect, GROUPS_SINCE, VALUES_SINCE};
 use super::error::StatementError;
 use super::schema::Database;
 use super::session::Session;
-use super::statement::{Statement, only_row, read};
+use super::statement::{BACKEND, Statement, only_row, read, read_backend};
 
 /// The delays while a row stays locked. Usually that lasts for one commit of another client, so they begin short.
 const LOCKED_ROW: Backoff = Backoff::doubling(Duration::from_millis(5), Duration::from_millis(50));
@@ -43,19 +43,21 @@ pub(super) struct Connection {
     session: Arc<Session>,
     sender: Arc<Sender<Batcher>>,
     pub(super) dialect: &'static Dialect,
+    /// The process id of the backend that has served the handshake.
+    pub(super) first_backend: i32,
     /// When a migration that failed in the handshake may be tried again.
     retry_at: Option<Instant>,
 }
 
 impl Connection {
     pub(super) fn new(session: Session, database: &Database, latency: Latency) -> Self {
-        let Database { dialect, retry_at, .. } = *database;
+        let Database { dialect, backend, retry_at, .. } = *database;
         let session = Arc::new(session);
         let sender = Sender::new(
             Batcher { session: Arc::clone(&session), dialect, latency: latency.clone() },
             latency,
         );
-        Self { session, sender: Arc::new(sender), dialect, retry_at }
+        Self { session, sender: Arc::new(sender), dialect, first_backend: backend, retry_at }
     }
 
     pub(super) fn progress(&self) -> &Arc<Progress> {
@@ -127,6 +129,11 @@ impl Connection {
     /// Executes a statement in a transaction of its own.
     pub(super) async fn query(&self, lane: Lane<'_>, statement: Statement) -> Reply {
         self.sender.send(lane, Request::Other(statement)).await.map_err(StoreError::from)?.reply
+    }
+
+    /// Asks for the process id of the backend. Behind a pooler in transaction mode, each request may get another one.
+    pub(super) async fn backend(&self) -> Result<i32, StoreError> {
+        read_backend(&self.query(Lane::Other, Statement::new(BACKEND)).await?)
     }
 
     /// Renews leases that are all plain, or all members. `wait` is how long the server may wait for locked rows. The

@@ -43,7 +43,7 @@ pub(super) struct Connector {
     /// process dies.
     pub(super) is_named: Arc<AtomicBool>,
     /// Whether the last connection has led to a pooler. Until the first handshake, that is assumed.
-    pub(super) is_pooled: Arc<AtomicBool>,
+    is_pooled: AtomicBool,
     /// Whether the URL has ever led to a server that accepts writes. From then on, a read-only server is taken for a
     /// failover, which is worth a retry. Before that, it is taken for a wrong URL.
     has_found_primary: Arc<AtomicBool>,
@@ -80,7 +80,7 @@ impl Connector {
             latency,
             migrator,
             is_named: Arc::default(),
-            is_pooled: Arc::new(AtomicBool::new(true)),
+            is_pooled: AtomicBool::new(true),
             has_found_primary: Arc::default(),
         })
     }

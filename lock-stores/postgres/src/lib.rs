@@ -62,7 +62,7 @@ use contract::{
     Renewal, Report, Store, StoreError,
 };
 use tokio::join;
-use transport::{Lane, Need, Pool};
+use transport::{Need, Pool};
 
 use self::connection::Connection;
 use self::connector::Connector;
@@ -72,7 +72,6 @@ use self::listener::Listener;
 use self::no_tls as tls;
 use self::renew::Renewer;
 pub use self::schema::SCHEMA;
-use self::statement::Statement;
 use self::sweeper::Sweeper;
 use self::unanswered::Unanswered;
 pub use self::url::connect_timeout;
@@ -115,7 +114,7 @@ pub fn open(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
     Ok(Arc::new(PostgresStore {
         name: connector.name().to_owned(),
         listener: Listener::new(for_notifications),
-        renewer: Renewer::new(open(url)?, &connector),
+        renewer: Renewer::new(open(url)?.with_latency_of(&connector)),
         is_named: Arc::clone(&connector.is_named),
         unanswered: Unanswered::new(connector.name()),
         pool: Pool::new(connector),
@@ -186,17 +185,18 @@ impl Store for PostgresStore {
     fn probe<'a>(&'a self, alarm: &'a Alarm) -> BoxFuture<'a, ()> {
         let probe = async {
             let connection = self.pool.connection().await?;
-            self.renewer.start_connecting();
             let before = lock(&self.probed).replace(connection.clone());
             if before.is_none_or(|before| !before.is_same(&connection)) {
+                // The renewals' own connection may still lead to a host that has died silently. It looks healthy while
+                // it is idle, so the alarm's renewals would wait on it, and report a lost lock late.
+                self.renewer.abandon_connection();
                 alarm();
             }
             self.sweeper.note_use();
             // Without a request, a server that has fallen silent would go unnoticed.
-            connection
-                .query(Lane::Other, Statement::new("SELECT 1"))
-                .await
-                .map_err(StoreError::from)
+            let backend = connection.backend().await?;
+            self.renewer.note_probe(backend != connection.first_backend);
+            Ok::<_, StoreError>(())
         };
         Box::pin(async {
             if let Err(error) = probe.await

@@ -27,7 +27,7 @@ use super::connection::Connection;
 use super::connector::Connector;
 use super::error::explain;
 use super::socket::Opened;
-use super::statement::{Statement, only_row, read};
+use super::statement::{BACKEND, Statement, read_backend};
 
 /// The payload of the notification that shows whether notifications arrive.
 const PROBE: &str = "probe";
@@ -266,12 +266,10 @@ impl Listener {
     /// Detects a pooler: the client's backend changes, or also serves another connection. This comes before `LISTEN`,
     /// because the subscription would stay behind on a backend that other applications use.
     async fn is_pooled(&self, client: &Client, other: &Connection) -> Result<bool, StoreError> {
-        const BACKEND: &str = "SELECT pg_backend_pid()";
-        let backend = |rows: Vec<Row>| read::<i32>(only_row(&rows)?, "pg_backend_pid");
-        let own = backend(self.query(client, BACKEND).await?)?;
+        let own = read_backend(&self.query(client, BACKEND).await?)?;
         for _ in 0..COMPARISONS {
-            if backend(other.query(Lane::Other, Statement::new(BACKEND)).await?)? == own
-                || backend(self.query(client, BACKEND).await?)? != own
+            if other.backend().await? == own
+                || read_backend(&self.query(client, BACKEND).await?)? != own
             {
                 return Ok(true);
             }

@@ -3,11 +3,14 @@
 //! The first statement skips locked rows, so that one of them cannot delay the rest. A second statement waits briefly
 //! for the skipped ones. If that fails too, the manager retries them.
 //!
-//! Behind a pooler, renewals have a connection to themselves. Each batch there waits for a free backend, which
-//! can take seconds in a busy pool. If it were queued after a probe or a release, a renewal would sit out that
-//! request's wait too.
+//! Behind a pooler in transaction mode, renewals have a connection to themselves. Each batch there waits for a free
+//! backend, which can take seconds in a busy pool. If it were queued after a probe or a release, a renewal would sit
+//! out that request's wait too.
+//!
+//! In session mode, no request waits for a backend, and a further connection would take one away from the application.
+//! The handshake cannot tell the modes apart. So the connection is opened only once the store's probe has seen its
+//! backend change, which never happens in session mode.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -34,34 +37,42 @@ type Leases<'a> = [(usize, &'a Renewal)];
 pub(super) struct Renewer {
     /// Lets one statement at a time wait for locked rows, because it delays all behind it.
     waiting: Mutex<()>,
-    /// Has the connection for renewals behind a pooler.
+    /// Has the connection that only renewals use.
     own_pool: Pool<Connector>,
-    /// The store's [`Connector::is_pooled`].
-    is_pooled: Arc<AtomicBool>,
+    /// Whether to use `own_pool`. It is never cleared, because a pooler in transaction mode may well give us the same
+    /// backend many times in a row.
+    needs_own: AtomicBool,
 }
 
 impl Renewer {
-    pub(super) fn new(own: Connector, of_store: &Connector) -> Self {
+    pub(super) fn new(own: Connector) -> Self {
         Self {
             waiting: Mutex::default(),
-            own_pool: Pool::new(own.with_latency_of(of_store)),
-            is_pooled: Arc::clone(&of_store.is_pooled),
+            own_pool: Pool::new(own),
+            needs_own: AtomicBool::new(false),
         }
     }
 
-    /// Returns the connection for renewals, if there is a pooler and that connection is healthy. It never waits: if the
-    /// connection has to be opened, that goes on in the background, and renewals use the store's meanwhile.
+    /// Returns the connection for renewals, if they need one and it is healthy. It never waits: if the connection has
+    /// to be opened, that goes on in the background, and renewals use the store's meanwhile.
     fn own_connection(&self, need: Need) -> Option<Connection> {
-        if !self.is_pooled.load(Ordering::Relaxed) {
+        if !self.needs_own.load(Ordering::Relaxed) {
             return None;
         }
         // The error is dropped: the renewal falls back to the store's connection, which reports an outage itself.
         self.own_pool.connection_for(need).now_or_never()?.ok()
     }
 
-    /// Behind a pooler, opens the connection for renewals in the background, so that the first renewal can use it.
-    pub(super) fn start_connecting(&self) {
+    /// Records whether a probe has had another backend than the handshake of its connection. If any probe has, opens
+    /// the connection for renewals in the background, so that the next renewal can use it.
+    pub(super) fn note_probe(&self, has_other_backend: bool) {
+        self.needs_own.fetch_or(has_other_backend, Ordering::Relaxed);
         self.own_connection(Need::Ordinary);
+    }
+
+    /// Stops using the connection for renewals. They use the store's until a new one is open.
+    pub(super) fn abandon_connection(&self) {
+        self.own_pool.abandon();
     }
 
     pub(super) fn close(&self) {

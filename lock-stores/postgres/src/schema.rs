@@ -79,6 +79,8 @@ pub(super) struct Database {
     /// On a direct connection, this is the name that we have sent. A pooler logs in by itself, and sets the name of
     /// each client later.
     pub(super) login_name: Option<String>,
+    /// The process id of the backend that has served the handshake.
+    pub(super) backend: i32,
     /// When to repeat a migration that has failed for a temporary reason.
     pub(super) retry_at: Option<Instant>,
 }
@@ -159,7 +161,7 @@ impl Migrator {
         client: &Client,
         timer: &ReplyTimer,
     ) -> Result<Option<Database>, StoreError> {
-        const QUERY: &str = "SELECT lock_runtime.version(), \
+        const QUERY: &str = "SELECT lock_runtime.version(), pg_backend_pid() AS backend, \
                             current_setting('transaction_isolation') = 'read committed' AS reads_committed, \
                             current_setting('transaction_read_only')::boolean AS is_read_only";
         // The source `client` rules out a name from `ALTER ROLE`, and one that a pooler has set after the login.
@@ -182,8 +184,11 @@ impl Migrator {
         timer.restart();
         let Some(rows) = rows else { return Ok(None) };
         let column = |name: &str| rows.first()?.try_get(name).ok()?;
-        let version = column("version").and_then(|version| version.parse().ok());
-        let version = version.ok_or_else(|| unexpected("no version"))?;
+        let number = |name: &str| {
+            let number = column(name).and_then(|text| text.parse().ok());
+            number.ok_or_else(|| unexpected(&format!("no {name}")))
+        };
+        let version = number("version")?;
         let Some(dialect) = Dialect::of(version) else { return Ok(None) };
         Ok(Some(Database {
             version,
@@ -191,6 +196,7 @@ impl Migrator {
             reads_committed: column("reads_committed") == Some("t"),
             is_read_only: column("is_read_only") == Some("t"),
             login_name: column("login_name").map(str::to_owned),
+            backend: number("backend")?,
             retry_at: None,
         }))
     }

@@ -10,6 +10,9 @@ use futures_util::StreamExt as _;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 use tokio_postgres::{Client, Error, Row, SimpleQueryMessage, SimpleQueryRow};
 
+/// Asks which process of the server executes the statement. [`read_backend`] reads the reply.
+pub(super) const BACKEND: &str = "SELECT pg_backend_pid()";
+
 /// How many bytes of parameters fit into one packet with their statement.
 const PACKET_BYTES: usize = 1_000;
 /// The bytes that a request needs besides its key, roughly.
@@ -124,6 +127,10 @@ pub(super) fn read<'a, T: FromSql<'a>>(row: &'a Row, column: &str) -> Result<T, 
 /// Returns the token or the key that a row is about.
 pub(super) fn claimant(row: &Row) -> Option<&[u8]> {
     read(row, "claimant").ok().map(str::as_bytes)
+}
+
+pub(super) fn read_backend(rows: &[Row]) -> Result<i32, StoreError> {
+    read(only_row(rows)?, "pg_backend_pid")
 }
 
 pub(super) fn read_fence(row: &Row) -> Result<Option<Fence>, StoreError> {

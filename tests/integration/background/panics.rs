@@ -112,7 +112,8 @@ async fn logs_and_repeats_each_task_of_a_store_that_panics() {
 /// The listener for notifications asks for credentials inside its own task.
 #[tokio::test]
 async fn listens_to_postgres_although_a_callback_has_panicked() {
-    const WATCHDOG: &str = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT 1%'";
+    const WATCHDOG: &str =
+        "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_backend_pid() --%'";
     const LISTENERS: &str = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%'";
     let server = Postgres::start().await;
     let observer = client(&server.url()).await;

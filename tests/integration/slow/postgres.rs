@@ -40,7 +40,8 @@ async fn keeps_locks_after_a_slow_commit_on_a_full_server() {
     let url = format!("postgres://postgres@{0},{0}/postgres", proxy.addr());
     let locks = LockManager::connect(url).await.unwrap();
     let held = locks.lock("held").ttl(ms(8_000)).wait(PATIENCE).await.unwrap();
-    let probes = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT 1 --%'";
+    let probes =
+        "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_backend_pid() --%'";
     wait_until("the watchdog has connected", async || count(&owner, probes).await > 0).await;
     proxy.refuse();
     drop(locks.lock("slow").await);

@@ -1,15 +1,34 @@
-//! Renewals keep up behind a pooler, where each transaction takes a round trip.
+//! Renewals keep up behind a pooler, where each transaction takes a round trip, and may have to wait for a backend.
 
 use std::sync::OnceLock;
 
 use contract::internal::Options;
 use futures_util::future::join_all;
-use harness::{PgBouncer, Postgres};
+use harness::{PgBouncer, Postgres, Proxy};
 use lock_runtime::store::{Limit, Owned, Renewal, Store};
+use lock_runtime::{LockManager, LossCause, postgres};
+use tokio::join;
 
+use super::command;
 use super::relay::Relay;
-use crate::postgres::{client, until};
-use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, connect, outlast_ttl};
+use crate::postgres::{client, prepare, until, url_through};
+use crate::support::{
+    LONG_TTL, PATIENCE, RENEWED_TTL, SHORTLY, connect, next_renewal, outlast_ttl, woken_within,
+};
+
+/// What a manager sends each second while it holds a lock.
+const PROBE: &str = "SELECT pg_backend_pid()";
+
+/// Makes the manager behind `proxy` see that its backend changes, as it does in a pool with other clients. The manager
+/// has to hold a lock. `RECONNECT` replaces the backends that no client keeps, so in session mode, it changes nothing.
+async fn change_backends(pooler: &PgBouncer, proxy: &Proxy) {
+    // The first probe shows that the handshake is over.
+    proxy.until_sent(PROBE).await;
+    command(pooler, "RECONNECT").await;
+    // The second of these is sent only when the manager has acted on the reply to the first.
+    proxy.until_sent(PROBE).await;
+    proxy.until_sent(PROBE).await;
+}
 
 async fn renew(store: &dyn Store, lease: &Renewal) -> Owned {
     let owned = OnceLock::new();
@@ -54,8 +73,10 @@ async fn shares_a_statement_among_the_renewals_that_wait() {
 async fn renews_while_another_request_of_the_watchdog_waits() {
     let server = Postgres::start().await;
     let (pooler, owner) = (PgBouncer::start(&server).await, client(&server.url()).await);
-    let locks = connect(pooler.url()).await;
+    let proxy = Proxy::start(pooler.addr());
+    let locks = connect(url_through(&proxy)).await;
     let held = locks.lock("held").ttl(RENEWED_TTL).await.unwrap();
+    change_backends(&pooler, &proxy).await;
     let dropped = locks.lock("dropped").once(LONG_TTL).await.unwrap();
     // A replacement would pass its test write, and take over the renewals.
     let hanging = "CREATE OR REPLACE FUNCTION lock_runtime.flush() RETURNS void \
@@ -73,4 +94,42 @@ async fn renews_while_another_request_of_the_watchdog_waits() {
     until(&owner, writing, 1).await;
 
     outlast_ttl(&held).await;
+}
+
+/// In session mode, a third connection would keep a backend that the application may need.
+#[tokio::test]
+async fn opens_a_connection_for_renewals_only_in_transaction_mode() {
+    let count_connections = async |mode| {
+        let server = Postgres::start().await;
+        let pooler = PgBouncer::start(&server).await;
+        command(&pooler, &format!("SET pool_mode = '{mode}'")).await;
+        let proxy = Proxy::start(pooler.addr());
+        let locks = connect(url_through(&proxy)).await;
+        let held = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
+
+        change_backends(&pooler, &proxy).await;
+        next_renewal(&held.lease()).await;
+
+        proxy.connections()
+    };
+    // The caller's runtime has one connection, and the manager's thread another.
+    assert_eq!(join!(count_connections("session"), count_connections("transaction")), (2, 3));
+}
+
+/// The second server stands for a promoted standby that lacks the lock.
+#[tokio::test]
+async fn reports_a_loss_soon_after_the_pooler_dies_silently() {
+    let ((server, _), (promoted, _)) =
+        join!(prepare(&[postgres::SCHEMA]), prepare(&[postgres::SCHEMA]));
+    let (pooler, next_pooler) = join!(PgBouncer::start(&server), PgBouncer::start(&promoted));
+    let proxy = Proxy::start(pooler.addr());
+    let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
+    let held = locks.lock("k").ttl(LONG_TTL * 6).wait(PATIENCE).await.unwrap();
+    change_backends(&pooler, &proxy).await;
+
+    proxy.redirect_to(next_pooler.addr());
+    proxy.forget_connections();
+
+    // This takes three seconds. With a renewal that is sent to the dead pooler, it takes at least eighteen.
+    assert_eq!(woken_within(SHORTLY * 2, held.lost()).await, LossCause::Taken);
 }
