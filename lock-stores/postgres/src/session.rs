@@ -19,7 +19,7 @@ mod driving;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use contract::StoreError;
 use contract::internal::{StoreErrorExt as _, lock, process_label};
@@ -29,7 +29,7 @@ use tokio_postgres::{Client, Error, Row};
 use transport::{Health, SilenceWatch};
 
 use self::driving::{Signals, Stage, drive};
-use super::error::{StatementError, is_stale, refuse_if_read_only};
+use super::error::{StatementError, is_stale, refuse_if_read_only, text};
 use super::socket::Opened;
 use super::statement::{Statement, run_until_ready, unexpected};
 
@@ -63,11 +63,14 @@ pub(super) struct Session {
 
 /// The place of a transaction in a chain. On a direct connection, each stands alone.
 #[derive(Clone, Copy)]
-struct Chain {
+struct Chain<'a> {
     /// Whether the commit of the previous transaction begins this one.
     has_previous: bool,
     /// Whether the commit of this transaction begins the next one.
     has_next: bool,
+    /// Why the first `BEGIN` of the batch has failed. A pooler that closes the connection sends its reason as the reply
+    /// to that `BEGIN`. The statements behind it only learn that the connection is closed.
+    begin_error: &'a OnceLock<Error>,
 }
 
 impl Session {
@@ -149,13 +152,17 @@ impl Session {
         on_success: impl Fn(),
     ) -> Vec<Result<Vec<Row>, StatementError>> {
         let is_pooled = self.is_pooled();
+        let begin_error = OnceLock::new();
         let execute = async |(index, statement)| {
             let chain = Chain {
                 has_previous: is_pooled && index > 0,
                 has_next: is_pooled && index + 1 < statements.len(),
+                begin_error: &begin_error,
             };
             self.execute_one(statement, chain).await.inspect(|_| on_success())
         };
+        // The driver sends each message when its future is first polled. So a chain relies on `join_all` here, and
+        // `join3` in `transact`, polling their futures in order. Otherwise, a statement could land outside its block.
         let all = join_all(statements.iter().enumerate().map(execute));
         if !is_pooled {
             return all.await;
@@ -181,7 +188,7 @@ impl Session {
     async fn execute_one(
         &self,
         statement: &Statement,
-        chain: Chain,
+        chain: Chain<'_>,
     ) -> Result<Vec<Row>, StatementError> {
         let unconfirmed = || self.signals.unconfirmed.load(Ordering::Relaxed);
         let before = unconfirmed();
@@ -216,10 +223,14 @@ impl Session {
     async fn transact(
         &self,
         statement: &Statement,
-        chain: Chain,
+        chain: Chain<'_>,
     ) -> Result<Vec<Row>, StatementError> {
         let failed = |error: Error| {
             self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
+            // Only the text is taken over. A failed `BEGIN` does not prove that the statement behind it has not run.
+            if let Some(reason) = chain.begin_error.get().filter(|_| error.is_closed()) {
+                return StoreError::disconnected(text(reason)).into();
+            }
             match StatementError::new(&error) {
                 StatementError::Other(error) if self.is_wrong_server => {
                     refuse_if_read_only(error).into()
@@ -250,8 +261,9 @@ impl Session {
                 return;
             }
             *lock(&self.signals.stage) = Stage::Sent;
-            if client.batch_execute(BEGIN).await.is_ok() {
-                *lock(&self.signals.stage) = Stage::Begun;
+            match client.batch_execute(BEGIN).await {
+                Ok(()) => *lock(&self.signals.stage) = Stage::Begun,
+                Err(error) => _ = chain.begin_error.set(error),
             }
         };
         let ((), rows, committed) = join3(begin, query, run_until_ready(client, &commit)).await;

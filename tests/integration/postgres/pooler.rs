@@ -1,6 +1,7 @@
 //! A manager behind PgBouncer: what it does to the other clients, and how it keeps its own locks.
 
 mod cancellation;
+mod errors;
 mod relay;
 mod renewals;
 mod sending_ahead;
