@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::anyhow;
 use chrono::{DateTime, Utc};
 use futures_util::FutureExt as _;
-use lock_runtime::{LockError, LossCause, redis_lock};
+use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
 
 // Together, the rounds have to last longer than the ttl of `bill`, for which a crashed instance keeps its lock.
 const ROUNDS: u32 = 12;
@@ -24,10 +24,16 @@ async fn bill_all(shop: &Shop, due: SystemTime) -> anyhow::Result<()> {
     // From the scheduled time, so that a repeated run has the same keys. Use the time zone of your schedule: in
     // another, two runs can fall into one month, and the second would bill no customer.
     let month = DateTime::<Utc>::from(due).format("%Y-%m").to_string();
+    let locks = LockManager::current()?;
     let mut open = shop.customers().await?;
     let mut failures = Vec::new();
-    for round in 1..=ROUNDS {
+    'rounds: for round in 1..=ROUNDS {
         for customer in mem::take(&mut open) {
+            // A shutdown could cut the next invoice off. Fail the run, so that the next instance repeats it.
+            if locks.stopping().now_or_never().is_some() {
+                failures.push("the remaining customers: this instance is shutting down".to_owned());
+                break 'rounds;
+            }
             let billed = AssertUnwindSafe(bill(shop, customer, &month)).catch_unwind().await;
             match billed.unwrap_or_else(|_| Err(anyhow!("panicked"))) {
                 Ok(()) => {}

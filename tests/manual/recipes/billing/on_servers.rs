@@ -40,6 +40,27 @@ async fn bills_each_customer_once_over_two_runs() {
 }
 
 #[tokio::test]
+async fn begins_no_invoice_during_a_shutdown() {
+    let run = async |url: String| {
+        let connect = async || LockManager::builder().timeout(LIMIT).connect(&*url).await.unwrap();
+        let (locks, shop, due) = (connect().await, Shop::slow(), soon());
+        shop.start(&locks, due);
+        let is_sending = async || shop.seen().begun.len() > shop.seen().billed.len();
+        eventually("an invoice is being sent", LIMIT, is_sending).await;
+        let begun = shop.seen().begun;
+
+        locks.shutdown_within(SECOND * 9).await;
+        assert_eq!((shop.seen().begun, shop.seen().billed), (begun.clone(), begun));
+        Shop { time_per_invoice: Duration::ZERO, ..shop.clone() }.start(&connect().await, due);
+
+        until_billed(&shop, 16).await;
+        assert_eq!(shop.seen().begun, Vec::from_iter(CUSTOMERS));
+    };
+    let (redis, postgres) = join!(Server::start(), Postgres::start());
+    join!(run(redis.url()), run(postgres.url()));
+}
+
+#[tokio::test]
 #[ignore = "waits for the locks of the killed process to expire"]
 async fn nightly_bills_all_after_a_kill() {
     if let (Ok(url), Ok(due)) = (env::var("BILLING_URL"), env::var("BILLING_DUE")) {
@@ -87,23 +108,4 @@ async fn nightly_bills_all_after_an_outage() {
         }
     };
     join!(run(10), run(36));
-}
-
-#[tokio::test]
-#[ignore = "takes a second for each invoice"]
-async fn nightly_bills_all_after_a_shutdown() {
-    let run = async |url: String| {
-        let (locks, shop, due) = (LockManager::connect(&*url).await.unwrap(), Shop::slow(), soon());
-        shop.start(&locks, due);
-        until_billed(&shop, 3).await;
-
-        locks.shutdown_within(SECOND * 4).await;
-        assert!(shop.seen().billed.len() < 16);
-        shop.start(&LockManager::connect(url).await.unwrap(), due);
-
-        until_billed(&shop, 16).await;
-        shop.seen().assert_billed(CUSTOMERS);
-    };
-    let (redis, postgres) = join!(Server::start(), Postgres::start());
-    join!(run(redis.url()), run(postgres.url()));
 }

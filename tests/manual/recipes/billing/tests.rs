@@ -67,12 +67,42 @@ async fn bills_all_after_a_shutdown_in_mid_run() {
     until_begun(&shop, 3).await;
 
     locks.shutdown_within(SECOND * 4).await;
-    assert!(shop.seen().billed.len() < 8);
+    assert_eq!(shop.seen().begun, [1, 2, 3]);
+    // Too late for a run that has merely failed.
+    sleep(SECOND * 600).await;
     shop.start(&store.peer().manager(), due);
     sleep(SECOND * 300).await;
 
-    assert!(shop.seen().begun.len() <= 17, "only the interrupted invoice begins twice");
+    assert_eq!(shop.seen().begun, Vec::from_iter(CUSTOMERS));
     shop.seen().assert_billed(CUSTOMERS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeats_an_item_that_outlasts_the_shutdown() {
+    let (store, shop, due) = (TestStore::new(), Shop::slow(), soon());
+    let locks = store.manager();
+    Shop { hangs: Some(3), ..shop.clone() }.start(&locks, due);
+    until_begun(&shop, 3).await;
+
+    locks.shutdown_within(SECOND * 4).await;
+    shop.start(&store.peer().manager(), due);
+    sleep(SECOND * 300).await;
+
+    assert_eq!(shop.seen().begun[..5], [1, 2, 3, 3, 4]);
+    shop.seen().assert_billed(CUSTOMERS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn names_the_shutdown_and_the_failures_before_it() {
+    let (locks, shop) = (TestStore::new().manager(), Shop { fails: Some(2), ..Shop::slow() });
+    shop.start(&locks, soon());
+    until_begun(&shop, 3).await;
+
+    locks.shutdown_within(SECOND * 4).await;
+
+    let error = "customer 2: no address; the remaining customers: this instance is shutting down";
+    let failures = shop.seen().failures;
+    assert!(matches!(&failures[..], [failure] if failure.ends_with(error)), "{failures:?}");
 }
 
 #[tokio::test(start_paused = true)]
