@@ -18,15 +18,21 @@ pub(crate) async fn lines_of(
     match locks.record_value(key).await {
         Ok(value) => {
             let note: Value = serde_json::from_slice(value?.as_bytes()).ok()?;
-            let due = UNIX_EPOCH + Duration::from_nanos(note["due"].as_u64()?);
+            let time = |field: &str| {
+                let time = UNIX_EPOCH + Duration::from_nanos(note[field].as_u64()?);
+                Some(format_rfc3339_seconds(time).to_string())
+            };
             let outcome = match note["outcome"].as_str() {
                 Some(outcome @ ("succeeded" | "failed" | "stopped")) => outcome,
                 Some(_) => "unknown: the run is still going, or has crashed or lost its lock",
                 // A job would guess the outcome from the other fields. An operator should not get a guess.
                 None => "unknown: an older version has written this note",
             };
-            lines.push(("due", format_rfc3339_seconds(due).to_string()));
+            lines.push(("due", time("due")?));
             lines.push(("outcome", outcome.to_owned()));
+            // A missed run leaves the note as it is, so only a time in the past shows it.
+            let no_next = "unknown: the job had no further time, or that passed during the run";
+            lines.push(("next", time("next").unwrap_or_else(|| no_next.to_owned())));
         }
         // A user that only looks at locks may lack the permission for values.
         Err(error) => lines.push(("outcome", format!("unknown: {error}"))),

@@ -58,7 +58,15 @@ async fn incident(redis: &Server) -> Vec<Child> {
     }
     let locks = LockManager::builder().timeout(LIMIT).connect(redis.url()).await.unwrap();
     let job = locks.job("billing").catch_up(LIMIT * 2);
-    job.at([SystemTime::now() - LIMIT], async |_| Err("no address")).await.unwrap();
+    let times = [SystemTime::now() - LIMIT, SystemTime::now() + LIMIT * 100];
+    tokio::spawn(job.at(times, async |_| Err("no address")));
+    eventually("the run has failed", LIMIT, async || {
+        output(redis, "lockctl inspect 'billing#begun'")
+            .await
+            .contains(&"outcome failed".to_owned())
+    })
+    .await;
+    locks.shutdown_within(LIMIT).await; // waits for the release of the job's lock
     eventually("two clients wait, and one is gone", LIMIT, async || {
         let text = output(redis, "lockctl list --long").await.join("\n");
         text.contains("\t2\tyes") && text.contains("\tno")

@@ -317,12 +317,33 @@ async fn shows_the_outcome_of_a_job_in_place_of_done() {
 
             let due = humantime::format_rfc3339_seconds(due);
             let shown = format!(
-                "note    on the last run of the job {job:?}\ndue     {due}\noutcome {outcome}\n"
+                "note    on the last run of the job {job:?}\ndue     {due}\noutcome {outcome}\n\
+                 next    unknown: the job had no further time, or that passed during the run\n"
             );
             assert_eq!((code, text), (1, shown));
             let fields: serde_json::Map<_, _> = serde_json::from_str(&json).unwrap();
             assert_eq!(fields.keys().collect::<Vec<_>>(), ["done_for_ms", "holder", "key"]);
         }
+    }
+}
+
+/// If no instance is up at that time, nothing else in the note shows the missed run.
+#[tokio::test]
+async fn shows_when_the_next_run_of_a_job_is_due() {
+    let (redis, postgres) = (Server::start().await, Postgres::start().await);
+    for url in [redis.url(), postgres.url()] {
+        let locks = LockManager::builder().timeout(LIMIT).connect(&*url).await.unwrap();
+        let (due, next) = (SystemTime::now() - LIMIT, SystemTime::now() + DAY);
+        let job = locks.job("billing").catch_up(DAY);
+        tokio::spawn(job.at([due, next], async |_| Ok::<_, &str>(())));
+        let has_run = async || !locks.records("billing:").await.unwrap().is_empty();
+        eventually("the run has succeeded", LIMIT, has_run).await;
+        locks.shutdown_within(LIMIT).await;
+
+        let (_, text, _) = call(&url, "inspect billing#begun");
+
+        let next = humantime::format_rfc3339_seconds(next);
+        assert!(text.ends_with(&format!("outcome succeeded\nnext    {next}\n")), "{text}");
     }
 }
 
