@@ -44,7 +44,7 @@ async fn bill_all(shop: &Shop, due: SystemTime) -> anyhow::Result<()> {
         if open.is_empty() {
             break;
         }
-        tokio::time::sleep(ROUND_DELAY).await;
+        let _ = tokio::time::timeout(ROUND_DELAY, locks.stopping()).await;
     }
     anyhow::ensure!(failures.is_empty(), "not billed: {}", failures.join("; "));
     Ok(())

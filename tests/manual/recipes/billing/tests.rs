@@ -68,7 +68,7 @@ async fn bills_all_after_a_shutdown_in_mid_run() {
 
     locks.shutdown_within(SECOND * 4).await;
     assert_eq!(shop.seen().begun, [1, 2, 3]);
-    // Too late for a run that has merely failed.
+    // A failed run is repeated only within five minutes, so this shows that the run counts as stopped.
     sleep(SECOND * 600).await;
     shop.start(&store.peer().manager(), due);
     sleep(SECOND * 300).await;
@@ -94,15 +94,22 @@ async fn repeats_an_item_that_outlasts_the_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn names_the_shutdown_and_the_failures_before_it() {
-    let (locks, shop) = (TestStore::new().manager(), Shop { fails: Some(2), ..Shop::slow() });
-    shop.start(&locks, soon());
-    until_begun(&shop, 3).await;
-
-    locks.shutdown_within(SECOND * 4).await;
-
     let error = "customer 2: no address; the remaining customers: this instance is shutting down";
-    let failures = shop.seen().failures;
-    assert!(matches!(&failures[..], [failure] if failure.ends_with(error)), "{failures:?}");
+    let due = soon();
+    let run = async |last_begun| {
+        let (store, shop) = (TestStore::new(), Shop { fails: Some(2), ..Shop::slow() });
+        let key = format!("invoice:1:{}", DateTime::<Utc>::from(due).format("%Y-%m"));
+        let (locks, _held) = (store.manager(), store.peer().manager().lock(key).await.unwrap());
+        shop.start(&locks, due);
+        until_begun(&shop, last_begun).await;
+
+        locks.shutdown_within(SECOND * 4).await;
+
+        let failures = shop.seen().failures;
+        assert!(matches!(&failures[..], [failure] if failure.ends_with(error)), "{failures:?}");
+    };
+    // After customer 16, the run would wait for the next round, because customer 1 is busy.
+    join!(run(3), run(16));
 }
 
 #[tokio::test(start_paused = true)]
