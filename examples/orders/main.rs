@@ -59,8 +59,8 @@ async fn ready(locks: web::Data<LockManager>) -> Result<&'static str, LockError>
 
 #[actix_web::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // Prints warnings, such as that a lock was lost. `fmt::init()` would hide them if any crate turns on the feature
-    // `env-filter` and `RUST_LOG` is unset.
+    // Always prints warnings, such as that a lock was lost, and ignores `RUST_LOG`. `fmt::init()` reads that variable,
+    // but if it is unset and any crate turns on the feature `env-filter`, it prints only errors.
     tracing_subscriber::fmt().init();
     let url = env::var("LOCK_URL").map_err(|_| "LOCK_URL is not set")?;
     let locks = LockManager::builder().key_prefix("lock:").connect(url).await?;

@@ -31,7 +31,7 @@ pub(crate) async fn lines_of(
             lines.push(("due", time("due")?));
             lines.push(("outcome", outcome.to_owned()));
             // A missed run leaves the note as it is, so only a time in the past shows it.
-            let no_next = "unknown: the job had no further time, or that passed during the run";
+            let no_next = "unknown: the run was the last one, was made up by hand, or outlasted the next time";
             lines.push(("next", time("next").unwrap_or_else(|| no_next.to_owned())));
         }
         // A user that only looks at locks may lack the permission for values.

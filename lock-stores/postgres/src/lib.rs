@@ -193,7 +193,8 @@ impl Store for PostgresStore {
                 alarm();
             }
             self.sweeper.note_use();
-            // Without a request, a server that has fallen silent would go unnoticed.
+            // Without a request, a server that has fallen silent would go unnoticed. This request also shows whether a
+            // pooler in transaction mode changes our backend.
             let backend = connection.backend().await?;
             self.renewer.note_probe(backend != connection.first_backend);
             Ok::<_, StoreError>(())

@@ -63,11 +63,11 @@ impl Renewer {
         self.own_pool.connection_for(need).now_or_never()?.ok()
     }
 
-    /// Records whether a probe has had another backend than the handshake of its connection. If any probe has, opens
-    /// the connection for renewals in the background, so that the next renewal can use it.
+    /// Records whether a probe has run on a different backend than the handshake of its connection. Once one has, this
+    /// also opens the connection for renewals in the background, so that the next renewal can use it.
     pub(super) fn note_probe(&self, has_other_backend: bool) {
         self.needs_own.fetch_or(has_other_backend, Ordering::Relaxed);
-        self.own_connection(Need::Ordinary);
+        self.own_connection(Need::Ordinary); // starts connecting
     }
 
     /// Stops using the connection for renewals. They use the store's until a new one is open.

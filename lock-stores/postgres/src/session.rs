@@ -68,8 +68,8 @@ struct Chain<'a> {
     has_previous: bool,
     /// Whether the commit of this transaction begins the next one.
     has_next: bool,
-    /// Why the first `BEGIN` of the batch has failed. A pooler that closes the connection sends its reason as the reply
-    /// to that `BEGIN`. The statements behind it only learn that the connection is closed.
+    /// The error of a `BEGIN` in this batch, shared by all its transactions. A pooler that closes the connection sends
+    /// its reason as the reply to `BEGIN`. The statements behind that only learn that the connection is closed.
     begin_error: &'a OnceLock<Error>,
 }
 
@@ -161,8 +161,8 @@ impl Session {
             };
             self.execute_one(statement, chain).await.inspect(|_| on_success())
         };
-        // The driver sends each message when its future is first polled. So a chain relies on `join_all` here, and
-        // `join3` in `transact`, polling their futures in order. Otherwise, a statement could land outside its block.
+        // The driver sends each message when its future is first polled. So `join_all` here and `join3` in
+        // `transact` have to poll their futures in order, or a statement could land outside its block of the chain.
         let all = join_all(statements.iter().enumerate().map(execute));
         if !is_pooled {
             return all.await;
@@ -227,7 +227,8 @@ impl Session {
     ) -> Result<Vec<Row>, StatementError> {
         let failed = |error: Error| {
             self.is_stale.fetch_or(is_stale(&error), Ordering::Relaxed);
-            // Only the text is taken over. A failed `BEGIN` does not prove that the statement behind it has not run.
+            // The reason becomes the message, but the outcome stays unknown: the statement may have run although its
+            // `BEGIN` has failed.
             if let Some(reason) = chain.begin_error.get().filter(|_| error.is_closed()) {
                 return StoreError::disconnected(text(reason)).into();
             }

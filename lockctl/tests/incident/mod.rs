@@ -318,7 +318,7 @@ async fn shows_the_outcome_of_a_job_in_place_of_done() {
             let due = humantime::format_rfc3339_seconds(due);
             let shown = format!(
                 "note    on the last run of the job {job:?}\ndue     {due}\noutcome {outcome}\n\
-                 next    unknown: the job had no further time, or that passed during the run\n"
+                 next    unknown: the run was the last one, was made up by hand, or outlasted the next time\n"
             );
             assert_eq!((code, text), (1, shown));
             let fields: serde_json::Map<_, _> = serde_json::from_str(&json).unwrap();

@@ -67,7 +67,7 @@ async fn renews_a_lease_that_is_shorter_than_the_timeout() {
     let builder = LockManager::builder().timeout(PATIENCE);
     let locks = builder.connect(url_through(&proxy)).await.unwrap();
     let guard = locks.lock("k").ttl(ms(8_000)).await.unwrap();
-    proxy.until_sent("SELECT pg_backend_pid()").await; // on the connection for renewals
+    proxy.until_sent("SELECT pg_backend_pid()").await; // the probe, on the watchdog's connection
     proxy.forget_connections();
     guard.run(sleep(ms(8_000))).await.unwrap();
 }

@@ -25,7 +25,7 @@ async fn change_backends(pooler: &PgBouncer, proxy: &Proxy) {
     // The first probe shows that the handshake is over.
     proxy.until_sent(PROBE).await;
     command(pooler, "RECONNECT").await;
-    // The second of these is sent only when the manager has acted on the reply to the first.
+    // Probes are sent one at a time, so the second shows that the manager has handled the reply to the first.
     proxy.until_sent(PROBE).await;
     proxy.until_sent(PROBE).await;
 }

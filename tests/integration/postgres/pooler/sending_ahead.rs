@@ -58,7 +58,7 @@ async fn sends_nothing_ahead_in_a_busy_service() {
     let paths = [
         "CREATE SCHEMA",
         "sweep($1)",
-        "pg_backend_pid()\0", // on the other connections, more text follows
+        "pg_backend_pid()\0", // the listener's; in the handshake and the probe, more text follows
         "* FROM lock_runtime.renew_all",
         "* FROM lock_runtime.renew_members",
     ];
