@@ -30,6 +30,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use lock_runtime::{LockError, LockManager, RunToEnd, key, redis_lock};
 
+// The guide quotes only the imports above.
+use futures_util::FutureExt as _;
+
 use self::shop::{Error, Shop};
 
 #[redis_lock(key = "order:<id>", ttl = "30s", wait = "5s", max_hold = "1m")]
@@ -94,7 +97,13 @@ async fn download(shop: Shop, locks: LockManager, id: u64) -> Result<Body, LockE
 }
 
 #[redis_lock(key = "import", ttl = "30s", lease = lease)]
-async fn import(mut next: impl FnMut() -> bool + Send + 'static) -> Result<(), Error> {
-    let lease = lease.clone();
-    Ok(tokio::task::spawn_blocking(move || while !lease.is_lost() && next() {}).await?)
+async fn import(mut next: impl FnMut() -> bool + Send + 'static) -> anyhow::Result<()> {
+    let (lease, locks) = (lease.clone(), LockManager::current()?);
+    let batches = move || {
+        while !lease.is_lost() && next() {
+            anyhow::ensure!(locks.stopping().now_or_never().is_none(), "shutting down");
+        }
+        Ok(())
+    };
+    tokio::task::spawn_blocking(batches).await?
 }

@@ -2,13 +2,12 @@
 
 use std::io;
 
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, stream};
 use harness::{PATIENCE, eventually};
 use lock_runtime::LockError;
 use tokio::sync::watch::Sender;
-use tokio::task::{JoinError, yield_now};
+use tokio::task::yield_now;
 
 #[derive(Clone, Default)]
 pub(super) struct Shop {
@@ -83,7 +82,6 @@ impl Shop {
 #[derive(Debug)]
 pub(super) enum Error {
     Lock(LockError),
-    Panicked,
 }
 
 impl From<LockError> for Error {
@@ -92,17 +90,10 @@ impl From<LockError> for Error {
     }
 }
 
-impl From<JoinError> for Error {
-    fn from(_: JoinError) -> Self {
-        Self::Panicked
-    }
-}
-
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         match self {
             Self::Lock(error) => error.into_response(),
-            Self::Panicked => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         }
     }
 }

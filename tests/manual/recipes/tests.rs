@@ -115,10 +115,28 @@ async fn stops_the_importing_thread_at_a_loss() {
     store.take_away("import");
 
     let result = timeout(PATIENCE, call).await.unwrap().unwrap();
-    assert!(matches!(result, Err(Error::Lock(LockError::Lost { .. }))), "{result:?}");
+    assert!(result.unwrap_err().downcast::<LockError>().unwrap().is_lost());
     timeout(PATIENCE, async { while rows.recv().await.is_some() {} })
         .await
         .expect("the thread ends");
+}
+
+#[tokio::test]
+async fn begins_no_batch_during_a_shutdown() {
+    let ((_server, locks), (begin, mut begun)) = (setup().await, mpsc::unbounded_channel());
+    let (finish, mut finished) = mpsc::unbounded_channel();
+    let batch = move || begin.send(()).is_ok() && finished.blocking_recv().is_some();
+    let call = spawn(locks.scope(import(batch)));
+    begun.recv().await.unwrap();
+
+    let finish_batch = async {
+        locks.stopping().await;
+        finish.send(()).unwrap();
+        assert!(begun.recv().await.is_none(), "another batch has begun");
+    };
+    tokio::join!(locks.shutdown_within(PATIENCE), finish_batch);
+
+    assert_eq!(call.await.unwrap().unwrap_err().to_string(), "shutting down");
 }
 
 #[tokio::test]
