@@ -123,9 +123,9 @@ async fn stops_the_importing_thread_at_a_loss() {
 
 #[tokio::test]
 async fn begins_no_batch_during_a_shutdown() {
-    let ((_server, locks), (begin, mut begun)) = (setup().await, mpsc::unbounded_channel());
+    let ((_server, locks), (report, mut begun)) = (setup().await, mpsc::unbounded_channel());
     let (finish, mut finished) = mpsc::unbounded_channel();
-    let batch = move || begin.send(()).is_ok() && finished.blocking_recv().is_some();
+    let batch = move || report.send(()).is_ok() && finished.blocking_recv().is_some();
     let call = spawn(locks.scope(import(batch)));
     begun.recv().await.unwrap();
 

@@ -54,7 +54,7 @@ async fn begins_no_invoice_during_a_shutdown() {
         Shop { time_per_invoice: Duration::ZERO, ..shop.clone() }.start(&connect().await, due);
 
         until_billed(&shop, 16).await;
-        assert_eq!(shop.seen().begun, Vec::from_iter(CUSTOMERS));
+        assert_eq!(shop.seen().begun, CUSTOMERS.collect::<Vec<_>>());
     };
     let (redis, postgres) = join!(Server::start(), Postgres::start());
     join!(run(redis.url()), run(postgres.url()));

@@ -73,7 +73,7 @@ async fn bills_all_after_a_shutdown_in_mid_run() {
     shop.start(&store.peer().manager(), due);
     sleep(SECOND * 300).await;
 
-    assert_eq!(shop.seen().begun, Vec::from_iter(CUSTOMERS));
+    assert_eq!(shop.seen().begun, CUSTOMERS.collect::<Vec<_>>());
     shop.seen().assert_billed(CUSTOMERS);
 }
 
