@@ -128,7 +128,7 @@ async fn main() -> anyhow::Result<()> {
     let Args { port, folder, redis_url } = Args::parse();
     let terminated = examples::terminated()?;
 
-    let locks = LockManager::connect(&redis_url).await?;
+    let locks = LockManager::builder().key_prefix("lock:").connect(&redis_url).await?;
     if redis_url.starts_with("memory:") {
         println!(
             "inventory: locks are in memory, for one instance only; set REDIS_URL to run several"

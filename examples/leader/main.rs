@@ -66,7 +66,7 @@ async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt::init();
     let args = Args::parse();
     let terminated = examples::terminated()?;
-    let locks = LockManager::connect(&args.redis_url).await?;
+    let locks = LockManager::builder().key_prefix("lock:").connect(&args.redis_url).await?;
     locks.install();
 
     let app = Router::new()

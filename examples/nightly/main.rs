@@ -47,7 +47,7 @@ async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt::init();
     let args = Args::parse();
     let terminated = examples::terminated()?;
-    let locks = LockManager::connect(&args.redis_url).await?;
+    let locks = LockManager::builder().key_prefix("lock:").connect(&args.redis_url).await?;
     if args.redis_url.starts_with("memory:") {
         println!("nightly: the lock is in memory; set REDIS_URL to share it between processes");
     }

@@ -105,7 +105,7 @@ async fn main() -> anyhow::Result<()> {
     LATENCY.get_or_init(|| Duration::from_millis(args.latency));
     let terminated = signals::terminated()?;
     let metrics = PrometheusBuilder::new().install_recorder()?;
-    let locks = LockManager::connect(&args.redis_url).await?;
+    let locks = LockManager::builder().key_prefix("").connect(&args.redis_url).await?;
     locks.install();
     let database = Database::open(&args.database, args.reset)
         .with_context(|| format!("cannot open {}", args.database.display()))?;

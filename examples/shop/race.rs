@@ -103,7 +103,7 @@ async fn start(
     let url = page.redis_url.as_deref().filter(|_| choice.redis).unwrap_or("memory://race");
     let mut instances = Vec::new();
     for name in INSTANCES {
-        instances.push((name, LockManager::connect(url).await?));
+        instances.push((name, LockManager::builder().key_prefix("").connect(url).await?));
     }
     let unlocked = Counter { has_lock: false, sale: Mutex::new(Sale::new()) };
     let locked = Counter { has_lock: true, sale: Mutex::new(Sale::new()) };

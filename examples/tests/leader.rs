@@ -39,7 +39,7 @@ async fn stall(url: &str) -> TcpStream {
 #[tokio::test]
 async fn elects_another_leader_when_the_first_one_ends() {
     let redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
     let (first, url) = start(&redis, "first", NEVER).await;
     first.line_matching("first leads", LIMIT).await;
     let (standby, _) = start(&redis, "standby", NEVER).await;
@@ -62,7 +62,7 @@ async fn elects_another_leader_when_the_first_one_ends() {
 #[tokio::test]
 async fn stands_again_after_losing_the_lock() {
     let mut redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
     let (machine, _) = start(&redis, "first", NEVER).await;
     machine.line_matching("first leads", LIMIT).await;
 
@@ -99,7 +99,7 @@ async fn logs_the_digits_that_begin_its_tokens() {
     let (service, _) = start(&redis, "first", NEVER).await;
     service.line_matching("first leads", LIMIT).await;
 
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
     let token = locks.holder("leader").await.unwrap().unwrap().token;
     let line = service.line_matching("the tokens of this process", LIMIT).await;
     assert!(line.contains(&token[..12]), "{line}");

@@ -72,7 +72,7 @@ async fn runs_when_the_clock_jumps_to_its_time() {
     let instance = Child::spawn(command.env(DUE, (Utc::now().timestamp() + 3_600).to_string()));
     let is_waiting = async || JOBS.iter().all(|job| times(&instance, job, "reached").len() == 1);
     eventually("both jobs wait for their time", LIMIT, is_waiting).await;
-    let grants = || log.count(|entry| entry.is("SET") && entry.has("sync"));
+    let grants = || log.count(|entry| entry.is("SET") && entry.has("lock:sync"));
     eventually("the job has made its trial", LIMIT, async || grants() > 0).await;
     log.settle().await;
     assert_eq!(grants(), 1, "a job takes its key once as a trial, and then waits for its time");
@@ -89,7 +89,7 @@ async fn starts_no_run_beside_one_that_outlasts_its_period() {
         return;
     }
     let redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
     let command = || command("starts_no_run_beside_one_that_outlasts_its_period", &redis);
     let slow = Child::spawn(command().envs([STUCK]));
     await_runs(&slow, 1).await;
@@ -123,7 +123,7 @@ async fn takes_over_a_run_after_a_failure_and_after_a_crash() {
         return;
     }
     let redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
     let due = Utc::now().timestamp().to_string();
     let start = |settings: &[(&str, &str)]| {
         let mut command = command("takes_over_a_run_after_a_failure_and_after_a_crash", &redis);
@@ -197,7 +197,7 @@ async fn expire(locks: &LockManager, key: &str) {
 /// Runs both jobs if this process is an instance, and returns whether it is one.
 async fn run_as_instance() -> bool {
     let Ok(url) = env::var("JOB_STORE") else { return false };
-    let locks = LockManager::connect(url).await.unwrap();
+    let locks = LockManager::builder().key_prefix("lock:").connect(url).await.unwrap();
     locks.install();
     let due = env::var(DUE).ok().map(|due| due.parse().unwrap());
     let schedule = |job| {

@@ -85,7 +85,8 @@ async fn two_requests_do_not_overlap() {
 #[tokio::test]
 async fn loss_on_redis_answers_503_after_the_charge() {
     let (redis, provider) = (harness::Server::start().await, Provider::default());
-    let builder = lock_runtime::LockManager::builder().timeout(harness::PATIENCE);
+    let builder =
+        lock_runtime::LockManager::builder().key_prefix("lock:").timeout(harness::PATIENCE);
     let locks = builder.connect(redis.url()).await.unwrap();
     let mut connection = redis.connection().await;
     let app = Router::new().route("/coupons/{id}", post(sell)).with_state(provider.clone());
@@ -97,7 +98,7 @@ async fn loss_on_redis_answers_503_after_the_charge() {
         () = harness::eventually("the charge begins", harness::PATIENCE, has_begun) => {}
     }
 
-    harness::run(&mut connection, "DEL coupon:7").await;
+    harness::run(&mut connection, "DEL lock:coupon:7").await;
 
     assert_eq!(response.await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(provider.charged(), 1);

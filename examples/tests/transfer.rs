@@ -29,7 +29,7 @@ async fn overdraws_an_account_when_transactions_ignore_the_lease() {
 #[tokio::test]
 async fn waits_for_the_lock_of_the_receiving_account() {
     let server = Postgres::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("lock:").connect(server.url()).await.unwrap();
     let _guard = locks.lock("account:ben").await.unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_transfer"));
     let _process = Child::spawn(command.args(["--database-url", &server.url()]));

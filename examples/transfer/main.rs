@@ -94,7 +94,7 @@ const ACCOUNTS: &str = "
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt::init();
     let Args { database_url: url, no_hold } = Args::parse();
-    let locks = LockManager::connect(&url).await?;
+    let locks = LockManager::builder().key_prefix("lock:").connect(&url).await?;
     locks.install();
     let database = connect(&url).await?;
     database.batch_execute(ACCOUNTS).await?;

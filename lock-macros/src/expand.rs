@@ -290,11 +290,11 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
         let success = Ident::new("success", return_type(func).0);
         return quote_spanned! {site=>
             #runtime::__private::run_once(__redis_lock_acquired, #on_failure, {
-                use #runtime::__private::{
-                    ByActixType as _, ByAxumType as _, ByInnerError as _, ByOutcome as _, ByResult as _,
-                    ByStatus as _,
-                };
+                use #runtime::__private::{ByInnerError as _, ByOutcome as _, ByResult as _, ByStatus as _};
                 #runtime::__private::SuccessProbe(#runtime::__private::Probe::of(&__redis_lock_body)).#success()
+            }, {
+                use #runtime::__private::{OfActix as _, OfAxum as _, OfNoFramework as _};
+                #runtime::__private::Probe::of(&__redis_lock_body).is_response()
             }, __redis_lock_body).await
         };
     }

@@ -6,11 +6,12 @@
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens as _;
-use syn::{Attribute, Expr, ExprArray, Lit, LitStr, Result};
+use syn::ext::IdentExt as _;
+use syn::{Attribute, Expr, ExprArray, ExprMacro, FnArg, Ident, Lit, LitStr, Result};
 
 use crate::args::{Args, string, ungroup};
 use crate::errors::{all, both, refuse};
-use crate::func::Func;
+use crate::func::{Func, mentions};
 use crate::placeholder::Scope;
 use crate::template::{self, Part, Template};
 
@@ -33,7 +34,10 @@ pub(crate) enum Keys {
 pub(crate) enum Key {
     /// The literal is kept beside its parts, because it names the lock in logs and metrics.
     Template(LitStr, Template),
+    /// An expression that uses a parameter besides `self`.
     Expr(Expr),
+    /// Any other expression, such as a `const`. No client chooses its text, so a placeholder in it is a mistake.
+    Constant(Expr),
 }
 
 impl Keys {
@@ -48,7 +52,9 @@ impl Keys {
             (Some(list), None) if matches!(ungroup(list), Expr::Array(_)) => {
                 refuse(list, "`key` cannot be a list", "write `keys = [...]`")
             }
-            (Some(value), None) => key(value, &params, "key = \"order:<id>\"").map(Self::One),
+            (Some(value), None) => key(value, &params, "key = \"order:<id>\"")
+                .and_then(|key| if args.once.is_some() { for_once(key, func) } else { Ok(key) })
+                .map(Self::One),
             (None, Some(value)) => match ungroup(value) {
                 Expr::Array(array) => list(array, &params).map(Self::List),
                 Expr::Lit(_) | Expr::Tuple(_) => {
@@ -65,10 +71,77 @@ impl Keys {
 }
 
 fn key(value: &Expr, params: &Scope, example: &str) -> Result<Key> {
+    let is_used =
+        |param: &Ident| param != "self" && mentions(value.to_token_stream(), &param.unraw());
     Ok(match string(value, example)? {
         Some(lit) => Key::Template(lit.clone(), template::parse(lit, params)?),
-        None => Key::Expr(value.clone()),
+        None if params.idents.iter().any(is_used) => Key::Expr(value.clone()),
+        None => Key::Constant(value.clone()),
     })
+}
+
+/// Rejects a key that seems to lack its value. With `once`, all calls would share one record, and each after the first
+/// would be skipped.
+fn for_once(key: Key, func: &Func) -> Result<Key> {
+    let has_params = func.sig.inputs.iter().any(|input| matches!(input, FnArg::Typed(_)));
+    let check = |lit: &LitStr, template: &Template, is_whole_key: bool| {
+        let is_doubtful = (has_params && is_whole_key) || !template.warnings.is_empty();
+        let ([Part::Text(text)], true) = (&template.parts[..], is_doubtful) else { return Ok(()) };
+        let wrong =
+            "this key has no placeholder, so with `once`, every call after the first is skipped";
+        // The runtime refuses a `&str` that seems to have a placeholder.
+        let key = if text.contains('<') { "lock_runtime::Key::from(KEY)" } else { "KEY" };
+        let help = format!(
+            "add what tells the calls apart, as in `<id>`; if all calls are one operation, write \
+             `const KEY: &str = {text:?};` and `key = {key}`, which keeps its records"
+        );
+        refuse(lit, wrong, help)
+    };
+    match &key {
+        Key::Template(lit, template) => check(lit, template, true)?,
+        Key::Expr(expr) | Key::Constant(expr) => {
+            for lit in templates_in(expr) {
+                // `key!` reports its own errors.
+                let Ok(template) = template::parse_with_variables(&lit) else { continue };
+                check(
+                    &lit,
+                    &template,
+                    matches!(ungroup(expr), Expr::Macro(call) if is_key_macro(call)),
+                )?;
+            }
+        }
+    }
+    Ok(key)
+}
+
+fn is_key_macro(call: &ExprMacro) -> bool {
+    call.mac.path.segments.last().is_some_and(|last| last.ident == "key")
+}
+
+/// Returns the template of each `key!` in an expression, without repetitions.
+pub(crate) fn templates_in(expr: &Expr) -> Vec<LitStr> {
+    let mut templates = Vec::new();
+    collect_templates(expr.to_token_stream(), &mut templates);
+    templates
+}
+
+/// The search goes by tokens, because `key!` may stand inside another macro, such as `vec!`.
+fn collect_templates(tokens: TokenStream, templates: &mut Vec<LitStr>) {
+    let tokens = Vec::from_iter(tokens);
+    for last in 0..tokens.len() {
+        match &tokens[..=last] {
+            [.., TokenTree::Ident(name), TokenTree::Punct(mark), TokenTree::Group(input)]
+                if name == "key" && mark.as_char() == '!' =>
+            {
+                // `key!` itself reports an input that is no template.
+                let first = syn::parse2::<LitStr>(input.stream().into_iter().take(1).collect());
+                let is_new = |new: &LitStr| templates.iter().all(|lit| lit.value() != new.value());
+                templates.extend(first.ok().filter(is_new));
+            }
+            [.., TokenTree::Group(group)] => collect_templates(group.stream(), templates),
+            _ => {}
+        }
+    }
 }
 
 fn list(array: &ExprArray, params: &Scope) -> Result<Vec<Key>> {

@@ -137,7 +137,8 @@ use crate::model::Lock;
 /// ```
 ///
 /// Only a string literal is a template. A `const` and `concat!(...)` are expressions, whose text is
-/// the key as it is: with `<id>` in it, all ids have one lock, and a warning is logged.
+/// the key as it is: with `<id>` in it, all ids have one lock, and a warning is logged. With `once`,
+/// such a call fails.
 ///
 /// # Several keys
 ///
@@ -184,7 +185,8 @@ use crate::model::Lock;
 ///
 /// The function has to return a `Result` or another `Outcome`. The key names the operation: two
 /// functions with the same key count as duplicates of each other. After a crash between the work
-/// and its record in the store, the body runs again. `docs/reference/once.md` has all rules.
+/// and its record in the store, the body runs again. If the function has parameters, its template needs
+/// a placeholder, or all calls would be duplicates of the first. `docs/reference/once.md` has all rules.
 ///
 /// With `replay` in place of `done`, a duplicate returns what the first call has returned. This
 /// needs the `serde` feature of `lock-runtime`, and a `Result` whose `Ok` can be kept as JSON.

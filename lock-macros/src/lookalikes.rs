@@ -7,8 +7,7 @@
 //! (`order:id`, `%s`, `{0}`) count only if the function has parameters and the template uses none.
 //!
 //! Three forms may well be constants that were meant: `db.next_id`, `slack:#alerts`, and a key that is only `order_id`.
-//! Programs with such keys have to keep compiling, so they get only a warning. Spring's `#event.id` and `#event_id` are
-//! no likely names, and are errors.
+//! They get only a warning, unless the function has `once`. Spring's `#event.id` is no likely name, and is an error.
 
 use std::ops::Range;
 

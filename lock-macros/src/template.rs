@@ -15,9 +15,12 @@ use std::ops::Range;
 use proc_macro2::Span;
 use syn::{Error, LitStr};
 
-use crate::errors::{Mistake, all, message};
+use crate::errors::{Mistake, all, message, refuse};
 use crate::lookalikes::{self, Lookalikes};
 use crate::placeholder::{self, Scope, Value};
+
+/// The runtime's limit for a key, in bytes, repeated so that a longer template fails at compile time.
+const MAX_KEY: usize = 4096;
 
 /// A checked template.
 pub(crate) struct Template {
@@ -38,6 +41,7 @@ pub(crate) enum Part {
 /// and the compiler reports those that are not. Words that look like variables are added, so that
 /// `lookalikes` still catches `key!("order:{id}")`.
 pub(crate) fn parse_with_variables(lit: &LitStr) -> syn::Result<Template> {
+    pieces_of(lit)?;
     let template = lit.value();
     let roots = template.split('<').skip(1).filter_map(|rest| rest.split(['.', ':', '>']).next());
     let names = roots.chain(lookalikes::probable_variables(&template));
@@ -48,11 +52,7 @@ pub(crate) fn parse_with_variables(lit: &LitStr) -> syn::Result<Template> {
 pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Template> {
     let template = lit.value();
     let error = |Mistake(range, message)| Error::new(span_in(lit, range), message);
-    if template.is_empty() {
-        let message = message("the key is empty", "say what to lock, as in \"order:<id>\"");
-        return Err(error(Mistake(0..0, message)));
-    }
-    let pieces = split(&template).map_err(error)?;
+    let pieces = pieces_of(lit)?;
     // Mask the content of the placeholders, so that `lookalikes` searches only the literal text.
     // The mask has the same length, so the ranges that it finds are valid in the template.
     let mut text = template.clone();
@@ -78,6 +78,23 @@ pub(crate) fn parse(lit: &LitStr, scope: &Scope) -> syn::Result<Template> {
     errors.extend(missing_separators(&template, &parts));
     all(errors.into_iter().map(|mistake| Err::<(), _>(error(mistake))))?;
     Ok(Template { parts, warnings: warnings.into_iter().map(error).collect() })
+}
+
+/// Splits a template, and checks its length. That comes before the other steps, which take seconds for a huge template.
+fn pieces_of(lit: &LitStr) -> syn::Result<Vec<Piece>> {
+    let error = |Mistake(range, message)| Error::new(span_in(lit, range), message);
+    let pieces = split(&lit.value()).map_err(error)?;
+    // No value is empty.
+    let least = |piece: &Piece| if let Piece::Text(text) = piece { text.len() } else { 1 };
+    match pieces.iter().map(least).sum() {
+        0 => refuse(lit, "the key is empty", "say what to lock, as in \"order:<id>\""),
+        1..=MAX_KEY => Ok(pieces),
+        length => refuse(
+            lit,
+            format_args!("the key has at least {length} bytes, and the limit is {MAX_KEY}"),
+            "choose a shorter name",
+        ),
+    }
 }
 
 /// Rejects a placeholder with a call, such as `<user.id()>`, and shows the same key as a block.
@@ -242,6 +259,17 @@ mod tests {
         assert_eq!(wrong("<id>>>>"), ["unmatched `>`"]);
         assert_eq!(wrong("a:<>"), ["placeholder `<>` is empty"]);
         assert_eq!(wrong(""), ["the key is empty"]);
+    }
+
+    #[test]
+    fn refuses_a_key_that_is_too_long_for_any_value() {
+        let too_long = ["the key has at least 4097 bytes, and the limit is 4096"];
+        assert!(parts(&"<<".repeat(4096)).is_ok());
+        assert_eq!(wrong(&"k".repeat(4097)), too_long);
+        assert!(parts(&("k".repeat(4095) + "<id>")).is_ok());
+        assert_eq!(wrong(&("k".repeat(4096) + "<id>")), too_long);
+        let words = Vec::from_iter((0..10_000).map(|n| format!("w{n}"))).join(":");
+        assert!(parse_with_variables(&parse_quote!(#words)).is_err());
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! | [`outcome`] | how a return type expresses a lock failure; `http` has that for web frameworks |
 //! | [`output_probe`], [`success`] | whether the body's output is a failure, and whether `once` records it |
 //! | [`conversion`] | turns an `impl IntoResponse` into a response, whose status `once` can read |
+//! | [`hidden_status`] | refuses `once` for any other response whose status it cannot read |
 //! | [`replay`] | records the output, and returns it to duplicates |
 //! | [`lease`] | the value that `lease = name` binds |
 //!
@@ -17,6 +18,7 @@
 //! several traits here exist only to give a wrong type a helpful compile error.
 
 mod conversion;
+mod hidden_status;
 #[cfg(any(feature = "axum", feature = "actix-web"))]
 mod http;
 mod lease;

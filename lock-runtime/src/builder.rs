@@ -4,7 +4,7 @@
 //! sees only that trait. The ways to create a manager differ in where the store comes from, and in whether it is
 //! checked first:
 //!
-//! | | verifies the store, and starts the manager's thread | does not verify; the first call starts the thread |
+//! | | verifies the store, and starts the manager's thread | does not verify now; the first call starts the thread |
 //! | --- | --- | --- |
 //! | a built-in store | [`Builder::connect`] | [`Builder::connect_lazy`] |
 //! | a custom store | [`Builder::connect_store`] | [`Builder::store`] |
@@ -26,7 +26,8 @@ use crate::url;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl LockManager {
-    /// Connects to the store at `endpoint`, with the default options of a [`Builder`].
+    /// Connects to the store at `endpoint`, with the default options of a [`Builder`]. **Redis needs a
+    /// [`key_prefix`](Builder::key_prefix),** so use [`builder`](Self::builder) for it.
     ///
     /// | URL | store |
     /// | --- | --- |
@@ -62,8 +63,10 @@ impl LockManager {
     ///
     /// # Errors
     ///
-    /// [`LockError::NotConfigured`] when the URL cannot be used, [`LockError::Unavailable`] when
-    /// the server cannot: it is unreachable, refuses the password, is not a Redis server, is a
+    /// [`LockError::NotConfigured`] when the URL cannot be used, an option that the store needs is missing, Redis may
+    /// evict locks, or new tables in PostgreSQL would stop its logical replication.
+    ///
+    /// [`LockError::Unavailable`] when the server is unreachable, refuses the password, is not a Redis server, is a
     /// replica, lacks the required replicas, or does not run scripts.
     ///
     /// # Cancel safety
@@ -149,7 +152,7 @@ impl Builder {
     /// # use lock_runtime::{LockError, LockManager};
     /// # async fn example() -> Result<(), LockError> {
     /// // Even a call without a `wait` has to outlast a stall of two seconds.
-    /// let options = LockManager::builder().timeout(Duration::from_secs(3));
+    /// let options = LockManager::builder().key_prefix("lock:").timeout(Duration::from_secs(3));
     /// let locks = options.connect("redis://cache.example.com").await?;
     /// # Ok(())
     /// # }
@@ -171,7 +174,7 @@ impl Builder {
     /// # use lock_runtime::{LockError, LockManager};
     /// # async fn example() -> Result<(), LockError> {
     /// // The server is suspended while it is idle, and takes a while to wake up.
-    /// let options = LockManager::builder().connect_timeout(Duration::from_secs(30));
+    /// let options = LockManager::builder().key_prefix("lock:").connect_timeout(Duration::from_secs(30));
     /// let locks = options.connect("redis://cache.example.com").await?;
     /// # Ok(())
     /// # }
@@ -200,6 +203,9 @@ impl Builder {
     /// which a body might delete or overwrite. With `staging:`, several environments can share a server. Errors and
     /// logs show the whole key.
     ///
+    /// Redis has no default, and neither has PostgreSQL if its URL names a schema. `""` is a valid choice, and the right
+    /// one for a service that has been running without a prefix.
+    ///
     /// Do not add or change a prefix in a rolling deployment, because old and new instances would have separate locks.
     /// After any change, the earlier records of `once` and of jobs are no longer found.
     ///
@@ -217,12 +223,15 @@ impl Builder {
     /// ```
     pub fn key_prefix(mut self, prefix: impl Into<Box<str>>) -> Self {
         self.key_prefix = prefix.into();
-        self.options.has_key_prefix = !self.key_prefix.is_empty();
+        self.options.has_key_prefix = true;
         self
     }
 
     /// Counts a grant or a renewal only when this many replicas of the server (in a cluster, of the
-    /// node that owns the lock's slot) have acknowledged it: 0 by default. For Redis; other stores warn or refuse.
+    /// node that owns the lock's slot) have acknowledged it. For Redis; other stores warn or refuse.
+    ///
+    /// Sentinel and Cluster have no default, because safety costs availability here. With 0, a failover can grant a lock
+    /// twice. For a single server, 0 is the default.
     ///
     /// Count all replicas, including those that cannot be promoted. Redis accepts the acknowledgement of any, and
     /// after a failover to another one, a lock may be granted twice. If all replicas acknowledge, and the old master is
@@ -238,13 +247,34 @@ impl Builder {
     /// # use lock_runtime::{LockError, LockManager};
     /// # async fn example() -> Result<(), LockError> {
     /// // The master has two replicas.
-    /// let locks = LockManager::builder().replicas(2).connect("redis-sentinel://a,b,c/orders").await?;
+    /// let options = LockManager::builder().key_prefix("lock:").replicas(2);
+    /// let locks = options.connect("redis-sentinel://a,b,c/orders").await?;
     /// # Ok(())
     /// # }
     /// ```
     #[cfg(feature = "redis")]
     pub fn replicas(mut self, replicas: u32) -> Self {
-        self.options.replicas = replicas;
+        self.options.replicas = Some(replicas);
+        self
+    }
+
+    /// Accepts a Redis that may evict keys when its memory is full: `false` by default. For providers that do not offer
+    /// `maxmemory-policy noeviction`. The other stores never evict.
+    ///
+    /// Such a server may grant a held lock again, and forget that work with `once` is done. So keep it far from its
+    /// memory limit, and do not use it as a cache.
+    ///
+    /// ```no_run
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # async fn example() -> Result<(), LockError> {
+    /// let options = LockManager::builder().key_prefix("lock:").allow_eviction(true);
+    /// let locks = options.connect("redis://locks.example.com").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "redis")]
+    pub fn allow_eviction(mut self, is_allowed: bool) -> Self {
+        self.options.allows_eviction = is_allowed;
         self
     }
 
@@ -259,7 +289,8 @@ impl Builder {
     /// # async fn example() -> Result<(), LockError> {
     /// # let greatest_in_database = 1_800_000_000_000_000;
     /// let floor = Fence::new(greatest_in_database); // from `SELECT max(fence) FROM orders`
-    /// let locks = LockManager::builder().fence_floor(floor).connect("redis://cache.example.com").await?;
+    /// let options = LockManager::builder().key_prefix("lock:").fence_floor(floor);
+    /// let locks = options.connect("redis://cache.example.com").await?;
     /// assert!(locks.lock("order:7").fenced().await?.fence() > Some(floor));
     /// # Ok(())
     /// # }
@@ -283,6 +314,7 @@ impl Builder {
     /// # async fn current_token() -> std::io::Result<String> { Ok(String::new()) }
     /// # async fn connect() -> Result<LockManager, LockError> {
     /// LockManager::builder()
+    ///     .key_prefix("lock:")
     ///     .credentials(async || current_token().await.map(|token| ("orders".to_owned(), token)))
     ///     .connect("redis://cache.example.com")
     ///     .await
@@ -326,6 +358,8 @@ impl Builder {
     ///
     /// # async fn connect() -> Result<LockManager, Box<dyn Error>> {
     /// let manager = LockManager::builder()
+    ///     .key_prefix("lock:")
+    ///     .replicas(2)
     ///     .root_certificates(fs::read("ca.pem")?)
     ///     .client_certificate(fs::read("client.pem")?, fs::read("client.key")?)
     ///     .connect("rediss-sentinel://a,b,c/orders")
@@ -348,6 +382,7 @@ impl Builder {
     /// # use lock_runtime::LockManager;
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// let locks = LockManager::builder()
+    ///     .key_prefix("lock:")
     ///     .client_certificate(fs::read("client.pem")?, fs::read("client.key")?)
     ///     .connect("rediss://cache.example.com")
     ///     .await?;
@@ -393,17 +428,21 @@ impl Builder {
     /// Returns a manager that connects when it is first used, for services that may start before their
     /// store. While the store is unreachable, requests fail with [`LockError::Unavailable`].
     ///
+    /// Each server has to pass the checks of [`connect`](Self::connect) before it grants its first lock. If it is
+    /// refused, as a Redis that may evict locks is, the request fails with [`LockError::NotConfigured`], and the next
+    /// one checks again.
+    ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};
     /// # fn main() -> Result<(), LockError> {
-    /// LockManager::builder().connect_lazy("redis://cache.example.com")?.install();
+    /// LockManager::builder().key_prefix("lock:").connect_lazy("redis://cache.example.com")?.install();
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
     ///
-    /// [`LockError::NotConfigured`] when the URL cannot be used.
+    /// [`LockError::NotConfigured`] when the URL cannot be used, or an option that the store needs is missing.
     pub fn connect_lazy(mut self, endpoint: impl Into<Endpoint>) -> Result<LockManager, LockError> {
         self.open(endpoint.into()).inspect(log_process)
     }
@@ -513,7 +552,7 @@ fn log_process(manager: &LockManager) {
 /// // `Debug` omits the URL and its password, so a configuration with an endpoint can be logged.
 /// let endpoint = Endpoint::from(setting);
 /// assert_eq!(format!("{endpoint:?}"), "Endpoint { .. }");
-/// let locks = LockManager::connect(endpoint).await?;
+/// let locks = LockManager::builder().key_prefix("lock:").connect(endpoint).await?;
 /// # Ok(())
 /// # }
 /// ```

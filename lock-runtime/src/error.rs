@@ -112,8 +112,8 @@ pub enum LockError {
         reason: Cow<'static, str>,
     },
 
-    /// There is no store to keep locks in: no manager is installed, the URL is invalid, or the
-    /// manager was shut down.
+    /// There is no store to keep locks in: no manager is installed, the URL is invalid, an option is missing, the
+    /// server is set up in a way that would lose work, or the manager was shut down.
     #[non_exhaustive]
     NotConfigured {
         /// What is missing, and how to provide it.
@@ -320,7 +320,7 @@ impl fmt::Display for LockError {
             Self::KeyOccupied { key, kind } => {
                 write!(
                     f,
-                    "lock {key:?} cannot be used: it holds a {kind}; use another key, or set a `key_prefix`"
+                    "lock {key:?} cannot be used: it holds a {kind}; use another key, or another `key_prefix`"
                 )
             }
             Self::InvalidOption { key, reason } => {
@@ -491,7 +491,9 @@ fn write_holder(
         )?,
     }
     if token.is_none() {
-        f.write_str("; if the key holds your own data, such as a cache entry, set a `key_prefix`")?;
+        f.write_str(
+            "; if the key holds your own data, such as a cache entry, use another `key_prefix`",
+        )?;
     }
     Ok(())
 }
@@ -564,7 +566,7 @@ mod tests {
         ] {
             let message = busy(Some("ab"), retry_after).to_string();
             assert!(message.starts_with(&format!(r#"lock "k" is busy; {beginning}"#)), "{message}");
-            assert!(message.ends_with("set a `key_prefix`"), "{message}");
+            assert!(message.ends_with("another `key_prefix`"), "{message}");
         }
     }
 }

@@ -139,9 +139,7 @@ impl Lease {
 
     /// The number of this grant, for the data that the lock protects; see [`fence`](crate::fence).
     ///
-    /// A locked function with one key, one holder and `lease = name` has one. For a lease that was requested without
-    /// [`fenced`](crate::LockRequest::fenced), this logs an error and returns zero, which protects nothing;
-    /// [`try_fence`](Self::try_fence) returns `None` instead.
+    /// A locked function with one key, one holder and `lease = name` has one.
     ///
     /// ```
     /// # use lock_runtime::{Fence, LockError, LockManager, redis_lock};
@@ -158,16 +156,23 @@ impl Lease {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Panics
+    ///
+    /// If the lease has several keys or several holders, or was requested without
+    /// [`fenced`](crate::LockRequest::fenced). Any number that this could return would let a stale holder write.
+    /// [`try_fence`](Self::try_fence) returns `None` instead.
     #[must_use]
+    #[track_caller]
     pub fn fence(&self) -> Fence {
-        self.try_fence().unwrap_or_else(|| {
-            tracing::error!(
-                key = %self.key.logged(),
-                "this lease has no fence, and 0 protects nothing; request the lock with `.fenced()`, \
-                 and use `fence_of` for several keys"
-            );
-            Fence::new(0)
-        })
+        let Some(fence) = self.try_fence() else {
+            panic!(
+                "the lease of {:?} has no fence; request the lock with `.fenced()`, use `fence_of` for one of several \
+                 keys, or use `try_fence` where there may be none, as with `permits` and `shared`",
+                self.key
+            )
+        };
+        fence
     }
 
     /// The number of this grant; `None` unless it was requested with [`fenced`](crate::LockRequest::fenced),

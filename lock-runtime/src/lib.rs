@@ -89,7 +89,7 @@ pub mod internals {
 
     /// Fails if a value of the key's template was invalid.
     pub fn check_values(key: crate::Key) -> Result<crate::Key, String> {
-        contract::internal::KeyExt::value_error(&key).map_or(Ok(key), Err)
+        contract::internal::KeyExt::look_up_error(&key).map_or(Ok(key), Err)
     }
 
     pub mod hot {

@@ -30,7 +30,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use contract::internal::{Clock, KeyExt as _, StoreErrorExt as _, now, patience};
+use contract::internal::{Clock, KeyExt as _, StoreErrorExt as _, Unfit, now, patience};
 use contract::{Key, Store, StoreError};
 
 use self::duplicates::Duplicates;
@@ -166,6 +166,12 @@ impl LockManager {
         step: Step,
         mut source: StoreError,
     ) -> LockError {
+        if source.find_cause::<Unfit>().is_some() {
+            return LockError::not_configured(format!(
+                "{} is refused: {source}",
+                self.store_name()
+            ));
+        }
         if source.is_timeout() {
             let limit =
                 patience::refresh_allowance(self.store()).describe_limit(self.timeout(), now());

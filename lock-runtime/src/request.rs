@@ -88,7 +88,7 @@ impl LockManager {
     /// # }
     /// ```
     pub fn lock(&self, key: impl Into<Key>) -> LockRequest {
-        LockRequest::new(Ok(self.clone()), key.into())
+        LockRequest::new(Ok(self.clone()), Key::as_written(key))
     }
 
     /// Requests 1 to 256 locks at once, in an order in which such requests never deadlock each other. A key that is
@@ -345,6 +345,9 @@ impl LockRequest {
     /// Fails with [`LockError::Done`] for this long, up to 400 days, after a holder has called
     /// [`mark_done`](LockGuard::mark_done). A crash between the work and its record lets the work run again.
     /// Needs one key and one holder; ZooKeeper and Redlock refuse it.
+    ///
+    /// The key has to tell the operations apart. So the request fails with [`LockError::InvalidKey`] for a `&str` with a
+    /// placeholder such as `<id>`, and for a template whose last value is `null`, `None` or `undefined`.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -134,18 +134,26 @@ async fn unless_stopping<F: IntoFuture>(locks: &LockManager, step: F) -> Result<
 /// would look healthy after the repair, and do nothing.
 fn end_at_mistake(error: LockError) -> Result<LockError, End> {
     match error {
-        LockError::Unavailable { .. } | LockError::Lost { .. } | LockError::KeyOccupied { .. } => {
-            Ok(error)
-        }
+        // `NotConfigured` is a refused server, which an operator can mend. Its other causes end the loop elsewhere: a
+        // shutdown in `unless_stopping`, and a fork in `run_loop`.
+        LockError::Unavailable { .. }
+        | LockError::NotConfigured { .. }
+        | LockError::Lost { .. }
+        | LockError::KeyOccupied { .. } => Ok(error),
         mistake => Err(End::Mistake(mistake)),
     }
 }
 
 /// Runs a loop, and logs the mistake that ends it: programs spawn these loops, and seldom look at their results.
-async fn run_loop(key: &Key, work: impl Future<Output = Result<(), End>>) -> Result<(), LockError> {
-    let end = match runtime_with_timers() {
-        Ok(_) => work.await,
-        Err(reason) => Err(End::Mistake(LockError::not_configured(reason))),
+async fn run_loop(
+    locks: &LockManager,
+    key: &Key,
+    work: impl Future<Output = Result<(), End>>,
+) -> Result<(), LockError> {
+    let timers = runtime_with_timers().map_err(LockError::not_configured);
+    let end = match timers.and(locks.check_process()) {
+        Ok(()) => work.await,
+        Err(mistake) => Err(End::Mistake(mistake)),
     };
     let Err(End::Mistake(error)) = end else { return Ok(()) };
     tracing::error!(key = %key.logged(), %error, "the job or leader has ended, because a retry cannot help");

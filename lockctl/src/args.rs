@@ -62,6 +62,9 @@ pub(crate) enum Action {
     #[command(flatten)]
     WithStore(StoreAction),
 
+    /// Print the SQL that creates or upgrades the schema `lock_runtime` in PostgreSQL
+    Schema,
+
     /// Print a completion script for a shell
     Completions {
         /// The shell
@@ -183,6 +186,11 @@ impl Action {
 }
 
 impl StoreAction {
+    /// Returns whether the command is about one key, which a forgotten prefix would turn into another.
+    pub(crate) fn has_key(&self) -> bool {
+        matches!(self, Self::Inspect { .. } | Self::Release { .. } | Self::Forget { .. })
+    }
+
     /// Returns whether the command changes nothing in the store.
     pub(crate) fn only_reads(&self) -> bool {
         matches!(

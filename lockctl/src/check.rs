@@ -1,7 +1,7 @@
 //! `lockctl check`: finds out whether a store is fit for an application, by doing what the application would do.
 //!
 //! `trials` does each thing, through the public API and under random keys. This file runs the trials, prints their
-//! rows in a fixed order, and decides the exit code. Apart from the advice on eviction in Redis, neither knows a
+//! rows in a fixed order, and decides the exit code. Apart from the advice on the settings of Redis, neither knows a
 //! particular store: what a store never offers shows as [`LockError::InvalidOption`].
 
 mod trials;
@@ -28,19 +28,16 @@ Check that a store is fit to keep the locks of an application
 Pass the URL, the prefix and the ttl that the application uses. The check takes, hands over, renews and lists locks, and tries \
 fences, `once`, `replay`, `permits` and `shared`. It prints a row for each, and takes a few seconds.
 
-It is safe in production, except on PostgreSQL with a publication FOR ALL TABLES. There, the check may create the \
-tables of the locks, and a subscriber that lacks them stops replicating your own rows too. So install them on each \
-subscriber first; see \"Logical replication\" in docs/reference/postgresql.md.
-
-Its keys are random, and begin with the prefix and `lockctl-check:`. It leaves only fence counters behind. What it \
+It is safe in production. Its keys are random, and begin with the prefix and `lockctl-check:`. It leaves only fence counters behind. What it \
 cannot delete expires after a minute, or after `--ttl` if that is longer. With PostgreSQL, it may create the schema.
 
-It cannot see whether the store keeps locks over a restart or a failover.
+It does not try a restart or a failover. If the settings of Redis show that one would lose locks, it adds the row \
+`crash` or `failover` with the result `warning`, which does not change the exit code.
 
 Exit codes:
   0    all that this kind of store offers works
   1    plain locks work, but something else fails
-  69   a plain lock cannot be taken, renewed or released, or does not keep others out";
+  69   the server is refused, or a plain lock cannot be taken, renewed or released, or does not keep others out";
 
 /// The exit code if plain locks work, and something else fails.
 const INCOMPLETE: u8 = 1;
@@ -53,10 +50,28 @@ const SEVERAL_STORES: &str = "the URL probably leads to several unrelated server
 const EVICTION_ADVICE: &str = "not checked: whether Redis may evict locks; grant `+info` to this user, or make sure \
     that `maxmemory-policy` is `noeviction`";
 
+/// What the settings of Redis can show without a trial: the row, the event that shows it, and the detail.
+const RISKS: [(&str, &str, &str); 2] = [
+    (
+        "crash",
+        events::NO_APPEND_ONLY_FILE,
+        "Redis has no append-only file, so a crash loses the locks and records since its last snapshot, and work can \
+         run twice; set `appendonly yes`",
+    ),
+    (
+        "failover",
+        events::UNAWAITED_REPLICAS,
+        "Redis has replicas that a grant does not wait for, so a failover can lose the latest locks and records, and \
+         work can run twice; set `--replicas`, and `replicas` in the application, to their number",
+    ),
+];
+
 /// Runs the check, and returns the exit code.
 pub(crate) async fn check(store: &Store, ttl: Duration, json: bool) -> Result<u8, Error> {
     let mut table = Table { json, code: 0 };
-    let trials = match Trials::connect(store, ttl).await {
+    // Creating a manager finds the mistakes in the URL and the options. Any later `NotConfigured` is about the server.
+    let second = store.builder()?.connect_lazy(store.url()?)?;
+    let trials = match Trials::connect(store, second, ttl).await {
         Ok(trials) => trials,
         Err(error) => {
             // `main` does the same for the errors that are returned.
@@ -105,7 +120,18 @@ async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
     if has_logged(events::EVICTION_UNKNOWN) {
         report(&EVICTION_ADVICE);
     }
-    report(&"not checked: whether locks and records survive a restart of the store, or a failover");
+    let mut unchecked = Vec::new();
+    for (name, event, detail) in RISKS {
+        if has_logged(event) {
+            table.print(name, "warning", detail, false)?;
+        } else {
+            unchecked.push(name);
+        }
+    }
+    if !unchecked.is_empty() {
+        let faults = unchecked.join(" or a ");
+        report(&format!("not checked: whether locks and records survive a {faults} of the store"));
+    }
     Ok(())
 }
 
@@ -149,12 +175,15 @@ impl Table {
             },
         };
         self.code = self.code.max(code);
-        let detail = detail + further_users(name);
+        self.print(name, result, &(detail + further_users(name)), code != 0)
+    }
+
+    fn print(&self, name: &str, result: &str, detail: &str, has_failed: bool) -> Result<(), Error> {
         let line = if self.json {
             json_line(&json!({ "check": name, "result": result, "detail": detail }))
         } else {
-            let result = if code == 0 { result.to_owned() } else { result.to_uppercase() };
-            format!("{name:10} {result:12} {}", printable(&detail))
+            let result = if has_failed { result.to_uppercase() } else { result.to_owned() };
+            format!("{name:10} {result:12} {}", printable(detail))
         };
         Ok(print(line.trim_end())?)
     }
@@ -170,7 +199,5 @@ fn further_users(row: &str) -> &'static str {
 }
 
 fn is_in_arguments(error: &Error) -> bool {
-    let cause = error.downcast_ref();
-    error.is::<Usage>()
-        || matches!(cause, Some(LockError::NotConfigured { .. } | LockError::InvalidKey { .. }))
+    error.is::<Usage>() || matches!(error.downcast_ref(), Some(LockError::InvalidKey { .. }))
 }

@@ -26,6 +26,10 @@ use crate::output::printable;
 /// The events that [`Warnings::EachOnce`] has seen, each as its name, its message and its server.
 static SEEN: Mutex<BTreeSet<(&str, String, String)>> = Mutex::new(BTreeSet::new());
 
+/// The debug events that [`Warnings`] records and never prints, because `check` reports them in its own words.
+const FOR_CHECK: [&str; 3] =
+    [events::EVICTION_UNKNOWN, events::NO_APPEND_ONLY_FILE, events::UNAWAITED_REPLICAS];
+
 /// A message that has not occurred for this long is printed again, because it is probably about a
 /// new outage.
 const QUIET_TIME: Duration = Duration::from_secs(60);
@@ -57,8 +61,7 @@ impl<S: Subscriber> Layer<S> for Warnings {
                 !matches!(name, events::SETUP | events::ALWAYS_POLLING | events::PARTLY_FORBIDDEN)
             }
         };
-        // `check` reports this one in its own words.
-        is_wanted && name != events::EVICTION_UNKNOWN
+        is_wanted && !FOR_CHECK.contains(&name)
     }
 }
 
@@ -78,10 +81,8 @@ pub(crate) fn start(warnings: Warnings) -> WorkerGuard {
     // Even `list` creates or upgrades the schema of PostgreSQL, and the operator has to learn of that.
     let levels =
         Targets::new().with_default(Level::WARN).with_target("lock_runtime::schema", Level::INFO);
-    // `EVICTION_UNKNOWN` is a debug event. It passes, so that `Warnings` can record it for `check`.
     let levels = filter_fn(move |event| {
-        levels.would_enable(event.target(), event.level())
-            || event.name() == events::EVICTION_UNKNOWN
+        levels.would_enable(event.target(), event.level()) || FOR_CHECK.contains(&event.name())
     });
     // `LastMessage` is asked first, so that `warnings` sees only what would otherwise be printed.
     format.with_writer(writer).finish().with(levels).with(warnings).with(LastMessage::new()).init();
@@ -101,7 +102,22 @@ pub(crate) fn with_causes(error: &dyn Error) -> String {
             message = format!("{message}: {cause}");
         }
     }
-    message
+    with_own_options(message)
+}
+
+/// Replaces the methods of the builder in an error of the library with the options that a user of this tool can write.
+fn with_own_options(message: String) -> String {
+    let options = [
+        ("`.key_prefix(\"\")`", "`--prefix ''` or set an empty LOCKCTL_PREFIX"),
+        (
+            "`.key_prefix(\"lock:\")`",
+            "`--prefix lock:`; it has to be the prefix of the service that shares the lock",
+        ),
+        ("`.replicas(0)`", "`--replicas 0`"),
+        ("`.replicas(1)`", "`--replicas 1`"),
+        ("`.allow_eviction(true)`", "`--allow-eviction`"),
+    ];
+    options.iter().fold(message, |message, (method, option)| message.replace(method, option))
 }
 
 /// Prints a message, unless it repeats the last one. A failed write is ignored: `eprintln!` would

@@ -40,7 +40,7 @@ use std::{fs, io};
 use anyhow::{Context as _, Error};
 use clap::{CommandFactory as _, Parser as _};
 use contract::internal::{ForbiddenCommand, StoreErrorExt as _};
-use lock_runtime::LockError;
+use lock_runtime::{LockError, postgres};
 use tokio::runtime;
 
 use crate::args::{Action, Args, StoreAction};
@@ -83,6 +83,10 @@ async fn execute(store: &Store, action: Action) -> Result<u8, Error> {
         Action::Run(options) => run::run(store, &options).await,
         Action::Check { ttl, json } => check::check(store, ttl, json).await,
         Action::WithStore(action) => with_store(store, action).await,
+        Action::Schema => {
+            output::print(postgres::SCHEMA.trim_end())?;
+            Ok(0)
+        }
         Action::Completions { shell } => {
             clap_complete::generate(shell, &mut Args::command(), "lockctl", &mut io::stdout());
             Ok(0)
@@ -100,11 +104,11 @@ async fn execute(store: &Store, action: Action) -> Result<u8, Error> {
 /// Connects, and carries out one of the commands for operators.
 async fn with_store(store: &Store, action: StoreAction) -> Result<u8, Error> {
     let url = store.url()?;
-    let builder = store.builder()?;
+    let builder = store.builder_for_operator(action.has_key())?;
     let locks = match builder.clone().connect(url).await {
         // Connecting checks that the user may take locks. A user with read-only permissions fails
-        // that check, but may still list and inspect. A lazy connection skips the check, and the
-        // server still refuses each request that the user may not send.
+        // that check, but may still list and inspect. A lazy connection checks only before a lock, and
+        // the server still refuses each request that the user may not send.
         Err(LockError::Unavailable { source, .. })
             if source.find_cause::<ForbiddenCommand>().is_some() && action.only_reads() =>
         {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use std::{fs, path::PathBuf};
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use lock_runtime::{Builder, LockManager};
 
 use crate::duration::parse_duration;
@@ -19,7 +20,7 @@ pub(crate) struct Store {
     #[arg(long, global = true, env = "LOCK_URL", hide_env_values = true, help = URL)]
     url: Option<String>,
 
-    /// Put this text before each key, as `key_prefix` does in an application
+    /// Put this text before each key, as `key_prefix` does in an application. Redis needs it; it may be empty
     #[arg(long, global = true, env = "LOCKCTL_PREFIX")]
     prefix: Option<String>,
 
@@ -31,9 +32,13 @@ pub(crate) struct Store {
     #[arg(long, global = true, env = "LOCKCTL_CONNECT_TIMEOUT", value_parser = parse_duration)]
     connect_timeout: Option<Duration>,
 
-    /// How many replicas of Redis have to acknowledge each grant and renewal
-    #[arg(long, global = true, env = "LOCKCTL_REPLICAS", default_value_t = 0)]
-    replicas: u32,
+    /// How many replicas of Redis have to acknowledge each grant and renewal. Sentinel and Cluster need it; it may be 0
+    #[arg(long, global = true, env = "LOCKCTL_REPLICAS")]
+    replicas: Option<u32>,
+
+    /// Accept a Redis that may evict locks and records when its memory is full
+    #[arg(long, global = true, env = "LOCKCTL_ALLOW_EVICTION", value_parser = BoolishValueParser::new())]
+    allow_eviction: bool,
 
     /// Trust the certificate authorities in this PEM file instead of the system's
     #[cfg(feature = "tls")]
@@ -70,8 +75,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Returns the URL of the store. clap cannot require it, because `completions` and `man` need
-    /// none.
+    /// Returns the URL of the store. clap cannot require it, because `schema`, `completions` and
+    /// `man` need none.
     pub(crate) fn url(&self) -> Result<&str, Usage> {
         match &self.url {
             None => Err(Usage::new("there is no store; set `--url` or LOCK_URL")),
@@ -93,7 +98,13 @@ impl Store {
 
     #[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "only files fail"))]
     pub(crate) fn builder(&self) -> Result<Builder, Usage> {
-        let mut builder = LockManager::builder().key_prefix(self.prefix()).replicas(self.replicas);
+        let mut builder = LockManager::builder().allow_eviction(self.allow_eviction);
+        if let Some(prefix) = &self.prefix {
+            builder = builder.key_prefix(prefix.as_str());
+        }
+        if let Some(replicas) = self.replicas {
+            builder = builder.replicas(replicas);
+        }
         if let Some(timeout) = self.timeout {
             builder = builder.timeout(timeout);
         }
@@ -105,7 +116,15 @@ impl Store {
         Ok(builder)
     }
 
-    /// Returns `--prefix`, which is empty by default.
+    /// Returns the builder for an operator's command. It takes no lock, so it needs no choice of replicas, and has to work
+    /// on a server that may evict. Without a key, it needs no prefix either, because its output shows whole keys then.
+    pub(crate) fn builder_for_operator(&self, has_key: bool) -> Result<Builder, Usage> {
+        let builder = self.builder()?.replicas(self.replicas.unwrap_or(0));
+        let builder = if has_key { builder } else { builder.key_prefix(self.prefix()) };
+        Ok(builder.allow_eviction(true))
+    }
+
+    /// Returns `--prefix`, or nothing if there is none.
     pub(crate) fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
     }

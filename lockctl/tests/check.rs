@@ -2,13 +2,14 @@
 
 #[path = "support/balancer.rs"]
 mod balancer;
+#[path = "support/choices.rs"]
+mod choices;
 #[path = "support/service.rs"]
 mod service;
 
 use std::collections::BTreeMap;
-use std::process::Command;
 
-use every_store::{Backend, Restricted, backends};
+use every_store::{Backend, Restricted, backends, unprefixed};
 use futures_util::future::join_all;
 use harness::{
     Child, Cluster, Deployment, Layout, Mode, PATIENCE, Proxy, Server, Signal, ZooKeeper, run,
@@ -18,6 +19,7 @@ use serde_json::Value;
 
 use self::balancer::balancer;
 use self::service::Service;
+use choices::with_choices;
 
 const ROWS: [&str; 10] = [
     "lock",
@@ -64,7 +66,7 @@ impl Report {
 
 fn start(url: &str, args: &[&str]) -> Child {
     // Without `--default-signal`, a test that runs in the background of a shell could not send Ctrl-C.
-    let mut command = Command::new("env");
+    let mut command = with_choices("env");
     command.args(["--default-signal", env!("CARGO_BIN_EXE_lockctl"), "check"]).args(args);
     // A busy machine needs more than the default.
     Child::spawn(command.env("LOCK_URL", url).env("LOCKCTL_TIMEOUT", "2s"))
@@ -99,10 +101,10 @@ async fn passes<B: Backend>(unsupported: &[&str]) {
         report.assert_failed(0, &[]);
         assert_eq!(report.with("unsupported"), unsupported, "{report:#?}");
         assert_eq!(report.with("ok").len(), ROWS.len() - unsupported.len(), "{report:#?}");
-        assert_eq!(report.count_messages("survive a restart"), 1, "{report:#?}");
+        assert_eq!(report.count_messages("survive a crash"), 1, "{report:#?}");
     }
     store.check().await;
-    let locks = lock_runtime::LockManager::builder().timeout(PATIENCE).key_prefix(B::KEY_PREFIX);
+    let locks = unprefixed().timeout(PATIENCE).key_prefix(B::KEY_PREFIX);
     let locks = locks.connect(&url).await.unwrap();
     assert_eq!(locks.list("lockctl-check").await.unwrap(), []);
     if !unsupported.contains(&"once") {
@@ -160,22 +162,40 @@ async fn says_that_waiters_poll_behind_pgbouncer() {
 
 #[tokio::test]
 async fn prints_the_rows_of_the_readme_and_each_warning_once() {
-    let redis = Server::builder().config("maxmemory 1gb").config("maxmemory-policy allkeys-lru");
-    let redis = redis.start().await;
+    let redis = Server::builder().durable().start().await;
+    run(&mut redis.connection().await, "ACL SETUSER app on >pass ~* resetchannels +@all").await;
     let (_, shown) = include_str!("../README.md").split_once("$ lockctl check").unwrap();
     let shown: Vec<_> = shown.lines().skip(1).take(ROWS.len()).collect();
 
-    let process = start(&redis.url(), &[]);
+    let process = start(&redis.url_as("app", "pass"), &[]);
 
     assert_eq!(process.exited(PATIENCE * 4).await.code(), Some(0), "{:#?}", process.lines());
     let (warnings, lines): (Vec<_>, Vec<_>) =
-        process.lines().into_iter().partition(|line| line.contains("may evict locks"));
+        process.lines().into_iter().partition(|line| line.contains("waiters poll"));
     assert_eq!((warnings.len(), lines.len()), (1, ROWS.len() + 1), "{:#?}", process.lines());
     for (line, shown) in lines.iter().zip(shown) {
         assert_eq!(line.split(' ').next(), shown.split(' ').next());
     }
     let left = redis.connection().await.keys("*").await.unwrap();
     assert!(left.iter().all(|key| key.starts_with("lock-runtime:fence:")), "{left:?}");
+}
+
+#[tokio::test]
+async fn says_what_a_crash_or_a_failover_would_lose() {
+    let (plain, durable) = (Server::start().await, Server::builder().durable().start().await);
+    let replica_of = format!("replicaof {} {}", durable.addr().ip(), durable.port());
+    let _replica = Server::builder().config(&replica_of).start().await;
+    durable.wait_for_replicas(1).await;
+    let cases =
+        [(&plain, "0", &["crash"][..]), (&durable, "0", &["failover"]), (&durable, "1", &[])];
+
+    join_all(cases.map(async |(server, replicas, expected)| {
+        let report = check_with(&server.url(), &["--replicas", replicas]).await;
+        let warned = report.rows.iter().filter(|(_, (result, _))| result == "warning");
+        assert!(report.code == 0 && warned.map(|(name, _)| name).eq(expected), "{report:#?}");
+        assert!(expected.iter().all(|row| report.count_messages(row) == 0), "{report:#?}");
+    }))
+    .await;
 }
 
 /// Returns all permissions that the page on Redis lists for one server.
@@ -304,7 +324,7 @@ async fn fails_replay_without_the_permission_for_values_in_etcd() {
 #[tokio::test]
 async fn fails_the_rows_whose_functions_are_forbidden_in_postgres() {
     let store = backends::Postgres::start().await;
-    lock_runtime::LockManager::builder().timeout(PATIENCE).connect(store.url()).await.unwrap();
+    unprefixed().timeout(PATIENCE).connect(store.url()).await.unwrap();
     let url = store.add_user().await;
     let functions = "lock_runtime.write_values, lock_runtime.acquire_members, lock_runtime.keys";
     store.query(&format!("REVOKE EXECUTE ON FUNCTION {functions} FROM PUBLIC")).await;

@@ -6,10 +6,9 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use every_store::{Backend, backends};
-use harness::{Mode, Postgres, Proxy, Server, run};
-use lock_runtime::LockManager;
-use support::{LIMIT, lockctl, lockctl_at, output};
+use every_store::{Backend, backends, unprefixed};
+use harness::{Child, Cluster, Mode, Postgres, Proxy, Server, run};
+use support::{LIMIT, lockctl, lockctl_at, output, with_choices};
 
 const RUN_PATIENTLY: &[&str] = &["run", "--key", "k", "--wait", "forever", "--", "true"];
 
@@ -112,7 +111,7 @@ async fn hides_a_secret_in_the_wrong_place() {
     let url = redis.url_as("app", "s3cret");
     let variables = ["LOCKCTL_TLS_CA", "LOCKCTL_TLS_CERT", "LOCKCTL_TLS_KEY"];
     let check = |code, variable: Option<(&str, &str)>, args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+        let mut command = with_choices(env!("CARGO_BIN_EXE_lockctl"));
         command.env("LOCK_URL", &url).envs(variables.map(|name| (name, certificates.authority())));
         let output = command.envs(variable).args(args).output().unwrap();
         let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -134,7 +133,7 @@ async fn hides_a_secret_in_the_wrong_place() {
 #[tokio::test]
 async fn applies_prefix_and_busy_exit_code() {
     let redis = Server::start().await;
-    let _held = LockManager::connect(redis.url()).await.unwrap().lock("staging:k").await.unwrap();
+    let _held = unprefixed().connect(redis.url()).await.unwrap().lock("staging:k").await.unwrap();
     let run = ["run", "--prefix", "staging:", "--key", "k", "--busy-exit-code", "3", "--", "true"];
     exits_with(3, &redis.url(), &run).await;
     assert!(output(&redis, &["list", "--prefix", "staging:"]).await.1[0].starts_with("k\t"));
@@ -204,7 +203,7 @@ async fn does_not_wait_for_what_postgres_demands() {
 async fn says_on_stderr_that_it_has_created_the_schema() {
     let postgres = Postgres::start().await;
     for messages in [1, 0] {
-        let mut list = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+        let mut list = with_choices(env!("CARGO_BIN_EXE_lockctl"));
         let output =
             list.args(["--url", &postgres.url(), "--timeout", "5s", "list"]).output().unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();
@@ -255,4 +254,68 @@ async fn limits_connecting_by_the_wait() {
     let url = format!("postgres://app@{}?connect_timeout=300", redis.addr());
     let run = ["run", "--timeout", "50ms", "--key", "k", "--wait", "1s", "--", "true"];
     exits_with(69, &url, &run).await;
+}
+
+/// Runs `lockctl` with no variable but these and the URL, and returns its exit code and its output.
+async fn bare(url: &str, variables: &[(&str, &str)], line: &str) -> (Option<i32>, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+    command.envs([("LOCK_URL", url), ("LOCKCTL_TIMEOUT", "5s")]).envs(variables.iter().copied());
+    let process = Child::spawn(command.args(line.split(' ')));
+    (process.exited(LIMIT).await.code(), process.lines().join("\n"))
+}
+
+#[tokio::test]
+async fn demands_a_prefix_for_each_command_with_a_key() {
+    let redis = Server::start().await;
+    for line in ["run --key k -- true", "check", "inspect k", "release k --force", "forget k"] {
+        let (code, output) = bare(&redis.url(), &[], line).await;
+        assert!(code == Some(64) && output.contains("`--prefix ''`"), "{line}: {output}");
+    }
+    assert_eq!(bare(&redis.url(), &[], "list").await.0, Some(0));
+    let run = "run --key k:<id> --once 1m -- true";
+    assert_eq!(bare(&redis.url(), &[("LOCKCTL_PREFIX", "")], run).await, (Some(0), String::new()));
+}
+
+#[tokio::test]
+async fn demands_replicas_only_to_take_a_lock() {
+    let cluster = Cluster::start().await;
+    for line in ["run --key k -- true", "check"] {
+        let (code, output) = bare(&cluster.url(), &[], line).await;
+        assert_eq!(code, Some(64), "{output}");
+        assert!(output.contains("`--prefix ''`") && output.contains("`--replicas 0`"), "{output}");
+    }
+    assert_eq!(bare(&cluster.url(), &[], "inspect --prefix a: k").await.0, Some(1));
+}
+
+#[tokio::test]
+async fn takes_no_lock_on_a_server_that_may_evict() {
+    let redis = Server::builder().config("maxmemory 1gb").config("maxmemory-policy volatile-lru");
+    let (redis, prefix) = (redis.start().await, ("LOCKCTL_PREFIX", "lock:"));
+    for (line, expected) in [("run --key k -- true", 64), ("check", 69)] {
+        let (code, output) = bare(&redis.url(), &[prefix], line).await;
+        assert_eq!(code, Some(expected), "{output}");
+        assert!(
+            output.contains("volatile-lru") && output.contains("`--allow-eviction`"),
+            "{output}"
+        );
+    }
+    let allowed = [prefix, ("LOCKCTL_ALLOW_EVICTION", "1")];
+    assert_eq!(bare(&redis.url(), &allowed, "run --key k --once 1h -- true").await.0, Some(0));
+    assert_eq!(bare(&redis.url(), &[prefix], "forget k").await.0, Some(0));
+}
+
+#[tokio::test]
+async fn prints_the_schema_without_a_store() {
+    let (code, output) = bare("", &[], "schema").await;
+    assert_eq!((code, &*output), (Some(0), lock_runtime::postgres::SCHEMA.trim_end()));
+}
+
+#[tokio::test]
+async fn refuses_a_capital_m_in_each_duration() {
+    let options = "once ttl wait max-hold min-hold grace timeout connect-timeout";
+    let runs = options.split(' ').map(|option| format!("run --key k --{option} 10M -- true"));
+    for line in runs.chain(["check --ttl 10M".to_owned(), "watch --interval 10M".to_owned()]) {
+        let (code, output) = bare("", &[], &line).await;
+        assert!(code == Some(64) && output.contains("write `10m` for minutes"), "{line}: {output}");
+    }
 }

@@ -38,13 +38,9 @@ fn jobs(redis: &Server, folder: &Path) -> Vec<Command> {
     jobs.into_iter().map(job).collect()
 }
 
-async fn evicting_server() -> Server {
-    Server::builder().config("maxmemory 1gb").config("maxmemory-policy allkeys-lru").start().await
-}
-
 #[tokio::test]
 async fn runs_each_job_of_the_readme_on_one_of_three_hosts() {
-    let (redis, folder) = (evicting_server().await, tempfile::tempdir().unwrap());
+    let (redis, folder) = (Server::start().await, tempfile::tempdir().unwrap());
     run(&mut redis.connection().await, "ACL SETUSER app on >p#ss ~* &* +@all").await;
     symlink(env!("CARGO_BIN_EXE_lockctl"), folder.path().join("lockctl")).unwrap();
     for name in ["sync-stock", "send-report", "prune", "dump"] {
@@ -76,7 +72,7 @@ fn shows_no_command_that_cron_would_cut() {
 
 #[tokio::test]
 async fn reports_errors_and_losses_although_it_is_quiet() {
-    let redis = evicting_server().await;
+    let redis = Server::start().await;
     let mut connection = redis.connection().await;
     connection.set("data", "for ever").await.unwrap();
     let quietly =

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use every_store::unprefixed;
 use harness::{Child, Server, eventually};
-use lock_runtime::LockManager;
 
 const PAGE: &str = include_str!("../../docs/operators/operations.md");
 const LIMIT: Duration = Duration::from_secs(30);
@@ -26,6 +26,7 @@ fn shell(redis: &Server, line: &str) -> Child {
     let path = format!("{}:{}", tools.display(), env::var("PATH").unwrap());
     let mut shell = Command::new("bash");
     shell.args(["-c", &format!("exec {line}")]).env("PATH", path);
+    shell.env("LOCKCTL_PREFIX", "lock:"); // as the page exports it
     Child::spawn(shell.env("LOCK_URL", redis.url()).env("LOCKCTL_TIMEOUT", "10s"))
 }
 
@@ -56,7 +57,7 @@ async fn incident(redis: &Server) -> Vec<Child> {
     for key in ["webhook:evt%3A1", "webhook:evt%3A2"] {
         output(redis, &format!("lockctl run --key {key} --once 2d -- true")).await;
     }
-    let locks = LockManager::builder().timeout(LIMIT).connect(redis.url()).await.unwrap();
+    let locks = unprefixed().key_prefix("lock:").timeout(LIMIT).connect(redis.url()).await.unwrap();
     let job = locks.job("billing").catch_up(LIMIT * 2);
     let times = [SystemTime::now() - LIMIT, SystemTime::now() + LIMIT * 100];
     tokio::spawn(job.at(times, async |_| Err("no address")));

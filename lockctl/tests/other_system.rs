@@ -3,8 +3,8 @@
 use std::env;
 use std::process::Command;
 
+use every_store::unprefixed;
 use harness::{Child, PATIENCE, Postgres, Server, eventually};
-use lock_runtime::LockManager;
 
 /// Starts the check. `OTHER_LOCKCTL` has the emulator, its options and the program.
 fn start_check(url: &str) -> Child {
@@ -25,7 +25,7 @@ async fn assert_passes(check: &Child) {
 async fn passes_alone_and_with_a_rival(url: &str) {
     assert_passes(&start_check(url)).await;
 
-    let locks = LockManager::builder().timeout(PATIENCE).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(PATIENCE).connect(url).await.unwrap();
     let check = start_check(url);
     let load = async {
         loop {

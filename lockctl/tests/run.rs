@@ -3,11 +3,10 @@
 mod support;
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use harness::{Child, Server, Signal, eventually, resolver, run};
-use support::{LIMIT, lockctl, output};
+use support::{LIMIT, lockctl, output, with_choices};
 
 /// Runs until SIGTERM, which it reports.
 const SERVICE: &str =
@@ -44,7 +43,7 @@ async fn tells_failures_apart_by_exit_codes() {
         (&["run", "--key", "k", "--ttl", "1ms", "--", "true"], 64, "250"),
         (&["run", "--key", "k", "--ttl", "6s", "--grace", "5s", "--", "true"], 64, "--grace"),
         (&["run", "--key", "k"], 64, "COMMAND"),
-        (&["run", "--key", "k", "--wait", "forver", "--", "true"], 64, "write `forever`"),
+        (&["run", "--key", "k", "--wait", "forver", "--", "true"], 64, "takes `forever`"),
         (&["--url", "memory://", "run", "--key", "k", "--", "true"], 64, "name a server"),
         (&["release", "k"], 64, "--force"),
         (&["--url", "redis//x", "list"], 64, "URL"),
@@ -100,7 +99,7 @@ async fn ignores_a_signal_that_was_ignored() {
     // The command sends the signal itself, so that it cannot have ended by then.
     let script =
         r#"trap '' HUP; exec "$0" run --key k -- sh -c "kill -HUP $$ && sleep 1 && echo done""#;
-    let mut command = Command::new("sh");
+    let mut command = with_choices("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_lockctl")]).env("LOCK_URL", redis.url());
     let holder = Child::spawn(&command);
     assert_eq!(holder.exited(LIMIT).await.code(), Some(0));
@@ -140,7 +139,7 @@ async fn holds_the_lock_after_a_signal_to_all_processes() {
         processes.rotate_left(n % 2);
         for process in processes {
             // The command may have ended before.
-            let _ = Command::new("kill").arg(process).output().unwrap();
+            let _ = with_choices("kill").arg(process).output().unwrap();
         }
         assert_eq!(holder.exited(LIMIT).await.code(), Some(0));
         assert!(holder.lines().contains(&"part stopped".to_owned()));
@@ -204,7 +203,7 @@ async fn leaves_the_processes_of_others_alone() {
     let redis = Server::start().await;
     let script =
         r#"sleep 600 >&- 2>&- & echo other $!; exec "$0" run --key k --ttl 1h -- sh -c "$1""#;
-    let mut command = Command::new("sh");
+    let mut command = with_choices("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_lockctl"), SERVICE]);
     let holder = Child::spawn(command.env("LOCK_URL", redis.url()));
     let other = holder.line_matching("other", LIMIT).await;
@@ -222,7 +221,7 @@ async fn stops_all_processes_in_the_foreground_of_a_terminal() {
     let lockctl = env!("CARGO_BIN_EXE_lockctl");
     let run =
         format!("{lockctl} run --key k --ttl 8s -- sh -c 'sleep 600 & echo started $!; wait'");
-    let mut terminal = Command::new("script");
+    let mut terminal = with_choices("script");
     terminal.args(["-qec", &run, "/dev/null"]).env("LOCK_URL", redis.url());
     let holder = Child::spawn(&terminal);
     let started = holder.line_matching("started", LIMIT).await;
@@ -274,7 +273,7 @@ async fn wait_for_waiter(redis: &Server) {
 
 /// Ends a process, which has to be alive.
 fn end(process: &str) {
-    assert!(Command::new("kill").arg(process).status().unwrap().success());
+    assert!(with_choices("kill").arg(process).status().unwrap().success());
 }
 
 async fn until_ended(process: &str, limit: Duration) {
@@ -315,7 +314,7 @@ async fn shows_a_foreign_value_in_a_busy_key() {
 #[tokio::test]
 async fn ends_without_waiting_for_a_lookup_that_hangs() {
     for args in ["run --key k --wait 2s -- true", "--connect-timeout 2s list"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+        let mut command = with_choices(env!("CARGO_BIN_EXE_lockctl"));
         command.env("LD_PRELOAD", resolver()).env("LOCK_URL", "redis://hangs.test");
         let process = Child::spawn(command.args(args.split(' ')));
         assert_eq!(process.exited(LIMIT).await.code(), Some(69), "{:?}", process.lines());

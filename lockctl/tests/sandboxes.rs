@@ -1,7 +1,9 @@
 //! `lockctl run` in containers and sandboxes, which lack some of what Linux offers.
 
-use std::process::Command;
+#[path = "support/choices.rs"]
+mod choices;
 
+use choices::with_choices;
 use harness::{Child, PATIENCE, Postgres, Server, c_program};
 
 /// The options of `prctl` that `run` needs, by number and by name.
@@ -15,7 +17,7 @@ fn refuse() -> String {
 /// Runs a command that exits with 3 under a lock, inside `wrapper`. Returns the exit code and the output.
 async fn run_in(wrapper: &[&str]) -> (Option<i32>, String) {
     let redis = Server::start().await;
-    let mut command = Command::new(wrapper[0]);
+    let mut command = with_choices(wrapper[0]);
     command.args(&wrapper[1..]).arg(env!("CARGO_BIN_EXE_lockctl"));
     command.args(["run", "--key", "k", "--", "sh", "-c", "exit 3"]);
     let process = Child::spawn(command.env("LOCK_URL", redis.url()));
@@ -57,7 +59,7 @@ async fn names_a_missing_proc_in_a_mount_namespace() {
 async fn asks_for_a_user_without_passwd_in_a_mount_namespace() {
     let server = Postgres::start().await;
     let hide = r#"mount -t tmpfs none /etc && exec "$@""#;
-    let mut command = Command::new("unshare");
+    let mut command = with_choices("unshare");
     command.args(["--mount", "sh", "-c", hide, "sh", env!("CARGO_BIN_EXE_lockctl"), "list"]);
 
     let process = Child::spawn(command.env("LOCK_URL", format!("postgres://{}", server.addr())));

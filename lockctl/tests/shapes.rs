@@ -2,8 +2,9 @@
 
 mod support;
 
+use every_store::unprefixed;
 use harness::{Child, Server, Signal, run};
-use lock_runtime::{Fence, LockManager};
+use lock_runtime::Fence;
 use serde_json::Value;
 use support::{LIMIT, lockctl, output};
 
@@ -37,8 +38,7 @@ async fn holds_all_keys_or_none() {
 async fn passes_fences_in_the_order_of_the_options() {
     const FLOOR: u64 = 1 << 52;
     let redis = Server::start().await;
-    let ahead =
-        LockManager::builder().fence_floor(Fence::new(FLOOR)).connect(redis.url()).await.unwrap();
+    let ahead = unprefixed().fence_floor(Fence::new(FLOOR)).connect(redis.url()).await.unwrap();
     ahead.lock("p:b").fenced().await.unwrap().release().await.unwrap();
     let run = "run --prefix p: --key b --key a -- printenv LOCK_FENCE_1 LOCK_FENCE_2 LOCK_FENCE";
     let (_, text) = words(&redis, run).await;

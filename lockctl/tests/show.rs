@@ -5,14 +5,14 @@ mod support;
 
 use std::time::SystemTime;
 
+use every_store::unprefixed;
 use harness::{Postgres, Server, eventually};
-use lock_runtime::LockManager;
 use support::{LIMIT, lockctl, output};
 
 #[tokio::test]
 async fn shows_and_releases_locks() {
     let redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = unprefixed().connect(redis.url()).await.unwrap();
     let watch = lockctl(&redis, &["watch", "order:*", "--interval", "50ms"]);
     let order = locks.lock("order:42").await.unwrap();
     let _other = locks.lock("report").await.unwrap();
@@ -48,7 +48,7 @@ async fn shows_and_releases_locks() {
 #[tokio::test]
 async fn warns_only_when_it_releases_a_connected_holder() {
     let redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = unprefixed().connect(redis.url()).await.unwrap();
     let _alive = locks.lock("alive").await.unwrap();
     let exits = ["run", "--key", "dead", "--ttl", "5m", "--min-hold", "5m", "--", "true"];
     assert_eq!(output(&redis, &exits).await.0, Some(0));
@@ -62,7 +62,7 @@ async fn warns_only_when_it_releases_a_connected_holder() {
 #[tokio::test]
 async fn shows_no_control_characters_of_a_key() {
     let redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = unprefixed().connect(redis.url()).await.unwrap();
     let _held = locks.lock("order:\u{1b}[2J\n7").await.unwrap();
     let (_, lines) = output(&redis, &["list"]).await;
     assert!(lines[0].starts_with("order:\u{fffd}[2J\u{fffd}7\t"), "{lines:?}");
@@ -121,7 +121,7 @@ async fn escapes_and_cuts_the_content_of_a_key() {
 #[tokio::test]
 async fn shows_locks_to_a_user_that_may_not_take_them() {
     let redis = Server::builder().config("user viewer on >pw ~* +@all -@write").start().await;
-    let _held = LockManager::connect(redis.url()).await.unwrap().lock("k").await.unwrap();
+    let _held = unprefixed().connect(redis.url()).await.unwrap().lock("k").await.unwrap();
     let url = redis.url_as("viewer", "pw");
     let (code, lines) = output(&redis, &["--url", &url, "list"]).await;
     assert!(code == Some(0) && lines[0].starts_with("k\t"), "{lines:?}");
@@ -141,7 +141,7 @@ async fn lists_redlock_for_a_user_that_may_not_take_locks() {
 async fn prints_the_time_of_a_change() {
     let redis = Server::start().await;
     let before = SystemTime::now();
-    let _held = LockManager::connect(redis.url()).await.unwrap().lock("k").await.unwrap();
+    let _held = unprefixed().connect(redis.url()).await.unwrap().lock("k").await.unwrap();
     let text = lockctl(&redis, &["watch"]).line_matching("taken", LIMIT).await;
     let json = lockctl(&redis, &["watch", "--json"]).line_matching("taken", LIMIT).await;
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
@@ -156,7 +156,7 @@ async fn shows_the_holder_if_the_record_is_unreadable() {
     let redis =
         Server::builder().config("user app on >pw ~k ~{k}:* ~lock-runtime:fence:* &* +@all");
     let redis = redis.start().await;
-    let _held = LockManager::connect(redis.url()).await.unwrap().lock("k").await.unwrap();
+    let _held = unprefixed().connect(redis.url()).await.unwrap().lock("k").await.unwrap();
     let url = redis.url_as("app", "pw");
     let (code, lines) = output(&redis, &["--url", &url, "inspect", "k", "--json"]).await;
     let text = lines.concat();
@@ -175,7 +175,7 @@ async fn names_the_process_of_a_holder() {
     for (url, is_known) in
         [(redis.url(), info.contains("lib-name=")), (serializable, true), (postgres.url(), true)]
     {
-        let locks = LockManager::connect(&url).await.unwrap();
+        let locks = unprefixed().connect(&url).await.unwrap();
         for (title, permits) in [("process", 1), ("member", 2)] {
             let guard = locks.lock("k").permits(permits).await.unwrap();
             let (_, lines) = output(&redis, &["--url", &url, "inspect", "k"]).await;

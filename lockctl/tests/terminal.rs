@@ -1,9 +1,12 @@
 //! `lockctl run` as a job of an interactive shell.
 
+#[path = "support/choices.rs"]
+mod choices;
+
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::process::Command;
 
+use choices::with_choices;
 use harness::{Child, PATIENCE, Server, eventually};
 use tempfile::TempDir;
 
@@ -35,10 +38,10 @@ impl Terminal {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("command"), script).unwrap();
         let keys = folder.path().join("keys");
-        assert!(Command::new("mkfifo").arg(&keys).status().unwrap().success());
+        assert!(with_choices("mkfifo").arg(&keys).status().unwrap().success());
         // Opened for reading too, or this would block until the shell has opened its end.
         let mut keyboard = File::options().read(true).write(true).open(keys).unwrap();
-        let mut shell = Command::new("env");
+        let mut shell = with_choices("env");
         shell.args(["--default-signal", "TERM=dumb", "HISTFILE=", "SHELL=/bin/sh", "sh", "-c"]);
         shell.arg("exec script -qec 'exec bash --norc -i' /dev/null <keys");
         let screen = Child::spawn(shell.current_dir(folder.path()).env("LOCK_URL", redis.url()));
@@ -67,7 +70,7 @@ impl Terminal {
 impl Drop for Terminal {
     fn drop(&mut self) {
         // The kernel then kills the command too.
-        let _ = Command::new("kill").args(["-KILL", &self.lockctl]).output();
+        let _ = with_choices("kill").args(["-KILL", &self.lockctl]).output();
     }
 }
 
@@ -82,7 +85,7 @@ fn stat(process: &str) -> Vec<String> {
 }
 
 fn send(signal: &str, process: &str) {
-    assert!(Command::new("kill").args([signal, process]).status().unwrap().success());
+    assert!(with_choices("kill").args([signal, process]).status().unwrap().success());
 }
 
 /// Otherwise, the command would work on while its lock expires.

@@ -16,6 +16,7 @@ mod macros;
 mod managers;
 mod on_loss;
 mod once;
+mod once_keys;
 mod options;
 mod other_attributes;
 mod pasted_help;

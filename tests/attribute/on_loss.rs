@@ -7,6 +7,9 @@ use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+// With `once`, a key without a placeholder has to be a constant.
+const A: &str = "a";
+
 type Slept = Result<u32, LockError>;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -46,12 +49,12 @@ async fn hot(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(key = "a", ttl = "5s", max_hold = "1m", once = "1d", replay, on_loss = "finish")]
+#[redis_lock(key = A, ttl = "5s", max_hold = "1m", once = "1d", replay, on_loss = "finish")]
 async fn replay(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(key = "a", ttl = "5s", max_hold = "1m", renew = false, once = "1d", done = Ok(0), on_loss = "finish")]
+#[redis_lock(key = A, ttl = "5s", max_hold = "1m", renew = false, once = "1d", done = Ok(0), on_loss = "finish")]
 async fn unrenewed_once(seconds: u32) -> Slept {
     work(seconds).await
 }

@@ -10,6 +10,11 @@ use tokio::task::JoinSet;
 
 use super::support::{AppError, Shop, manager, server, work};
 
+// With `once`, a key without a placeholder has to be a constant.
+const RECEIPT: &str = "receipt";
+const OUTCOME: &str = "outcome";
+const FOREIGN: &str = "foreign";
+
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 type Delivery = Result<&'static str, AppError>;
@@ -86,7 +91,7 @@ async fn runs_again_after_a_body_was_stopped() {
     assert!(locks.scope(hang()).await.unwrap_err().is_lost());
 }
 
-#[redis_lock(key = "receipt", ttl = "30s", once = DAY, done = work(text.parse()?).await)]
+#[redis_lock(key = RECEIPT, ttl = "30s", once = DAY, done = work(text.parse()?).await)]
 async fn receipt(text: String) -> Result<u64, AppError> {
     drop(text);
     Ok(0)
@@ -117,7 +122,7 @@ impl Outcome for Job {
     }
 }
 
-#[redis_lock(key = "outcome", ttl = "30s", wait = "30s", once = "1h", done = Job::Skipped)]
+#[redis_lock(key = OUTCOME, ttl = "30s", wait = "30s", once = "1h", done = Job::Skipped)]
 async fn job(outcome: Job) -> Job {
     outcome
 }
@@ -130,7 +135,7 @@ async fn asks_an_outcome_whether_it_has_failed() {
     assert_eq!(job(Job::Ran).await, Job::Skipped);
 }
 
-#[redis_lock(key = "foreign", ttl = "30s", once = "1h", done = Err("done"), or_else = |_| Err("busy"))]
+#[redis_lock(key = FOREIGN, ttl = "30s", once = "1h", done = Err("done"), or_else = |_| Err("busy"))]
 async fn foreign<T>(result: Result<T, &'static str>) -> Result<T, &'static str> {
     result
 }

@@ -9,6 +9,9 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+// With `once`, a key without a placeholder has to be a constant.
+const SHAPE: &str = "shape";
+
 trait Value: Serialize + DeserializeOwned + Clone + PartialEq + Debug {}
 impl<T: Serialize + DeserializeOwned + Clone + PartialEq + Debug> Value for T {}
 
@@ -17,13 +20,13 @@ macro_rules! values {
     ($($item:item)*) => { $(#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)] $item)* };
 }
 
-#[redis_lock(key = "shape", ttl = "30s", once = "1d", replay, manager = locks)]
+#[redis_lock(key = SHAPE, ttl = "30s", once = "1d", replay, manager = locks)]
 async fn call<T: Value>(locks: &LockManager, value: T) -> Result<T, LockError> {
     Ok(value)
 }
 
 /// The same where the attribute cannot use `PartialEq`.
-#[redis_lock(key = "shape", ttl = "30s", once = "1d", replay, manager = locks)]
+#[redis_lock(key = SHAPE, ttl = "30s", once = "1d", replay, manager = locks)]
 async fn call_without_equality<T: Serialize + DeserializeOwned>(
     locks: &LockManager,
     value: T,

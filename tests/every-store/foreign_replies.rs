@@ -6,8 +6,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use every_store::builder;
 use lock_runtime::{LockError, LockManager};
-use lock_store_tests::steps::{DAY, builder, token};
+use lock_store_tests::steps::{DAY, token};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use every_store::{Backend, Store, UnderTest, is_exception};
+use every_store::{Backend, Store, UnderTest, builder, is_exception, unprefixed};
 use futures_util::{StreamExt as _, stream};
-use lock_store_tests::steps::builder;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -49,8 +48,7 @@ pub(crate) async fn run_all<B: Backend>(Cases { mut side_by_side, mut last }: Ca
 pub(crate) async fn run_alone<B: Backend>(case: Case) {
     assert!(!is_exception::<B>(case.name), "a test of its own cannot be an exception");
     // A burst has to get through with the default timeout.
-    let store =
-        UnderTest { backend: B::start().await, builder: lock_runtime::LockManager::builder() };
+    let store = UnderTest { backend: B::start().await, builder: unprefixed() };
     (case.run)(&store).await;
     store.check().await;
 }

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use every_store::backends::{Etcd, Postgres};
-use every_store::{Backend as _, Restricted};
+use every_store::{Backend as _, Restricted, builder};
 use harness::{Server, run};
 use lock_runtime::LockManager;
-use lock_store_tests::steps::builder;
 use tokio::spawn;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;

@@ -5,7 +5,8 @@ use std::env;
 use std::future::pending;
 use std::time::Duration;
 
-use lock_store_tests::steps::{DAY, builder};
+use every_store::builder;
+use lock_store_tests::steps::DAY;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {

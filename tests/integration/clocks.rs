@@ -9,13 +9,13 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use harness::{Child, Clock, Entry, Server};
-use lock_runtime::{Fence, LockManager, LossCause};
+use lock_runtime::{Fence, LossCause};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncTypedCommands as _, Script};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    PATIENCE, RENEWED_TTL, connect, count_keys, draw_fence, ms, pttl, spawn_holder,
+    PATIENCE, RENEWED_TTL, connect, count_keys, draw_fence, ms, pttl, spawn_holder, unprefixed,
     wait_for_waiters, wait_until, wait_until_absent,
 };
 
@@ -78,7 +78,7 @@ async fn keeps_a_lock_when_the_clock_goes_back() {
 #[tokio::test]
 async fn keeps_a_killed_holders_lock_when_the_clock_goes_back() {
     let (clock, server) = start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     let mut redis = server.connection().await;
     let holder = spawn_holder(&server.url(), "k", &["ttl=4000".into(), "hold=60000".into()]);
     holder.line_matching("held", PATIENCE).await;

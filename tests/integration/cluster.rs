@@ -10,10 +10,12 @@ mod stale_map;
 use harness::{Certificates, Cluster};
 use lock_runtime::LockManager;
 
+use crate::support::unprefixed;
+
 /// Starts a cluster, and returns it with a manager and the node that owns the key `k`.
 async fn setup() -> (Cluster, LockManager, usize) {
     let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let locks = unprefixed().connect(cluster.url()).await.unwrap();
     let owner = cluster.owner("k").await;
     (cluster, locks, owner)
 }

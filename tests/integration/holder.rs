@@ -27,7 +27,8 @@ async fn main() {
     let mut args = std::env::args().skip(1);
     let url = args.next().expect("missing URL");
     let options = Options::parse(args.next().expect("missing key"), args);
-    let locks = LockManager::connect(url).await.expect("the server replies");
+    let locks =
+        LockManager::builder().key_prefix("").connect(url).await.expect("the server replies");
     println!("ready");
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the time is after 1970");

@@ -8,7 +8,7 @@ use redis::AsyncTypedCommands as _;
 
 use crate::support::{
     PATIENCE, SHORTLY, assert_fails, connect_restricted, permissions, pttl, requests, setup,
-    wait_for_waiters, wait_until, wait_until_absent,
+    unprefixed, wait_for_waiters, wait_until, wait_until_absent,
 };
 
 /// The record of the lock `k`.
@@ -128,7 +128,7 @@ async fn records_and_members_wait_for_the_replicas() {
     let replica =
         Server::builder().config(&format!("replicaof 127.0.0.1 {}", master.port())).start().await;
     master.wait_for_replicas(1).await;
-    let locks = LockManager::builder().replicas(1).connect(master.url()).await.unwrap();
+    let locks = unprefixed().replicas(1).connect(master.url()).await.unwrap();
     let mut redis = master.connection().await;
     let guard = locks.lock("k").once(KEEP).await.unwrap();
 

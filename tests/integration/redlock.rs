@@ -20,12 +20,12 @@ use harness::{Proxy, redlock_url};
 use lock_runtime::LockManager;
 use tokio::time::sleep;
 
-use crate::support::{Group, PATIENCE, RENEWED_TTL, ms, take_turn, warm_up, warmed};
+use crate::support::{Group, PATIENCE, RENEWED_TTL, ms, take_turn, unprefixed, warm_up, warmed};
 
 /// Returns a manager that uses the proxies, and waits for what they hold back.
 async fn through_proxies(group: &Group) -> LockManager {
     let url = redlock_url(group.proxies.iter().map(Proxy::addr));
-    let locks = LockManager::builder().timeout(PATIENCE).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(PATIENCE).connect(url).await.unwrap();
     warm_up(&locks).await;
     locks
 }

@@ -14,11 +14,11 @@ use harness::{Disk, Etcd, Mode, Postgres, Proxy, ZooKeeper};
 use lock_runtime::LockManager;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{PATIENCE, ms, take_turn, wait_until};
+use crate::support::{PATIENCE, ms, take_turn, unprefixed, wait_until};
 
 /// On a slow disk, a handshake is quick and only writes are late, so a new connection seems better than the open one.
 async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk, ttl: Duration) {
-    let locks = LockManager::connect(&url).await.unwrap();
+    let locks = unprefixed().connect(&url).await.unwrap();
     let held = locks.lock("held").ttl(ttl).wait(PATIENCE).await.unwrap();
     disk.delay_flushes(ms(1_100));
     // One call a second keeps the disk busy for the whole hold, and so also during its renewal.
@@ -26,7 +26,7 @@ async fn serves_calls_on_a_slow_disk(url: String, disk: &Disk, ttl: Duration) {
         sleep(Duration::from_secs(number)).await;
         drop(locks.lock(format!("k{number}")).ttl(ttl).wait(PATIENCE).await.unwrap());
     });
-    let another = async { LockManager::connect(&url).await.unwrap() };
+    let another = async { unprefixed().connect(&url).await.unwrap() };
     tokio::join!(held.run(sleep(held.remaining())), join_all(calls), another).0.unwrap();
     disk.delay_flushes(Duration::ZERO);
     take_turn(locks.lock("k0").ttl(ttl).wait(PATIENCE)).await;
@@ -79,7 +79,7 @@ async fn keeps_its_position(slow: &LockManager, proxy: &Proxy, near: &LockManage
 async fn moves_a_session_for_its_refresh_when_a_slow_zookeeper_falls_silent() {
     let server = ZooKeeper::start_with(1, "").await;
     let proxy = Proxy::start(server.addr(0));
-    let builder = LockManager::builder().timeout(ms(2_000));
+    let builder = unprefixed().timeout(ms(2_000));
     let locks = builder.connect(format!("zookeeper://{}", proxy.addr())).await.unwrap();
     let lock = |key: &'static str| locks.lock(key).ttl(ms(85_000)).wait_forever();
     let _first = lock("first").await.unwrap();

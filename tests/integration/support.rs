@@ -31,7 +31,7 @@ pub(crate) use rewriting::{rewriting, rewriting_both};
 pub(crate) use setup::{
     acquire_after_failover, clients, connect, connect_restricted, connect_with_timeout, is_refused,
     patient, permissions, permissions_of_prefix, plain_permissions, setup, setup_with_proxy,
-    warm_up, warmed,
+    unprefixed, warm_up, warmed,
 };
 pub(crate) use steps::{
     assert_expires, assert_fails, draw_fence, kill_clients, outlast_ttl, succeed_holder, take_turn,

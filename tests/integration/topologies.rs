@@ -4,4 +4,5 @@ mod load;
 mod mistakes;
 mod permissions;
 mod queued_requests;
+mod refusals;
 mod tls;

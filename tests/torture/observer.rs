@@ -58,7 +58,8 @@ impl Observer {
         let rule = match servers.layout() {
             Layout::Postgres => return Self::Postgres(ObservedDatabase::new(servers.url())),
             Layout::Etcd | Layout::ZooKeeper => {
-                let locks = LockManager::connect(servers.url()).await;
+                let locks =
+                    LockManager::builder().key_prefix("").replicas(0).connect(servers.url()).await;
                 return Self::Ensemble(locks.expect("the members are healthy"));
             }
             Layout::Redlock => Rule::Majority(servers.all().len() / 2 + 1),

@@ -379,7 +379,10 @@ pub(crate) async fn watch_call<T>(
 
 /// Connects a manager with the default settings, and records if that fails or hangs.
 pub(crate) async fn connect(url: &str, log: &Log) -> Option<LockManager> {
-    watch_call(log, Call::Connect, async { Ok(LockManager::connect(url).await?) }).await
+    watch_call(log, Call::Connect, async {
+        Ok(LockManager::builder().key_prefix("").replicas(0).connect(url).await?)
+    })
+    .await
 }
 
 /// The own keys of a call. Dropping this records the end of that call, even if the end of the process cancels it.

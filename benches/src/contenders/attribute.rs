@@ -14,7 +14,7 @@ pub(super) struct Attribute {
 
 impl Attribute {
     pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
-        LockManager::connect(url).await?.install();
+        LockManager::builder().key_prefix("").replicas(0).connect(url).await?.install();
         Ok(Self { ttl: settings.ttl, wait: settings.wait })
     }
 }

@@ -12,7 +12,7 @@ pub(super) struct Guard {
 
 impl Guard {
     pub(super) async fn connect(url: &str, settings: Settings) -> Result<Self> {
-        let locks = LockManager::connect(url).await?;
+        let locks = LockManager::builder().key_prefix("").replicas(0).connect(url).await?;
         Ok(Self { locks, settings })
     }
 }

@@ -118,7 +118,7 @@ pub(crate) struct Turn {
 impl Workload {
     /// Returns the turns of each task.
     pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<Vec<Vec<Turn>>> {
-        let locks = LockManager::connect(url).await?;
+        let locks = LockManager::builder().key_prefix("").replicas(0).connect(url).await?;
         let clock = worker.begin().await?;
         let tasks: JoinSet<_> = (0..TASKS).map(|_| self.take_turns(locks.clone(), clock)).collect();
         tasks.join_all().await.into_iter().collect()

@@ -49,7 +49,7 @@ pub(crate) struct Workload {
 impl Workload {
     /// Returns the time and the processor time of all readers, in seconds.
     pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<(f64, f64)> {
-        let locks = LockManager::connect(url).await?;
+        let locks = LockManager::builder().key_prefix("").replicas(0).connect(url).await?;
         let read = || locks.lock("catalogue").shared().wait(LIMIT).into_future();
         read().await?.release().await?;
         let clock = worker.begin().await?;

@@ -119,7 +119,7 @@ impl Trial<'_> {
         let settings = Settings { retry: Retry::Short, ..Settings::default() };
         let workers = bench.start_workers_at(url, contender, settings, workloads).await?;
         let visitor = if database.is_some() && is_ours(contender.name()) {
-            Some(LockManager::connect(url).await?)
+            Some(LockManager::builder().key_prefix("").replicas(0).connect(url).await?)
         } else {
             None
         };

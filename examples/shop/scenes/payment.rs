@@ -47,8 +47,10 @@ pub(super) async fn play(
 ) -> anyhow::Result<()> {
     let (url, charges) = (redis_url.as_deref().unwrap_or("memory://payment"), AtomicU32::new(0));
     let shop = |name, locks| Shop { name, locks, charges: &charges, events: &events };
-    let (a, b) =
-        (shop("A", LockManager::connect(url).await?), shop("B", LockManager::connect(url).await?));
+    let (a, b) = (
+        shop("A", LockManager::builder().key_prefix("").connect(url).await?),
+        shop("B", LockManager::builder().key_prefix("").connect(url).await?),
+    );
     let second_click = async {
         sleep(Duration::from_millis(300)).await;
         b.handle(id, "the second click, and waits").await

@@ -33,7 +33,7 @@ const LAST_WORDS: &str = "has exported page 2 of 4";
 
 /// The whole life of instance A as a process. It prints its reports.
 pub(crate) async fn run_instance_a(redis_url: &str, id: u128) -> anyhow::Result<()> {
-    LockManager::connect(redis_url).await?.install();
+    LockManager::builder().key_prefix("").connect(redis_url).await?.install();
     Ok(export(id, |text| println!("{text}")).await?)
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn play(
 ) -> anyhow::Result<()> {
     let (store, a_has_begun) = (TestStore::new(), Notify::new());
     let locks = match &redis_url {
-        Some(url) => LockManager::connect(url).await?,
+        Some(url) => LockManager::builder().key_prefix("").connect(url).await?,
         None => store.peer().manager(),
     };
     let report = |text: &str| {

@@ -1,12 +1,12 @@
 //! The expansion of a lock's request: its keys and its options.
 
-use proc_macro2::{Span, TokenStream, TokenTree};
+use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens as _, quote_spanned};
 use syn::spanned::Spanned as _;
 use syn::{Error, Expr, Ident, LitStr, Path};
 
 use crate::holders::Holders;
-use crate::keys::{Key, Keys};
+use crate::keys::{Key, Keys, templates_in};
 use crate::model::Lock;
 use crate::on_loss::OnLoss;
 use crate::placeholder::Value;
@@ -67,9 +67,10 @@ fn key(key: &Key, runtime: &Path) -> (TokenStream, TokenStream) {
     let site = Span::mixed_site();
     match key {
         Key::Template(lit, checked) => (lit.to_token_stream(), template(checked, runtime)),
-        Key::Expr(expr) => (
+        Key::Expr(expr) => (name_of(expr), quote_spanned!(site=> #runtime::__private::key(#expr))),
+        Key::Constant(expr) => (
             name_of(expr),
-            quote_spanned!(site=> #runtime::__private::key(::core::stringify!(#expr), #expr)),
+            quote_spanned!(site=> #runtime::__private::constant_key(::core::stringify!(#expr), #expr)),
         ),
     }
 }
@@ -78,32 +79,11 @@ fn key(key: &Key, runtime: &Path) -> (TokenStream, TokenStream) {
 /// calls, such as `stock:<sku>`. Without any, only the source text is left to go by.
 fn name_of(expr: &Expr) -> TokenStream {
     let site = Span::mixed_site();
-    let mut templates = Vec::new();
-    collect_templates(expr.to_token_stream(), &mut templates);
+    let templates = Vec::from_iter(templates_in(expr).iter().map(LitStr::value));
     if templates.is_empty() {
         return quote_spanned!(site=> ::core::stringify!(#expr));
     }
     LitStr::new(&templates.join(", "), site).to_token_stream()
-}
-
-/// Adds the template of each `key!` in `tokens`, unless it is listed already. The search goes by
-/// tokens, because `key!` may stand inside another macro, such as `vec!`.
-fn collect_templates(tokens: TokenStream, templates: &mut Vec<String>) {
-    let tokens = Vec::from_iter(tokens);
-    for last in 0..tokens.len() {
-        match &tokens[..=last] {
-            [.., TokenTree::Ident(name), TokenTree::Punct(mark), TokenTree::Group(input)]
-                if name == "key" && mark.as_char() == '!' =>
-            {
-                // `key!` itself reports an input that is no template.
-                let first = syn::parse2::<LitStr>(input.stream().into_iter().take(1).collect());
-                let template = first.ok().map(|lit| lit.value());
-                templates.extend(template.filter(|template| !templates.contains(template)));
-            }
-            [.., TokenTree::Group(group)] => collect_templates(group.stream(), templates),
-            _ => {}
-        }
-    }
 }
 
 /// Generates the key of a template.

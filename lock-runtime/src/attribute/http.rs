@@ -48,8 +48,10 @@ mod axum {
 
     use super::ErrorResponse;
     use crate::attribute::conversion::{Conversion, Convert, Opaque, ToResponse};
+    use crate::attribute::hidden_status::OfAxum;
     use crate::attribute::outcome::Outcome;
-    use crate::attribute::success::{ByAxumType, HasStatus, SuccessProbe, is_ok_without_status};
+    use crate::attribute::output_probe::Probe;
+    use crate::attribute::success::HasStatus;
     use crate::error::LockError;
 
     /// The response has the error as an extension, `Arc<LockError>`, for layers that log or replace it.
@@ -150,9 +152,9 @@ mod axum {
     }
     tuples!(A B C D E F G H I J K L M N O P Q R);
 
-    impl<T: IntoResponse, E> ByAxumType<Result<T, E>> for SuccessProbe<Result<T, E>> {
-        fn success(&mut self) -> fn(&Result<T, E>) -> bool {
-            is_ok_without_status
+    impl<T: IntoResponse, E> OfAxum for Probe<Result<T, E>> {
+        fn is_response(self) -> bool {
+            true
         }
     }
 
@@ -183,9 +185,10 @@ mod actix_web {
     use actix_web::{HttpResponse, Responder, ResponseError};
 
     use super::ErrorResponse;
+    use crate::attribute::hidden_status::OfActix;
     use crate::attribute::outcome::Outcome;
     use crate::attribute::output_probe::Probe;
-    use crate::attribute::success::{ByActixType, HasStatus, is_ok_without_status};
+    use crate::attribute::success::HasStatus;
     use crate::error::LockError;
 
     impl ResponseError for LockError {
@@ -246,9 +249,5 @@ mod actix_web {
     }
 
     // A `Responder` cannot be converted as axum's types are, because that takes the request.
-    impl<T: Responder, E> ByActixType<Result<T, E>> for Probe<Result<T, E>> {
-        fn success(self) -> fn(&Result<T, E>) -> bool {
-            is_ok_without_status
-        }
-    }
+    impl<T: Responder, E> OfActix for Probe<Result<T, E>> {}
 }

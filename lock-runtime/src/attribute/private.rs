@@ -15,6 +15,8 @@ pub use contract::internal::KeyParts;
 pub use lock_macros::key_template;
 
 pub use crate::attribute::conversion::{Conversion, Opaque, ToResponse, ToSame};
+use crate::attribute::hidden_status::unless_hidden;
+pub use crate::attribute::hidden_status::{OfActix, OfAxum, OfNoFramework};
 pub use crate::attribute::lease::{lease, lease_of_keys, lease_of_member};
 pub use crate::attribute::outcome::Outcome;
 pub use crate::attribute::output_probe::{AnyOutput, KnownOutput, Probe};
@@ -22,7 +24,7 @@ pub use crate::attribute::replay::{ByEquality, Requested, WithoutEquality, repla
 pub use crate::attribute::run::OnFailure;
 use crate::attribute::run::{Acquiring, Run};
 pub use crate::attribute::success::{
-    ByActixType, ByAxumType, ByInnerError, ByOutcome, ByResult, ByStatus, SuccessProbe,
+    ByInnerError, ByOutcome, ByResult, ByStatus, Success, SuccessProbe,
 };
 use crate::error::LockError;
 use crate::guard::LockGuard;
@@ -77,7 +79,7 @@ pub fn keys<'a>(
     keys: impl Keys + 'a,
 ) -> All<Box<dyn Iterator<Item = Key> + 'a>> {
     // Boxed, so that a value of the wrong type is a single error.
-    All(Box::new(keys.into_keys().map(move |one| key(expression, one))))
+    All(Box::new(keys.into_keys().inspect(move |key| key.warn_about_placeholders(expression))))
 }
 
 /// A type that can be the value of `keys`.
@@ -94,13 +96,18 @@ pub trait Keys {
 #[diagnostic::do_not_recommend]
 impl<I: IntoIterator<Item: Into<Key>>> Keys for I {
     fn into_keys(self) -> impl Iterator<Item = Key> {
-        self.into_iter().map(Into::into)
+        self.into_iter().map(Key::as_written)
     }
 }
 
-/// The key that an expression evaluates to.
-pub fn key(expression: &'static str, key: impl Into<Key>) -> Key {
-    let key = key.into();
+/// The key of an expression that uses a parameter. Its text may come from a client, so it is taken as it is.
+pub fn key(key: impl Into<Key>) -> Key {
+    key.into()
+}
+
+/// The key of an expression that uses no parameter, such as a `const`.
+pub fn constant_key(expression: &'static str, key: impl Into<Key>) -> Key {
+    let key = Key::as_written(key);
     key.warn_about_placeholders(expression);
     key
 }
@@ -204,9 +211,14 @@ pub async fn acquire_unless_done(request: LockRequest) -> Option<Acquiring> {
 pub fn run_once<F: Future, E>(
     acquired: Acquiring,
     on_failure: OnFailure<E, F::Output>,
-    is_success: fn(&F::Output) -> bool,
+    Success { is_success, unread }: Success<F::Output>,
+    is_response: bool,
     body: Pin<&mut Option<F>>,
 ) -> impl Future<Output = F::Output> {
+    let acquired = match unread {
+        Some(name) => unless_hidden(acquired, name, is_response),
+        None => acquired,
+    };
     let record = move |output: &F::Output, guard: &LockGuard| {
         if is_success(output) {
             guard.mark_done();

@@ -287,9 +287,8 @@ impl LockManager {
     /// Cancel safe.
     pub async fn records(&self, prefix: &str) -> Result<Vec<(Key, Duration)>, LockError> {
         let _in_use = self.prepare()?;
-        let own = self.prefixed("".into());
-        let prefix = format!("{own}{prefix}");
-        let found = repeat_once(|| self.store().records(&prefix)).await;
+        let (own, prefix) = self.prefixes(prefix)?;
+        let found = repeat_once(|| self.store().records(prefix.as_str())).await;
         let found = found.map_err(|source| self.unavailable(None, Step::Inspect, source))?;
         // The map also removes duplicates: a scan in Redis may return a key twice.
         let sorted: BTreeMap<Key, Duration> = found
@@ -396,10 +395,9 @@ impl LockManager {
     /// Cancel safe.
     pub async fn list(&self, prefix: &str) -> Result<Vec<(Key, Holder)>, LockError> {
         let _in_use = self.prepare()?;
-        let own = self.prefixed("".into());
-        let prefix = format!("{own}{prefix}");
+        let (own, prefix) = self.prefixes(prefix)?;
         let found = match runtime_with_timers() {
-            Ok(_) => repeat_once(|| self.store().keys(&prefix)).await,
+            Ok(_) => repeat_once(|| self.store().keys(prefix.as_str())).await,
             Err(why) => Err(StoreError::Refused(why.into())),
         };
         let keys = found.map_err(|source| self.unavailable(None, Step::Inspect, source))?;
@@ -504,10 +502,18 @@ impl LockManager {
     fn usable(&self, key: impl Into<Key>) -> Result<(Key, TaskTrackerToken), LockError> {
         let in_use = self.prepare()?;
         let key = self.prefixed(key.into());
-        // Laxer than the check of a request: a key that is too long to take can still be looked at.
-        match key.value_error().or_else(|| self.store().key_error(&key)) {
+        match key.look_up_error().or_else(|| self.store().key_error(&key)) {
             Some(reason) => Err(LockError::invalid_key(key, reason)),
             None => Ok((key, in_use)),
+        }
+    }
+
+    /// Returns the manager's own prefix, and the whole prefix of a listing.
+    fn prefixes(&self, prefix: &str) -> Result<(Key, Key), LockError> {
+        let whole = self.prefixed(prefix.into());
+        match whole.look_up_error() {
+            Some(reason) => Err(LockError::invalid_key(whole, reason)),
+            None => Ok((self.prefixed("".into()), whole)),
         }
     }
 }

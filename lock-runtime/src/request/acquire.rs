@@ -99,6 +99,9 @@ impl RequestOptions {
                 return Err(LockError::invalid_key(key.clone(), reason));
             }
         }
+        if let Some(reason) = self.spec.once.and_then(|_| self.key.once_error()) {
+            return Err(LockError::invalid_key(self.key.clone(), reason));
+        }
         if let Some(reason) = self.hot_error().or_else(|| self.spec.error(manager.store())) {
             return Err(LockError::invalid_option(self.key.clone(), reason));
         }

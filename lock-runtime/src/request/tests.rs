@@ -259,3 +259,24 @@ async fn refuses_options_that_contradict_each_other() {
         );
     }
 }
+
+#[tokio::test]
+async fn panics_for_the_fence_of_a_lease_without_one() {
+    let locks = LockManager::in_memory();
+    for request in [
+        locks.lock("plain"),
+        locks.lock("member").permits(2),
+        locks.lock("reader").shared(),
+        locks.lock_all(["a", "b"]).fenced(),
+    ] {
+        let guard = request.await.unwrap();
+        let panic = tokio::spawn(async move { guard.lease().fence() }).await.unwrap_err();
+        let message = panic.to_string();
+        assert!(
+            ["try_fence", "fence_of", "fenced()"].iter().all(|it| message.contains(it)),
+            "{message}"
+        );
+    }
+    let list_of_one = locks.lock_all(["c"]).fenced().await.unwrap();
+    assert_eq!(Some(list_of_one.lease().fence()), list_of_one.fence_of("c"));
+}

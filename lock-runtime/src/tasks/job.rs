@@ -364,7 +364,7 @@ impl Job {
         period: Duration,
         work: impl AsyncFnMut(Run) -> Result<(), E>,
     ) -> Result<(), LockError> {
-        run_loop(&self.key, async {
+        run_loop(&self.locks, &self.key, async {
             if period.is_zero() || period.subsec_nanos() != 0 {
                 let reason =
                     format!("a period has to be one or more whole seconds, not {period:?}");
@@ -416,7 +416,7 @@ impl Job {
         work: impl AsyncFnMut(Run) -> Result<(), E>,
     ) -> Result<(), LockError> {
         let times = Times::at(times.into_iter().map(Into::into));
-        run_loop(&self.key, self.follow(times, work)).await
+        run_loop(&self.locks, &self.key, self.follow(times, work)).await
     }
 
     async fn follow<E: Display>(

@@ -131,7 +131,7 @@ impl LockManager {
         let shared = Arc::clone(&options);
         let future = async move {
             let options = *lock(&shared);
-            run_loop(&key, stand_for_election(&locks, &key, options, work)).await
+            run_loop(&locks, &key, stand_for_election(&locks, &key, options, work)).await
         };
         Lead { options, future: Box::pin(future) }
     }

@@ -4,8 +4,8 @@
 //!
 //! - The **variant** is for the core. It says whether the request may have run, and whether a retry can help.
 //! - The **typed cause** is for the backend that created the error, such as "the slot has moved to this node". The
-//!   backend attaches it where it reads the server's reply, and looks it up where it decides what to do. Two
-//!   causes are shared, because code above the backends reads them: a timeout, and [`ForbiddenCommand`].
+//!   backend attaches it where it reads the server's reply, and looks it up where it decides what to do. Three
+//!   causes are shared, because code above the backends reads them: a timeout, [`ForbiddenCommand`] and [`Unfit`].
 //! - The **message** is for people. Code never searches it, so it can be reworded without changing behaviour.
 //!
 //! After a timeout, the message is followed by the time limit at which the caller gave up. That is a separate field, so
@@ -66,6 +66,11 @@ struct TimedOut;
 /// The typed cause of an error that means "this user may not run one of the commands". Other requests may still work.
 #[derive(Debug)]
 pub struct ForbiddenCommand;
+
+/// The typed cause of an error that means "the server is set up in a way that we refuse". The caller gets
+/// `NotConfigured`, because a program may take `Unavailable` for an outage, and go on without its lock.
+#[derive(Debug)]
+pub struct Unfit;
 
 impl StoreError {
     /// Whether the request may have been executed, or may still be.

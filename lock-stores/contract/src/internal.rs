@@ -44,7 +44,7 @@ pub use self::store::{ClaimInternals, StoreInternals};
 pub use self::sync::{OnDrop, lock};
 pub use self::text::{SHOWN, printable, quoted};
 pub use crate::claim::{ClaimExt, busy};
-pub use crate::error::{ForbiddenCommand, StoreErrorExt, Variant};
+pub use crate::error::{ForbiddenCommand, StoreErrorExt, Unfit, Variant};
 pub use crate::key::KeyExt;
 pub use crate::key::escaping::{KeyParts, escape};
 pub use crate::token::names::{

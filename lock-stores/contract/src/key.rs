@@ -1,10 +1,11 @@
 //! [`Key`]: the name of a lock. [`escaping`] builds one from a template and its values.
 //!
 //! Building a key never fails, so that `key!` is a plain expression. If a value is empty or too long, the key remembers
-//! that, and the request for it fails with `LockError::InvalidKey`.
+//! that, and the request for it fails with `LockError::InvalidKey`. It also remembers its [`Origin`], for `once`.
 
 pub(crate) mod escaping;
 
+use std::any::type_name;
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,6 +16,9 @@ use crate::internal::text::{SHOWN, printable, quoted};
 
 /// Longest key, in bytes. Keys often contain a client's input, which must not fill the store.
 const MAX_KEY: usize = 4096;
+/// Longest key or prefix of a look-up, in bytes. Stored names can be a little longer than [`MAX_KEY`], as that of a job's
+/// note is. Without any limit, one look-up could make ZooKeeper close the connection that all calls share.
+const MAX_LOOK_UP: usize = 2 * MAX_KEY;
 /// Longest value of one placeholder, in bytes before escaping.
 const MAX_VALUE: usize = 512;
 
@@ -58,8 +62,21 @@ pub fn hide_keys() {
 pub struct Key {
     text: Arc<str>,
     /// How many bytes of the text are the prefix of a manager.
-    prefix: u32,
+    prefix: u16,
     invalid: Option<InvalidValue>,
+    origin: Origin,
+}
+
+/// Whether a key may lack the value that tells its calls apart. Such calls share a lock, which only makes them wait. But
+/// with `once`, they also share a record, and all but the first are skipped.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Origin {
+    /// A `&str`, which is usually a literal or a `const`. A placeholder in it was never filled.
+    Str,
+    /// A template whose last value is a word for "no value", such as `null`.
+    NoValue,
+    #[default]
+    Other,
 }
 
 /// The first value of a template that could not go into the key.
@@ -99,19 +116,44 @@ impl Key {
         if HIDDEN.load(Ordering::Relaxed) { "(hidden)" } else { &self.text }
     }
 
-    /// Whether the key contains text such as `<id>`, `<order.id>` or `<n:04>`.
+    fn without_prefix(&self) -> &str {
+        &self.text[self.prefix.into()..]
+    }
+
+    fn value_error(&self) -> Option<String> {
+        let InvalidValue { at, problem } = self.invalid?;
+        let rest = self.without_prefix().get(at.into()..).unwrap_or_default();
+        let placeholder = rest.split_inclusive('>').next().unwrap_or_default();
+        Some(match problem {
+            Problem::Empty => format!("`{placeholder}` is empty"),
+            Problem::TooLong => format!("`{placeholder}` is longer than {MAX_VALUE} bytes"),
+            Problem::Unformatted => format!("`{placeholder}` could not be formatted"),
+        })
+    }
+
+    fn length_error(&self, limit: usize) -> Option<String> {
+        let length = self.text.len();
+        (length > limit).then(|| format!("it has {length} bytes, and the limit is {limit}"))
+    }
+
+    /// Whether the key is a `&str` with text such as `<id>`, `<order.id>` or `<n:04>`.
     fn has_placeholder(&self) -> bool {
         let is_path = |text: &str| text.chars().all(|c| c.is_alphanumeric() || "_.:".contains(c));
-        let mut texts = self.text.split('<').skip(1).filter_map(|text| text.split_once('>'));
-        texts.any(|(text, _)| {
-            text.starts_with(|c: char| c.is_alphabetic() || c == '_') && is_path(text)
-        })
+        let mut texts =
+            self.without_prefix().split('<').skip(1).filter_map(|text| text.split_once('>'));
+        self.origin == Origin::Str
+            && texts.any(|(text, _)| {
+                text.starts_with(|c: char| c.is_alphabetic() || c == '_') && is_path(text)
+            })
     }
 }
 
 /// The methods of [`Key`] that only our own crates use.
 #[doc(hidden)]
 pub trait KeyExt: Sized {
+    /// Converts what a program has passed as a key, and remembers whether that was a `&str`.
+    fn as_written<K: Into<Self>>(key: K) -> Self;
+
     /// The same key with the prefix of a manager, instead of that of another one. A key that has the prefix already,
     /// because it comes from a guard or an error, does not get it twice.
     fn with_prefix(self, prefix: &str) -> Self;
@@ -125,26 +167,37 @@ pub trait KeyExt: Sized {
     /// What is wrong with the key, if anything.
     fn error(&self) -> Option<String>;
 
-    /// What is wrong with a value of the key's template, if anything.
-    fn value_error(&self) -> Option<String>;
+    /// What is wrong with the key of a look-up, if anything.
+    fn look_up_error(&self) -> Option<String>;
 
-    /// Logs a warning if the key contains a placeholder, which only a string literal can have. Each
+    /// Why the key cannot name an operation with `once`, if it cannot.
+    fn once_error(&self) -> Option<&'static str>;
+
+    /// Logs a warning if the key is a `&str` with a placeholder, which only a template can have. Each
     /// expression is reported once.
     fn warn_about_placeholders(&self, expression: &'static str);
 }
 
 impl KeyExt for Key {
+    fn as_written<K: Into<Self>>(key: K) -> Self {
+        // `From<&str>` cannot do this, because `Key::from("…")` is the way to say that the text is meant. `TypeId` would
+        // need a `'static` type.
+        let is_str = [type_name::<&str>(), type_name::<&&str>()].contains(&type_name::<K>());
+        let key = key.into();
+        if is_str { Self { origin: Origin::Str, ..key } } else { key }
+    }
+
     fn with_prefix(self, prefix: &str) -> Self {
-        let (before, name) = self.text.split_at(self.prefix as usize);
+        let (before, name) = self.text.split_at(self.prefix.into());
         if prefix.is_empty() || before == prefix {
             return self;
         }
         let text = [prefix, name].concat().into();
-        Self { text, prefix: prefix.len().try_into().unwrap_or_default(), invalid: self.invalid }
+        Self { text, prefix: prefix.len().try_into().unwrap_or_default(), ..self }
     }
 
     fn prefix(&self) -> &str {
-        &self.text[..self.prefix as usize]
+        &self.text[..self.prefix.into()]
     }
 
     fn logged(&self) -> impl fmt::Display {
@@ -152,29 +205,32 @@ impl KeyExt for Key {
     }
 
     fn error(&self) -> Option<String> {
-        match self.text.len() {
-            length if length == self.prefix as usize => Some("it is empty".to_owned()),
-            length if length > MAX_KEY => {
-                Some(format!("it has {length} bytes, and the limit is {MAX_KEY}"))
-            }
-            _ => self.value_error(),
+        if self.without_prefix().is_empty() {
+            return Some("it is empty".to_owned());
         }
+        self.length_error(MAX_KEY).or_else(|| self.value_error())
     }
 
-    fn value_error(&self) -> Option<String> {
-        let InvalidValue { at, problem } = self.invalid?;
-        let rest = self.text.get(self.prefix as usize + usize::from(at)..).unwrap_or_default();
-        let placeholder = rest.split_inclusive('>').next().unwrap_or_default();
-        Some(match problem {
-            Problem::Empty => format!("`{placeholder}` is empty"),
-            Problem::TooLong => format!("`{placeholder}` is longer than {MAX_VALUE} bytes"),
-            Problem::Unformatted => format!("`{placeholder}` could not be formatted"),
-        })
+    fn look_up_error(&self) -> Option<String> {
+        self.length_error(MAX_LOOK_UP).or_else(|| self.value_error())
+    }
+
+    fn once_error(&self) -> Option<&'static str> {
+        if self.origin == Origin::NoValue {
+            return Some(
+                "its last value is `null`, `None` or `undefined`, so with `once`, all calls that lack an id would \
+                 count as duplicates; if you mean that value, give it a template of its own, as in `key!(\"pay:null\")`",
+            );
+        }
+        self.has_placeholder().then_some(
+            "a placeholder in a `&str` is not filled in, so with `once`, all calls would count as duplicates; build \
+             the key with `key!(…)`, or if you mean this text, with `Key::from(…)`",
+        )
     }
 
     fn warn_about_placeholders(&self, expression: &'static str) {
         static REPORTED: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
-        if self.invalid.is_some() || !self.has_placeholder() {
+        if !self.has_placeholder() {
             return;
         }
         let mut reported = lock(&REPORTED);
@@ -218,7 +274,7 @@ impl Hash for Key {
 
 impl From<&str> for Key {
     fn from(key: &str) -> Self {
-        Self { text: key.into(), prefix: 0, invalid: None }
+        Self { text: key.into(), prefix: 0, invalid: None, origin: Origin::Other }
     }
 }
 
@@ -295,10 +351,10 @@ mod tests {
     #[test]
     fn recognises_placeholders() {
         for key in ["order:<id>", "<order.id>", "a:<b:<n:04>", "<größe>", "<_n>"] {
-            assert!(Key::from(key).has_placeholder(), "{key}");
+            assert!(Key::as_written(key).has_placeholder(), "{key}");
         }
         for key in ["order:7", "a<b", "a>b", "<>", "< id >", "<1>", "a<-b>", "1<2:3>2", "<a b>"] {
-            assert!(!Key::from(key).has_placeholder(), "{key}");
+            assert!(!Key::as_written(key).has_placeholder(), "{key}");
         }
     }
 }

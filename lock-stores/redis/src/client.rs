@@ -9,7 +9,7 @@
 //! | [`url`], [`config`], `tls` | the settings of a server, and those that all connections share |
 //! | [`connector`], [`socket`], [`handshake`], [`tls_mismatch`] | open a connection |
 //! | [`certificate_names`] | chooses the names against which the certificate of an IP address is checked |
-//! | [`checks`] | find out at the start whether a server can keep locks |
+//! | [`checks`] | find out whether a server can keep locks, before it grants one |
 //! | [`connection`], [`state`] | send requests, and track the health of a connection; **start here** |
 //! | [`wire`] | turns a batch of requests into one pipeline |
 //! | [`script`], [`eval`], [`compare_delete`] | run scripts, and delete a key if it holds a value |

@@ -39,7 +39,7 @@ use tokio::sync::{Notify, watch};
 use transport::Limits;
 
 use self::client::certificate_names::names_in_url;
-use self::client::config::{Config, Epoch};
+use self::client::config::{Approvals, Config, Epoch};
 use self::client::replication::Replication;
 #[cfg(feature = "tls")]
 use self::client::tls;
@@ -59,6 +59,9 @@ pub mod internals {
     pub use crate::redlock::quorum::{Action, Event, Round, quorum};
     pub use crate::reply::{Acquisition, NodeEpoch, owned};
 }
+
+/// Why every topology needs a key prefix.
+const SHARED_KEYS: &str = "a lock could otherwise have the name of one of your other keys in Redis";
 
 /// Adds the certificates of the options to the settings of a server.
 #[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "there are none"))]
@@ -82,7 +85,9 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
     let limits = Limits::from(options);
     Config {
         limits,
-        replication: Replication::to(options.replicas, limits),
+        replication: Replication::to(options.replicas.unwrap_or(0), limits),
+        allows_eviction: options.allows_eviction,
+        approvals: Approvals::default(),
         is_cluster: false,
         names_in_url: Vec::new(),
         #[cfg(feature = "tls")]
@@ -120,6 +125,7 @@ fn open_info(
     config: Config,
 ) -> Result<Arc<dyn Store>, String> {
     let info = secure(options, info)?;
+    options.require_choices(SHARED_KEYS, false)?;
     let name = url::name(&info);
     let router = |config| Router::server(info, config);
     Ok(Arc::new(QueueStore::new(name, options.fence_floor, config, router)))
@@ -130,6 +136,7 @@ pub fn open_sentinel(url: &str, options: &Options) -> Result<Arc<dyn Store>, Str
     let mut settings = url::sentinels(url)?;
     settings.sentinels = secure_all(options, settings.sentinels)?;
     settings.master = secure(options, settings.master)?;
+    options.require_choices(SHARED_KEYS, true)?;
     let sentinels = url::names("redis-sentinel", &settings.sentinels);
     let name = format!("{sentinels}/{}", settings.service);
     let (epochs, newest_epoch) = watch::channel(Epoch::default());
@@ -143,6 +150,7 @@ pub fn open_sentinel(url: &str, options: &Options) -> Result<Arc<dyn Store>, Str
 pub fn open_cluster(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
     let seeds = url::servers(url)?;
     let seeds = secure_all(options, seeds)?;
+    options.require_choices(SHARED_KEYS, true)?;
     let name = url::names("redis-cluster", &seeds);
     let config = Config { names_in_url: names_in_url(&seeds), ..config(options, no_epoch()) };
     let router = |config| Router::cluster(seeds, config);
@@ -154,8 +162,9 @@ pub fn open_redlock(url: &str, options: &Options) -> Result<Arc<dyn Store>, Stri
     options.refuse_replicas("redlock://")?;
     let servers = url::servers(url)?;
     let servers = secure_all(options, servers)?;
-    let store = Redlock::new(servers, options.fence_floor, config(options, no_epoch()));
-    Ok(Arc::new(store?))
+    let store = Redlock::new(servers, options.fence_floor, config(options, no_epoch()))?;
+    options.require_choices(SHARED_KEYS, false)?;
+    Ok(Arc::new(store))
 }
 
 /// Returns an epoch that never changes, for servers without sentinels.

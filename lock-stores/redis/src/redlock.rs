@@ -47,7 +47,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use contract::internal::{StoreErrorExt as _, StoreInternals, TokenExt as _, lock};
+use contract::internal::{StoreErrorExt as _, StoreInternals, TokenExt as _, Unfit, lock};
 use contract::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Key, Owned, Release, Renewal, Renewed, Report,
     Store, StoreError,
@@ -114,7 +114,8 @@ impl Redlock {
         Ok(Self { name, nodes, pending: Arc::default(), releases: Arc::default(), channels })
     }
 
-    /// Checks that a majority of the servers replies, and that no two addresses lead to the same server.
+    /// Checks that a majority of the servers replies, that none evicts keys, and that no two addresses lead to the same
+    /// server.
     async fn verify_all(&self) -> Result<(), StoreError> {
         current_runtime()?;
         let mut replies = Replies::to(&self.nodes, |_, node| node.verify());
@@ -126,6 +127,10 @@ impl Redlock {
                 Ok(identity) => voters
                     .admit(name, &identity)
                     .map_err(|error| StoreError::refused(format!("{name} {error}")))?,
+                // Unlike an outage, this lasts, and would leave the service without a server to spare.
+                Err(error) if error.find_cause::<Unfit>().is_some() => {
+                    return Err(error.map_message(|message| format!("{name}: {message}")));
+                }
                 Err(error) => causes.push((index, error)),
             }
         }

@@ -74,8 +74,8 @@ fn is_outage(error: &LockError) -> bool {
 /// Returns the request that the options describe, without its wait.
 pub(super) fn request(locks: &LockManager, options: &Run) -> LockRequest {
     let mut request = match &options.keys[..] {
-        [key] => locks.lock(key.as_str()),
-        keys => locks.lock_all(keys.iter().map(String::as_str)),
+        [key] => locks.lock(key),
+        keys => locks.lock_all(keys),
     };
     request = match options.permits {
         _ if options.shared => request.shared(),

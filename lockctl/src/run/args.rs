@@ -111,9 +111,10 @@ pub(crate) struct Exec {
     pub(crate) command: Vec<OsString>,
 }
 
-fn parse_wait(text: &str) -> Result<Duration, &'static str> {
+fn parse_wait(text: &str) -> Result<Duration, String> {
     if text == "forever" {
         return Ok(Duration::MAX);
     }
-    parse_duration(text).map_err(|_| "write `forever`, or a duration such as `10s`")
+    parse_duration(text)
+        .map_err(|error| format!("{error}; `--wait` takes `forever`, or a duration such as `10s`"))
 }

@@ -1,19 +1,19 @@
 //! `--long`, `records` and the hints: what helps an operator to find a stuck lock.
 
-use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use harness::{Child, Clock, PgBouncer, Postgres, Server, eventually, run};
 use lock_runtime::{Key, LockManager, redis_lock};
 use serde_json::{Value, json};
 
-use crate::support::{LIMIT, lockctl_at};
+use crate::support::{LIMIT, lockctl_at, with_choices};
+use every_store::unprefixed;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Runs `lockctl` with these words, and returns its exit code, its standard output and its standard error.
 fn call(url: &str, words: &str) -> (i32, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockctl"));
+    let mut command = with_choices(env!("CARGO_BIN_EXE_lockctl"));
     command.args(["--url", url, "--timeout", "10s"]).args(words.split(' '));
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -64,7 +64,7 @@ async fn lists_the_oldest_first_and_no_negative_age() {
     let url = redis.url();
     let mut holders = Vec::new();
     for (key, ahead) in [("ahead", 3_600), ("minutes", -600), ("old", -2 * 86_400), ("recent", 0)] {
-        let (clock, mut command) = (Clock::new(), Command::new(env!("CARGO_BIN_EXE_lockctl")));
+        let (clock, mut command) = (Clock::new(), with_choices(env!("CARGO_BIN_EXE_lockctl")));
         clock.set(ahead);
         clock.apply_to(&mut command);
         let holder =
@@ -139,7 +139,7 @@ async fn shows_a_death_in_redis_only_if_it_can_tell() {
     let lock = objects(&redis.url_as("blind", "pw"), "list --long k").remove(0);
     assert_eq!(json!([lock["connected"], lock["waiter_count"]]), json!([null, null]));
     let token = lock["holder"].as_str().unwrap();
-    let viewer = LockManager::builder().connect_lazy(replica.url_as("viewer", "pw")).unwrap();
+    let viewer = unprefixed().connect_lazy(replica.url_as("viewer", "pw")).unwrap();
     assert_eq!(viewer.are_connected(&[token]).await, [None], "a replica has other clients");
     assert_shows_a_death(&redis.url(), holder, "k").await;
 }
@@ -170,7 +170,7 @@ async fn lists_records_or_says_why_it_cannot() {
     let redis = Server::builder().config("user app on >pw ~app:* ~lock-runtime:fence:* &* +@all");
     let redis = redis.start().await;
     let url = redis.url();
-    let locks = LockManager::connect(&url).await.unwrap();
+    let locks = unprefixed().connect(&url).await.unwrap();
     for key in ["app:mail:\u{1b}[2J", "app:hook:2", "app:hook:1", "other:hook:3"] {
         record(&locks, key).await;
     }
@@ -195,7 +195,7 @@ async fn shows_a_recorded_value_only_on_request() {
         Server::builder().config("user viewer on >pw ~k ~{k}:* ~lock-runtime:[dfm]* &* +@all");
     let redis = redis.start().await;
     let url = redis.url();
-    let locks = LockManager::connect(&url).await.unwrap();
+    let locks = unprefixed().connect(&url).await.unwrap();
     let receipt = "secret \u{1b}[2J\u{9b}\u{202e}\n".repeat(100);
     let guard = locks.lock("k").once(DAY).replay().await.unwrap();
     guard.mark_done_with(&receipt);
@@ -228,7 +228,7 @@ async fn hints_at_escaping_and_at_a_missing_star() {
     }
     let redis = Server::start().await;
     let url = redis.url();
-    let locks = LockManager::connect(&url).await.unwrap();
+    let locks = unprefixed().connect(&url).await.unwrap();
     deliver(&locks, "evt:{1}%").await.unwrap();
     let _held = locks.lock_all(["export:7", "webhook:evt%3A1"]).ttl(LIMIT * 10).await.unwrap();
 
@@ -259,7 +259,7 @@ async fn hints_at_escaping_and_at_a_missing_star() {
 async fn hints_at_a_key_that_repeats_the_prefix() {
     let redis = Server::start().await;
     let url = redis.url();
-    let locks = LockManager::builder().key_prefix("lock:").connect(&url).await.unwrap();
+    let locks = unprefixed().key_prefix("lock:").connect(&url).await.unwrap();
     let _held = locks.lock("account:20").ttl(LIMIT * 10).await.unwrap();
     let paid = locks.lock("charge:7").once(DAY).await.unwrap();
     paid.mark_done();
@@ -282,31 +282,10 @@ async fn hints_at_a_key_that_repeats_the_prefix() {
 }
 
 #[tokio::test]
-async fn warns_that_a_capital_m_means_months() {
-    let redis = Server::start().await;
-    let url = redis.url();
-    let (code, text, messages) = call(&url, "run --key k --once 10M -- echo ran");
-    assert_eq!((code, &*text), (0, "ran\n"));
-    assert!(messages.contains("304 days") && messages.contains("`10m`"), "{messages}");
-    let kept = LockManager::connect(&url).await.unwrap().record("k").await.unwrap();
-    assert!(kept.unwrap() > DAY * 304);
-
-    for (option, warnings) in
-        [("--wait 1M", 1), ("--connect-timeout 1M", 1), ("--wait 1m", 0), ("--wait 1month", 0)]
-    {
-        let (code, _, messages) = call(&url, &format!("run --key other {option} -- true"));
-        assert_eq!((code, messages.matches("months").count()), (0, warnings), "{messages}");
-    }
-    for words in ["--help", "run --help", "watch --help"] {
-        assert!(call(&url, words).1.contains("m (minutes)"), "{words}");
-    }
-}
-
-#[tokio::test]
 async fn shows_the_outcome_of_a_job_in_place_of_done() {
     let (redis, postgres) = (Server::start().await, Postgres::start().await);
     for url in [redis.url(), postgres.url()] {
-        let locks = LockManager::builder().timeout(LIMIT).connect(&*url).await.unwrap();
+        let locks = unprefixed().timeout(LIMIT).connect(&*url).await.unwrap();
         let due = SystemTime::now() - Duration::from_secs(60);
         for (job, result, outcome) in [("bad", Err("no"), "failed"), ("good", Ok(()), "succeeded")]
         {
@@ -332,7 +311,7 @@ async fn shows_the_outcome_of_a_job_in_place_of_done() {
 async fn shows_when_the_next_run_of_a_job_is_due() {
     let (redis, postgres) = (Server::start().await, Postgres::start().await);
     for url in [redis.url(), postgres.url()] {
-        let locks = LockManager::builder().timeout(LIMIT).connect(&*url).await.unwrap();
+        let locks = unprefixed().timeout(LIMIT).connect(&*url).await.unwrap();
         let (due, next) = (SystemTime::now() - LIMIT, SystemTime::now() + DAY);
         let job = locks.job("billing").catch_up(DAY);
         tokio::spawn(job.at([due, next], async |_| Ok::<_, &str>(())));

@@ -1,8 +1,10 @@
 //! What the tests share.
 
-use std::process::Command;
+mod choices;
+
 use std::time::Duration;
 
+pub(crate) use choices::with_choices;
 use harness::{Child, Server};
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(30);
@@ -15,7 +17,7 @@ pub(crate) fn lockctl(redis: &Server, args: &[&str]) -> Child {
 /// Starts `lockctl` with the store at this URL.
 pub(crate) fn lockctl_at(url: &str, args: &[&str]) -> Child {
     // The tests may run under `nohup`, whose effect lasts.
-    let mut command = Command::new("env");
+    let mut command = with_choices("env");
     command.args(["--default-signal", env!("CARGO_BIN_EXE_lockctl")]);
     Child::spawn(command.env("LOCK_URL", url).args(args))
 }

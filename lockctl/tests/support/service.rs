@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Error, ensure};
+use every_store::unprefixed;
 use futures_util::future::try_join_all;
 use harness::PATIENCE;
 use lock_runtime::{LockError, LockManager, LockRequest};
@@ -20,7 +21,7 @@ pub(crate) struct Service([LockManager; 2]);
 
 impl Service {
     pub(crate) async fn connect(url: &str, prefix: &str) -> Result<Self, LockError> {
-        let builder = LockManager::builder().key_prefix(prefix).timeout(Duration::from_secs(5));
+        let builder = unprefixed().key_prefix(prefix).timeout(Duration::from_secs(5));
         Ok(Self([builder.clone().connect(url).await?, builder.connect(url).await?]))
     }
 

@@ -18,7 +18,7 @@ fn builds_a_key_under_another_name() {
 #[tokio::test]
 async fn locks_under_other_names_and_without_cfg_test() {
     let server = Server::start().await;
-    LockManager::connect(server.url()).await.unwrap().install();
+    LockManager::builder().key_prefix("").connect(server.url()).await.unwrap().install();
     let log = server.log();
 
     assert_eq!(renamed::renamed(1).await.unwrap(), 1);

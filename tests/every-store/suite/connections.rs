@@ -4,10 +4,10 @@ use std::future::pending;
 
 use futures_util::future::join_all;
 use harness::{Mode, Proxy};
-use lock_runtime::{LockError, LockManager};
+use lock_runtime::LockError;
 use tokio::time::sleep;
 
-use crate::{SHORT, SOON, Store, TIMEOUT, ms, steps, token};
+use crate::{SHORT, SOON, Store, TIMEOUT, ms, steps, token, unprefixed};
 
 /// A balancer forgets idle connections. Each kind of call is the first of its manager after that.
 pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
@@ -54,7 +54,7 @@ pub async fn replaces_a_forgotten_connection(store: &dyn Store) {
 pub async fn renews_the_first_lease_after_a_black_hole(store: &dyn Store) {
     let (relay, ttl) = (store.relay().await, SHORT);
     // The timeout is as long as the ttl on purpose: a renewal that waited for a timeout would lose the lease.
-    let locks = LockManager::builder().timeout(ttl).connect(&relay.url).await.unwrap();
+    let locks = unprefixed().timeout(ttl).connect(&relay.url).await.unwrap();
     let guard = locks.lock("black-hole").ttl(ttl).wait(SOON).await.unwrap();
     relay.proxies().for_each(|proxy| proxy.both_ways(Mode::Lose));
     let (stopped, ()) =

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, unconstrained};
 use tokio::time::{sleep, timeout};
 
-use crate::{DAY, SOON, Store, ms};
+use crate::{DAY, SOON, Store, ms, unprefixed};
 
 /// A result of this size takes the lane of large values.
 const LARGE: usize = 4_000;
@@ -72,7 +72,7 @@ struct Burst {
 impl Burst {
     async fn check(self, store: &dyn Store) {
         // The longest wait in a line is 30 timeouts, which has to be enough for the whole burst.
-        let connect = || LockManager::builder().timeout(SOON * 6).connect(store.url());
+        let connect = || unprefixed().timeout(SOON * 6).connect(store.url());
         let (locks, observer) = (connect().await.unwrap(), connect().await.unwrap());
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let finished = watch::Sender::new(0);

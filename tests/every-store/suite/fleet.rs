@@ -7,15 +7,15 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use harness::eventually;
+use lock_runtime::LockError;
 use lock_runtime::tasks::{Failure, Job};
-use lock_runtime::{LockError, LockManager};
 use tokio::spawn;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::steps::pair;
-use crate::{DAY, SHORT, SOON, Store, ms};
+use crate::{DAY, SHORT, SOON, Store, ms, unprefixed};
 
 /// The limit for a step that includes the delays of a job.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -192,7 +192,7 @@ async fn run_through_an_outage(
     let (end_try, try_ends) = watch::channel(false);
     let (report, mut outages) = unbounded_channel();
     // With the default timeout, because a standby stays in the queue for five of them.
-    let instances = [(); 2].map(|()| LockManager::builder().connect_lazy(&relay.url).unwrap());
+    let instances = [(); 2].map(|()| unprefixed().connect_lazy(&relay.url).unwrap());
     for locks in &instances {
         eventually("the instance is connected", LIMIT, async || locks.check().await.is_ok()).await;
     }

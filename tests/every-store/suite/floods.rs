@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, yield_now};
 
 use crate::calls::Call;
-use crate::{DAY, SOON, Store};
+use crate::{DAY, SOON, Store, unprefixed};
 
 /// How many calls each task of a flood may finish while one other call is under way. That call needs up to ten
 /// requests in a row, and each may stand behind one request of each task.
@@ -48,7 +48,7 @@ pub async fn nightly_serves_all_calls_in_a_large_flood(store: &dyn Store) {
 pub async fn grants_plain_locks_while_records_wait(store: &dyn Store) {
     // Records are behind when more than a batch of them waits: 256 in PostgreSQL, and fewer in the others.
     const RECORDS: u64 = 800;
-    let locks = LockManager::builder().timeout(SOON * 6).connect(store.url()).await.unwrap();
+    let locks = unprefixed().timeout(SOON * 6).connect(store.url()).await.unwrap();
     // With a second thread, the sender would write the records as fast as they are queued.
     let run = || {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
@@ -83,7 +83,7 @@ async fn count_records_before_grants(locks: &LockManager, records: u64) -> u64 {
 
 async fn flood_with_each(store: &dyn Store, tasks: impl Fn(Call) -> u64) {
     // With the default timeout, a busy machine could fail a call that no other has passed.
-    let locks = LockManager::builder().timeout(SOON).connect(store.url()).await.unwrap();
+    let locks = unprefixed().timeout(SOON).connect(store.url()).await.unwrap();
     let kinds = Call::offered(store);
     for kind in &kinds {
         kind.prepare(&locks, BESIDE).await;

@@ -31,7 +31,8 @@ mod store;
 use std::future::Future;
 
 use harness::Deployment;
-use lock_store_tests::steps::{self, DAY, SHORT, SOON, TIMEOUT, builder, ms, token};
+use lock_runtime::{Builder, LockManager};
+use lock_store_tests::steps::{self, DAY, SHORT, SOON, TIMEOUT, ms, token};
 
 pub use connections::*;
 pub use crashes::*;
@@ -105,4 +106,14 @@ pub trait Backend: Send + Sync + Sized + 'static {
 #[must_use]
 pub fn is_exception<B: Backend>(test: &str) -> bool {
     B::EXCEPTIONS.iter().any(|(name, _)| *name == test)
+}
+
+/// Returns a builder that has made the choices which Redis demands, and neither changes a key nor waits for a replica.
+pub fn unprefixed() -> Builder {
+    LockManager::builder().key_prefix("").replicas(0)
+}
+
+/// Returns an [`unprefixed`] builder with the timeout of the tests.
+pub fn builder() -> Builder {
+    unprefixed().timeout(TIMEOUT)
 }

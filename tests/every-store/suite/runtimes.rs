@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::calls::Call;
-use crate::{Relay, SOON, Store, ms};
+use crate::{Relay, SOON, Store, ms, unprefixed};
 
 const PREFIX: &str = "runtime-ends";
 
@@ -25,7 +25,7 @@ static PANICS: AtomicUsize = AtomicUsize::new(0);
 pub async fn outlasts_a_runtime_that_ends_at_each_point(store: &dyn Store) {
     count_panics();
     let relay = Arc::new(store.relay().await);
-    let locks = LockManager::builder().timeout(SOON).connect(&relay.url).await.unwrap();
+    let locks = unprefixed().timeout(SOON).connect(&relay.url).await.unwrap();
     // With the ttl of the calls, so that it shares their session.
     let held = Call::Free.request(&locks, PREFIX, 0).await.unwrap();
     let connected = Call::offered(store).into_iter().map(|kind| (kind, true));

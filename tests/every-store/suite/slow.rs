@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use harness::{Mode, Proxy};
-use lock_runtime::{Builder, LockManager};
+use lock_runtime::Builder;
 use tokio::time::sleep;
 
 use crate::steps::await_census;
-use crate::{DAY, Relay, SOON, Store, ms};
+use crate::{DAY, Relay, SOON, Store, ms, unprefixed};
 
 const DELAY: Duration = ms(1_250);
 const TTL: Duration = ms(15_000);
 
 fn builder() -> Builder {
-    LockManager::builder().timeout(ms(500)).connect_timeout(SOON * 3)
+    unprefixed().timeout(ms(500)).connect_timeout(SOON * 3)
 }
 
 /// Locks stay held, each kind of call is served, waiters keep their order, and a new manager can connect.
@@ -71,7 +71,7 @@ pub async fn serves_calls_while_replies_are_late(store: &dyn Store) {
 /// The instances stay ready. This has the default timeout, because the ttl of a check does not scale with it.
 pub async fn passes_checks_while_replies_are_late(store: &dyn Store) {
     let relay = store.relay().await;
-    let locks = LockManager::builder().connect_timeout(SOON * 3).connect(&relay.url).await.unwrap();
+    let locks = unprefixed().connect_timeout(SOON * 3).connect(&relay.url).await.unwrap();
     relay.proxies().for_each(|proxy| proxy.to_client(Mode::Delay(ms(2_000))));
     for _ in 0..2 {
         locks.check().await.unwrap();

@@ -27,3 +27,21 @@ async fn describes_a_foreign_node_beside_a_look_up_that_hangs() {
         }
     }
 }
+
+/// The server would close the connection that all calls share.
+#[tokio::test]
+async fn refuses_a_huge_key_without_a_request() {
+    let server = harness::ZooKeeper::start(1).await;
+    let locks = builder().connect(server.url()).await.unwrap();
+    let huge = "k".repeat(1 << 20);
+    for error in [
+        locks.holder(&huge).await.unwrap_err(),
+        locks.inspect(&huge).await.unwrap_err(),
+        locks.record(&huge).await.unwrap_err(),
+        locks.list(&huge).await.unwrap_err(),
+        locks.records(&huge).await.unwrap_err(),
+    ] {
+        assert!(error.to_string().ends_with("and the limit is 8192"), "{error}");
+    }
+    assert_eq!(locks.holder("é".repeat(4096)).await.unwrap(), None);
+}

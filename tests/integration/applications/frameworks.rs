@@ -210,7 +210,10 @@ async fn returns_503_when_the_store_is_unavailable() {
 #[actix_web::test]
 async fn returns_500_when_the_store_refuses_the_login() {
     let server = Server::start().await;
-    let locks = LockManager::builder().connect_lazy(server.url_as("unknown", "wrong")).unwrap();
+    let locks = LockManager::builder()
+        .key_prefix("")
+        .connect_lazy(server.url_as("unknown", "wrong"))
+        .unwrap();
     for (status, retry, body) in replies(&Shop { locks, losing_in: None }).await {
         assert_eq!((status, retry), (500, None), "{body}");
         assert_discreet(&body);

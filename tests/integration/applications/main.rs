@@ -4,6 +4,7 @@ mod alerts;
 mod disconnects;
 mod fence;
 mod frameworks;
+mod hidden_status;
 mod metrics;
 mod once;
 mod servers;

@@ -6,10 +6,16 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use lock_runtime::{LockError, LockManager, redis_lock};
 
+// With `once`, a key without a placeholder has to be a constant.
+const HOOK: &str = "hook";
+const A: &str = "a";
+const ABOVE: &str = "above";
+const BELOW: &str = "below";
+
 /// Checks which statuses leave a record, for a handler with this return type and body.
 macro_rules! check {
     (|$status:ident: $kind:ty| -> $output:ty { $body:expr }) => {{
-        #[redis_lock(key = "hook", ttl = "30s", once = "1h", done = $body)]
+        #[redis_lock(key = HOOK, ttl = "30s", once = "1h", done = $body)]
         async fn handler($status: $kind) -> $output {
             $body
         }
@@ -111,12 +117,12 @@ async fn records_a_nested_error_that_is_no_response() {
 
 #[tokio::test(start_paused = true)]
 async fn converts_done_and_or_else_like_the_body() {
-    #[redis_lock(key = "a", ttl = "30s", once = "1h", done = Err(StatusCode::GONE))]
+    #[redis_lock(key = A, ttl = "30s", once = "1h", done = Err(StatusCode::GONE))]
     async fn refuses(name: &str) -> Result<impl IntoResponse, StatusCode> {
         Ok(name.to_owned())
     }
 
-    #[redis_lock(key = "b", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::ACCEPTED)))]
+    #[redis_lock(key = "b", ttl = "30s")]
     #[redis_lock(
         key = "c", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::GONE)),
         or_else = |_| Ok(reply(StatusCode::LOCKED)),
@@ -136,6 +142,21 @@ async fn converts_done_and_or_else_like_the_body() {
     assert_eq!([status().await, status().await], [201, 410]);
 }
 
+/// Only the last attribute can convert the response, so the first one would not see a 503.
+#[tokio::test(start_paused = true)]
+async fn refuses_a_hidden_status_above_another_done() {
+    #[redis_lock(key = "b", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::ACCEPTED)))]
+    #[redis_lock(key = "c", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::GONE)))]
+    async fn fails() -> Reply<impl IntoResponse> {
+        Ok(reply(StatusCode::SERVICE_UNAVAILABLE))
+    }
+
+    let locks = LockManager::in_memory();
+    let error = locks.scope(fails()).await.err().unwrap();
+    assert!(error.to_string().contains("cannot read the status"), "{error}");
+    assert_eq!(locks.records("").await.unwrap(), []);
+}
+
 #[tokio::test(start_paused = true)]
 async fn converts_nothing_that_the_signature_fixes() {
     type Status<E> = Result<StatusCode, E>;
@@ -148,12 +169,12 @@ async fn converts_nothing_that_the_signature_fixes() {
 #[tokio::test(start_paused = true)]
 async fn reads_the_status_through_instrument() {
     #[tracing::instrument(err)]
-    #[redis_lock(key = "above", ttl = "30s", once = "1h", done = Ok((status, "done")))]
+    #[redis_lock(key = ABOVE, ttl = "30s", once = "1h", done = Ok((status, "done")))]
     async fn above(status: StatusCode) -> Reply<impl IntoResponse> {
         Ok((status, "text"))
     }
 
-    #[redis_lock(key = "below", ttl = "30s", once = "1h", done = Ok((status, "done")))]
+    #[redis_lock(key = BELOW, ttl = "30s", once = "1h", done = Ok((status, "done")))]
     #[tracing::instrument(err)]
     async fn below(status: StatusCode) -> Reply<impl IntoResponse> {
         Ok((status, "text"))

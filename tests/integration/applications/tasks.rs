@@ -29,7 +29,7 @@ async fn mistake(task: impl Future<Output = Result<(), LockError>>) -> String {
 async fn returns_a_store_without_once_at_the_start() {
     let servers = [Server::start().await, Server::start().await, Server::start().await];
     let url = redlock_url(servers.iter().map(Server::addr));
-    let locks = LockManager::builder().connect_lazy(url).unwrap();
+    let locks = LockManager::builder().key_prefix("").connect_lazy(url).unwrap();
     let error = mistake(locks.job("sync").every(DAY, must_not_run::<Run>)).await;
     assert!(error.contains("does not support `once`"), "{error}");
 }
@@ -38,7 +38,8 @@ async fn returns_a_store_without_once_at_the_start() {
 async fn goes_on_when_a_permission_is_given_back() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks =
+        LockManager::builder().key_prefix("").connect(server.url_as("app", "pass")).await.unwrap();
     let (sender, mut events) = unbounded_channel();
     let failures = sender.clone();
     let job = locks.job("sync").on_failure(move |_, failure| {
@@ -117,7 +118,7 @@ async fn takes_over_from_a_leader_with_the_attribute() {
     }
 
     let (server, old, _) = setup().await;
-    let new = LockManager::connect(server.url()).await.unwrap();
+    let new = LockManager::builder().key_prefix("").connect(server.url()).await.unwrap();
     let fence = Rc::new(Cell::new(0));
     let mut leader = None;
     let until_the_new_one_waits = async {

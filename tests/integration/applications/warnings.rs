@@ -5,12 +5,8 @@ use std::mem;
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use actix_web::http::StatusCode as ActixStatus;
-use actix_web::{HttpResponse, Responder, web};
-use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
 use lock_runtime::testing::TestStore;
-use lock_runtime::{LockError, LockManager, redis_lock};
+use lock_runtime::{LockError, LockManager, key, redis_lock};
 use tokio::time::sleep;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
@@ -70,79 +66,27 @@ async fn names_the_held_keys_for_a_fence_of_another_key() {
     }
 }
 
-/// Calls a handler with this return type and body twice, and returns the warnings.
-macro_rules! warnings_of {
-    ($output:ty { $body:expr }) => {{
-        #[redis_lock(key = "hook", ttl = "30s", once = "1h", done = $body)]
-        async fn handler() -> Result<$output, LockError> {
-            $body
-        }
-
-        for _ in 0..2 {
-            let locks = LockManager::in_memory();
-            assert!(locks.scope(handler()).await.is_ok());
-            assert!(locks.record("hook").await.unwrap().is_some());
-        }
-        take_warnings()
-    }};
-}
-
 #[tokio::test]
-async fn warns_once_about_a_status_that_it_cannot_read() {
-    struct Receipt;
-    impl IntoResponse for Receipt {
-        fn into_response(self) -> Response {
-            StatusCode::BAD_GATEWAY.into_response()
-        }
+async fn warns_of_a_placeholder_only_in_a_constant() {
+    const KEY: &str = "webhook:<id>";
+    #[redis_lock(key = KEY, ttl = "30s")]
+    async fn constant() -> Result<(), LockError> {
+        Ok(())
     }
-    fn reply() -> impl Responder {
-        ("text", ActixStatus::BAD_GATEWAY)
+    #[redis_lock(keys = [key!("webhook:<id>"), id], ttl = "30s")]
+    async fn filled(id: &str) -> Result<(), LockError> {
+        Ok(())
     }
 
     if !records_warnings().await {
         return;
     }
-    for (warnings, name) in [
-        (warnings_of!(Receipt { Ok(Receipt) }), "Receipt"),
-        (warnings_of!(impl Responder { Ok(reply()) }), "StatusCode"),
-        (warnings_of!(impl Responder { Ok(HttpResponse::BadGateway()) }), "HttpResponseBuilder"),
-        (warnings_of!(Result < (Receipt,), StatusCode > { Ok(Ok((Receipt,))) }), "Receipt,)"),
-    ] {
-        let [warning] = warnings.try_into().expect(name);
-        assert!(warning.contains("cannot read the status") && warning.contains(name), "{warning}");
-    }
-    for warnings in [
-        warnings_of!(() { Ok(()) }),
-        warnings_of!(u64 { Ok(7) }),
-        warnings_of!(String { Ok(String::new()) }),
-        warnings_of!(Option<String> { Ok(None) }),
-        warnings_of!(Html<&'static str> { Ok(Html("text")) }),
-        warnings_of!(impl Responder { Ok(web::Json(7)) }),
-        warnings_of!(impl IntoResponse { Ok(([("a", "b")], "text")) }),
-    ] {
-        assert_eq!(warnings, [""; 0]);
-    }
-}
-
-#[tokio::test]
-async fn warns_about_a_response_of_a_generic_function() {
-    #[redis_lock(key = "hook", ttl = "30s", once = "1h", done = Ok(output))]
-    async fn handle<R>(output: R) -> Result<R, LockError> {
-        Ok(output)
-    }
-    async fn warnings<R>(output: R) -> usize {
-        assert!(LockManager::in_memory().scope(handle(output)).await.is_ok());
-        take_warnings().iter().filter(|it| it.contains("cannot read the status")).count()
-    }
-
-    if !records_warnings().await {
-        return;
-    }
-    assert_eq!(warnings(StatusCode::BAD_GATEWAY.into_response()).await, 1);
-    assert_eq!(warnings((StatusCode::BAD_GATEWAY, "text")).await, 1);
-    assert_eq!(warnings(HttpResponse::BadGateway().finish()).await, 1);
-    assert_eq!(warnings(("text", ActixStatus::BAD_GATEWAY)).await, 1);
-    assert_eq!(warnings(Duration::ZERO).await, 0);
+    let locks = LockManager::in_memory();
+    locks.scope(filled("<b>")).await.unwrap();
+    assert_eq!(take_warnings(), [""; 0]);
+    locks.scope(constant()).await.unwrap();
+    let [warning] = take_warnings().try_into().unwrap();
+    assert!(warning.contains("contains a placeholder"), "{warning}");
 }
 
 #[tokio::test]

@@ -9,11 +9,11 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::postgres::client;
-use crate::support::{SHORTLY, clients, ms};
+use crate::support::{SHORTLY, clients, ms, unprefixed};
 
 /// Returns a manager that has opened each kind of connection: for calls, for waiters and for its own thread.
 async fn used(url: &str) -> LockManager {
-    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
     let guard = locks.lock("k").ttl(SHORTLY).wait(SHORTLY).await.unwrap();
     assert!(locks.lock("k").ttl(SHORTLY).wait(ms(300)).await.unwrap_err().is_busy());
     guard.release().await.unwrap();
@@ -119,7 +119,7 @@ async fn closes_only_after_the_last_holder_has_released() {
 
     eventually("the connections are closed", SHORTLY, async || connections(&servers).await == 0)
         .await;
-    let others = LockManager::connect(servers[0].url()).await.unwrap();
+    let others = unprefixed().connect(servers[0].url()).await.unwrap();
     assert_eq!(others.holder("k").await.unwrap(), None);
     locks.shutdown_within(SHORTLY).await; // has nothing left to wait for
 }

@@ -5,13 +5,13 @@ use lock_runtime::LockManager;
 use tracing::Level;
 
 use crate::postgres::{client, count};
-use crate::support::{Capture, Event, SHORTLY, ms};
+use crate::support::{Capture, Event, SHORTLY, ms, unprefixed};
 
 /// Long enough that no renewal is due during a test.
 const TTL: std::time::Duration = ms(600_000);
 
 async fn connect(url: &str) -> LockManager {
-    LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap()
+    unprefixed().timeout(SHORTLY).connect(url).await.unwrap()
 }
 
 /// Waits for a warning, and checks that it is the only one of its kind.
@@ -102,7 +102,7 @@ async fn warns_of_expired_rows_that_cannot_be_deleted() {
 /// The release of `min_hold` has succeeded, so only the background task knows that its entry is still there.
 async fn assert_warns_of_a_session(scheme: &str, proxy: &Proxy) {
     let capture = Capture::install();
-    let locks = LockManager::builder().timeout(ms(2_000));
+    let locks = unprefixed().timeout(ms(2_000));
     let locks = locks.connect(format!("{scheme}://{}", proxy.addr())).await.unwrap();
     let guard = locks.lock("k").ttl(ms(10_000)).min_hold(ms(3_000)).wait(SHORTLY).await.unwrap();
     guard.release().await.unwrap();

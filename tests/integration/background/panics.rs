@@ -16,7 +16,7 @@ use tracing::{Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
 use crate::postgres::{client, count};
-use crate::support::{Capture, SHORTLY, ms, warm_up};
+use crate::support::{Capture, SHORTLY, ms, unprefixed, warm_up};
 
 /// Panics without a backtrace, which takes long.
 fn panic_quietly() -> ! {
@@ -126,7 +126,7 @@ async fn listens_to_postgres_although_a_callback_has_panicked() {
         }
         ready(Ok::<_, io::Error>(("postgres".to_owned(), String::new())))
     };
-    let builder = LockManager::builder().timeout(SHORTLY).credentials(credentials);
+    let builder = unprefixed().timeout(SHORTLY).credentials(credentials);
     let locks = builder.connect(server.url()).await.unwrap();
     let _held = locks.lock("k").await.unwrap();
     eventually("the thread has connected", SHORTLY, async || count(&observer, WATCHDOG).await == 1)
@@ -169,14 +169,14 @@ async fn follows_sentinels_although_a_subscriber_has_panicked() {
     run(&mut sentinel.connection().await, create).await;
     let login = "sentinel_username=app&sentinel_password=secret";
     let url = format!("redis-sentinel://{}/orders?{login}", sentinel.addr());
-    let running = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+    let running = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
     warm_up(&running).await;
     eventually("the subscriber panics", SHORTLY, async || has_panicked.load(Ordering::SeqCst))
         .await;
 
     sentinels.fail_over().await;
 
-    let new = LockManager::builder().timeout(SHORTLY).connect(sentinels.url()).await.unwrap();
+    let new = unprefixed().timeout(SHORTLY).connect(sentinels.url()).await.unwrap();
     let _held = new.lock("k").await.unwrap();
     // Sooner than the old master becomes a replica, and gets the lock that way.
     let has_followed = async || running.holder("k").await.is_ok_and(|holder| holder.is_some());

@@ -1,10 +1,9 @@
 //! The line in the log that ends the warnings of an outage.
 
 use harness::{Deployment, Layout, Mode, Proxy, eventually};
-use lock_runtime::LockManager;
 use tracing::Level;
 
-use crate::support::{Capture, PATIENCE, ms};
+use crate::support::{Capture, PATIENCE, ms, unprefixed};
 
 const BACK: &str = "the server can be reached again";
 
@@ -13,7 +12,7 @@ async fn logs_the_end_of_each_outage(layout: Layout) {
     let Some(capture) = Capture::in_own_process().await else { return };
     let servers = Deployment::quick(layout).start().await;
     let proxy = Proxy::start(servers.addr(0));
-    let builder = LockManager::builder().timeout(ms(2_000)).connect_timeout(PATIENCE);
+    let builder = unprefixed().timeout(ms(2_000)).connect_timeout(PATIENCE);
     let locks = builder.connect(servers.url_at([proxy.addr()])).await.unwrap();
     let works = async |key: &str| match locks.lock(key).await {
         Ok(guard) => guard.release().await.is_ok(),

@@ -3,11 +3,12 @@
 use std::cell::RefCell;
 
 use harness::{Clock, Sentinels, ServerBuilder};
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::support::{FENCE_KEY, LONG_TTL, PATIENCE, draw_fence, ms, patient, pttl, wait_until};
+use crate::support::{
+    FENCE_KEY, LONG_TTL, PATIENCE, draw_fence, ms, patient, pttl, unprefixed, wait_until,
+};
 
 /// Starts a master with the right time, and two replicas whose clocks are this many seconds ahead.
 async fn start(ahead: i64) -> (Sentinels, [Clock; 2]) {
@@ -35,7 +36,7 @@ async fn fail_over(sentinels: &Sentinels) {
 async fn loses_a_lease_early_when_the_next_clock_is_ahead() {
     let (sentinels, _clocks) = start(120).await;
     let locks = patient().replicas(2).connect(sentinels.url()).await.unwrap();
-    let other = LockManager::connect(sentinels.url()).await.unwrap();
+    let other = unprefixed().connect(sentinels.url()).await.unwrap();
     let older = locks.lock("k").fenced().ttl(LONG_TTL).renew(false).await.unwrap();
     let renewed = locks.lock("renewed").ttl(ms(15_000)).await.unwrap();
     assert!(other.lock("k").fenced().await.unwrap_err().is_busy());
@@ -51,7 +52,7 @@ async fn loses_a_lease_early_when_the_next_clock_is_ahead() {
 #[tokio::test]
 async fn keeps_a_lock_when_the_next_masters_clock_is_behind() {
     let (sentinels, _clocks) = start(-50).await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     let released = locks.lock("released").fenced().renew(false).await.unwrap();
     let held = locks.lock("held").fenced().ttl(PATIENCE).await.unwrap();
     sentinels.servers()[0].wait_for_replicas(2).await;
@@ -72,7 +73,7 @@ async fn keeps_a_lock_when_the_next_masters_clock_is_behind() {
 #[tokio::test]
 async fn grows_fences_when_the_clock_of_the_next_master_is_behind() {
     let (sentinels, _clocks) = start(-55).await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     let fence = draw_fence(locks.lock("k")).await;
     let master = &sentinels.servers()[0];
     master.connection().await.set(FENCE_KEY, 7).await.unwrap();

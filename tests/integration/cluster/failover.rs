@@ -2,13 +2,13 @@
 
 use futures_util::future::join_all;
 use harness::{Cluster, ServerBuilder, run};
-use lock_runtime::{LockManager, LossCause};
+use lock_runtime::LossCause;
 use tokio::time::{sleep, timeout};
 
 use super::setup;
 use crate::support::{
-    LONG_TTL, PATIENCE, acquire_after_failover, draw_fence, ms, shorten, take_turn, wait_until,
-    wait_until_renewed_early, wait_until_watched,
+    LONG_TTL, PATIENCE, acquire_after_failover, draw_fence, ms, shorten, take_turn, unprefixed,
+    wait_until, wait_until_renewed_early, wait_until_watched,
 };
 
 #[tokio::test]
@@ -47,7 +47,7 @@ async fn renews_at_once_on_the_replica_of_a_killed_master() {
 async fn reports_a_loss_at_once_while_part_of_a_cluster_is_down() {
     let settings = |server: ServerBuilder| server.config("cluster-require-full-coverage no");
     let mut cluster = Cluster::start_with(settings).await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let locks = unprefixed().connect(cluster.url()).await.unwrap();
     let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     let owner = cluster.owner("k").await;
     let other = (owner + 1) % 3;
@@ -111,8 +111,8 @@ async fn grows_fences_when_the_next_master_lost_some() {
 #[tokio::test]
 async fn grows_fences_over_an_old_connection_to_a_master() {
     let cluster = Cluster::start_with(|server| server.config("cluster-node-timeout 60000")).await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
-    let others = LockManager::connect(cluster.url()).await.unwrap();
+    let locks = unprefixed().connect(cluster.url()).await.unwrap();
+    let others = unprefixed().connect(cluster.url()).await.unwrap();
     let first = cluster.owner("k").await;
     let between = first + 3;
     take_turn(locks.lock("k").fenced()).await;
@@ -135,7 +135,7 @@ async fn grows_fences_over_an_old_connection_to_a_master() {
 #[tokio::test]
 async fn scans_the_other_masters_while_one_is_silent() {
     let cluster = Cluster::start_with(|server| server.config("cluster-node-timeout 15000")).await;
-    let locks = LockManager::builder().timeout(LONG_TTL).connect(cluster.url()).await.unwrap();
+    let locks = unprefixed().timeout(LONG_TTL).connect(cluster.url()).await.unwrap();
     let mut masters: Vec<_> = cluster.nodes()[..3].iter().collect();
     masters.sort_by_key(|master| master.addr().to_string());
     let log = masters[2].log();

@@ -7,7 +7,7 @@ use harness::{Cluster, Server};
 use lock_runtime::{LockGuard, LockManager};
 use tokio::time::sleep;
 
-use crate::support::{PATIENCE, RENEWED_TTL, connect, ms, take_turn, wait_until};
+use crate::support::{PATIENCE, RENEWED_TTL, connect, ms, take_turn, unprefixed, wait_until};
 
 #[tokio::test]
 async fn locks_and_hands_over_keys_of_all_slots() {
@@ -67,7 +67,7 @@ async fn renews_on_other_nodes_while_a_seed_is_paused() {
     let stopped = cluster.owner("k").await;
     let url = format!("redis-cluster://localhost:{}", cluster.nodes()[stopped].port());
     // A renewal that waits for one timeout is too late.
-    let locks = LockManager::builder().timeout(ms(3_000)).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(ms(3_000)).connect(url).await.unwrap();
     let guards = take_elsewhere(&locks, &cluster, stopped).await;
     cluster.nodes()[stopped].pause();
     let began = Instant::now();

@@ -1,9 +1,8 @@
 //! A cluster that runs `CLUSTER INFO` for its clients, but not for scripts.
 
 use harness::{Server, eventually, run};
-use lock_runtime::LockManager;
 
-use crate::support::{Capture, SHORTLY, rewriting_both};
+use crate::support::{Capture, SHORTLY, rewriting_both, unprefixed};
 
 #[tokio::test]
 async fn names_cluster_info_if_scripts_may_not_run_it() {
@@ -22,7 +21,7 @@ async fn names_cluster_info_if_scripts_may_not_run_it() {
     })
     .await;
 
-    let builder = LockManager::builder().timeout(SHORTLY);
+    let builder = unprefixed().timeout(SHORTLY);
     let locks = builder.connect(format!("redis-cluster://{relay}")).await.unwrap();
 
     let warnings = capture.containing("scripts may not run");

@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use harness::{Cluster, run};
-use lock_runtime::{LockError, LockManager};
+use lock_runtime::LockError;
 use tokio::sync::Mutex;
 
 use super::setup;
 use crate::support::{
     LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, draw_fence, next_renewal, pttl,
-    take_turn, wait_until,
+    take_turn, unprefixed, wait_until,
 };
 
 #[tokio::test]
@@ -172,5 +172,5 @@ async fn reports_a_slot_without_a_node_at_start() {
     for node in 0..6 {
         cluster.run(node, "CLUSTER DELSLOTS 7").await;
     }
-    assert_fails(LockManager::connect(cluster.url()).await, "no node of the cluster owns slot 7");
+    assert_fails(unprefixed().connect(cluster.url()).await, "no node of the cluster owns slot 7");
 }

@@ -8,7 +8,7 @@ use lock_runtime::LockManager;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::sleep;
 
-use crate::support::{LONG, PATIENCE, ms, take_turn};
+use crate::support::{LONG, PATIENCE, ms, take_turn, unprefixed};
 
 const SERVER: &str = "ADDRESSES_TEST_SERVER";
 
@@ -28,7 +28,7 @@ impl Name {
     }
 
     async fn connect(&self) -> LockManager {
-        let locks = LockManager::connect(&self.url).await.unwrap();
+        let locks = unprefixed().connect(&self.url).await.unwrap();
         take_turn(locks.lock("k").wait(PATIENCE)).await;
         locks
     }

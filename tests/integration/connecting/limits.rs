@@ -10,13 +10,13 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, connect, ms, wait_until};
+use crate::support::{PATIENCE, connect, ms, unprefixed, wait_until};
 
 /// A limit that a test does not outlast.
 const LONG: Duration = ms(600_000);
 
 fn builder() -> Builder {
-    LockManager::builder().connect_timeout(LONG)
+    unprefixed().connect_timeout(LONG)
 }
 
 async fn until_it_locks(locks: &LockManager) {
@@ -56,7 +56,7 @@ async fn burst(scheme: &str, server: SocketAddr) {
 /// Makes the first calls in tasks that keep the runtime busy for longer than a timeout.
 async fn burst_at(url: String) {
     until_it_locks(&connect(&url).await).await; // a cold server is slow
-    let locks = LockManager::builder().connect_lazy(url).unwrap();
+    let locks = unprefixed().connect_lazy(url).unwrap();
     let workers = Handle::current().metrics().num_workers().try_into().unwrap();
     let (began, step) = (Instant::now(), Duration::from_micros(400).checked_div(workers).unwrap());
     let mut calls = JoinSet::new();
@@ -143,7 +143,7 @@ async fn takes_the_limit_from_a_postgres_url() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("postgres://app@{}?connect_timeout=2", silent.local_addr().unwrap());
     let began = Instant::now();
-    let connecting = LockManager::builder().timeout(ms(50)).connect(url);
+    let connecting = unprefixed().timeout(ms(50)).connect(url);
     let error = timeout(PATIENCE, connecting).await.unwrap().unwrap_err();
     assert!(began.elapsed() >= ms(2_000), "{error}");
 }

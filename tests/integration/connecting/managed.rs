@@ -8,14 +8,14 @@ use harness::{
     Certificates, Cluster, Etcd, Mode, Postgres, Proxy, Sentinels, Server, ServerBuilder,
     ZooKeeper, redlock_url, run,
 };
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands;
 use tokio::time::sleep;
 
 use crate::cluster::start_with_tls;
 use crate::support::{
     Capture, LONG_TTL, PATIENCE, SHORTLY, WAITING, assert_fails, connect, drop_at, ms, occupy,
-    patient, queued_words, rewriting_both, setup, wait_for_waiters, wait_until_absent, warm_up,
+    patient, queued_words, rewriting_both, setup, unprefixed, wait_for_waiters, wait_until_absent,
+    warm_up,
 };
 
 /// Checks that servers that are announced by address are accepted with a certificate for `localhost`, but only if the
@@ -81,7 +81,7 @@ async fn serves_plain_locks_if_scripts_may_not_read_the_clock() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -time").await;
     let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(proxy.url_as("app", "pass")).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     occupy(&mut redis, "foreign", LONG_TTL).await;
     for key in ["k", "foreign"] {
@@ -106,7 +106,7 @@ async fn refuses_redlock_if_scripts_may_not_read_the_clock() {
     let without_clock = || Server::builder().durable().config("rename-command TIME \"\"").start();
     let servers = join_all((0..3).map(|_| without_clock())).await;
     let url = redlock_url(servers.iter().map(Server::addr));
-    assert_fails(LockManager::connect(url).await, "'time' command");
+    assert_fails(unprefixed().connect(url).await, "'time' command");
 }
 
 /// Checks that a manager connects although each fetch of its login takes longer than its timeout.
@@ -115,7 +115,7 @@ async fn assert_waits_for_credentials(url: String, user: &'static str, password:
         sleep(ms(1_500)).await;
         Ok::<_, Infallible>((user.to_owned(), password.to_owned()))
     };
-    let builder = LockManager::builder().connect_timeout(SHORTLY * 12).credentials(fetch);
+    let builder = unprefixed().connect_timeout(SHORTLY * 12).credentials(fetch);
     let locks = builder.connect(&url).await.expect(&url);
     let guard = locks.lock("k").wait(PATIENCE).await.expect(&url);
     guard.release().await.expect(&url);

@@ -4,7 +4,9 @@ use harness::{Cluster, Sentinels};
 use lock_runtime::{LockError, LockManager};
 
 use super::{enqueue, members, reader};
-use crate::support::{Group, LONG_TTL, RENEWED_TTL, next_renewal, take_turn, wait_until};
+use crate::support::{
+    Group, LONG_TTL, RENEWED_TTL, next_renewal, take_turn, unprefixed, wait_until,
+};
 
 async fn record(locks: &LockManager, key: &str) {
     let guard = locks.lock(key).once(LONG_TTL).await.unwrap();
@@ -15,7 +17,7 @@ async fn record(locks: &LockManager, key: &str) {
 #[tokio::test]
 async fn follows_a_slot_to_another_node() {
     let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let locks = unprefixed().connect(cluster.url()).await.unwrap();
     for key in ["k", "{a}", "a}b", "x:{y}:z"] {
         record(&locks, key).await;
         take_turn(locks.lock(key).shared()).await;
@@ -40,7 +42,7 @@ async fn follows_a_slot_to_another_node() {
 #[tokio::test]
 async fn releases_and_forgets_while_the_slot_moves() {
     let cluster = Cluster::start().await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let locks = unprefixed().connect(cluster.url()).await.unwrap();
     let mut groups = Vec::new();
     for key in ["{k}:at-source", "{k}:at-target"] {
         record(&locks, key).await;
@@ -66,7 +68,7 @@ async fn releases_and_forgets_while_the_slot_moves() {
 #[tokio::test]
 async fn keeps_members_and_records_over_a_failover() {
     let sentinels = Sentinels::start("orders").await;
-    let locks = LockManager::builder().replicas(2).connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().replicas(2).connect(sentinels.url()).await.unwrap();
     record(&locks, "k").await;
     let permit = || locks.lock("k").ttl(LONG_TTL).permits(2);
     let (first, second) = (permit().await.unwrap(), permit().await.unwrap());

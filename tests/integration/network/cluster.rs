@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use harness::{Cluster, Network, ServerBuilder, eventually};
-use lock_runtime::{LockManager, LossCause};
+use lock_runtime::LossCause;
 
 use super::{Data, LIMIT, acquire_on, connect, wait_until_due, wait_until_empty};
-use crate::support::{AT_ONCE, PATIENCE, acquire_after_failover, ms, wait_for_waiters};
+use crate::support::{AT_ONCE, PATIENCE, acquire_after_failover, ms, unprefixed, wait_for_waiters};
 
 const TTL: Duration = ms(8_000);
 
@@ -19,7 +19,7 @@ async fn orders_holders_on_both_sides_of_a_cut_by_fence() {
     let cluster = Cluster::start_in(&network, settings).await;
     let owner = cluster.owner("k").await;
     let node = cluster.nodes()[owner].node();
-    let beside = connect(node, LockManager::builder(), cluster.url()).await;
+    let beside = connect(node, unprefixed(), cluster.url()).await;
     let data = Data::default();
 
     node.cut();
@@ -34,7 +34,7 @@ async fn orders_holders_on_both_sides_of_a_cut_by_fence() {
             cluster.owner("k").await == owner + 3
         })
         .await;
-        let locks = LockManager::connect(cluster.url()).await.unwrap();
+        let locks = unprefixed().connect(cluster.url()).await.unwrap();
         let younger = acquire_after_failover(&locks, "k", TTL).await;
         assert!(data.write(younger.fence().unwrap()), "its fence is not the greater one");
         younger
@@ -65,8 +65,8 @@ async fn grants_one_holder_over_a_cut_with_replicas() {
     let cluster = Cluster::start_in(&network, |server| server).await;
     let owner = cluster.owner("k").await;
     let node = cluster.nodes()[owner].node();
-    let beside = connect(node, LockManager::builder().replicas(1), cluster.url()).await;
-    let locks = LockManager::connect(cluster.url()).await.unwrap();
+    let beside = connect(node, unprefixed().replicas(1), cluster.url()).await;
+    let locks = unprefixed().connect(cluster.url()).await.unwrap();
 
     let older = acquire_on(node, beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     let second = async {

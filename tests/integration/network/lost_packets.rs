@@ -15,7 +15,7 @@ use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
 use super::LIMIT;
-use crate::support::ms;
+use crate::support::{ms, unprefixed};
 
 const KEY: &str = "{lost}orphan";
 /// The hash tag puts it on the same node of a cluster.
@@ -51,7 +51,7 @@ async fn heal(locks: &LockManager, nodes: &[Node]) {
 /// arrive, but it must not leave its key.
 async fn leaves_no_key(url: String, servers: &[Server]) {
     let nodes: Vec<_> = servers.iter().map(|server| server.node().clone()).collect();
-    let locks = LockManager::connect(url).await.unwrap();
+    let locks = unprefixed().connect(url).await.unwrap();
     fail_a_call(&locks, &nodes).await;
     heal(&locks, &nodes).await;
     for server in servers {
@@ -71,7 +71,7 @@ enum Reason {
 
 /// Once the manager has given a connection up, nothing more of it may arrive.
 async fn sends_nothing_more(url: String, node: &Node, relay: &Relay) {
-    let locks = LockManager::connect(url).await.unwrap();
+    let locks = unprefixed().connect(url).await.unwrap();
     for reason in [Reason::Replaced, Reason::TimedOut] {
         fail_a_call(&locks, slice::from_ref(node)).await;
         let before = relay.received();

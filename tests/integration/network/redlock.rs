@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use harness::{Network, Node, Server, redlock_url};
-use lock_runtime::LockManager;
 use tokio::time::sleep;
 
 use super::{acquire_on, connect, wait_until_due, wait_until_empty};
 use crate::redlock::assert_stays_fast;
 use crate::support::{
     PATIENCE, RENEWED_TTL, assert_expires, assert_fails, ms, next_renewal, succeed_holder,
-    take_turn, wait_until, warmed,
+    take_turn, unprefixed, wait_until, warmed,
 };
 
 /// Starts five servers: two on one node, and three on nodes of their own.
@@ -31,7 +30,7 @@ async fn start(network: &Network) -> (Node, Vec<Server>, String) {
 async fn stops_a_holder_without_majority_before_the_next_grant() {
     let network = Network::start().await;
     let (site, servers, url) = start(&network).await;
-    let inside = connect(&site, LockManager::builder(), url.clone()).await;
+    let inside = connect(&site, unprefixed(), url.clone()).await;
     let outside = warmed(url).await;
 
     let older = acquire_on(&site, inside.lock("k").fenced().ttl(RENEWED_TTL)).await;
@@ -68,8 +67,8 @@ async fn keeps_a_lease_for_half_its_ttl_without_majority() {
     const TTL: Duration = ms(12_000);
     let network = Network::start().await;
     let (_, servers, url) = start(&network).await;
-    let locks = LockManager::connect(&*url).await.unwrap();
-    let other = LockManager::connect(url).await.unwrap();
+    let locks = unprefixed().connect(&*url).await.unwrap();
+    let other = unprefixed().connect(url).await.unwrap();
     let guard = locks.lock("k").fenced().ttl(TTL).await.unwrap();
     sleep(TTL / 6).await;
     servers[2..].iter().for_each(|server| server.node().cut());

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use super::{Data, LIMIT, acquire_on, connect, wait_until_due, wait_until_empty};
 use crate::support::{
-    LONG_TTL, PATIENCE, acquire_after_failover, assert_fails, draw_fence, ms, shorten, wait_until,
-    wait_until_absent, wait_until_renewed_early, warm_up,
+    LONG_TTL, PATIENCE, acquire_after_failover, assert_fails, draw_fence, ms, shorten, unprefixed,
+    wait_until, wait_until_absent, wait_until_renewed_early, warm_up,
 };
 
 const TTL: Duration = ms(5_000);
@@ -21,7 +21,7 @@ async fn acquire_during_cut(node: &Node, url: String) -> (LockManager, LockGuard
     let (ready, is_ready) = oneshot::channel();
     let (cut, is_cut) = oneshot::channel();
     let work = node.run(move || async move {
-        let locks = LockManager::connect(url).await.unwrap();
+        let locks = unprefixed().connect(url).await.unwrap();
         warm_up(&locks).await;
         ready.send(()).unwrap();
         is_cut.await.unwrap();
@@ -43,7 +43,7 @@ async fn orders_holders_on_both_sides_of_a_cut_by_fence() {
     let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     let data = Data::default();
 
     let (beside, older) = acquire_during_cut(old.node(), sentinels.url()).await;
@@ -78,11 +78,11 @@ async fn grants_one_holder_over_a_cut_with_replicas() {
     let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
-    let all = LockManager::builder().replicas(2);
+    let all = unprefixed().replicas(2);
     let beside = connect(old.node(), all.clone(), sentinels.url()).await;
     let careful = all.connect(sentinels.url()).await.unwrap();
     drop(careful.lock("warm").fenced().wait(PATIENCE).await.unwrap());
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
 
     let older = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     wait_until_due(&older, TTL).await;
@@ -118,7 +118,7 @@ async fn renews_nothing_on_a_master_that_requires_replicas() {
         run(&mut redis, "CONFIG SET min-replicas-max-lag 2").await;
     }
     let old = sentinels.master().await;
-    let beside = connect(old.node(), LockManager::builder(), sentinels.url()).await;
+    let beside = connect(old.node(), unprefixed(), sentinels.url()).await;
     let guard = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
     old.node().cut();
     let cause = timeout(PATIENCE, guard.lost())
@@ -132,8 +132,8 @@ async fn assert_follows(cut: impl Fn(&Node)) {
     let network = Network::start().await;
     let sentinels = Sentinels::start_in(&network, "lock").await;
     let old = sentinels.master().await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
-    let idle = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
+    let idle = unprefixed().connect(sentinels.url()).await.unwrap();
     let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
     shorten(&mut old.connection().await, "k").await;
     old.wait_for_replicas(2).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use harness::Postgres;
-use lock_runtime::{LockManager, postgres};
+use lock_runtime::{LockError, LockManager, postgres};
 use tokio_postgres::Client;
 
 use super::{
@@ -294,24 +294,37 @@ async fn goes_on_with_all_features_of_version_5() {
 }
 
 #[tokio::test]
-async fn warns_when_a_publication_includes_the_new_tables() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let events = Capture::install();
+async fn adds_no_table_to_a_publication() {
+    const TABLES: &str = "SELECT count(*) FROM pg_tables WHERE schemaname = 'lock_runtime'";
     let server = Postgres::start().await;
-    for (name, script, tables, warnings) in [
-        ("orders", "", "TABLE orders", 0),
-        ("new", "", "ALL TABLES", 1),
-        ("upgraded", VERSION_3, "ALL TABLES", 1),
-        ("current", postgres::SCHEMA, "ALL TABLES", 0),
+    for (name, script, tables, is_upgraded) in [
+        ("orders", "", "TABLE orders", true),
+        ("new", "", "ALL TABLES", false),
+        ("version_5", VERSION_5, "ALL TABLES", false),
+        ("version_6", VERSION_6, "ALL TABLES", true), // which has all tables
     ] {
         let (url, owner) = create_database(&server, name).await;
         let publish =
             format!("{script}; CREATE TABLE orders (); CREATE PUBLICATION of_{name} FOR {tables}");
         owner.batch_execute(&publish).await.unwrap();
-        connect(url).await;
-        assert_eq!(events.containing(&format!("of_{name}")).len(), warnings, "{name}");
+        let before = count(&owner, TABLES).await;
+        let (connected, lazy) =
+            (patient().connect(&url).await, patient().connect_lazy(&url).unwrap());
+        if !is_upgraded {
+            if script.is_empty() {
+                for error in [connected.unwrap_err(), lazy.lock("k").await.unwrap_err()] {
+                    let LockError::NotConfigured { reason, .. } = error else { panic!("{error}") };
+                    assert!(
+                        reason.contains("`of_new`") && reason.contains("subscriber"),
+                        "{reason}"
+                    );
+                }
+            }
+            assert_eq!(count(&owner, TABLES).await, before, "{name}");
+            owner.batch_execute(postgres::SCHEMA).await.unwrap();
+        }
+        take_turn(lazy.lock("k")).await;
+        assert_eq!(count(&owner, VERSION).await, CURRENT, "{name}");
     }
 }
 

@@ -4,32 +4,36 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::{env, fs};
 
 use harness::{Certificates, Child, Postgres};
-use lock_runtime::LockManager;
+use lock_runtime::{LockError, LockManager};
 
 use super::{client, end_backends};
-use crate::support::{Capture, SHORTLY};
+use crate::support::SHORTLY;
 
 #[tokio::test]
-async fn warns_that_a_schema_does_not_separate_locks() {
-    let Some(capture) = Capture::in_own_process().await else { return };
+async fn demands_a_prefix_if_the_url_names_a_schema() {
     let server = Postgres::start().await;
-    for (query, prefix, warned) in [
-        ("schema=staging", "", Some("schema")),
-        ("search_path=staging,public", "", Some("search_path")),
-        ("currentSchema=staging", "", Some("currentSchema")),
-        ("options=-c%20search_path%3Dstaging", "", Some("options")),
-        ("options=--search-path%3Dstaging", "", Some("options")),
-        ("schema=public", "", None), // the default of Prisma
-        ("options=-csearch_path%3Dpublic%20-cjit%3Doff", "", None),
-        ("schema=staging", "staging:", None),
+    for (query, option) in [
+        ("schema=staging", Some("schema")),
+        ("search_path=staging,public", Some("search_path")),
+        ("currentSchema=staging", Some("currentSchema")),
+        ("options=-c%20search_path%3Dstaging", Some("options")),
+        ("options=--search-path%3Dstaging", Some("options")),
+        ("schema=public", None), // the default of Prisma
+        ("options=-csearch_path%3Dpublic%20-cjit%3Doff", None),
     ] {
-        let warnings = || capture.containing("does not separate locks");
-        let before = warnings().len();
-        let builder = LockManager::builder().timeout(SHORTLY).key_prefix(prefix);
-        builder.connect(format!("{}?{query}", server.url())).await.unwrap();
-        let events = warnings().split_off(before);
-        let options: Vec<_> = events.iter().map(|event| &*event.fields["option"]).collect();
-        assert_eq!(options, warned.as_slice(), "{query} {prefix}");
+        let url = format!("{}?{query}", server.url());
+        let builder = LockManager::builder().timeout(SHORTLY);
+        match (builder.clone().connect(&url).await, option) {
+            (Ok(_), None) => {}
+            (Err(LockError::NotConfigured { reason, .. }), Some(option)) => {
+                assert!(
+                    reason.contains(&format!("`{option}`")) && reason.contains("key_prefix"),
+                    "{reason}"
+                );
+            }
+            (result, _) => panic!("{query}: {result:?}"),
+        }
+        builder.key_prefix("").connect(&url).await.unwrap();
     }
 }
 

@@ -3,12 +3,11 @@
 use std::time::Instant;
 
 use harness::{Mode, Proxy, redlock_url};
-use lock_runtime::LockManager;
 
 use super::assert_stays_fast;
 use crate::support::{
     AT_ONCE, Group, PATIENCE, RENEWED_TTL, assert_expires, assert_fails, kill_clients, ms,
-    next_renewal, take_turn, wait_until, warmed,
+    next_renewal, take_turn, unprefixed, wait_until, warmed,
 };
 
 #[tokio::test]
@@ -53,7 +52,7 @@ async fn names_the_servers_when_a_majority_is_missing() {
     }
     assert!(!text.contains(&format!("redis://{}/", group.servers[0].addr())), "{text}");
 
-    assert_fails(LockManager::connect(group.url()).await, "2 of 5 servers replied");
+    assert_fails(unprefixed().connect(group.url()).await, "2 of 5 servers replied");
 }
 
 #[tokio::test]

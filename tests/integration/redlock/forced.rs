@@ -1,10 +1,9 @@
 //! A forced release, whose mark keeps the holder from taking the lock back.
 
 use harness::{Server, eventually, redlock_url, run};
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{SHORTLY, ms};
+use crate::support::{SHORTLY, ms, unprefixed};
 
 async fn start() -> (Vec<Server>, String) {
     let mut servers = Vec::new();
@@ -20,7 +19,7 @@ async fn force_after(
     command: &str,
 ) -> (Vec<Server>, String, Result<bool, lock_runtime::LockError>) {
     let (servers, url) = start().await;
-    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
     let _held = locks.lock("k").ttl(ms(60_000)).await.unwrap();
     let token = locks.holder("k").await.unwrap().unwrap().token.to_string();
     for server in &servers {

@@ -1,13 +1,12 @@
 //! Servers that were restarted, replaced or listed twice.
 
 use harness::{Proxy, Server, redlock_url, run};
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
 use crate::support::{
     Group, LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, outlast_ttl, take_turn,
-    wait_until,
+    unprefixed, wait_until,
 };
 
 #[tokio::test]
@@ -89,7 +88,7 @@ async fn ignores_the_vote_of_a_new_server_behind_a_name() {
     .await;
     let [one, two, other] = [0, 1, 3].map(|server| group.servers[server].addr());
     let name = &group.proxies[2];
-    let locks = LockManager::connect(redlock_url([one, two, name.addr()])).await.unwrap();
+    let locks = unprefixed().connect(redlock_url([one, two, name.addr()])).await.unwrap();
     take_turn(locks.lock("f85")).await;
     name.redirect_to(other);
     name.cut();
@@ -116,7 +115,7 @@ async fn reports_two_names_of_one_server() {
     let group = Group::start(2).await;
     let [one, other] = [&group.servers[0], &group.servers[1]].map(Server::addr);
     let error =
-        LockManager::connect(redlock_url([one, other, group.proxies[0].addr()])).await.unwrap_err();
+        unprefixed().connect(redlock_url([one, other, group.proxies[0].addr()])).await.unwrap_err();
     assert!(error.to_string().contains("is the same server as redis://"), "{error}");
     assert!(error.to_string().contains(&one.to_string()), "{error}");
 }
@@ -127,7 +126,7 @@ async fn gives_no_second_vote_to_a_server_behind_two_names() {
     group.proxies[0].refuse();
     let [one, other] = [&group.servers[0], &group.servers[1]].map(Server::addr);
     let locks =
-        LockManager::connect(redlock_url([one, group.proxies[0].addr(), other])).await.unwrap();
+        unprefixed().connect(redlock_url([one, group.proxies[0].addr(), other])).await.unwrap();
     take_turn(locks.lock("f86")).await;
     group.proxies[0].accept();
     take_turn(locks.lock("f86")).await;

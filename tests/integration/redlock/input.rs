@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use harness::Server;
-use lock_runtime::{LockError, LockManager};
+use lock_runtime::LockError;
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{Group, PATIENCE, RENEWED_TTL, SHORTLY, connect};
+use crate::support::{Group, PATIENCE, RENEWED_TTL, SHORTLY, connect, unprefixed};
 
 #[tokio::test]
 async fn rejects_lists_without_a_clear_majority() {
@@ -22,7 +22,7 @@ async fn rejects_lists_without_a_clear_majority() {
         ("redlock://:sesame@a,b,c/x", "database"),
     ] {
         let began = Instant::now();
-        let error = LockManager::connect(url).await.unwrap_err();
+        let error = unprefixed().connect(url).await.unwrap_err();
         assert!(began.elapsed() < SHORTLY, "{url}");
         assert!(matches!(error, LockError::NotConfigured { .. }), "{url}: {error}");
         let shown = format!("{error} {error:?}");
@@ -51,7 +51,7 @@ async fn uses_the_password_and_database_for_all_servers() {
     }
     assert!(votes >= 2, "{votes}");
 
-    let error = LockManager::connect(format!("redlock://:guessed@{hosts}")).await.unwrap_err();
+    let error = unprefixed().connect(format!("redlock://:guessed@{hosts}")).await.unwrap_err();
     assert!(error.to_string().contains("check the user and the password"), "{error}");
     assert!(!format!("{error} {error:?}").contains("guessed"), "{error}");
 }

@@ -1,15 +1,14 @@
 //! Look-ups of locks while a server is missing.
 
 use harness::run;
-use lock_runtime::LockManager;
 use tokio::time::timeout;
 
-use crate::support::{Group, PATIENCE};
+use crate::support::{Group, PATIENCE, unprefixed};
 
 #[tokio::test]
 async fn lists_locks_without_waiting_for_a_silent_server() {
     let mut group = Group::start(3).await;
-    let locks = LockManager::builder().timeout(PATIENCE * 3).connect(group.url()).await.unwrap();
+    let locks = unprefixed().timeout(PATIENCE * 3).connect(group.url()).await.unwrap();
     let _guard = locks.lock("k").await.unwrap();
     group.wait_until_held_on("k", 3).await;
     group.servers[0].pause();

@@ -11,13 +11,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     AT_ONCE, LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, is_acquire, is_renewal, ms, patient,
-    poll_once, take_turn, wait_for_waiters, wait_until, wait_until_absent, warm_up,
+    poll_once, take_turn, unprefixed, wait_for_waiters, wait_until, wait_until_absent, warm_up,
 };
 
 /// Returns a builder for a test that reads the server's count of acknowledgements. The server waits half a timeout for
 /// them, and a busy machine must not use up the other half. With `patient`, each such wait would take a second longer.
 fn unhurried() -> Builder {
-    LockManager::builder().timeout(Duration::from_secs(3))
+    unprefixed().timeout(Duration::from_secs(3))
 }
 
 /// Starts a master and its replicas.
@@ -172,7 +172,7 @@ async fn releases_a_grant_without_acknowledgement() {
 
 #[tokio::test]
 async fn keeps_the_deadline_without_acknowledgement() {
-    let (master, replicas, locks) = setup(LockManager::builder()).await;
+    let (master, replicas, locks) = setup(unprefixed()).await;
     let guard = locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap();
     let log = master.log();
     replicas[0].pause();
@@ -183,7 +183,7 @@ async fn keeps_the_deadline_without_acknowledgement() {
 
 #[tokio::test]
 async fn loses_a_deleted_lock_at_once_without_replicas() {
-    let (master, replicas, locks) = setup(LockManager::builder()).await;
+    let (master, replicas, locks) = setup(unprefixed()).await;
     let guard = locks.lock("k").ttl(ms(6_000)).await.unwrap();
     replicas[0].pause();
     master.connection().await.del("k").await.unwrap();
@@ -196,7 +196,7 @@ async fn loses_a_deleted_lock_at_once_without_replicas() {
 async fn rejects_one_acknowledgement_of_two() {
     let (master, replicas) = start(2).await;
     let two = unhurried().replicas(2).connect(master.url()).await.unwrap();
-    let one = LockManager::builder().replicas(1).connect(master.url()).await.unwrap();
+    let one = unprefixed().replicas(1).connect(master.url()).await.unwrap();
     replicas[1].pause();
     assert_fails(two.lock("k").await, "of 2 replicas");
     take_turn(one.lock("k").wait(PATIENCE)).await;
@@ -220,8 +220,7 @@ async fn requires_acknowledgement_of_a_hand_over() {
 #[tokio::test]
 async fn grants_one_holder_over_a_planned_failover() {
     let sentinels = Sentinels::start("orders").await;
-    let connect =
-        async || LockManager::builder().replicas(2).connect(sentinels.url()).await.unwrap();
+    let connect = async || unprefixed().replicas(2).connect(sentinels.url()).await.unwrap();
     let (old, new) = (connect().await, connect().await);
     let guard = old.lock("k").ttl(RENEWED_TTL).await.unwrap();
     sentinels.fail_over().await;
@@ -249,7 +248,7 @@ async fn reports_missing_replicas_at_start() {
     cluster.nodes()[3 + owner].pause();
     assert_fails(locks.lock("k").await, "0 of 1 replicas have acknowledged it");
     assert_fails(
-        LockManager::builder().replicas(1).connect("memory://").await,
+        unprefixed().replicas(1).connect("memory://").await,
         "cannot be used with memory://",
     );
 }
@@ -272,7 +271,7 @@ async fn grants_no_lock_without_permission_for_wait() {
 #[tokio::test]
 async fn reports_a_replica_at_start() {
     let (master, replicas) = start(2).await;
-    assert_fails(LockManager::connect(replicas[0].url()).await, "this server is a replica");
+    assert_fails(unprefixed().connect(replicas[0].url()).await, "this server is a replica");
     let all = [&master, &replicas[0], &replicas[1]].map(Server::addr);
-    assert_fails(LockManager::connect(redlock_url(all)).await, "this server is a replica");
+    assert_fails(unprefixed().connect(redlock_url(all)).await, "this server is a replica");
 }

@@ -1,9 +1,8 @@
 //! Discovery of the master.
 
 use harness::{Sentinels, run};
-use lock_runtime::LockManager;
 
-use crate::support::{assert_fails, connect, ms, take_turn};
+use crate::support::{assert_fails, connect, ms, take_turn, unprefixed};
 
 /// The other two sentinels do not monitor the service.
 #[tokio::test]
@@ -22,11 +21,11 @@ async fn works_with_one_sentinel_of_three() {
     let sentinels = Sentinels::start("orders").await;
     sentinels.sentinels()[0].kill();
     sentinels.sentinels()[2].pause();
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     take_turn(locks.lock("k")).await;
     sentinels.sentinels()[1].kill();
     assert_fails(
-        LockManager::builder().timeout(ms(300)).connect(sentinels.url()).await,
+        unprefixed().timeout(ms(300)).connect(sentinels.url()).await,
         "no sentinel replies",
     );
 }

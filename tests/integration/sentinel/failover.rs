@@ -5,21 +5,20 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use harness::{Sentinels, Server, eventually, run};
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
 use crate::support::{
     FENCE_KEY, LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, clients, draw_fence,
-    kill_clients, ms, outlast_ttl, shorten, take_turn, wait_for_waiters, wait_until,
+    kill_clients, ms, outlast_ttl, shorten, take_turn, unprefixed, wait_for_waiters, wait_until,
     wait_until_renewed, wait_until_renewed_early,
 };
 
 #[tokio::test]
 async fn follows_the_successor_of_a_killed_master() {
     let sentinels = Sentinels::start("orders").await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     let fence = draw_fence(locks.lock("k")).await;
 
     let master = sentinels.master().await;
@@ -34,7 +33,7 @@ async fn follows_the_successor_of_a_killed_master() {
 #[tokio::test]
 async fn leaves_a_replaced_master_at_once() {
     let sentinels = Sentinels::start("orders").await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     let guard = locks.lock("k").fenced().ttl(LONG_TTL).await.unwrap();
     let fence = guard.fence().unwrap();
     shorten(&mut sentinels.master().await.connection().await, "k").await;
@@ -49,7 +48,7 @@ async fn leaves_a_replaced_master_at_once() {
 #[tokio::test]
 async fn keeps_the_places_of_waiters_over_a_failover() {
     let sentinels = Sentinels::start("orders").await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     let guard = locks.lock("k").fenced().await.unwrap();
     let mut master = sentinels.master().await.connection().await;
     let mut turns = Vec::new();
@@ -90,7 +89,7 @@ async fn waiting_entries(redis: &mut MultiplexedConnection) -> HashMap<String, S
 #[tokio::test]
 async fn grows_fences_when_the_next_master_lost_some() {
     let sentinels = Sentinels::start("orders").await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     let master = sentinels.master().await;
     // As if the clock had been half a minute ahead.
     let ahead = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -128,7 +127,7 @@ async fn set_up_anew(sentinels: &Sentinels, master: &Server) {
 async fn follows_a_majority_of_sentinels_that_were_set_up_anew() {
     let sentinels = Sentinels::start("orders").await;
     sentinels.fail_over().await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     take_turn(locks.lock("k")).await;
     let master = sentinels.master().await;
     set_up_anew(&sentinels, master).await;
@@ -142,7 +141,7 @@ async fn follows_a_majority_of_sentinels_that_were_set_up_anew() {
 #[tokio::test]
 async fn never_follows_a_single_sentinel_to_an_earlier_master() {
     let mut sentinels = Sentinels::start("orders").await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     sentinels.sentinels()[0].kill();
     let old = sentinels.master().await.port();
     let is_old = |server: &&Server| server.port() == old;
@@ -167,7 +166,7 @@ async fn renews_at_the_master_that_has_granted_the_lock() {
     let sentinels = Sentinels::start("orders").await;
     sentinels.fail_over().await;
     let old = sentinels.master().await;
-    let locks = LockManager::connect(sentinels.url()).await.unwrap();
+    let locks = unprefixed().connect(sentinels.url()).await.unwrap();
     let mut redis = old.connection().await;
     let own = clients(&mut redis).await.into_iter().find(|c| c.contains("lock-runtime")).unwrap();
     let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();

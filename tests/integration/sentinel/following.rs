@@ -7,7 +7,7 @@ use harness::{Certificates, Sentinels, Server, eventually, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{Capture, SHORTLY, ms, warm_up};
+use crate::support::{Capture, SHORTLY, ms, unprefixed, warm_up};
 
 /// Starts sentinels that begin no failover of their own when the machine is busy, and abort none.
 async fn start() -> Sentinels {
@@ -24,7 +24,7 @@ async fn run_on_sentinels(sentinels: &Sentinels, command: &str) {
 }
 
 async fn connect(url: &str) -> LockManager {
-    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
     warm_up(&locks).await;
     locks
 }
@@ -235,8 +235,7 @@ async fn follows_with_a_certificate_for_each_machine() {
     }
     let connect = async |url: String| {
         let (certificate, key) = certificates.client();
-        let builder =
-            LockManager::builder().timeout(SHORTLY).root_certificates(certificates.root());
+        let builder = unprefixed().timeout(SHORTLY).root_certificates(certificates.root());
         builder.client_certificate(certificate, key).connect(url).await
     };
     let one_name = sentinels.url().replacen("127.0.0.1", first, 1);

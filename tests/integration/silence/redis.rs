@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use harness::{Cluster, Proxy, Sentinels, Server, eventually, run};
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::{sleep, timeout};
 
 use super::{OtherRuntime, call};
-use crate::support::{LONG_TTL, PATIENCE, ms};
+use crate::support::{LONG_TTL, PATIENCE, ms, unprefixed};
 
 /// Starts sentinels that begin no failover just because the machine is busy.
 async fn start_sentinels() -> Sentinels {
@@ -23,8 +22,7 @@ async fn start_sentinels() -> Sentinels {
 #[tokio::test]
 async fn serves_calls_beside_a_silent_sentinel_and_replica() {
     let all = start_sentinels().await;
-    let locks =
-        LockManager::builder().timeout(LONG_TTL).replicas(1).connect(all.url()).await.unwrap();
+    let locks = unprefixed().timeout(LONG_TTL).replicas(1).connect(all.url()).await.unwrap();
     call(&locks, "warm").await.unwrap();
     all.sentinels()[0].pause();
     all.servers()[2].pause();
@@ -35,7 +33,7 @@ async fn serves_calls_beside_a_silent_sentinel_and_replica() {
 #[tokio::test]
 async fn stops_connecting_to_a_master_that_sentinels_replace() {
     let all = start_sentinels().await;
-    let locks = LockManager::builder().timeout(LONG_TTL).connect(all.url()).await.unwrap();
+    let locks = unprefixed().timeout(LONG_TTL).connect(all.url()).await.unwrap();
     call(&locks, "warm").await.unwrap();
     let (master, runtime) = (all.master().await, OtherRuntime::new());
     master.pause();
@@ -47,7 +45,7 @@ async fn stops_connecting_to_a_master_that_sentinels_replace() {
 #[tokio::test]
 async fn stops_connecting_to_a_master_that_a_cluster_replaces() {
     let cluster = Cluster::start().await;
-    let locks = LockManager::builder().timeout(LONG_TTL).connect(cluster.url()).await.unwrap();
+    let locks = unprefixed().timeout(LONG_TTL).connect(cluster.url()).await.unwrap();
     call(&locks, "k").await.unwrap();
     cluster.wait_until_healthy().await;
     let (master, runtime) = (cluster.owner("k").await, OtherRuntime::new());
@@ -64,7 +62,7 @@ async fn moves_all_waiters_away_from_a_silent_connection() {
     const WAITERS: usize = 120;
     let server = Server::start().await;
     let (proxy, mut redis) = (Proxy::start(server.addr()), server.connection().await);
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
+    let locks = unprefixed().connect(proxy.url()).await.unwrap();
     let _held = locks.lock("held").ttl(LONG_TTL).await.unwrap();
     for _ in 0..WAITERS {
         tokio::spawn(locks.lock("held").ttl(LONG_TTL).wait_forever().into_future());

@@ -6,7 +6,7 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
 use super::{OtherRuntime, call};
-use crate::support::{LONG_TTL, PATIENCE, ms};
+use crate::support::{LONG_TTL, PATIENCE, ms, unprefixed};
 
 const REQUESTS: u64 = 20;
 
@@ -22,7 +22,7 @@ impl Setup {
         let servers = join_all((0..3).map(|_| Server::builder().durable().start())).await;
         let proxy = Proxy::start(servers[2].addr());
         let url = redlock_url([servers[0].addr(), servers[1].addr(), proxy.addr()]);
-        let locks = LockManager::connect(url).await.unwrap();
+        let locks = unprefixed().connect(url).await.unwrap();
         call(&locks, "warm").await.unwrap();
         // The first server votes for another holder.
         run(&mut servers[0].connection().await, "SET split other").await;
@@ -128,7 +128,7 @@ async fn delivers_the_last_release_to_a_server_that_is_behind() {
     let servers = join_all((0..3).map(|_| Server::builder().durable().start())).await;
     let (url, mut redis) =
         (redlock_url(servers.iter().map(Server::addr)), servers[2].connection().await);
-    let locks = LockManager::builder().timeout(LONG_TTL).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(LONG_TTL).connect(url).await.unwrap();
     let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     eventually("the server has voted", PATIENCE, async || redis.exists("k").await.unwrap()).await;
     // The end of this runtime closes its connections, as the end of a process does.

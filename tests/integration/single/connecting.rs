@@ -14,10 +14,10 @@ mod valid_urls;
 use std::error::Error;
 use std::fmt::Write as _;
 
-use lock_runtime::{LockError, LockManager};
+use lock_runtime::LockError;
 use tokio::time::timeout;
 
-use crate::support::{SHORTLY, TIMEOUT};
+use crate::support::{SHORTLY, TIMEOUT, unprefixed};
 
 /// Returns all texts of an error in one string.
 fn all_texts(error: &LockError) -> String {
@@ -32,7 +32,7 @@ fn all_texts(error: &LockError) -> String {
 
 /// Returns the error of connecting, which comes before the default limit of ten seconds and contains no `secrets`.
 async fn refused(url: &str, secrets: &[&str]) -> LockError {
-    let connecting = LockManager::builder().connect_timeout(TIMEOUT).connect(url);
+    let connecting = unprefixed().connect_timeout(TIMEOUT).connect(url);
     let error = timeout(SHORTLY, connecting).await.expect("connecting ends").expect_err(url);
 
     let texts = all_texts(&error);

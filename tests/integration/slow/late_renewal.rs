@@ -6,16 +6,15 @@
 use std::net::SocketAddr;
 
 use harness::{Etcd, Mode, Postgres, Proxy, Server};
-use lock_runtime::LockManager;
 use tokio::time::sleep;
 
-use crate::support::{Capture, PATIENCE, ms, wait_until};
+use crate::support::{Capture, PATIENCE, ms, unprefixed, wait_until};
 
 /// With so long a timeout, no request fails, so only the late reply can lead to the warning.
 async fn logs_a_late_reply(events: Capture, url_prefix: &str, server: SocketAddr) {
     let proxy = Proxy::start(server);
     let url = format!("{url_prefix}{}", proxy.addr());
-    let locks = LockManager::builder().timeout(PATIENCE).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(PATIENCE).connect(url).await.unwrap();
     let held = locks.lock("k").ttl(ms(6_000)).await.unwrap();
     proxy.to_client(Mode::Hold);
     assert!(held.run(sleep(PATIENCE)).await.unwrap_err().is_lost());

@@ -8,13 +8,13 @@ use lock_runtime::LockManager;
 use tokio::time::{sleep, timeout};
 
 use crate::postgres::{client, set_read_only};
-use crate::support::{LONG_TTL, PATIENCE, TIMEOUT, connect, ms, wait_until};
+use crate::support::{LONG_TTL, PATIENCE, TIMEOUT, connect, ms, unprefixed, wait_until};
 
 const POSTGRES: &str = "postgres://postgres@";
 
 /// Connects a manager with the default timeout.
 async fn connect_through(proxy: &Proxy, url_prefix: &str) -> LockManager {
-    let builder = LockManager::builder().connect_timeout(LONG_TTL);
+    let builder = unprefixed().connect_timeout(LONG_TTL);
     builder.connect(format!("{url_prefix}{}", proxy.addr())).await.unwrap()
 }
 
@@ -22,7 +22,7 @@ async fn connect_through(proxy: &Proxy, url_prefix: &str) -> LockManager {
 /// poll. This silence lasts for six timeouts.
 async fn keeps_a_waiter_through_a_silence(url_prefix: &str, server: SocketAddr) {
     let (proxy, near) = (Proxy::start(server), connect(format!("{url_prefix}{server}")).await);
-    let builder = LockManager::builder().timeout(ms(2_000));
+    let builder = unprefixed().timeout(ms(2_000));
     let locks = builder.connect(format!("{url_prefix}{}", proxy.addr())).await.unwrap();
     let held = near.lock("queue").ttl(LONG_TTL).await.unwrap();
     let waiter = tokio::spawn(locks.lock("queue").wait_forever().into_future());

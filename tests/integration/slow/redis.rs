@@ -5,18 +5,19 @@ use std::time::Instant;
 
 use futures_util::FutureExt as _;
 use harness::{Cluster, Mode, Proxy, Server};
-use lock_runtime::LockManager;
 use tokio::time::sleep;
 use tracing::Level;
 
-use crate::support::{Capture, LONG_TTL, PATIENCE, TIMEOUT, connect, ms, take_turn, wait_until};
+use crate::support::{
+    Capture, LONG_TTL, PATIENCE, TIMEOUT, connect, ms, take_turn, unprefixed, wait_until,
+};
 
 #[tokio::test]
 async fn logs_a_slow_server_and_its_recovery_once() {
     let Some(events) = Capture::in_own_process().await else { return };
     let server = Server::start().await;
     let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(ms(300)).connect(proxy.url()).await.unwrap();
+    let locks = unprefixed().timeout(ms(300)).connect(proxy.url()).await.unwrap();
     proxy.to_client(Mode::Delay(ms(600)));
     for key in ["a", "b", "c"] {
         drop(locks.lock(key).wait(PATIENCE).await.unwrap());
@@ -37,7 +38,7 @@ async fn logs_a_slow_server_and_its_recovery_once() {
 async fn keeps_the_position_of_a_waiter_that_polls() {
     let server = Server::start().await;
     let proxy = Proxy::start(server.addr());
-    let slow = LockManager::connect(proxy.url() + "?protocol=resp2").await.unwrap();
+    let slow = unprefixed().connect(proxy.url() + "?protocol=resp2").await.unwrap();
     super::keeps_its_position(&slow, &proxy, &connect(server.url()).await).await;
 }
 
@@ -56,7 +57,7 @@ async fn finishes_a_listing_during_a_shutdown() {
 #[tokio::test]
 async fn fails_each_kind_of_call_after_one_outage_limit() {
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     let _held = locks.lock("held").ttl(LONG_TTL).await.unwrap();
     let waiter = tokio::spawn(locks.lock("held").wait_forever().into_future());
     wait_until("it waits", async || locks.waiters("held").await.unwrap().unwrap().len() == 1).await;
@@ -93,7 +94,7 @@ async fn moves_a_waiting_request_to_the_next_master() {
 async fn repeats_a_call_whose_slow_connection_falls_silent() {
     let server = Server::start().await;
     let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(ms(3_000)).connect(proxy.url()).await.unwrap();
+    let locks = unprefixed().timeout(ms(3_000)).connect(proxy.url()).await.unwrap();
     proxy.to_client(Mode::Delay(ms(5_500)));
     let _measured = locks.lock("first").wait(PATIENCE).await.unwrap();
     proxy.forget_connections();

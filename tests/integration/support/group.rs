@@ -8,7 +8,7 @@ use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 
-use super::{SHORTLY, count_keys, warm_up};
+use super::{SHORTLY, count_keys, unprefixed, warm_up};
 
 /// Independent servers, each with a proxy and a connection to inspect it.
 pub(crate) struct Group {
@@ -36,7 +36,7 @@ impl Group {
 
     /// Returns a manager that has used the servers.
     pub(crate) async fn connect(&self) -> LockManager {
-        let locks = LockManager::connect(self.url()).await.unwrap();
+        let locks = unprefixed().connect(self.url()).await.unwrap();
         warm_up(&locks).await;
         locks
     }

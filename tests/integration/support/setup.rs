@@ -13,7 +13,7 @@ use super::ms;
 /// Starts a server and returns it with a manager that has used it and a connection to inspect it.
 pub(crate) async fn setup() -> (Server, LockManager, MultiplexedConnection) {
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     warm_up(&locks).await;
     let redis = server.connection().await;
     (server, locks, redis)
@@ -36,7 +36,7 @@ pub(crate) async fn warm_up(locks: &LockManager) {
 
 /// Returns a manager with this timeout that has used its server.
 pub(crate) async fn connect_with_timeout(url: &str, timeout: Duration) -> LockManager {
-    let locks = LockManager::builder().timeout(timeout).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(timeout).connect(url).await.unwrap();
     warm_up(&locks).await;
     locks
 }
@@ -98,12 +98,12 @@ pub(crate) async fn connect_restricted(server: &Server, further: &str) -> LockMa
     let plain = plain_permissions();
     let user = format!("ACL SETUSER app reset on >secret resetchannels {plain} {further}");
     run(&mut server.connection().await, user.trim_end()).await;
-    LockManager::connect(server.url_as("app", "secret")).await.unwrap()
+    unprefixed().connect(server.url_as("app", "secret")).await.unwrap()
 }
 
 /// Returns a builder whose timeout is long enough for a busy server.
 pub(crate) fn patient() -> Builder {
-    LockManager::builder().timeout(Duration::from_secs(5))
+    unprefixed().timeout(Duration::from_secs(5))
 }
 
 /// Connects a [`patient`] manager.
@@ -116,4 +116,9 @@ pub(crate) async fn warmed(url: impl AsRef<str>) -> LockManager {
     let locks = connect(url).await;
     warm_up(&locks).await;
     locks
+}
+
+/// Returns a builder that has made the choices which Redis demands, and neither changes a key nor waits for a replica.
+pub(crate) fn unprefixed() -> Builder {
+    LockManager::builder().key_prefix("").replicas(0)
 }

@@ -7,8 +7,8 @@ use redis::AsyncTypedCommands as _;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    Group, LONG_TTL, PATIENCE, RENEWED_TTL, count_keys, is_script, setup, wait_for_waiters,
-    wait_until,
+    Group, LONG_TTL, PATIENCE, RENEWED_TTL, count_keys, is_script, setup, unprefixed,
+    wait_for_waiters, wait_until,
 };
 
 /// Takes and releases free locks without a wait, beside a lease that has to last.
@@ -37,7 +37,7 @@ async fn assert_each_topology_survives(calls: usize) {
         (sentinels.url(), sentinels.servers(), 2),
         (cluster.url(), cluster.nodes(), 0),
     ] {
-        let locks = LockManager::builder().replicas(replicas).connect(url).await.unwrap();
+        let locks = unprefixed().replicas(replicas).connect(url).await.unwrap();
         assert_survives(&locks, servers, calls).await;
     }
 }

@@ -4,16 +4,16 @@ use futures_util::future::join_all;
 use harness::{
     Certificates, Cluster, Deployment, Layout, Mode, Sentinels, Server, redlock_url, run,
 };
-use lock_runtime::LockManager;
+use lock_runtime::LockError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::support::{LONG, SHORTLY, assert_fails, is_refused, ms};
+use crate::support::{LONG, SHORTLY, assert_fails, is_refused, ms, unprefixed};
 
 /// Checks each URL at `connect`, and after `connect_lazy` with each kind of request.
 async fn assert_refused(mistakes: &[(String, &str)]) {
     let check = async |(url, cause): &(String, &str)| {
-        let builder = LockManager::builder().timeout(ms(2_000));
+        let builder = unprefixed().timeout(ms(2_000));
         let lazy = builder.clone().connect_lazy(url).unwrap();
         let errors = [
             ("connect", builder.connect(url).await.err()),
@@ -24,7 +24,11 @@ async fn assert_refused(mistakes: &[(String, &str)]) {
         let wrong = errors.into_iter().filter(|(_, error)| {
             !error.as_ref().is_some_and(|error| {
                 let text = format!("{error} {error:?}");
-                is_refused(error) && text.contains(cause) && !text.contains("sw0rdf1sh")
+                // A lazy manager makes the checks of `connect` before its first grant.
+                let is_unfit = matches!(error, LockError::NotConfigured { .. });
+                (is_refused(error) || is_unfit)
+                    && text.contains(cause)
+                    && !text.contains("sw0rdf1sh")
             })
         });
         wrong.map(|(step, error)| format!("{url}, {step}: {error:?}")).collect::<Vec<_>>()
@@ -55,7 +59,7 @@ async fn refuses_mistakes_with_one_server() {
     let servers = [Server::start().await];
     let (url, addr) = (servers[0].url(), servers[0].addr());
     let without_slots = Server::builder().config("cluster-enabled yes").start().await;
-    assert_fails(LockManager::connect(without_slots.url()).await, "use redis-cluster://");
+    assert_fails(unprefixed().connect(without_slots.url()).await, "use redis-cluster://");
     let protected = Server::builder().password("sw0rdf1sh").start().await;
     let encrypted = Server::builder().tls(&Certificates::generate()).start().await;
     let mut mistakes = wrong_logins(&url, &servers).await;
@@ -94,7 +98,7 @@ async fn names_the_master_that_the_sentinels_have_given() {
     let servers = Deployment::quick(Layout::Sentinel).proxied().failover_after(LONG).start().await;
     let master = &servers.proxies()[servers.leader().await];
     let named = format!("the master at {}, whose address the sentinels have given", master.addr());
-    let builder = LockManager::builder().timeout(ms(2_000)).connect_timeout(ms(2_000));
+    let builder = unprefixed().timeout(ms(2_000)).connect_timeout(ms(2_000));
 
     assert_fails(builder.clone().connect(with_login(&servers.url(), "nobody:x")).await, &named);
     master.both_ways(Mode::Hold);

@@ -7,7 +7,7 @@ use lock_runtime::{Builder, LockManager};
 
 use crate::support::{
     LONG_TTL, PATIENCE, RENEWED_TTL, assert_expires, next_renewal, patient, permissions,
-    permissions_of_prefix, plain_permissions, take_turn, wait_until,
+    permissions_of_prefix, plain_permissions, take_turn, unprefixed, wait_until,
 };
 
 /// Runs a command on each of the servers.
@@ -99,7 +99,7 @@ async fn works_with_minimal_permissions_and_sentinels() {
     let locks = builder.clone().connect(login(&url, "old")).await.unwrap();
     exercise(&locks).await;
     let wrong = login(&url.replace("sentinel_password=old", "sentinel_password=new"), "old");
-    let error = LockManager::connect(wrong).await.unwrap_err().to_string();
+    let error = unprefixed().connect(wrong).await.unwrap_err().to_string();
     assert!(error.contains("WRONGPASS") && error.contains("`sentinel_password`"), "{error}");
     sentinels.fail_over().await;
     sentinels.wait_until_healthy().await;

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use crate::cluster::start_with_tls;
 use crate::support::{
     LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, kill_clients, ms, outlast_ttl, patient,
-    shorten, take_turn, wait_for_waiters, wait_until, wait_until_renewed, wait_until_renewed_early,
+    shorten, take_turn, unprefixed, wait_for_waiters, wait_until, wait_until_renewed,
+    wait_until_renewed_early,
 };
 
 /// Starts a server that requires a password of its clients, but no certificate.
@@ -122,7 +123,7 @@ async fn falls_back_on_the_authorities_of_the_redis_crate() {
 async fn rejects_a_certificate_of_an_unknown_authority() {
     let certificates = Certificates::generate();
     let server = secure(&certificates).await;
-    let error = LockManager::connect(at_localhost(&server)).await.unwrap_err();
+    let error = unprefixed().connect(at_localhost(&server)).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     let text = format!("{error} {error:?}");
     assert!(text.contains(&format!("rediss://localhost:{}", server.port())), "{text}");
@@ -164,7 +165,7 @@ async fn reports_plain_and_tls_servers_mixed_up() {
     ];
     for (url, problem) in mixed_up {
         let began = Instant::now();
-        let error = LockManager::builder().timeout(ms(2_000)).connect(&url).await.unwrap_err();
+        let error = unprefixed().timeout(ms(2_000)).connect(&url).await.unwrap_err();
         assert!(began.elapsed() < ms(10_000), "it has tried for its ten timeouts");
         assert!(error.is_unavailable() && error.to_string().contains(problem), "{url}: {error}");
         assert!(!format!("{error} {error:?}").contains("sw0rdf1sh"), "{error:?}");
@@ -187,7 +188,7 @@ async fn reports_a_silent_server_as_unavailable() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("rediss://localhost:{}", silent.local_addr().unwrap().port());
     // By default, it would try for ten seconds.
-    let connecting = LockManager::builder().connect_timeout(ms(1_000)).connect(url);
+    let connecting = unprefixed().connect_timeout(ms(1_000)).connect(url);
     let error = timeout(ms(6_000), connecting).await.expect("in time").unwrap_err();
     assert!(error.is_unavailable(), "{error}");
 }
@@ -208,7 +209,7 @@ async fn names_the_limit_of_clients_as_a_likely_cause() {
 async fn skips_verification_for_an_insecure_url() {
     let certificates = Certificates::generate();
     let server = secure(&certificates).await;
-    assert_fails(LockManager::connect(at_localhost(&server)).await, "certificate");
+    assert_fails(unprefixed().connect(at_localhost(&server)).await, "certificate");
     let locks = connect(at_localhost(&server) + "#insecure").await;
     exercise(&locks, &server).await;
 }
@@ -265,7 +266,7 @@ async fn assert_hands_over(
     url: String,
     queue: Option<&Server>,
 ) -> LockManager {
-    let error = LockManager::connect(&url).await.unwrap_err();
+    let error = unprefixed().connect(&url).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     let locks = with_certificates(certificates).connect(url).await.unwrap();
     let guard = locks.lock("k").wait(PATIENCE).await.unwrap();

@@ -22,7 +22,7 @@ async fn responds_429_to_the_fourth_export_of_a_tenant() {
         return serve_endless_exports(&url).await;
     }
     let redis = Server::start().await;
-    let locks = LockManager::connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("").connect(redis.url()).await.unwrap();
     let ((_first, a), (_second, b)) = tokio::join!(start(&redis), start(&redis));
     let mut running = vec![send(&a, "acme").await, send(&b, "acme").await, send(&a, "acme").await];
     await_holders(&locks, "export:acme", 3).await;
@@ -43,7 +43,7 @@ async fn responds_429_to_the_fourth_export_of_a_tenant() {
 }
 
 async fn serve_endless_exports(url: &str) {
-    LockManager::connect(url).await.unwrap().install();
+    LockManager::builder().key_prefix("").connect(url).await.unwrap().install();
     let routes = Router::new().route("/{tenant}", post(export)).with_state(Shop::default());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     println!("listening on {}", listener.local_addr().unwrap());

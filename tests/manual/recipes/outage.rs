@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use lock_runtime::store::StoreError;
 use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager, key};
 use tokio::time::{Instant, sleep};
@@ -20,6 +21,10 @@ async fn preview(shop: &Shop, locks: &LockManager, id: u64) -> Result<(), Error>
             let result = guard.run(shop.render_preview(id)).await;
             let _ = guard.release().await; // a failure is logged, and retried
             result?
+        }
+        // A refusal, such as a wrong password, is no outage. Going on would turn the lock off for good.
+        Err(error @ LockError::Unavailable { source: StoreError::Refused(_), .. }) => {
+            Err(error.into())
         }
         Err(error) if error.is_unavailable() => {
             tracing::warn!(%error, "going on without the lock");
@@ -88,4 +93,13 @@ async fn renders_one_preview_after_another() {
     }
     assert_eq!(locks.stats().busy, 0);
     assert_eq!(u64::from(shop.begun.get()), IN_A_ROW);
+}
+
+#[tokio::test]
+async fn takes_no_wrong_password_for_an_outage() {
+    let (server, shop) = (harness::Server::start().await, Shop::default());
+    let builder = LockManager::builder().key_prefix("lock:").timeout(harness::PATIENCE);
+    let locks = builder.connect_lazy(server.url_as("app", "wrong")).unwrap();
+    preview(&shop, &locks, 7).await.unwrap_err();
+    assert_eq!(shop.begun.get(), 0);
 }

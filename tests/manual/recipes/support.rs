@@ -10,6 +10,6 @@ pub(crate) const IN_A_ROW: u64 = 50;
 /// Starts a Redis server, and returns it with a manager.
 pub(crate) async fn setup() -> (Server, LockManager) {
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("").connect(server.url()).await.unwrap();
     (server, locks)
 }

@@ -245,7 +245,7 @@ impl Workers {
 /// Records which of the numbered locks the store has.
 async fn list_locks(url: &str, log: &Log) {
     let list = async || {
-        let locks = LockManager::connect(url).await?;
+        let locks = LockManager::builder().key_prefix("").replicas(0).connect(url).await?;
         let sent = now();
         locks.list("").await.map(|held| {
             let numbers = held.iter().filter_map(|(key, _)| key.as_str().strip_prefix(PREFIX));

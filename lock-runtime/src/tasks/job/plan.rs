@@ -151,7 +151,7 @@ impl Plan {
         // The run that this instance is queued for is not missed: it still gets its turn.
         let is_queued = self.attempt.is_some_and(|(attempt, _)| Some(attempt) == self.due());
         let superseded = self.take_report().filter(|_| !is_queued);
-        self.current = Some(Candidate::new(due));
+        self.current = Some(Candidate { was_on_time: !is_busy, ..Candidate::new(due) });
         self.needs_report = true;
         self.state = if is_busy { State::Look { earlier: 0 } } else { State::Queue };
         (self.upcoming, self.is_new) = (upcoming, false);
@@ -271,8 +271,10 @@ impl Plan {
     pub(super) fn note_outage(&mut self, now: SystemTime) -> Option<SystemTime> {
         // A program may await the end of its times, so the last one does not sit out an outage without a reason.
         let is_patient = self.upcoming.is_some() || self.begun == self.due();
-        let limit = if is_patient { self.policy.max_delay } else { self.policy.catch_up };
-        let is_over = self.current.is_some_and(|run| run.delay(now) > limit);
+        let limit = |run: Candidate| {
+            if is_patient { self.policy.max_delay } else { run.latest_start(self.policy) }
+        };
+        let is_over = self.current.is_some_and(|run| run.delay(now) > limit(run));
         self.state = if is_over { State::Settled } else { State::Outage };
         is_over.then(|| self.take_report())?
     }

@@ -18,6 +18,9 @@ const RETRY_WINDOW: Duration = Duration::from_secs(5 * 60);
 /// After how many tries that window stays closed. Each failure opens it again, so a process that restarts after a
 /// failed run would otherwise try it for ever. [`Note::begin`] says which tries count.
 const MAX_TRIES: u32 = 5;
+/// For how long after its time a run may still be begun by an instance that was there on time, but could not reach the
+/// store. Otherwise, an outage of seconds would cost a daily job its run.
+const OUTAGE_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 /// The options of an instance that the rules depend on.
 #[derive(Debug, Clone, Copy)]
@@ -39,6 +42,8 @@ pub(super) struct Candidate {
     /// Whether the instance has queued at the time of the run, or after a verdict that allowed it. It keeps that right
     /// however long the queue takes.
     pub(super) is_queued: bool,
+    /// Whether the instance was running and idle at the time of the run, and so has tried to queue.
+    pub(super) was_on_time: bool,
     /// Whether an attempt of this instance has ended with failed work, or with a [refusal](Verdict::Refuse).
     pub(super) has_failed_here: bool,
     pub(super) has_seen_outage: bool,
@@ -89,7 +94,7 @@ pub(super) fn decide(
         }
         Some(Outcome::Unknown) => return Verdict::BeginAfterWait,
         // It has not begun.
-        None => run.is_queued || (run.is_own && may_catch_up),
+        None => run.is_queued || (run.is_own && delay <= run.latest_start(policy)),
     };
     match (may_begin, run.has_seen_outage) {
         (false, _) => Verdict::Refuse(Failure::Missed),
@@ -105,10 +110,16 @@ impl Candidate {
             due,
             is_own: true,
             is_queued: false,
+            was_on_time: false,
             has_failed_here: false,
             has_seen_outage: false,
             seen_try: None,
         }
+    }
+
+    /// Returns for how long after its time this instance may make the first try of the run.
+    pub(super) fn latest_start(self, policy: Policy) -> Duration {
+        if self.was_on_time { policy.catch_up.max(OUTAGE_WINDOW) } else { policy.catch_up }
     }
 
     pub(super) fn delay(self, now: SystemTime) -> Duration {

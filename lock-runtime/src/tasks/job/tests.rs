@@ -473,7 +473,7 @@ async fn returns_from_its_last_time_in_an_outage() {
     let service = Service::at(50);
     service.store.disconnect();
     let job = service.job().at([time(60)], async |_| Err("it ran"));
-    timeout(MINUTE, job).await.unwrap().unwrap();
+    timeout(MINUTE * 6, job).await.unwrap().unwrap();
     service.assert_failures(&[(60, "disconnected")]);
 }
 
@@ -521,14 +521,14 @@ async fn makes_up_for_the_latest_run_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn outlasts_an_outage_and_makes_up_only_if_asked() {
-    for (catch_up, expected) in [(0, &[120][..]), (10, &[120]), (40, &[60, 120])] {
+async fn makes_up_for_an_outage_until_the_next_run_is_due() {
+    for (back_at, expected) in [(90, &[60, 120][..]), (125, &[120])] {
         let service = Service::at(10);
         service.store.disconnect();
-        service.start(service.job().catch_up(SECOND * catch_up), 1);
-        sleep_until(90).await;
+        service.start(service.job(), 1);
+        sleep_until(back_at).await;
         service.store.reconnect();
-        sleep_until(130).await;
+        sleep_until(170).await;
         assert_eq!(service.runs().iter().map(|run| run.0).collect::<Vec<_>>(), expected);
         assert!(service.failures.lock().unwrap()[0].1.contains("disconnected"));
     }

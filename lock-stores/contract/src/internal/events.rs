@@ -15,3 +15,7 @@ pub const POLLING_FOR_NOW: &str = "polling for now";
 pub const RETURNED: &str = "returned";
 /// A debug event: the server has not revealed whether it evicts keys.
 pub const EVICTION_UNKNOWN: &str = "eviction unknown";
+/// A debug event: a crash of the server would lose its latest locks and records.
+pub const NO_APPEND_ONLY_FILE: &str = "no append-only file";
+/// A debug event: the server has replicas that a grant does not wait for.
+pub const UNAWAITED_REPLICAS: &str = "unawaited replicas";

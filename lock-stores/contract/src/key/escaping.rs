@@ -6,10 +6,13 @@
 
 use std::fmt::{self, Write as _};
 
-use super::{InvalidValue, Key, MAX_VALUE, Problem};
+use super::{InvalidValue, Key, MAX_VALUE, Origin, Problem};
 
 /// Room for most keys, such as one with three UUIDs, so that building one allocates only once.
 const USUAL_KEY: usize = 160;
+
+/// What JSON, Rust, Python and JavaScript print for a value that is missing.
+const NO_VALUE: [&str; 3] = ["null", "None", "undefined"];
 
 /// Builds a key from the text and the values of a template, one part after the other.
 ///
@@ -18,13 +21,14 @@ const USUAL_KEY: usize = 160;
 pub struct KeyParts {
     key: String,
     invalid: Option<InvalidValue>,
+    origin: Origin,
 }
 
 impl KeyParts {
     /// A key without parts.
     #[must_use]
     pub fn new() -> Self {
-        Self { key: String::with_capacity(USUAL_KEY), invalid: None }
+        Self { key: String::with_capacity(USUAL_KEY), ..Self::default() }
     }
 
     /// Adds text of the template.
@@ -51,6 +55,9 @@ impl KeyParts {
         let mut writer = Value { key: &mut self.key, bytes: 0, push };
         let written = writer.write_fmt(value);
         let length = writer.bytes;
+        // Each value overwrites this, so only the last counts. An earlier one, such as a tenant, may well be optional.
+        let is_missing = NO_VALUE.contains(&&self.key[start..]);
+        self.origin = if is_missing { Origin::NoValue } else { Origin::Other };
         let problem = match written {
             _ if length > MAX_VALUE => Problem::TooLong,
             Err(_) => Problem::Unformatted,
@@ -69,7 +76,7 @@ impl KeyParts {
     /// The key. If a value was invalid, each use of it is an error.
     #[must_use]
     pub fn build(self) -> Key {
-        Key { invalid: self.invalid, ..Key::from(self.key) }
+        Key { invalid: self.invalid, origin: self.origin, ..Key::from(self.key) }
     }
 }
 

@@ -1,11 +1,17 @@
-//! Checks whether a server can keep locks, so that a wrong setup fails at `connect` and not at the first lock.
+//! Checks whether a server can keep locks. `connect` calls [`verify`], so that a wrong setup stops a service at its
+//! start. Each request for a lock calls [`require_approval`], for the servers that `connect` has not seen: those of a
+//! lazy manager, promoted replicas, and new nodes. No other request waits for the checks, so that a refused server can
+//! still renew and release the locks that it has.
 //!
 //! Users with few permissions and proxies refuse some of these commands, and work well nevertheless. So a check that
 //! cannot be made is skipped.
 
+use std::sync::atomic::Ordering;
+
 use contract::StoreError;
-use contract::internal::{ForbiddenCommand, StoreErrorExt as _, events};
+use contract::internal::{ForbiddenCommand, StoreErrorExt as _, Unfit, events};
 use redis::Value;
+use transport::Purpose;
 
 use super::connection::Connection;
 use super::error::{Cause, ErrorReply as _, Reply, SEE_PERMISSIONS, unexpected};
@@ -34,13 +40,43 @@ pub(crate) enum Role {
     Voter,
 }
 
-/// Checks that a server replies, is a Redis server, accepts writes, permits the commands of a lock and has
-/// the required replicas. Warns of settings that let it evict keys, and of commands that only some locks would miss.
+/// Checks a server, and that it has the required replicas.
 pub(crate) async fn verify(
     connection: &Connection,
     store: &str,
     role: Role,
 ) -> Result<(), StoreError> {
+    let (approved, acknowledgement) =
+        tokio::join!(approve(connection, store, role), connection.acknowledged(None));
+    approved.and(acknowledgement.check_at_start())
+}
+
+/// Fails unless the server has passed the checks, now or earlier.
+///
+/// The replicas are not counted here, because each grant waits for them anyway. A master that has just been promoted
+/// lacks them for a moment, which is an outage and no reason to refuse it.
+pub(crate) async fn require_approval(
+    connection: &Connection,
+    store: &str,
+    role: Role,
+) -> Result<(), StoreError> {
+    let approval = &connection.state().approval;
+    if approval.is_given.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    let check = || {
+        let (connection, store) = (connection.clone(), store.to_owned());
+        async move { approve(&connection, &store, role).await }
+    };
+    let limit = connection.latency().growing(Purpose::SetUp);
+    // Boxed, because this would be part of the future of every lock.
+    let approved = Box::pin(approval.checking.run(limit, check)).await;
+    approved.map_err(|error| if error.is_refused() { error.with_cause(Unfit) } else { error })
+}
+
+/// Approves a server that replies, is a Redis server, accepts writes, permits the commands of a lock and evicts no keys.
+/// Warns of commands that only some locks would miss.
+async fn approve(connection: &Connection, store: &str, role: Role) -> Result<(), StoreError> {
     let mut requests = redis::pipe();
     // The script is sent in both forms, because permissions and proxies may allow only one of `EVAL` and `EVALSHA`.
     let call = Call { keys: &KEYS, args: check_args(connection) };
@@ -49,10 +85,7 @@ pub(crate) async fn verify(
         .add_command(CHECK.in_full(call))
         .add_command(CHECK.by_hash(call))
         .cmd("INFO");
-    let (replies, acknowledgement) =
-        tokio::join!(connection.send(&requests), connection.acknowledged(None));
-    let replies = replies?;
-    acknowledgement.check_at_start()?;
+    let replies = connection.send(&requests).await?;
     let Ok([pong, in_full, by_hash, info]) = <[_; 4]>::try_from(replies) else {
         return Err(unexpected(&Value::Nil));
     };
@@ -70,14 +103,20 @@ pub(crate) async fn verify(
         Err(error) if role == Role::ClusterNode && !error.is_refused() => Ok(()),
         script => script.map(drop),
     };
-    let script =
-        check(in_full).and(check(by_hash)).and_then(|()| check_commands(&refused, store, role));
-    if info.as_ref().ok().and_then(|info| info_field(info, "maxmemory_policy")).is_none() {
-        tracing::debug!(name: events::EVICTION_UNKNOWN, store, "whether the server may evict locks is unknown");
-    }
-    // Without permission for `INFO`, the remaining checks are skipped.
-    let Ok(info) = info else { return script };
-    let field = |name| info_field(&info, name);
+    // Without permission for `INFO`, its checks are skipped.
+    let info = info.unwrap_or(Value::Nil);
+    // First, because a wrong role also fails the script, and these errors explain it better.
+    check_role(&info, role)?;
+    check(in_full).and(check(by_hash))?;
+    check_eviction(&info, connection, store)?;
+    check_commands(&refused, store, role)?;
+    log_risks(&info, connection, store, role);
+    connection.state().approval.is_given.store(true, Ordering::Relaxed);
+    Ok(())
+}
+
+fn check_role(info: &Value, role: Role) -> Result<(), StoreError> {
+    let field = |name| info_field(info, name);
     // Envoy reports `cluster_enabled:1` although clients use it as one server. Unlike a node, it has no process id.
     let is_node = field("cluster_enabled") == Some("1") && field("process_id").is_some();
     if is_node && role != Role::ClusterNode {
@@ -88,26 +127,43 @@ pub(crate) async fn verify(
             "this server is a replica, which accepts no writes; use the address of its master";
         return Err(StoreError::refused(what));
     }
-    // Only now, because a wrong role also fails the script, and the errors above explain it better.
-    script?;
-    let policy = field("maxmemory_policy").filter(|policy| *policy != "noeviction");
-    if let Some(policy) = policy
-        && field("maxmemory") != Some("0")
-    {
-        tracing::warn!(
-            name: events::SETUP,
-            store,
-            policy,
-            "the server may evict locks, and records of `once`, when its memory is full; \
-             set `maxmemory-policy noeviction`"
-        );
-    }
     Ok(())
+}
+
+/// Fails if the server deletes keys when it is full. Locks and records expire, so every such policy applies to them.
+fn check_eviction(info: &Value, connection: &Connection, store: &str) -> Result<(), StoreError> {
+    let Some(policy) = info_field(info, "maxmemory_policy") else {
+        tracing::debug!(name: events::EVICTION_UNKNOWN, store, "whether the server may evict locks is unknown");
+        return Ok(());
+    };
+    let may_evict = policy != "noeviction" && info_field(info, "maxmemory") != Some("0");
+    if !may_evict || connection.state().config.allows_eviction {
+        return Ok(());
+    }
+    let what = format!(
+        "with `maxmemory-policy {policy}`, the server may evict locks and records; \
+         set `maxmemory-policy noeviction`, or accept that risk with `.allow_eviction(true)`"
+    );
+    Err(StoreError::refused(what).with_cause(Unfit))
+}
+
+/// Logs what a crash or a failover would lose, for `lockctl check`. Redlock outlasts both.
+fn log_risks(info: &Value, connection: &Connection, store: &str, role: Role) {
+    if role == Role::Voter {
+        return;
+    }
+    if info_field(info, "aof_enabled") == Some("0") {
+        tracing::debug!(name: events::NO_APPEND_ONLY_FILE, store, "the server has no append-only file");
+    }
+    let replicas = info_field(info, "connected_slaves").and_then(|count| count.parse().ok());
+    if replicas > Some(connection.replication().replicas) {
+        tracing::debug!(name: events::UNAWAITED_REPLICAS, store, "grants do not wait for all replicas");
+    }
 }
 
 /// Fails if scripts may not run a command that every lock needs, and warns of any other.
 fn check_commands(refused: &[String], store: &str, role: Role) -> Result<(), StoreError> {
-    // Redlock draws its fences from the clock, and so does every vote of a process of 0.1.2 that shares the user.
+    // Redlock draws its fences from the clock.
     let is_essential =
         |command: &str| ESSENTIAL.contains(&command) || role == Role::Voter && command == "TIME";
     if let Some(command) = refused.iter().find(|command| is_essential(command)) {

@@ -1,12 +1,13 @@
 //! [`Config`]: the configuration that all connections of a manager share.
 
+use std::collections::HashMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 
-use contract::internal::{Credentials, Throttle};
+use contract::internal::{Credentials, Throttle, lock};
 use tokio::sync::{Notify, watch};
-use transport::{Latency, Limits};
+use transport::{Latency, Limits, SingleFlight};
 
 use super::pause::Pause;
 use super::replication::Replication;
@@ -15,6 +16,9 @@ use super::replication::Replication;
 pub(crate) struct Config {
     pub(crate) limits: Limits,
     pub(crate) replication: Replication,
+    /// Whether the application accepts servers that may evict locks.
+    pub(crate) allows_eviction: bool,
+    pub(crate) approvals: Approvals,
     /// Whether the URL is that of a cluster, so that requests follow redirections.
     pub(crate) is_cluster: bool,
     /// With TLS and a cluster or sentinels: the [names](super::certificate_names) that are also accepted for a server
@@ -55,6 +59,27 @@ impl fmt::Debug for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Config").field("timeout", &self.limits.timeout).finish_non_exhaustive()
     }
+}
+
+/// The [`Approval`] of each server that the manager has connected to, by its address.
+#[derive(Debug, Default)]
+pub(crate) struct Approvals(Mutex<HashMap<String, Arc<Approval>>>);
+
+impl Approvals {
+    pub(super) fn of(&self, address: &str) -> Arc<Approval> {
+        Arc::clone(lock(&self.0).entry(address.to_owned()).or_default())
+    }
+}
+
+/// Whether a server has passed the [checks](super::checks), and so may grant locks.
+///
+/// It outlives the connections. Otherwise, a setting that was changed weeks ago would stop all locks of a running
+/// service at its next reconnect.
+#[derive(Debug, Default)]
+pub(super) struct Approval {
+    pub(super) is_given: AtomicBool,
+    /// Lets the calls that arrive meanwhile share one run of the checks.
+    pub(super) checking: SingleFlight<()>,
 }
 
 /// The time in which one server is the master that the sentinels name. Without sentinels, it is always the default.

@@ -323,7 +323,7 @@ fn explained(error: &RedisError) -> String {
         Some("WRONGTYPE") => {
             "a helper key of the lock is used for something else: \
              `{key}:queue`, `{key}:waiting` or `lock-runtime:fence:{…}`; \
-             if your data has the name of the queue, set a `key_prefix`"
+             if your data has the name of the queue, use another `key_prefix`"
         }
         Some("OOM") => "the server has reached its `maxmemory`",
         Some("MISCONF" | "NOREPLICAS") => "the server accepts no writes in this state",

@@ -17,7 +17,7 @@ use transport::socket::Sockets;
 
 use super::SingleFlight;
 use super::compare_delete::CompareDelete;
-use super::config::{Config, Epoch};
+use super::config::{Approval, Config, Epoch};
 use super::error::{self, Cause, after_sending};
 use super::replication::Unacknowledged;
 
@@ -29,6 +29,7 @@ pub(super) struct ConnectionState {
     /// The epoch in which the connection was opened.
     pub(super) epoch: Epoch,
     pub(super) config: Arc<Config>,
+    pub(super) approval: Arc<Approval>,
     pub(super) is_resp3: bool,
     /// Empty if the `redis` crate has opened the [socket](super::socket).
     pub(super) sockets: Sockets,
@@ -83,6 +84,7 @@ impl ConnectionState {
         let no_push = || Err("the connection uses RESP2".to_owned()).into();
         Self {
             id,
+            approval: config.approvals.of(&address),
             address,
             epoch,
             inbox: format!("{}:{id}", config.client_name),

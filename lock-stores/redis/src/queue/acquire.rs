@@ -23,6 +23,7 @@ use transport::{Lane, Sent};
 
 use super::value::LockValue;
 use super::{ACQUIRE, QueueStore, group, record};
+use crate::client::checks::require_approval;
 use crate::client::connection::Connection;
 use crate::client::error::unexpected;
 use crate::client::replication::Written;
@@ -81,6 +82,7 @@ impl QueueStore {
         connection: &Connection,
         claim: &Claim,
     ) -> Result<Sent<bool>, StoreError> {
+        require_approval(connection, &self.name, self.router.role()).await?;
         let in_flight = self.pending.in_flight(claim.token, connection);
         // The arguments other than the key fit into 64 bytes, so the command never has to grow its buffer.
         let mut command = Cmd::with_capacity(6, 64 + claim.key.as_str().len());
@@ -237,6 +239,7 @@ impl QueueStore {
         poll_interval: Option<Duration>,
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
+        require_approval(&connection, &self.name, self.router.role()).await?;
         // The subscription has to stand before the token is queued, or a release would take the waiter for dead.
         let (interval, inbox) = match poll_interval {
             Some(interval) => (millis(interval), connection.inbox().await?),

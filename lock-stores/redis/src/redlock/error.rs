@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use contract::StoreError;
-use contract::internal::{ForbiddenCommand, StoreErrorExt as _};
+use contract::internal::{ForbiddenCommand, StoreErrorExt as _, Unfit};
 
 use super::quorum::quorum;
 use crate::client::error::{Cause, ErrorReply as _};
@@ -38,6 +38,9 @@ pub(super) fn too_few(mut text: String, all: usize, causes: &[(&str, &StoreError
     };
     let summary = StoreError::new(variant, text);
     // An error has only one cause. If the refusals rule out a majority, a server that is silent does not matter.
+    if summary.is_refused() && errors().any(|error| error.find_cause::<Unfit>().is_some()) {
+        return summary.with_cause(Unfit);
+    }
     if summary.is_refused()
         && errors().any(|error| error.find_cause::<ForbiddenCommand>().is_some())
     {

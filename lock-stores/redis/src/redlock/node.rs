@@ -217,6 +217,8 @@ impl Node {
         attempt: Arc<Attempt>,
     ) -> Result<(Acquisition, Connection), StoreError> {
         let connection = self.pool.connection().await?;
+        let approved = checks::require_approval(&connection, &self.name, Role::Voter).await;
+        approved.inspect_err(|error| self.warn(error))?;
         let identity = self.identity(&connection).await?;
         attempt.voters.admit(&self.name, &identity)?;
         identity.check_age(attempt.ttl)?;

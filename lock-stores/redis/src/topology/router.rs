@@ -139,10 +139,9 @@ impl Router {
 
     /// Checks all servers, for the store with this name.
     pub(crate) async fn verify(&self, store: &str) -> Result<(), StoreError> {
-        let role = if self.is_cluster() { Role::ClusterNode } else { Role::Standalone };
         // All at once, or the delays of slow masters would add up to more than the time for connecting.
         let verify = |connection: Connection| async move {
-            let verified = checks::verify(&connection, store, role).await;
+            let verified = checks::verify(&connection, store, self.role()).await;
             verified.map_err(|error| self.with_address(&connection, error))
         };
         try_join_all(self.connections().await?.into_iter().map(verify)).await.map(drop)
@@ -208,6 +207,10 @@ impl Router {
             Self::Server(pool) | Self::Sentinel(pool, _) => pool.latency(),
             Self::Cluster(cluster) => &cluster.latency,
         }
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        if self.is_cluster() { Role::ClusterNode } else { Role::Standalone }
     }
 
     pub(crate) fn is_cluster(&self) -> bool {

@@ -24,8 +24,7 @@ const AT_SENTINELS: &str =
 const EXTENSION: &str =
     "~lock-runtime:done:* ~lock-runtime:value:* ~lock-runtime:members:* ~lock-runtime:limits:*";
 
-const UNFRIENDLY: &str =
-    "CONFIG SET timeout 2 notify-keyspace-events KEA maxmemory 1gb maxmemory-policy allkeys-lru";
+const UNFRIENDLY: &str = "CONFIG SET timeout 2 notify-keyspace-events KEA maxmemory 1gb";
 
 /// The application's data: the command that writes it, its key, and the other arguments.
 const NEIGHBOURS: [(&str, &str, &str); 6] = [

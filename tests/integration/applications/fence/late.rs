@@ -13,7 +13,7 @@ use crate::support::{PATIENCE, ms};
 /// Runs the holder, in a process of its own.
 async fn write_late(redis: &str) {
     let db = client(&env::var("TEST_POSTGRES").unwrap()).await;
-    let locks = LockManager::connect(redis).await.unwrap();
+    let locks = LockManager::builder().key_prefix("").connect(redis).await.unwrap();
     let guard = locks.lock("order:42").fenced().ttl(ms(5_000)).await.unwrap();
     assert!(update(&db, "begun", guard.fence().unwrap().into()).await);
     assert!(!guard.is_lost());
@@ -43,7 +43,7 @@ async fn rejects_a_write_after_the_lease() {
     first.line_matching("about to write", PATIENCE).await;
     first.pause();
 
-    let locks = LockManager::connect(&*url).await.unwrap();
+    let locks = LockManager::builder().key_prefix("").connect(&*url).await.unwrap();
     let second = locks.lock("order:42").fenced().wait(PATIENCE).await.unwrap();
     assert!(update(&db, "paid", second.fence().unwrap().into()).await);
     fs::write(&go, "").unwrap();

@@ -10,7 +10,9 @@ use redis::AsyncTypedCommands;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 
-use crate::support::{Capture, RENEWED_TTL, SHORTLY, fails_at_once, is_script, ms, pttl, setup};
+use crate::support::{
+    Capture, RENEWED_TTL, SHORTLY, fails_at_once, is_script, ms, pttl, setup, unprefixed,
+};
 
 #[redis_lock(key = "order:<id>", ttl = "5s")]
 async fn pay(id: u32, runs: &Cell<u32>) -> Result<(), LockError> {
@@ -241,11 +243,11 @@ async fn rejects_acquires_after_shutdown() {
 fn returns_a_typed_error_without_a_runtime() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let server = runtime.block_on(Server::start());
-    let error = without_runtime(LockManager::connect(server.url())).unwrap_err();
+    let error = without_runtime(unprefixed().connect(server.url())).unwrap_err();
     assert!(error.to_string().contains("Tokio runtime"), "{error}");
     assert!(error.to_string().contains(&server.addr().to_string()), "{error}");
 
-    let locks = runtime.block_on(LockManager::connect(server.url())).unwrap();
+    let locks = runtime.block_on(unprefixed().connect(server.url())).unwrap();
     let error = without_runtime(locks.lock("order:1").into_future()).unwrap_err();
     assert!(error.to_string().contains("Tokio runtime"), "{error}");
     assert!(error.to_string().contains("order:1"), "{error}");
@@ -259,7 +261,7 @@ fn returns_a_typed_error_without_a_runtime() {
 fn releases_or_expires_a_held_lock_without_a_runtime() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let server = runtime.block_on(Server::start());
-    let locks = runtime.block_on(LockManager::connect(server.url())).unwrap();
+    let locks = runtime.block_on(unprefixed().connect(server.url())).unwrap();
     let guard = runtime.block_on(locks.lock("k").ttl(RENEWED_TTL).into_future()).unwrap();
     let error = without_runtime(guard.release()).unwrap_err();
     assert!(error.is_unavailable(), "{error}");

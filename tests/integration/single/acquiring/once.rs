@@ -3,13 +3,13 @@
 use harness::{Mode, eventually};
 use lock_runtime::LockManager;
 
-use crate::support::{LONG, RENEWED_TTL, ms, setup_with_proxy};
+use crate::support::{LONG, RENEWED_TTL, ms, setup_with_proxy, unprefixed};
 
 #[tokio::test]
 async fn distrusts_a_record_read_under_a_lost_lease() {
     let (server, proxy, slow, _) = setup_with_proxy(LONG).await;
     let log = server.log();
-    let rival = LockManager::connect(server.url()).await.unwrap();
+    let rival = unprefixed().connect(server.url()).await.unwrap();
     let request = |locks: &LockManager| locks.lock("k").ttl(RENEWED_TTL).once(LONG).wait(LONG);
 
     proxy.to_client(Mode::Delay(ms(1_200)));

@@ -13,13 +13,13 @@ use tokio::time::sleep;
 
 use crate::support::{
     EXPIRING_TTL, FENCES, LONG, RENEWED_TTL, SHORTLY, is_grant, is_renewal, is_script, locked, ms,
-    pttl, setup, spawn_holder, wait_until_absent,
+    pttl, setup, spawn_holder, unprefixed, wait_until_absent,
 };
 
 #[tokio::test]
 async fn leaves_a_foreign_lock_alone_on_release() {
     let (server, a, mut redis) = setup().await;
-    let b = LockManager::connect(server.url()).await.unwrap();
+    let b = unprefixed().connect(server.url()).await.unwrap();
 
     let stale = a.lock("stale-key").ttl(EXPIRING_TTL).renew(false).await.unwrap();
     wait_until_absent(&mut redis, "stale-key", SHORTLY).await;
@@ -47,7 +47,7 @@ async fn leaves_a_foreign_lock_alone_at_the_end_of_a_call() {
     }
 
     let (server, a, mut redis) = setup().await;
-    let b = LockManager::connect(server.url()).await.unwrap();
+    let b = unprefixed().connect(server.url()).await.unwrap();
     let log = server.log();
     let (unblock, until) = mpsc::channel();
     // On a runtime of its own, because even one blocked worker can stop all sockets and timers of a runtime.

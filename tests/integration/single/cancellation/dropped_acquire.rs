@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     LONG, RENEWED_TTL, SHORTLY, TIMEOUT, count_keys, drop_at, is_acquire, is_grant, is_release,
-    is_renewal, ms, setup_with_proxy, wait_for_waiters, wait_until_absent, warm_up, words,
+    is_renewal, ms, setup_with_proxy, unprefixed, wait_for_waiters, wait_until_absent, warm_up,
+    words,
 };
 
 /// A call without a wait ends after three timeouts at most, and one that wrongly retries after five.
@@ -181,7 +182,7 @@ async fn setup_with_two_routes(server: &Server) -> (LockManager, Runtime, [Proxy
     let mut redis = server.connection().await;
     let [for_release, for_attempt] = [(); 2].map(|()| Proxy::start(server.addr()));
     let entrance = Proxy::start(for_release.addr());
-    let locks = LockManager::builder().timeout(SHORTLY).connect(entrance.url()).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(entrance.url()).await.unwrap();
 
     // A cancelled waiter makes the manager's thread connect, and load the script for releases.
     let held = locks.lock("warm").await.unwrap();

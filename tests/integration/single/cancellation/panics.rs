@@ -7,13 +7,13 @@ use std::time::Instant;
 use lock_runtime::store::{
     Acquired, BoxFuture, Claim, Holder, Owned, Release, Renewal, Report, Store, StoreError,
 };
-use lock_runtime::{Key, LockGuard, LockManager};
+use lock_runtime::{Key, LockGuard};
 use redis::AsyncTypedCommands as _;
 use tokio::time::{sleep, timeout};
 use tracing::Subscriber;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
-use crate::support::{Capture, EXPIRING_TTL, SHORTLY, ms, setup, wait_until_absent};
+use crate::support::{Capture, EXPIRING_TTL, SHORTLY, ms, setup, unprefixed, wait_until_absent};
 
 /// A store that fails on release.
 #[derive(Debug, Clone, Copy)]
@@ -62,7 +62,7 @@ async fn ignores_a_failed_release_during_unwinding() {
         return;
     }
     for failing in [Failing::Error, Failing::Panic, Failing::PanicLater] {
-        let locks = LockManager::builder().timeout(ms(50)).store(failing);
+        let locks = unprefixed().timeout(ms(50)).store(failing);
         for round in 0..3 {
             let request = locks.lock("k").ttl(EXPIRING_TTL);
             let body = tokio::spawn(async move {

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::join_all;
 use harness::{Mode, Proxy, Server, eventually, redlock_url, run};
 use lock_runtime::store::StoreError;
-use lock_runtime::{LockError, LockManager, LockRequest};
+use lock_runtime::{LockError, LockRequest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::support::{LONG, RENEWED_TTL, SHORTLY, ms, rewriting, warm_up};
+use crate::support::{LONG, RENEWED_TTL, SHORTLY, ms, rewriting, unprefixed, warm_up};
 
 /// Sends the messages of channels as arrays, as Kvrocks does with RESP3.
 fn messages_as_arrays(replies: &str) -> String {
@@ -21,7 +21,7 @@ fn messages_as_arrays(replies: &str) -> String {
 
 /// Hands a lock over a few times, while other calls on the same connection ask for free locks and for a held one.
 async fn assert_replies_fit(url: String) {
-    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
     let (_held, is_over) = (locks.lock("held").await.unwrap(), AtomicBool::new(false));
     let take_turns = async |_| {
         for _ in 0..2 {
@@ -69,7 +69,7 @@ async fn works_with_redlock_when_messages_arrive_as_arrays() {
 async fn believes_no_reply_after_one_that_does_not_fit() {
     const MESSAGE: &str = "*3\r\n$7\r\nmessage\r\n$14\r\nlock-runtime:1\r\n$0\r\n\r\n";
     let server = Server::start().await;
-    let other = LockManager::connect(server.url()).await.unwrap();
+    let other = unprefixed().connect(server.url()).await.unwrap();
     let _held = other.lock("held").await.unwrap();
     for (extra, free) in [(":7\r\n", "free:1"), (MESSAGE, "free:2")] {
         let is_armed = Arc::new(AtomicBool::new(false));
@@ -81,7 +81,7 @@ async fn believes_no_reply_after_one_that_does_not_fit() {
             if inserts { format!("{extra}{replies}") } else { replies.to_owned() }
         };
         let proxy = Proxy::start(rewriting(&server, insert).await);
-        let locks = LockManager::builder().timeout(SHORTLY).connect(proxy.url()).await.unwrap();
+        let locks = unprefixed().timeout(SHORTLY).connect(proxy.url()).await.unwrap();
 
         // Both requests have to be in flight when the replies arrive.
         is_armed.store(true, Ordering::Relaxed);
@@ -141,7 +141,7 @@ async fn rejects_the_grant_of_another_request() {
     let server = Server::start().await;
     let (relay, tape) = replaying(&server).await;
     let proxy = Proxy::start(relay);
-    let locks = LockManager::builder().timeout(SHORTLY).connect(proxy.url()).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(proxy.url()).await.unwrap();
     warm_up(&locks).await;
     let kinds: [fn(LockRequest) -> LockRequest; 2] = [LockRequest::fenced, |it| it.permits(2)];
     let _held = locks.lock("held").await.unwrap();
@@ -161,7 +161,7 @@ async fn rejects_the_grant_of_another_request() {
 async fn rejects_the_grant_of_another_token_for_the_same_key() {
     let server = Server::start().await;
     let (relay, tape) = replaying(&server).await;
-    let locks = LockManager::connect(format!("redis://{relay}")).await.unwrap();
+    let locks = unprefixed().connect(format!("redis://{relay}")).await.unwrap();
     warm_up(&locks).await;
     let _held = replay_reply_of(&tape, locks.lock("k").fenced().into_future()).await.unwrap();
     let error = locks.lock("k").fenced().await.expect_err("the lock has two holders");
@@ -172,11 +172,11 @@ async fn rejects_the_grant_of_another_token_for_the_same_key() {
 async fn rejects_the_record_of_another_key() {
     let server = Server::start().await;
     let (relay, tape) = replaying(&server).await;
-    let direct = LockManager::connect(server.url()).await.unwrap();
+    let direct = unprefixed().connect(server.url()).await.unwrap();
     let paid = direct.lock("paid").once(SHORTLY * 12).replay().await.unwrap();
     paid.mark_done_with("receipt");
     paid.release().await.unwrap();
-    let locks = LockManager::connect(format!("redis://{relay}")).await.unwrap();
+    let locks = unprefixed().connect(format!("redis://{relay}")).await.unwrap();
     let call = |key| locks.lock(key).once(SHORTLY * 12).replay().into_future();
 
     assert!(replay_reply_of(&tape, call("paid")).await.unwrap_err().is_done());
@@ -189,7 +189,7 @@ async fn rejects_the_record_of_another_key() {
 async fn rejects_the_renewal_of_another_lease() {
     let server = Server::start().await;
     let (relay, tape) = replaying(&server).await;
-    let locks = LockManager::connect(format!("redis://{relay}")).await.unwrap();
+    let locks = unprefixed().connect(format!("redis://{relay}")).await.unwrap();
     let first = locks.lock("first").ttl(RENEWED_TTL).await.unwrap();
     let is_recorded = async || matches!(*tape.lock().unwrap(), Tape::Recorded(_));
     replay_reply_of(&tape, eventually("the lease is renewed", SHORTLY, is_recorded)).await;
@@ -217,7 +217,7 @@ async fn connects_although_the_trial_is_refused_for_lack_of_memory() {
     };
     let server = Server::start().await;
     let url = format!("redis://{}", rewriting(&server, refuse_subscribe).await);
-    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
     locks.lock("k").await.unwrap().release().await.unwrap();
 }
 
@@ -231,7 +231,7 @@ async fn takes_half_a_reply_for_an_outage() {
             let _ = client.write_all(b"%7\r\n$6\r\nserv").await;
         }
     });
-    let error = LockManager::connect(url).await.unwrap_err();
+    let error = unprefixed().connect(url).await.unwrap_err();
     assert!(
         matches!(error, LockError::Unavailable { source: StoreError::NotExecuted(_), .. }),
         "{error}"

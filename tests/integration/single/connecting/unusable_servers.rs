@@ -6,13 +6,12 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use harness::{Mode, Proxy, Server};
-use lock_runtime::LockManager;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::{all_texts, refused};
-use crate::support::{SHORTLY, ms};
+use crate::support::{SHORTLY, ms, unprefixed};
 
 #[tokio::test]
 async fn hides_wrong_credentials_and_names_the_server() {
@@ -35,13 +34,13 @@ async fn hides_wrong_credentials_and_names_the_server() {
     }
     let error = refused(&format!("redis://{addr}"), &["s3cret"]).await;
     assert!(error.is_unavailable() && error.to_string().contains(&addr), "{error}");
-    LockManager::connect(server.url()).await.unwrap();
+    unprefixed().connect(server.url()).await.unwrap();
 }
 
 #[tokio::test]
 async fn hides_passwords_in_debug_output() {
     let server = Server::builder().password("sw0rdf1sh").start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     let endpoint = lock_runtime::Endpoint::from(server.url());
     let client = lock_runtime::Endpoint::from(redis::Client::open(server.url()).unwrap());
     let guard = locks.lock("k").await.unwrap();
@@ -86,7 +85,7 @@ async fn recovers_when_packets_are_no_longer_lost() {
     }
     proxy.cut();
     proxy.both_ways(Mode::Pass);
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
+    let locks = unprefixed().connect(proxy.url()).await.unwrap();
     locks.lock("k").await.unwrap().release().await.unwrap();
 }
 
@@ -189,7 +188,7 @@ async fn times_out_after_a_second_by_default() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let began = Instant::now();
     let url = format!("redis://{}", silent.local_addr().unwrap());
-    let locks = LockManager::builder().connect_lazy(url).unwrap();
+    let locks = unprefixed().connect_lazy(url).unwrap();
     let error = timeout(SHORTLY, locks.lock("k")).await.expect("the call ends").unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     assert!(began.elapsed() > ms(900), "{:?}", began.elapsed());

@@ -5,7 +5,7 @@ use harness::{Entry, Server, eventually, run};
 use lock_runtime::{LockError, LockManager};
 use redis::{AsyncTypedCommands, Client};
 
-use crate::support::{LONG, RENEWED_TTL, SHORTLY, kill_clients};
+use crate::support::{LONG, RENEWED_TTL, SHORTLY, kill_clients, unprefixed};
 
 /// Acquires a lock, finds it and its renewal in the database `db`, and releases it.
 async fn locks_in(locks: &LockManager, server: &Server, key: &str, db: u32) {
@@ -24,13 +24,13 @@ async fn locks_in(locks: &LockManager, server: &Server, key: &str, db: u32) {
 async fn uses_the_database_in_the_path() {
     let server = Server::start().await;
     let log = server.log();
-    let locks = LockManager::connect(format!("{}/3", server.url())).await.unwrap();
+    let locks = unprefixed().connect(format!("{}/3", server.url())).await.unwrap();
     locks_in(&locks, &server, "k", 3).await;
     log.settle().await;
     let elsewhere = log.count(|entry| entry.has("k") && entry.db != 3);
     assert_eq!(elsewhere, 0, "{:#?}", log.commands_on("k"));
 
-    let other = LockManager::connect(format!("{}/4", server.url())).await.unwrap();
+    let other = unprefixed().connect(format!("{}/4", server.url())).await.unwrap();
     let here = locks.lock("k").await.unwrap();
     let there = other.lock("k").await.unwrap();
     server.kill();
@@ -44,7 +44,7 @@ async fn uses_the_database_in_the_path() {
 async fn uses_the_database_of_the_option() {
     let server = Server::start().await;
     let url = format!("{}/?db=3", server.url().replace("redis", "REDIS"));
-    locks_in(&LockManager::connect(url).await.unwrap(), &server, "k", 3).await;
+    locks_in(&unprefixed().connect(url).await.unwrap(), &server, "k", 3).await;
 }
 
 /// Without this check, the client would act as the user `default`, which needs no password here.
@@ -52,18 +52,18 @@ async fn uses_the_database_of_the_option() {
 async fn rejects_a_user_without_the_password() {
     let server = Server::start().await;
     run(&mut server.connection().await, "ACL SETUSER app on >57#pw ~* +@all").await;
-    let error = LockManager::connect(server.url().replace("://", "://app@")).await.unwrap_err();
+    let error = unprefixed().connect(server.url().replace("://", "://app@")).await.unwrap_err();
     assert!(error.to_string().contains("WRONGPASS"), "{error}");
     let url = server.url_as("app", "57#pw");
-    let error = LockManager::connect(url).await.unwrap_err();
+    let error = unprefixed().connect(url).await.unwrap_err();
     assert!(error.to_string().contains("percent-encoded"), "{error}");
-    LockManager::connect(server.url_as("app", "57%23pw")).await.unwrap();
+    unprefixed().connect(server.url_as("app", "57%23pw")).await.unwrap();
 }
 
 #[tokio::test]
 async fn reconnects_to_the_same_database() {
     let mut server = Server::start().await;
-    let locks = LockManager::connect(format!("{}/3", server.url())).await.unwrap();
+    let locks = unprefixed().connect(format!("{}/3", server.url())).await.unwrap();
     for key in ["first", "second"] {
         let guard = locks.lock(key).ttl(RENEWED_TTL).await.unwrap();
         kill_clients(&mut server.connection().await).await;
@@ -85,7 +85,7 @@ async fn reports_an_invalid_database() {
     let server = Server::start().await;
     for db in ["16", "-1"] {
         let url = format!("{}/{db}", server.url());
-        let error = LockManager::connect(&url).await.unwrap_err();
+        let error = unprefixed().connect(&url).await.unwrap_err();
         let typed =
             matches!(error, LockError::Unavailable { .. } | LockError::NotConfigured { .. });
         assert!(typed, "{error}");
@@ -103,7 +103,7 @@ async fn connects_with_a_user_and_a_password() {
         server.url_as("b%40b", "p%3A%2F%40%25w%3F"),
     ];
     join_all(urls.map(async |url| {
-        let locks = LockManager::connect(&url).await.unwrap();
+        let locks = unprefixed().connect(&url).await.unwrap();
         locks_in(&locks, &server, &url, 0).await;
     }))
     .await;
@@ -118,7 +118,7 @@ async fn connects_to_a_unix_socket() {
     let path = path.to_str().unwrap();
     let queries = [("", 0), ("?db=2", 2), ("?db=2&user=app&pass=sw0rdf1sh", 2)];
     join_all(queries.map(async |(query, db)| {
-        let locks = LockManager::connect(format!("redis+unix://{path}{query}")).await.unwrap();
+        let locks = unprefixed().connect(format!("redis+unix://{path}{query}")).await.unwrap();
         locks_in(&locks, &server, &format!("k{query}"), db).await;
         assert!(format!("{locks:?}").contains(path) && !format!("{locks:?}").contains("sw0rd"));
     }))
@@ -139,7 +139,7 @@ async fn connects_with_a_redis_client() {
     let server = Server::builder().password("secret").start().await;
     join_all(["", "?protocol=resp2", "?protocol=resp3"].map(async |query| {
         let client = Client::open(format!("{}/5{query}", server.url())).unwrap();
-        let locks = LockManager::connect(client).await.unwrap();
+        let locks = unprefixed().connect(client).await.unwrap();
         locks_in(&locks, &server, &format!("k{query}"), 5).await;
         let name = format!("{locks:?}");
         assert!(name.contains(&server.addr().to_string()) && !name.contains("secret"), "{name}");
@@ -152,9 +152,9 @@ async fn connects_with_a_client_of_a_missing_server() {
     let mut server = Server::start().await;
     let client = Client::open(server.url()).unwrap();
     server.kill();
-    let error = LockManager::connect(client.clone()).await.unwrap_err();
+    let error = unprefixed().connect(client.clone()).await.unwrap_err();
     assert!(error.is_unavailable(), "{error}");
     server.restart().await;
-    let connected = async || LockManager::connect(client.clone()).await.is_ok();
+    let connected = async || unprefixed().connect(client.clone()).await.is_ok();
     eventually("the server is reachable", SHORTLY, connected).await;
 }

@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use harness::{Server, eventually, run};
-use lock_runtime::{LockGuard, LockManager, LossCause};
+use lock_runtime::{LockGuard, LossCause};
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    LONG, RENEWED_TTL, SHORTLY, clients, connect_with_timeout, ms, occupy, pttl, setup,
+    LONG, RENEWED_TTL, SHORTLY, clients, connect_with_timeout, ms, occupy, pttl, setup, unprefixed,
     wait_until_watched,
 };
 
@@ -41,7 +41,7 @@ async fn loses_locks_that_were_not_persisted_in_a_crash() {
         let mut redis = server.connection().await;
         let (away, after) = (began.elapsed(), pttl(&mut redis, "unrenewed").await);
 
-        let other = LockManager::builder().timeout(LONG).connect(server.url()).await.unwrap();
+        let other = unprefixed().timeout(LONG).connect(server.url()).await.unwrap();
         if kept {
             assert!(
                 (1..=before - 300).contains(&after),
@@ -80,7 +80,7 @@ async fn loses_locks_on_a_replica_of_an_empty_master() {
     let mut master = Server::start().await;
     let follow = format!("replicaof 127.0.0.1 {}", master.port());
     let replica = Server::builder().config(&follow).start().await;
-    let locks = LockManager::connect(master.url()).await.unwrap();
+    let locks = unprefixed().connect(master.url()).await.unwrap();
     let (mut redis, mut copy) = (master.connection().await, replica.connection().await);
     redis.set("data", "v").await.unwrap();
     let guard = locks.lock("k").fenced().ttl(ms(8_000)).await.unwrap();
@@ -93,7 +93,7 @@ async fn loses_locks_on_a_replica_of_an_empty_master() {
     eventually("the copy is empty", LONG, async || !copy.exists("data").await.unwrap()).await;
     master.kill();
     run(&mut copy, "REPLICAOF NO ONE").await;
-    let next = LockManager::connect(replica.url()).await.unwrap().lock("k").fenced().await.unwrap();
+    let next = unprefixed().connect(replica.url()).await.unwrap().lock("k").fenced().await.unwrap();
     assert!(next.fence().unwrap() > guard.fence().unwrap());
     next.release().await.unwrap();
 }
@@ -110,7 +110,7 @@ async fn reports_an_evicted_lock_as_lost() {
     let policies = ["allkeys-lru", "volatile-lru", "volatile-ttl"];
     join_all(policies.map(async |policy| {
         let server = Server::builder().config(&format!("maxmemory-policy {policy}")).start().await;
-        let locks = LockManager::connect(server.url()).await.unwrap();
+        let locks = unprefixed().connect(server.url()).await.unwrap();
         let mut redis = server.connection().await;
         let room = used_memory(&mut redis).await + (4 << 20);
         run(&mut redis, &format!("CONFIG SET maxmemory {room}")).await;

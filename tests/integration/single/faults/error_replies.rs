@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::support::{
     Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_fails,
     assert_stopped_at_deadline, connect_with_timeout, count_keys, fails_at_once, ms, next_renewal,
-    setup, wait_for_waiters, wait_until_absent,
+    setup, unprefixed, wait_for_waiters, wait_until_absent,
 };
 
 /// Checks a held lock and other calls while a server refuses requests for a while.
@@ -114,7 +114,7 @@ async fn follows_a_name_to_another_server() {
     for is_fenced in [false, true] {
         let (server, other) = (Server::start().await, Server::start().await);
         let name = Proxy::start(server.addr());
-        let locks = LockManager::connect(name.url()).await.unwrap();
+        let locks = unprefixed().connect(name.url()).await.unwrap();
         locks.lock("k").await.unwrap().release().await.unwrap();
         name.redirect_to(other.addr()); // open connections stay
         let demote = format!("REPLICAOF 127.0.0.1 {}", other.port());
@@ -131,7 +131,7 @@ async fn follows_a_name_to_another_server() {
 async fn follows_a_name_away_from_a_master_without_replicas() {
     let (server, other) = (Server::start().await, Server::start().await);
     let name = Proxy::start(server.addr());
-    let locks = LockManager::connect(name.url()).await.unwrap();
+    let locks = unprefixed().connect(name.url()).await.unwrap();
     name.redirect_to(other.addr()); // open connections stay
     run(&mut server.connection().await, "CONFIG SET min-replicas-to-write 1").await;
 
@@ -305,7 +305,7 @@ async fn waits_for_a_server_that_loads_its_data() {
 async fn keeps_held_locks_while_a_script_hangs() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let server = Server::builder().config("busy-reply-threshold 100").start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     let (mut redis, mut hanging) = (server.connection().await, server.connection().await);
     let held = locks.lock("held").ttl(ms(6_000)).await.unwrap();
     sleep(ms(3_000)).await; // until shortly before the renewal, because the script takes a whole core
@@ -334,7 +334,7 @@ const CREATE_USER: &str = "ACL SETUSER app on >pass ~* +@all";
 async fn keeps_open_connections_of_a_disabled_user() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, CREATE_USER).await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
 
     let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
     let other = locks.lock("other").ttl(RENEWED_TTL).await.unwrap();
@@ -350,7 +350,7 @@ async fn keeps_open_connections_of_a_disabled_user() {
 async fn reports_a_deleted_user_at_once() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, CREATE_USER).await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
     let guard = locks.lock("held").ttl(RENEWED_TTL).await.unwrap();
 
     run(&mut redis, "ACL DELUSER app").await;
@@ -378,7 +378,7 @@ async fn reconnects_with_new_credentials() {
     };
     for protocol in ["resp2", "resp3"] {
         let url = format!("{}?protocol={protocol}", server.url_as("other", "expired"));
-        let builder = LockManager::builder().credentials(provide.clone());
+        let builder = unprefixed().credentials(provide.clone());
         let locks = builder.connect(url).await.unwrap();
         let guard = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
         let next = number.fetch_add(1, Ordering::Relaxed) + 1;
@@ -394,7 +394,7 @@ async fn reconnects_with_new_credentials() {
 async fn reports_missing_credentials_in_time() {
     type Login = Result<(String, String), io::Error>;
     let (server, _, _) = setup().await;
-    let builder = LockManager::builder().connect_timeout(TIMEOUT);
+    let builder = unprefixed().connect_timeout(TIMEOUT);
     let silent = builder.clone().credentials(pending::<Login>).connect(server.url());
     let error = timeout(SHORTLY, silent).await.expect("connecting ends").unwrap_err().to_string();
     assert!(error.contains("the application did not provide credentials in time"), "{error}");
@@ -412,7 +412,7 @@ async fn reports_a_server_without_free_connections() {
     }
     let began = Instant::now();
     for options in ["", "/1", "?protocol=resp2", "/1?protocol=resp2"] {
-        let error = LockManager::connect(server.url() + options).await.unwrap_err();
+        let error = unprefixed().connect(server.url() + options).await.unwrap_err();
         assert!(error.is_unavailable(), "{error}");
         assert!(error.to_string().contains(&server.addr().to_string()), "{error}");
         assert!(error.to_string().contains("max number of clients reached"), "{error}");
@@ -420,7 +420,7 @@ async fn reports_a_server_without_free_connections() {
     assert!(began.elapsed() < SHORTLY, "{:?}", began.elapsed());
 
     drop(connections);
-    let connected = async || LockManager::connect(server.url()).await.is_ok();
+    let connected = async || unprefixed().connect(server.url()).await.is_ok();
     eventually("a connection is free", SHORTLY, connected).await;
 }
 
@@ -428,7 +428,7 @@ async fn reports_a_server_without_free_connections() {
 async fn connect_and_forbid(server: &Server, command: &str) -> LockManager {
     let mut redis = server.connection().await;
     run(&mut redis, "ACL SETUSER app reset on >pass ~* &* +@all").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
     run(&mut redis, &format!("ACL SETUSER app -{command}")).await;
     locks
 }
@@ -484,7 +484,7 @@ async fn names_a_missing_permission_to_read_the_lock() {
 async fn releases_by_a_script_without_the_native_command() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
     for command in ["delifeq", "delex"] {
         let guard = locks.lock("k").await.unwrap();
         let mut refuse = redis::cmd("ACL");
@@ -500,7 +500,7 @@ async fn releases_by_a_script_without_the_native_command() {
 async fn holds_until_the_deadline_without_read_permission() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
     let guard = locks.lock("k").ttl(EXPIRING_TTL).await.unwrap();
     run(&mut redis, "ACL SETUSER app -get").await;
     assert_eq!(guard.lost().await, LossCause::Expired);
@@ -511,7 +511,7 @@ async fn holds_until_the_deadline_without_read_permission() {
 async fn reports_a_hand_over_without_permission_to_set_an_expiry() {
     let (server, others, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let _waiter = tokio::spawn(others.lock("k").wait(LONG).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;

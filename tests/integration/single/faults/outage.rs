@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::support::{
     AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_stopped_at_deadline,
     clients, connect_with_timeout, is_renewal, kill_clients, ms, next_renewal, pttl, setup,
-    setup_with_proxy, wait_for_waiters,
+    setup_with_proxy, unprefixed, wait_for_waiters,
 };
 
 #[redis_lock(key = "order:<id>", ttl = "5s", manager = locks)]
@@ -37,7 +37,7 @@ async fn refused(locks: &LockManager) -> LockError {
 #[tokio::test]
 async fn runs_no_body_when_no_server_listens() {
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     server.kill();
     let error = refused(&locks).await;
     assert!(error.to_string().contains(&server.addr().to_string()), "{error}");
@@ -46,7 +46,7 @@ async fn runs_no_body_when_no_server_listens() {
 #[tokio::test]
 async fn runs_no_body_with_a_wrong_password() {
     let server = Server::builder().password("secret").start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     let mut redis = server.connection().await;
     run(&mut redis, "CONFIG SET requirepass other").await;
     kill_clients(&mut redis).await;
@@ -58,7 +58,7 @@ async fn runs_no_body_with_a_wrong_password() {
 async fn runs_no_body_when_every_command_fails() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "ACL SETUSER app on >pass ~* +@all").await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
     run(&mut redis, "ACL SETUSER app -@all").await;
     let error = refused(&locks).await;
     assert!(error.to_string().contains("no permission"), "{error}");
@@ -67,7 +67,7 @@ async fn runs_no_body_when_every_command_fails() {
 #[tokio::test]
 async fn reports_a_paused_server_within_three_timeouts() {
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     server.pause();
     for _ in 0..3 {
         refused(&locks).await;
@@ -80,7 +80,7 @@ async fn reports_a_paused_server_within_three_timeouts() {
 #[tokio::test]
 async fn tolerates_five_timeouts_in_a_waiting_call() {
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     server.pause();
     let began = Instant::now();
     let error = locks.lock("k").fenced().wait(LONG).await.unwrap_err();
@@ -168,7 +168,7 @@ async fn replaces_killed_connections_without_an_error() {
     join_all(["", "?protocol=resp2"].map(async |query| {
         let server = Server::start().await;
         let url = format!("{}/{query}", server.url());
-        let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+        let locks = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
         let guard = locks.lock("long").fenced().ttl(ms(6_000)).await.unwrap();
         let lease = guard.lease();
         // The first renewal opens a connection, which is killed before the second one.
@@ -189,7 +189,7 @@ async fn replaces_killed_connections_without_an_error() {
 async fn replaces_closed_idle_connections_without_an_error() {
     let server = Server::builder().config("timeout 1").start().await;
     join_all(["", "?protocol=resp2"].map(async |query| {
-        let locks = LockManager::connect(format!("{}/{query}", server.url())).await.unwrap();
+        let locks = unprefixed().connect(format!("{}/{query}", server.url())).await.unwrap();
         let key = format!("k{query}");
         let guard = locks.lock(&key).fenced().await.unwrap();
         sleep(ms(2_200)).await;
@@ -204,7 +204,7 @@ async fn replaces_closed_idle_connections_without_an_error() {
 async fn releases_after_its_connection_was_killed() {
     for query in ["", "?protocol=resp2"] {
         let server = Server::start().await;
-        let locks = LockManager::connect(format!("{}/{query}", server.url())).await.unwrap();
+        let locks = unprefixed().connect(format!("{}/{query}", server.url())).await.unwrap();
         let mut redis = server.connection().await;
         let guard = locks.lock("k").fenced().await.unwrap();
         kill_clients(&mut redis).await;

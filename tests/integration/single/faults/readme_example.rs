@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use harness::{Server, eventually};
-use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
+use lock_runtime::{LockError, LossCause, redis_lock};
 use redis::AsyncTypedCommands;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::support::{AT_ONCE, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, ms, pttl};
+use crate::support::{AT_ONCE, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, ms, pttl, unprefixed};
 
 /// How many bodies have begun.
 static RUNS: AtomicU32 = AtomicU32::new(0);
@@ -49,7 +49,7 @@ async fn start() -> Option<Server> {
     }
     // The data survives a killed process without `fsync`, which can take longer than the timeout on a busy disk.
     let server = Server::builder().config("appendonly yes").config("appendfsync no").start().await;
-    LockManager::connect(server.url()).await.unwrap().install();
+    unprefixed().connect(server.url()).await.unwrap().install();
     Some(server)
 }
 
@@ -175,7 +175,7 @@ async fn loses_the_lock_when_redis_loses_its_data() {
         return;
     }
     let mut server = Server::start().await;
-    LockManager::connect(server.url()).await.unwrap().install();
+    unprefixed().connect(server.url()).await.unwrap().install();
     let paying = tokio::spawn(pay(42));
     BEGUN.notified().await;
     server.restart().await;

@@ -1,14 +1,14 @@
 //! A healthy server, and a client whose connections are out of date.
 
 use harness::{Mode, Proxy, Server, eventually, run};
-use lock_runtime::{Endpoint, LockError, LockManager, LossCause};
+use lock_runtime::{Endpoint, LockError, LossCause};
 use redis::{AsyncTypedCommands as _, Client};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
     EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, clients, ms, next_renewal, setup,
-    setup_with_proxy, wait_until_watched,
+    setup_with_proxy, unprefixed, wait_until_watched,
 };
 
 /// Both ways to a connection with RESP2, which does not report its end.
@@ -20,10 +20,10 @@ fn with_resp2(server: &Server) -> [Endpoint; 2] {
 async fn reports_a_loss_at_the_release_with_resp2() {
     let mut server = Server::start().await;
     for endpoint in with_resp2(&server) {
-        let locks = LockManager::connect(endpoint).await.unwrap();
+        let locks = unprefixed().connect(endpoint).await.unwrap();
         let guard = locks.lock("k").ttl(LONG).renew(false).await.unwrap();
         server.restart().await;
-        let other = LockManager::connect(server.url()).await.unwrap();
+        let other = unprefixed().connect(server.url()).await.unwrap();
         let second = other.lock("k").await.unwrap();
         let released = guard.release().await;
         assert!(matches!(released, Err(LockError::Lost { .. })), "{released:?}");
@@ -35,7 +35,7 @@ async fn reports_a_loss_at_the_release_with_resp2() {
 async fn stops_a_holder_after_a_restart_with_resp2() {
     let mut server = Server::start().await;
     for endpoint in with_resp2(&server) {
-        let locks = LockManager::connect(endpoint).await.unwrap();
+        let locks = unprefixed().connect(endpoint).await.unwrap();
         let guard = locks.lock("k").ttl(LONG).await.unwrap();
         let mut redis = server.connection().await;
         let both = async || clients(&mut redis).await.len() == 2;
@@ -69,7 +69,7 @@ async fn subscribes_again_after_a_busy_server() {
 async fn follows_a_name_to_the_new_master_without_a_wait() {
     let (old, new) = tokio::join!(Server::start(), Server::start());
     let name = Proxy::start(old.addr());
-    let locks = LockManager::connect(name.url()).await.unwrap();
+    let locks = unprefixed().connect(name.url()).await.unwrap();
     name.redirect_to(new.addr());
     run(&mut old.connection().await, &format!("REPLICAOF 127.0.0.1 {}", new.port())).await;
     locks.lock("k").await.unwrap().release().await.unwrap();
@@ -80,7 +80,7 @@ async fn follows_a_name_to_the_new_master_without_a_wait() {
 async fn keeps_the_first_lease_after_a_black_hole() {
     let (server, hole) = (Server::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(LONG).connect(proxy.url()).await.unwrap();
+    let locks = unprefixed().timeout(LONG).connect(proxy.url()).await.unwrap();
     let guard = locks.lock("first").ttl(EXPIRING_TTL).await.unwrap();
     proxy.redirect_to(hole.local_addr().unwrap());
     // `CLIENT KILL TYPE normal` could miss the watchdog's connection, which subscribes during its handshake.
@@ -110,7 +110,7 @@ async fn keeps_the_first_lease_after_lost_bytes() {
 #[cfg_attr(not(target_os = "linux"), ignore = "it reads `/proc`")]
 async fn turns_tcp_keep_alive_on() {
     let server = Server::start().await;
-    let _locks = LockManager::connect(server.url()).await.unwrap();
+    let _locks = unprefixed().connect(server.url()).await.unwrap();
     let port = format!(":{:04X}", server.port());
     eventually("a connection has a keep-alive timer", SHORTLY, async || {
         std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|socket| {
@@ -141,7 +141,7 @@ async fn renews_beside_an_attempt_to_connect_that_hangs() {
     let (entrance, silent) = (Proxy::start(server.addr()), Proxy::start(server.addr()));
     silent.both_ways(Mode::Hold);
     // The attempt outlasts the lease, so a renewal must not wait for it.
-    let locks = LockManager::builder().timeout(SHORTLY * 4).connect(entrance.url()).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY * 4).connect(entrance.url()).await.unwrap();
     entrance.redirect_to(silent.addr());
     let attempt = silent.until_sent("HELLO");
     let guard = locks.lock("k").ttl(ms(6_000)).await.unwrap();

@@ -4,7 +4,7 @@ use harness::{Server, run};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::support::{FENCE_KEY, SHORTLY, setup, wait_for_waiters};
+use crate::support::{FENCE_KEY, SHORTLY, setup, unprefixed, wait_for_waiters};
 
 const LEGACY: &str = "lock-runtime:fence";
 /// Far ahead of the clock.
@@ -31,7 +31,7 @@ async fn continues_above_the_legacy_counter() {
     let server = Server::start().await;
     let mut redis = server.connection().await;
     redis.set(LEGACY, AHEAD).await.unwrap();
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     assert_eq!([fence(&locks).await, fence(&locks).await], [AHEAD + 1, AHEAD + 2]);
     assert_eq!(redis.get(LEGACY).await.unwrap(), Some(AHEAD.to_string()));
 }
@@ -42,8 +42,8 @@ async fn continues_above_the_legacy_counter_in_a_hand_over() {
     let server = Server::start().await;
     let mut redis = server.connection().await;
     redis.set(LEGACY, AHEAD).await.unwrap();
-    let holder = LockManager::connect(server.url()).await.unwrap();
-    let waiter = LockManager::connect(server.url()).await.unwrap();
+    let holder = unprefixed().connect(server.url()).await.unwrap();
+    let waiter = unprefixed().connect(server.url()).await.unwrap();
     let guard = holder.lock("k").await.unwrap();
     let handed_over = tokio::spawn(async move { fence(&waiter).await });
     wait_for_waiters(&mut redis, "k", 1).await;
@@ -63,7 +63,7 @@ async fn ignores_a_legacy_counter_that_is_foreign_or_forbidden() {
     ] {
         run(&mut redis, &content).await;
         run(&mut redis, &format!("ACL SETUSER app reset on >pass {keys} &* +@all")).await;
-        let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+        let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
         assert!(fence(&locks).await < AHEAD, "{content}");
     }
 }

@@ -10,7 +10,7 @@ use lock_runtime::{Fence, LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 
-use crate::support::{FENCE_KEY, FENCES, SHORTLY, setup, wait_for_waiters};
+use crate::support::{FENCE_KEY, FENCES, SHORTLY, setup, unprefixed, wait_for_waiters};
 
 /// Acquires `key`, releases it and returns the fence.
 async fn fence(locks: &LockManager, key: &str) -> Fence {
@@ -80,7 +80,7 @@ async fn grows_fences_beyond_a_floor() {
     let (server, locks, _) = setup().await;
     let before = fence(&locks, "k").await;
     let floor = Fence::new(before.get() + 300_000_000); // five failovers
-    let locks = LockManager::builder().fence_floor(floor).connect(server.url()).await.unwrap();
+    let locks = unprefixed().fence_floor(floor).connect(server.url()).await.unwrap();
     let fences = [floor, fence(&locks, "k").await, fence(&locks, "k").await];
     assert_growing(&fences);
 }

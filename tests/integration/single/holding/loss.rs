@@ -16,14 +16,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, assert_stopped_at_deadline,
-    is_grant, is_renewal, locked, ms, next_renewal, setup, setup_with_proxy, wait_until_absent,
-    woken_within,
+    is_grant, is_renewal, locked, ms, next_renewal, setup, setup_with_proxy, unprefixed,
+    wait_until_absent, woken_within,
 };
 
 #[tokio::test]
 async fn stops_a_cut_off_holder_before_the_next_grant() {
     let (server, proxy, a, mut redis) = setup_with_proxy(TIMEOUT).await;
-    let b = LockManager::connect(server.url()).await.unwrap();
+    let b = unprefixed().connect(server.url()).await.unwrap();
     let (last, is_held) = (Cell::new(Instant::now()), Notify::new());
     let work = locked(&a, "cut-off", EXPIRING_TTL, async {
         proxy.both_ways(Mode::Lose);

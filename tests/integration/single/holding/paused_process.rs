@@ -7,7 +7,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::time::sleep;
 
-use crate::support::{LONG, SHORTLY, is_renewal, ms, setup, spawn_holder};
+use crate::support::{LONG, SHORTLY, is_renewal, ms, setup, spawn_holder, unprefixed};
 
 #[redis_lock(key = "f19", ttl = "2s", manager = locks)]
 async fn walk(locks: &LockManager) -> Result<(), LockError> {
@@ -21,7 +21,7 @@ async fn walk(locks: &LockManager) -> Result<(), LockError> {
 #[tokio::test]
 async fn stops_a_body_paused_beyond_its_lease() {
     if let Ok(url) = env::var("TEST_REDIS") {
-        let end = walk(&LockManager::connect(url).await.unwrap()).await;
+        let end = walk(&unprefixed().connect(url).await.unwrap()).await;
         println!("the end: {}", end.unwrap_err());
         return;
     }

@@ -13,7 +13,7 @@ use tracing::Level;
 
 use crate::support::{
     AT_ONCE, Capture, EXPIRING_TTL, Event, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, is_release,
-    is_renewal, locked, setup, setup_with_proxy, wait_until_absent,
+    is_renewal, locked, setup, setup_with_proxy, unprefixed, wait_until_absent,
 };
 
 /// Checks that a warning or an error with the key `k`, other than a loss, was logged.
@@ -70,7 +70,7 @@ async fn distinguishes_busy_lost_and_unavailable() {
     }
 
     let (server, locks, mut redis) = setup().await;
-    let b = LockManager::connect(server.url()).await.unwrap();
+    let b = unprefixed().connect(server.url()).await.unwrap();
     let guard = b.lock("three-errors:1").await.unwrap();
     let busy = work(&locks, 1, &mut redis).await.unwrap_err();
     guard.release().await.unwrap();
@@ -91,7 +91,7 @@ async fn distinguishes_busy_lost_and_unavailable() {
     }
     assert!(down.source().is_none(), "the message is complete");
 
-    let wrong_port = LockManager::connect(server.url()).await.unwrap_err();
+    let wrong_port = unprefixed().connect(server.url()).await.unwrap_err();
     assert!(matches!(wrong_port, LockError::Unavailable { .. }), "{wrong_port:?}");
     assert!(wrong_port.to_string().contains("connect"), "{wrong_port}");
 }

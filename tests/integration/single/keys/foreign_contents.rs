@@ -1,14 +1,14 @@
 //! Keys of the lock with foreign contents, and with times ahead of or behind the clock.
 
 use harness::{Mode, Server, eventually, run};
-use lock_runtime::{LockError, LockManager};
+use lock_runtime::LockError;
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
 use tokio::task::JoinSet;
 
 use crate::support::{
     FENCE_KEY, FENCES, LIMITS, LONG, QUEUE, SHORTLY, WAITING, fails_at_once, grants_in_order, pttl,
-    setup, setup_with_proxy, wait_for_waiters, wait_until_absent,
+    setup, setup_with_proxy, unprefixed, wait_for_waiters, wait_until_absent,
 };
 
 /// A well-formed word without an owner.
@@ -118,7 +118,7 @@ async fn serves_waiters_in_order_when_the_clock_is_behind() {
 #[tokio::test]
 async fn requeues_waiters_that_seem_dead() {
     let (server, proxy, locks, mut redis) = setup_with_proxy(LONG).await;
-    let holder = LockManager::connect(server.url()).await.unwrap();
+    let holder = unprefixed().connect(server.url()).await.unwrap();
     let guard = holder.lock("k").fenced().await.unwrap();
     let waiting = [(); 5].map(|()| {
         let request = locks.lock("k").fenced().wait(SHORTLY * 2);

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::size::Size;
 use crate::support::{
     EXPIRING_TTL, FENCES, SHORTLY, TIMEOUT, count_keys, is_renewal, ms, occupy, setup,
-    setup_with_proxy, woken_within,
+    setup_with_proxy, unprefixed, woken_within,
 };
 
 /// The bytes by which tables and buffers may grow when more calls than before happen to overlap.
@@ -48,7 +48,7 @@ async fn leaks_nothing_per_key() {
         return;
     }
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SHORTLY).connect(server.url()).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(server.url()).await.unwrap();
     pay_many(&locks, 0..500).await;
     let before = Size::now();
     pay_many(&locks, 500..500 + KEYS).await;
@@ -154,7 +154,7 @@ async fn leaves_no_keys_after_calls_that_fail() {
         return;
     }
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SHORTLY).connect(server.url()).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(server.url()).await.unwrap();
     let log = server.log();
     let calls = stream::iter(0..CALLS).for_each_concurrent(50, |id| {
         let locks = locks.clone();

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use harness::Server;
-use lock_runtime::{LockGuard, LockManager};
+use lock_runtime::LockGuard;
 use tokio::runtime::Handle;
+
+use crate::support::unprefixed;
 
 const TTL: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renews_a_thousand_leases_without_a_task_each() {
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     locks.lock("first").ttl(TTL).await.unwrap().release().await.unwrap();
     let tasks = Handle::current().metrics().num_alive_tasks();
 

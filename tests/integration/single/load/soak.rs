@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::leaks::{SLACK, pay_many};
 use super::size::Size;
-use crate::support::{SHORTLY, clients, count_keys, ms, next_renewal, setup};
+use crate::support::{SHORTLY, clients, count_keys, ms, next_renewal, setup, unprefixed};
 
 const KEYS: u64 = 1_000;
 const TASKS: u64 = 200;
@@ -40,7 +40,7 @@ async fn fault(number: u64, proxy: &Proxy, server: &Server, redis: &mut Multiple
 #[ignore = "takes minutes"]
 async fn leaks_nothing_over_a_million_keys() {
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SHORTLY).connect(server.url()).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(server.url()).await.unwrap();
     pay_many(&locks, 0..50_000).await;
     let before = Size::now();
     pay_many(&locks, 50_000..1_050_000).await;
@@ -56,7 +56,7 @@ async fn leaks_nothing_in_ten_minutes_of_faults() {
     const WARM_UP: u64 = 3;
     let server = Server::start().await;
     let proxy = Proxy::start(server.addr());
-    let locks = LockManager::connect(proxy.url()).await.unwrap();
+    let locks = unprefixed().connect(proxy.url()).await.unwrap();
     let mut redis = server.connection().await;
     let mut before = None;
     for round in 1..=ROUNDS {

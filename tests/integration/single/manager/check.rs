@@ -1,12 +1,12 @@
 //! `LockManager::check` on a server that grants no locks, and the traces that it leaves.
 
 use harness::{Mode, Proxy, Server, eventually, run};
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
 use crate::support::{
-    Capture, SHORTLY, connect_restricted, drop_at, ms, setup, setup_with_proxy, wait_until_absent,
+    Capture, SHORTLY, connect_restricted, drop_at, ms, setup, setup_with_proxy, unprefixed,
+    wait_until_absent,
 };
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn releases_the_lock_of_a_dropped_check() {
     let (proxy, mut redis) = (Proxy::start(server.addr()), server.connection().await);
     connect_restricted(&server, "").await;
     let url = proxy.url_as("app", "secret");
-    let locks = LockManager::builder().timeout(SHORTLY).connect(url).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
     proxy.to_client(Mode::Hold);
     let mut keys = Vec::new();
     let is_taken = async || {
@@ -75,7 +75,7 @@ async fn counts_and_logs_nothing_even_in_an_outage() {
         return;
     }
     let server = Server::start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     let (before, events) = (locks.stats(), Capture::install());
 
     locks.check().await.unwrap();

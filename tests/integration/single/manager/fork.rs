@@ -8,7 +8,7 @@ use fork::{Fork, fork, waitpid};
 use lock_runtime::{LockError, LockGuard, LockManager};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::support::setup;
+use crate::support::{setup, unprefixed};
 
 /// What the child does with the manager and the lock of its parent.
 async fn inherit(locks: LockManager, guard: LockGuard, url: String) {
@@ -18,7 +18,7 @@ async fn inherit(locks: LockManager, guard: LockGuard, url: String) {
     }
     locks.shutdown_within(Duration::from_secs(20)).await;
 
-    let own = LockManager::connect(url).await.unwrap();
+    let own = unprefixed().connect(url).await.unwrap();
     let parent = own.holder("k").await.unwrap().expect("the parent holds the lock").token;
     let guard = own.lock("other").await.unwrap();
     let child = own.holder("other").await.unwrap().unwrap().token;

@@ -5,7 +5,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::time::{Instant, pause, resume, sleep};
 
-use crate::support::{LONG, SHORTLY, ms, setup};
+use crate::support::{LONG, SHORTLY, ms, setup, unprefixed};
 
 #[redis_lock(key = "order:<id>", ttl = "30s")]
 async fn pay(id: u64) -> Result<u64, LockError> {
@@ -36,7 +36,7 @@ async fn scoped_managers_do_not_share_locks() {
 #[tokio::test]
 async fn puts_its_prefix_before_each_key() {
     let (server, locks, mut redis) = setup().await;
-    let staging = LockManager::builder().key_prefix("staging:");
+    let staging = unprefixed().key_prefix("staging:");
     let staging = staging.connect(server.url()).await.unwrap();
     let guard = staging.lock("order:7").await.unwrap();
     assert_eq!(guard.key().as_str(), "staging:order:7");
@@ -58,11 +58,11 @@ async fn puts_its_prefix_before_each_key() {
 async fn connects_when_the_server_has_started() {
     let mut server = Server::start().await;
     server.kill();
-    let locks = LockManager::builder().connect_lazy(server.url()).unwrap();
+    let locks = unprefixed().connect_lazy(server.url()).unwrap();
     assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     server.restart().await;
     locks.lock("k").wait(SHORTLY).await.unwrap().release().await.unwrap();
-    let error = LockManager::builder().connect_lazy("redis//localhost").unwrap_err();
+    let error = unprefixed().connect_lazy("redis//localhost").unwrap_err();
     assert!(matches!(error, LockError::NotConfigured { .. }), "{error}");
 }
 
@@ -104,7 +104,7 @@ async fn names_a_paused_clock_as_the_cause_of_timeouts() {
     let (server, locks, _redis) = setup().await;
     server.pause(); // or its reply could come before the clock jumps
     pause();
-    let error = LockManager::connect(server.url()).await.unwrap_err().to_string();
+    let error = unprefixed().connect(server.url()).await.unwrap_err().to_string();
     assert!(error.contains("Tokio's clock is paused") && error.contains("memory://"), "{error}");
     let error = locks.lock("k").await.unwrap_err().to_string();
     assert!(error.contains("because Tokio's clock is paused"), "{error}");

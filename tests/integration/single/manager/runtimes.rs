@@ -10,7 +10,7 @@ use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{RENEWED_TTL, SHORTLY, clients, ms, pttl};
+use crate::support::{RENEWED_TTL, SHORTLY, clients, ms, pttl, unprefixed};
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -52,7 +52,7 @@ fn works_on_one_runtime_after_the_other() {
 
     let watch = Watch::start();
     // The runtime that has connected is dropped first.
-    let locks = runtime().block_on(LockManager::connect(watch.server.url())).unwrap();
+    let locks = runtime().block_on(unprefixed().connect(watch.server.url())).unwrap();
     let _ = LOCKS.set(locks);
     for _ in 0..20 {
         runtime().block_on(async {
@@ -67,7 +67,7 @@ fn works_on_one_runtime_after_the_other() {
 fn shares_a_connection_within_a_runtime() {
     let watch = Watch::start();
     watch.runtime.block_on(async {
-        let locks = LockManager::connect(watch.server.url()).await.unwrap();
+        let locks = unprefixed().connect(watch.server.url()).await.unwrap();
         let mut redis = watch.server.connection().await;
         let mut received = async || -> u32 {
             let info: String = redis::cmd("INFO").query_async(&mut redis).await.unwrap();
@@ -101,7 +101,7 @@ fn excludes_runtimes_from_each_other() {
     }
 
     let watch = Watch::start();
-    let _ = LOCKS.set(watch.runtime.block_on(LockManager::connect(watch.server.url())).unwrap());
+    let _ = LOCKS.set(watch.runtime.block_on(unprefixed().connect(watch.server.url())).unwrap());
     thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
@@ -124,7 +124,7 @@ fn excludes_runtimes_from_each_other() {
 fn renews_a_guard_that_outlives_its_runtime() {
     let watch = Watch::start();
     let (first, second) = (runtime(), runtime());
-    let locks = first.block_on(LockManager::connect(watch.server.url())).unwrap();
+    let locks = first.block_on(unprefixed().connect(watch.server.url())).unwrap();
     let guard = first.block_on(locks.lock("k").ttl(RENEWED_TTL).into_future()).unwrap();
     drop(first);
     // Renewed meanwhile, although no runtime of the test is running.
@@ -147,7 +147,7 @@ fn renews_a_guard_that_outlives_its_runtime() {
 #[test]
 fn leaves_nothing_of_calls_that_end_with_their_runtime() {
     let watch = Watch::start();
-    let locks = watch.runtime.block_on(LockManager::connect(watch.server.url())).unwrap();
+    let locks = watch.runtime.block_on(unprefixed().connect(watch.server.url())).unwrap();
     for n in 0..10 {
         let held = watch.runtime.block_on(locks.lock("k").wait(SHORTLY).into_future()).unwrap();
         let other = runtime();
@@ -174,7 +174,7 @@ fn leaves_nothing_of_calls_that_end_with_their_runtime() {
 fn serves_other_runtimes_while_one_blocks() {
     let watch = Watch::start();
     let blocked = runtime();
-    let locks = blocked.block_on(LockManager::connect(watch.server.url())).unwrap();
+    let locks = blocked.block_on(unprefixed().connect(watch.server.url())).unwrap();
     let guard = blocked.block_on(locks.lock("k").ttl(RENEWED_TTL).into_future()).unwrap();
     let other = thread::spawn({
         let locks = locks.clone();

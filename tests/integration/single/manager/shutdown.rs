@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use harness::Mode;
-use lock_runtime::{LockError, LockManager, LossCause};
+use lock_runtime::{LockError, LossCause};
 use redis::AsyncTypedCommands as _;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
@@ -22,7 +22,7 @@ use tracing_subscriber::layer::{Context as LayerContext, Layer, SubscriberExt as
 
 use crate::support::{
     AT_ONCE, LONG, RENEWED_TTL, SHORTLY, drop_at, ms, next_renewal, setup, setup_with_proxy,
-    wait_for_waiters, wait_until_absent,
+    unprefixed, wait_for_waiters, wait_until_absent,
 };
 
 #[tokio::test]
@@ -58,7 +58,7 @@ async fn stops_holders_that_do_not_finish() {
 #[expect(deprecated, reason = "this tests `shutdown` itself")]
 async fn starts_no_other_holder_before_one_has_stopped() {
     let (server, locks, _) = setup().await;
-    let others = LockManager::connect(server.url()).await.unwrap();
+    let others = unprefixed().connect(server.url()).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let is_working = Arc::new(AtomicBool::new(false));
     let working = Arc::clone(&is_working);
@@ -105,7 +105,7 @@ async fn keeps_the_lock_of_a_blocked_body_beyond_the_limit() {
 #[tokio::test]
 async fn returns_at_the_limit_while_the_store_is_silent() {
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SHORTLY * 4).connect(server.url()).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY * 4).connect(server.url()).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let body = tokio::spawn(async move { guard.run(pending::<()>()).await });
     server.pause();
@@ -134,7 +134,7 @@ async fn leaves_no_lock_of_a_request_in_flight() {
 #[tokio::test]
 async fn ends_waiting_requests() {
     let (server, locks, mut redis) = setup().await;
-    let others = LockManager::connect(server.url()).await.unwrap();
+    let others = unprefixed().connect(server.url()).await.unwrap();
     let guard = others.lock("k").await.unwrap();
     let waiting = tokio::spawn(locks.lock("k").wait_forever().into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
@@ -149,7 +149,7 @@ async fn ends_waiting_requests() {
 #[tokio::test]
 async fn does_not_wait_long_for_a_request_that_is_not_polled() {
     let (server, locks, mut redis) = setup().await;
-    let others = LockManager::connect(server.url()).await.unwrap();
+    let others = unprefixed().connect(server.url()).await.unwrap();
     let guard = others.lock("k").await.unwrap();
     let mut waiting = pin!(locks.lock("k").wait_forever().into_future());
     drop_at(waiting.as_mut(), wait_for_waiters(&mut redis, "k", 1)).await;

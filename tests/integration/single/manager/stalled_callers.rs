@@ -6,19 +6,19 @@ use std::pin::pin;
 use std::time::Instant;
 
 use harness::{Mode, Proxy, Server, eventually, run};
-use lock_runtime::LockManager;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::support::{
     LONG, SHORTLY, connect_with_timeout, kill_clients, ms, occupy, poll_once, setup_with_proxy,
+    unprefixed,
 };
 
 /// The first request that waits subscribes to the messages of its connection.
 #[tokio::test]
 async fn waits_without_the_first_waiter_of_a_connection() {
     let server = Server::start().await;
-    let locks = LockManager::builder().timeout(LONG).connect(server.url()).await.unwrap();
+    let locks = unprefixed().timeout(LONG).connect(server.url()).await.unwrap();
     let mut redis = server.connection().await;
     occupy(&mut redis, "busy", LONG).await;
     assert!(locks.lock("busy").await.unwrap_err().is_busy()); // requests skip `SET NX` from now on
@@ -95,7 +95,7 @@ async fn takes_a_lock_beside_hundreds_of_requests_that_are_not_polled() {
 async fn reconnects_under_load_with_a_short_timeout() {
     let server = Server::start().await;
     let proxy = Proxy::start(server.addr());
-    let locks = LockManager::builder().timeout(ms(20)).connect_lazy(proxy.url()).unwrap();
+    let locks = unprefixed().timeout(ms(20)).connect_lazy(proxy.url()).unwrap();
     let is_served = async || !locks.lock("k").await.is_err_and(|error| error.is_unavailable());
     eventually("it connects", LONG, is_served).await;
     proxy.refuse();

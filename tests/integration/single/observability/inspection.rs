@@ -2,10 +2,9 @@
 //! of the application.
 
 use harness::{Proxy, Server, run};
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
-use crate::support::setup;
+use crate::support::{setup, unprefixed};
 
 #[tokio::test]
 async fn lists_locks_without_reading_other_data() {
@@ -29,7 +28,7 @@ async fn fetches_only_the_beginning_of_a_large_value() {
     redis.set("large", "x".repeat(5 << 20)).await.unwrap();
     for permissions in ["+@all", "+@all -getrange"] {
         run(&mut redis, &format!("ACL SETUSER app on >pass ~* {permissions}")).await;
-        let locks = LockManager::connect(proxy.url_as("app", "pass")).await.unwrap();
+        let locks = unprefixed().connect(proxy.url_as("app", "pass")).await.unwrap();
         let holder = locks.holder("large").await.unwrap().unwrap();
         assert!(holder.token.starts_with("xxx") && holder.expires_in.is_none());
         assert!(proxy.sent_by_server() < 100_000, "{}", proxy.sent_by_server());

@@ -10,7 +10,7 @@ use tracing::{Instrument as _, Level};
 
 use crate::support::{
     Capture, Event, LONG, RENEWED_TTL, SHORTLY, drop_at, ms, occupy, setup, setup_with_proxy,
-    wait_for_waiters,
+    unprefixed, wait_for_waiters,
 };
 
 #[redis_lock(key = "order:<id>", ttl = RENEWED_TTL, wait = wait, manager = locks)]
@@ -128,7 +128,7 @@ async fn logs_an_abandoned_acquire() {
 async fn logs_failures() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let server = Server::builder().password("sw0rdf1sh").start().await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     let outcome = pay(&locks, 1, LONG, async {
         server.kill();
         sleep(LONG).await;

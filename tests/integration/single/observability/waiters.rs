@@ -1,9 +1,10 @@
 //! The list of a lock's waiters.
 
 use harness::{eventually, run};
-use lock_runtime::LockManager;
 
-use crate::support::{SHORTLY, ms, queued_words, setup, spawn_holder, wait_for_waiters};
+use crate::support::{
+    SHORTLY, ms, queued_words, setup, spawn_holder, unprefixed, wait_for_waiters,
+};
 
 /// The lock is never released, so nothing removes the dead waiter from the queue.
 #[tokio::test]
@@ -25,6 +26,6 @@ async fn lists_no_waiter_whose_process_has_died() {
         .await;
     // A user that may not read the server's clock cannot tell them apart, and still gets a list.
     run(&mut redis, "ACL SETUSER viewer on >pass ~* +@all -time").await;
-    let viewer = LockManager::connect(server.url_as("viewer", "pass")).await.unwrap();
+    let viewer = unprefixed().connect(server.url_as("viewer", "pass")).await.unwrap();
     assert_eq!(viewer.waiters("k").await.unwrap().unwrap(), tokens);
 }

@@ -3,9 +3,8 @@
 use harness::{Certificates, Server};
 use lock_runtime::{Fence, LockManager};
 use redis::AsyncTypedCommands as _;
-use tracing::Level;
 
-use crate::support::{Capture, ms, setup};
+use crate::support::{Capture, ms, setup, unprefixed};
 
 fn assert_plain(text: &str) {
     assert!(text.len() < 1_000, "{} bytes", text.len());
@@ -33,22 +32,10 @@ async fn escapes_and_cuts_keys_and_values() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn reports_a_fence_that_was_not_requested() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let (capture, locks) = (Capture::install(), LockManager::in_memory());
-    assert!(locks.lock("with").fenced().await.unwrap().lease().fence().get() > 0);
-    assert_eq!(locks.lock("without").await.unwrap().lease().fence().get(), 0);
-    let [event] = &capture.containing(".fenced()")[..] else { panic!("{capture:?}") };
-    assert_eq!((event.level, &*event.fields["key"]), (Level::ERROR, "without"));
-}
-
 #[tokio::test]
 async fn warns_about_ignored_options() {
     let Some(capture) = Capture::in_own_process().await else { return };
-    let builder = LockManager::builder().replicas(1).fence_floor(Fence::new(7));
+    let builder = unprefixed().replicas(1).fence_floor(Fence::new(7));
     for scheme in ["redis", "postgres", "etcd", "zookeeper"] {
         let builder = builder.clone().notifications("postgres://app@localhost");
         builder.connect_lazy(format!("{scheme}://app:secret@localhost")).unwrap();
@@ -63,7 +50,7 @@ async fn warns_about_ignored_options() {
         assert_eq!(ignored_by(store), ["replicas", "fence_floor", "notifications"]);
     }
 
-    let builder = LockManager::builder().root_certificates(Certificates::generate().root());
+    let builder = unprefixed().root_certificates(Certificates::generate().root());
     for scheme in ["etcds", "etcd"] {
         builder.clone().connect_lazy(format!("{scheme}://localhost")).unwrap();
     }
@@ -76,7 +63,7 @@ fn names_the_missing_drivers_of_a_runtime() {
     let server = runtime().enable_all().build().unwrap().block_on(Server::start());
     let without_timers = runtime().enable_io().build().unwrap();
     let without_sockets = runtime().enable_time().build().unwrap();
-    let remote = LockManager::builder().connect_lazy(server.url()).unwrap();
+    let remote = unprefixed().connect_lazy(server.url()).unwrap();
     let memory = LockManager::in_memory();
     let _held = without_timers.block_on(memory.lock("k").into_future()).unwrap();
     for (runtime, locks) in

@@ -9,7 +9,7 @@ use tracing::Level;
 
 use crate::support::{
     Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, clients, is_script, ms, plain_permissions,
-    setup, wait_for_waiters, warm_up,
+    setup, unprefixed, wait_for_waiters, warm_up,
 };
 
 fn is_renewal(entry: &Entry) -> bool {
@@ -66,7 +66,7 @@ async fn needs_no_permission_to_load_scripts() {
     let permissions = plain_permissions();
     let (server, _, mut redis) = setup().await;
     run(&mut redis, &format!("ACL SETUSER app on >pass -@all {permissions}")).await;
-    let locks = LockManager::connect(server.url_as("app", "pass")).await.unwrap();
+    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
     let log = server.log();
     run(&mut redis, "SCRIPT FLUSH").await;
     round(&locks, "order:1", &log).await;
@@ -94,7 +94,7 @@ async fn declares_the_keys_of_scripts() {
     let (server, _, redis) = setup().await;
     let log = server.log();
     for (key, helpers) in KEYS {
-        let locks = LockManager::connect(server.url()).await.unwrap();
+        let locks = unprefixed().connect(server.url()).await.unwrap();
         let guard = locks.lock(key).fenced().ttl(RENEWED_TTL).await.unwrap();
         let word = redis.clone().get(key).await.unwrap().unwrap();
         assert!(locks.lock(key).fenced().await.unwrap_err().is_busy());
@@ -145,7 +145,7 @@ async fn behaves_the_same_with_resp2_and_resp3() {
     join_all(urls.map(async |(query, version)| {
         let server = Server::start().await;
         let (log, mut redis) = (server.log(), server.connection().await);
-        let locks = LockManager::connect(format!("{}/{query}", server.url())).await.unwrap();
+        let locks = unprefixed().connect(format!("{}/{query}", server.url())).await.unwrap();
         round(&locks, "k", &log).await;
         assert!(!redis.exists("k").await.unwrap());
         let clients = clients(&mut redis).await;
@@ -174,7 +174,7 @@ async fn strange_server(name: &str, other: &str) -> (Server, LockManager) {
         .config(&format!("rename-command {other} {name}"))
         .start()
         .await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
+    let locks = unprefixed().connect(server.url()).await.unwrap();
     (server, locks)
 }
 

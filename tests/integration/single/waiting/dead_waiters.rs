@@ -1,12 +1,11 @@
 //! The queue keeps its order behind waiters whose process has died.
 
 use harness::eventually;
-use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 
 use crate::support::{
     QUEUE, SHORTLY, WAITING, add_dead_waiters, count_keys, last_poll_interval, pttl, queued_words,
-    setup, wait_for_waiters,
+    setup, unprefixed, wait_for_waiters,
 };
 
 #[tokio::test]
@@ -59,7 +58,7 @@ async fn polls_as_the_first_waiter_behind_dead_ones() {
     let (server, holder, mut redis) = setup().await;
     for (protocol, interval) in [("resp3", 1_000), ("resp2", 100)] {
         let url = format!("{}?protocol={protocol}", server.url());
-        let locks = LockManager::connect(url).await.unwrap();
+        let locks = unprefixed().connect(url).await.unwrap();
         for have_expired in [false, true] {
             let guard = holder.lock("k").await.unwrap();
             add_dead_waiters(&mut redis, DEAD).await;

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     AT_ONCE, LONG, RENEWED_TTL, SHORTLY, count_keys, grants_in_order, is_acquire, is_grant, ms,
-    queued_words, setup, spawn_holder, wait_for_waiters,
+    queued_words, setup, spawn_holder, unprefixed, wait_for_waiters,
 };
 
 type Waiting = JoinHandle<Result<LockGuard, LockError>>;
@@ -75,7 +75,7 @@ async fn skips_a_killed_waiter() {
 async fn keeps_the_place_of_a_waiter_whose_poll_timed_out() {
     let (server, locks, mut redis) = setup().await;
     let proxy = Proxy::start(server.addr());
-    let far = LockManager::connect(proxy.url()).await.unwrap();
+    let far = unprefixed().connect(proxy.url()).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let first = wait(&far, &mut redis).await;
     let second = wait(&locks, &mut redis).await;
@@ -95,7 +95,7 @@ async fn keeps_the_place_of_a_waiter_whose_poll_timed_out() {
 async fn keeps_the_place_of_a_waiter_over_a_short_outage() {
     let (server, locks, mut redis) = setup().await;
     let (proxy, log) = (Proxy::start(server.addr()), server.log());
-    let far = LockManager::connect(proxy.url()).await.unwrap();
+    let far = unprefixed().connect(proxy.url()).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let first = wait(&far, &mut redis).await;
     let second = wait(&locks, &mut redis).await;
@@ -172,8 +172,8 @@ async fn keeps_the_places_of_reconnecting_waiters() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
     let managers = [
-        LockManager::connect(server.url()).await.unwrap(),
-        LockManager::connect(server.url()).await.unwrap(),
+        unprefixed().connect(server.url()).await.unwrap(),
+        unprefixed().connect(server.url()).await.unwrap(),
     ];
     let guard = locks.lock("k").fenced().await.unwrap();
     let turns = (0..6).map(|n| {
@@ -214,7 +214,7 @@ async fn keeps_the_places_of_reconnecting_waiters() {
 async fn polls_after_a_push_message_was_lost() {
     let (server, locks, mut redis) = setup().await;
     let proxy = Proxy::start(server.addr());
-    let far = LockManager::connect(proxy.url()).await.unwrap();
+    let far = unprefixed().connect(proxy.url()).await.unwrap();
     let log = server.log();
     let guard = locks.lock("k").fenced().await.unwrap();
     let waiting = wait(&far, &mut redis).await;
@@ -234,7 +234,7 @@ async fn skips_an_unreachable_waiter_until_it_returns() {
     join_all([Mode::Hold, Mode::Lose].map(async |mode| {
         let (server, locks, mut redis) = setup().await;
         let proxy = Proxy::start(server.addr());
-        let far = LockManager::builder().timeout(ms(2_000)).connect(proxy.url()).await.unwrap();
+        let far = unprefixed().timeout(ms(2_000)).connect(proxy.url()).await.unwrap();
         let guard = locks.lock("k").fenced().await.unwrap();
         let cut_off = wait(&far, &mut redis).await;
         let waiting = wait(&locks, &mut redis).await;

@@ -1,13 +1,12 @@
 //! Waiters without push messages, which poll and are still served in order.
 
 use harness::{Server, eventually, run};
-use lock_runtime::LockManager;
 use tokio::task::JoinSet;
 use tracing::Level;
 
 use crate::support::{
     Capture, LONG, SHORTLY, assert_polling_waiter_is_served, count_keys, grants_in_order,
-    last_poll_interval, setup, wait_for_waiters,
+    last_poll_interval, setup, unprefixed, wait_for_waiters,
 };
 
 /// Checks that eight waiters are served in order of arrival, and that one warning gives the reason
@@ -15,7 +14,7 @@ use crate::support::{
 async fn assert_served_in_order(server: &Server, url: String, why: &str) {
     const WAITERS: usize = 8;
     let capture = Capture::install();
-    let locks = LockManager::connect(url).await.unwrap();
+    let locks = unprefixed().connect(url).await.unwrap();
     let (log, mut redis) = (server.log(), server.connection().await);
     let guard = locks.lock("k").await.unwrap();
     let turns: JoinSet<()> = (0..WAITERS)
@@ -75,7 +74,7 @@ async fn serves_waiters_without_publish_permission_in_order() {
 #[tokio::test]
 async fn serves_a_waiter_with_resp2_on_a_hot_key() {
     let (server, notified, _) = setup().await;
-    let polling = LockManager::connect(format!("{}/?protocol=resp2", server.url())).await.unwrap();
+    let polling = unprefixed().connect(format!("{}/?protocol=resp2", server.url())).await.unwrap();
     assert_polling_waiter_is_served(&notified, &polling).await;
 }
 

@@ -10,7 +10,7 @@ use redis::AsyncTypedCommands as _;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
 
-use crate::support::{SHORTLY, count_keys, ms, setup, wait_until_absent};
+use crate::support::{SHORTLY, count_keys, ms, setup, unprefixed, wait_until_absent};
 
 /// More than the 64 requests that a connection has in flight, and than the 200 waiters that a script reads at a time.
 #[tokio::test]
@@ -26,7 +26,7 @@ async fn nightly_serves_ten_thousand_waiters() {
 
 async fn serve(waiters: usize) {
     let (server, _, mut redis) = setup().await;
-    let locks = LockManager::builder().timeout(SHORTLY * 4).connect(server.url()).await.unwrap();
+    let locks = unprefixed().timeout(SHORTLY * 4).connect(server.url()).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     let turns: JoinSet<()> = (0..waiters)
         .map(|_| {

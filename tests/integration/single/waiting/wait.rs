@@ -10,7 +10,7 @@ use redis::aio::MultiplexedConnection;
 
 use crate::support::{
     AT_ONCE, LONG, RENEWED_TTL, SHORTLY, clients, count_keys, is_acquire, is_grant, is_release, ms,
-    next_renewal, occupy, pttl, setup,
+    next_renewal, occupy, pttl, setup, unprefixed,
 };
 
 #[tokio::test]
@@ -189,7 +189,7 @@ async fn serves_every_waiter_of_two_processes() {
 
 /// Runs half of the tasks, each with 20 turns. The server counts the holders.
 async fn take_turns(url: &str) {
-    let locks = LockManager::connect(url).await.unwrap();
+    let locks = unprefixed().connect(url).await.unwrap();
     let redis = redis::Client::open(url).unwrap();
     let patient =
         redis::AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
@@ -214,7 +214,7 @@ async fn take_turns(url: &str) {
 #[tokio::test]
 async fn waits_for_a_holder_that_renews() {
     let (server, first, mut redis) = setup().await;
-    let second = LockManager::connect(server.url()).await.unwrap();
+    let second = unprefixed().connect(server.url()).await.unwrap();
     let log = server.log();
     let guard = first.lock("k").ttl(RENEWED_TTL).await.unwrap();
     let waiter = tokio::spawn(second.lock("k").ttl(RENEWED_TTL).wait(LONG).into_future());

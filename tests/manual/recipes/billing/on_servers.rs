@@ -27,7 +27,8 @@ async fn until_billed(shop: &Shop, count: usize) {
 async fn bills_each_customer_once_over_two_runs() {
     let (redis, postgres) = join!(Server::start(), Postgres::start());
     for url in [redis.url(), postgres.url()] {
-        let locks = LockManager::builder().timeout(LIMIT).connect(url).await.unwrap();
+        let locks =
+            LockManager::builder().key_prefix("").timeout(LIMIT).connect(url).await.unwrap();
         let (shop, due) = (Shop::default(), soon());
 
         let failing = Shop { fails: Some(3), ..shop.clone() };
@@ -42,7 +43,9 @@ async fn bills_each_customer_once_over_two_runs() {
 #[tokio::test]
 async fn begins_no_invoice_during_a_shutdown() {
     let run = async |url: String| {
-        let connect = async || LockManager::builder().timeout(LIMIT).connect(&*url).await.unwrap();
+        let connect = async || {
+            LockManager::builder().key_prefix("").timeout(LIMIT).connect(&*url).await.unwrap()
+        };
         let (locks, shop, due) = (connect().await, Shop::slow(), soon());
         shop.start(&locks, due);
         let is_sending = async || shop.seen().begun.len() > shop.seen().billed.len();
@@ -66,7 +69,7 @@ async fn nightly_bills_all_after_a_kill() {
     if let (Ok(url), Ok(due)) = (env::var("BILLING_URL"), env::var("BILLING_DUE")) {
         let shop = Shop { hangs: Some(15), ..Shop::slow() };
         let due = UNIX_EPOCH + Duration::from_secs(due.parse().unwrap());
-        shop.start(&LockManager::connect(url).await.unwrap(), due);
+        shop.start(&LockManager::builder().key_prefix("").connect(url).await.unwrap(), due);
         return pending().await;
     }
     let run = async |url: String| {
@@ -74,7 +77,7 @@ async fn nightly_bills_all_after_a_kill() {
         let seconds = due.duration_since(UNIX_EPOCH).unwrap().as_secs().to_string();
         let first = Child::this_test(&[("BILLING_URL", &url), ("BILLING_DUE", &seconds)]);
         first.line_matching("billing customer 15.", LIMIT).await;
-        shop.start(&LockManager::connect(url).await.unwrap(), due);
+        shop.start(&LockManager::builder().key_prefix("").connect(url).await.unwrap(), due);
 
         first.kill();
 
@@ -93,7 +96,7 @@ async fn nightly_bills_all_after_an_outage() {
             join!(Server::builder().durable().start(), Postgres::start());
         let (shops, due) = ([Shop::slow(), Shop::slow()], soon());
         for (shop, url) in shops.iter().zip([redis.url(), postgres.url()]) {
-            shop.start(&LockManager::connect(url).await.unwrap(), due);
+            shop.start(&LockManager::builder().key_prefix("").connect(url).await.unwrap(), due);
         }
         join!(until_billed(&shops[0], 3), until_billed(&shops[1], 3));
 

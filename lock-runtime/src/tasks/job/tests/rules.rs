@@ -276,3 +276,29 @@ async fn notes_a_failure_through_a_short_outage() {
     sleep_until(110).await;
     assert_eq!(service.runs(), [(60, 60), (60, 70)]);
 }
+
+/// The store is down from second 55 on. An instance that starts in second 62 was not there on time.
+#[tokio::test(start_paused = true)]
+async fn begins_a_run_within_five_minutes_of_an_outage() {
+    for times in [&[60, 86_460][..], &[60]] {
+        for (start, back, is_run) in
+            [(50, 65, true), (50, 350, true), (50, 365, false), (62, 65, false)]
+        {
+            let service = Service::at(start);
+            let (job, seen) = (service.job(), service.clone());
+            let times = Vec::from_iter(times.iter().copied().map(time));
+            spawn(job.at(times, async move |run| {
+                seen.begin(&run);
+                Ok::<_, &str>(())
+            }));
+            if start < 55 {
+                sleep_until(55).await;
+            }
+            service.store.disconnect();
+            sleep_until(back).await;
+            service.store.reconnect();
+            sleep_until(1_000).await;
+            assert_eq!(service.runs().len(), usize::from(is_run), "{start} {back}");
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The choices that Redis demands of `lockctl`.
+
+use std::process::Command;
+
+/// Returns a command whose environment has an empty prefix, and no replicas to wait for.
+pub(crate) fn with_choices(program: &str) -> Command {
+    let mut command = Command::new(program);
+    command.envs([("LOCKCTL_PREFIX", ""), ("LOCKCTL_REPLICAS", "0")]);
+    command
+}

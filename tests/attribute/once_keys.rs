@@ -1,0 +1,92 @@
+//! With `once`, a key that lacks its value is refused, because all such calls would share one record.
+
+use std::fmt::Debug;
+use std::time::{Duration, SystemTime};
+
+use lock_runtime::{Key, LockError, LockManager, key, redis_lock};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const UNFILLED: &str = "pay:<id>";
+
+#[track_caller]
+fn assert_invalid(result: Result<impl Debug, LockError>, way_out: &str) {
+    let error = result.unwrap_err();
+    assert!(matches!(error, LockError::InvalidKey { .. }), "{error}");
+    assert!(error.to_string().contains(way_out), "{error}");
+}
+
+#[tokio::test]
+async fn refuses_an_unfilled_placeholder_in_a_str() {
+    #[redis_lock(key = UNFILLED, ttl = "30s", once = "1d", done = Ok(0))]
+    async fn pay(id: u64) -> Result<u64, LockError> {
+        Ok(id)
+    }
+
+    let locks = LockManager::builder().key_prefix("<app>:").connect("memory://").await.unwrap();
+    assert_invalid(locks.scope(pay(7)).await, "key!(");
+    assert_invalid(locks.lock(UNFILLED).once(DAY).await, "Key::from(");
+    for request in [
+        locks.lock(UNFILLED),
+        locks.lock("pay").once(DAY),
+        locks.lock(UNFILLED.to_owned()).once(DAY),
+        locks.lock(Key::from(UNFILLED)).once(DAY),
+    ] {
+        request.await.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn takes_the_text_of_a_client_as_it_is() {
+    #[redis_lock(key = key!("webhook:<id>"), ttl = "30s", once = "1d", done = Ok(false))]
+    async fn filled(id: &str) -> Result<bool, LockError> {
+        Ok(true)
+    }
+    #[redis_lock(key = id, ttl = "30s", once = "1d", done = Ok(false))]
+    async fn passed(id: &str) -> Result<bool, LockError> {
+        Ok(true)
+    }
+
+    let locks = LockManager::in_memory();
+    for is_first in [true, false] {
+        assert_eq!(locks.scope(filled("<b>")).await.unwrap(), is_first);
+        assert_eq!(locks.scope(passed("<b>")).await.unwrap(), is_first);
+    }
+}
+
+#[tokio::test]
+async fn refuses_a_missing_value_only_at_the_end() {
+    #[redis_lock(key = "pay:<tenant>:<id>:charge", ttl = "30s", once = "1d", done = Ok(()))]
+    async fn pay(tenant: &str, id: &str) -> Result<(), LockError> {
+        Ok(())
+    }
+
+    let locks = LockManager::in_memory();
+    for id in ["null", "None", "undefined"] {
+        assert_invalid(locks.scope(pay("acme", id)).await, "a template of its own");
+        locks.scope(pay(id, "7")).await.unwrap();
+
+        let key = key!("pay:<id>");
+        assert_invalid(locks.lock(&key).once(DAY).await, "a template of its own");
+        locks.lock(&key).await.unwrap().release().await.unwrap();
+    }
+    let meant = locks.lock(key!("pay:null")).once(DAY).await.unwrap();
+    meant.mark_done();
+    meant.release().await.unwrap();
+    let id = "null";
+    assert!(locks.forget(key!("pay:<id>")).await.unwrap());
+    locks.scope(pay("acme", "nullable")).await.unwrap();
+}
+
+#[tokio::test]
+async fn checks_no_key_of_a_job() {
+    let (locks, tenant) = (LockManager::in_memory(), "null");
+    for job in [locks.job(UNFILLED), locks.job(key!("sync:<tenant>"))] {
+        let mut runs = 0;
+        let work = async |_| {
+            runs += 1;
+            Ok::<_, LockError>(())
+        };
+        job.catch_up(DAY / 24).at([SystemTime::now()], work).await.unwrap();
+        assert_eq!(runs, 1);
+    }
+}

@@ -1,0 +1,175 @@
+//! The set-ups of Redis that would lose work, and are refused.
+
+use std::fmt::Debug;
+
+use harness::{Cluster, Sentinels, Server, redlock_url, run_on_all};
+use lock_runtime::{LockError, LockManager};
+use tokio::sync::mpsc;
+
+use crate::support::{
+    LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, kill_clients, outlast_ttl, patient,
+    take_turn, wait_until,
+};
+
+const EVICT: &str = "CONFIG SET maxmemory 1gb maxmemory-policy volatile-lru";
+const KEEP: &str = "CONFIG SET maxmemory-policy noeviction";
+
+/// Returns the message of a `NotConfigured`.
+#[track_caller]
+fn refusal(result: Result<impl Debug, LockError>) -> String {
+    let error = result.unwrap_err();
+    assert!(matches!(error, LockError::NotConfigured { .. }), "{error}");
+    error.to_string()
+}
+
+#[track_caller]
+fn assert_evicts(result: Result<impl Debug, LockError>) {
+    let message = refusal(result);
+    assert!(message.contains("`maxmemory-policy volatile-lru`"), "{message}");
+    assert!(message.contains("`.allow_eviction(true)`"), "{message}");
+}
+
+#[tokio::test]
+async fn lists_each_missing_choice() {
+    for (url, has_failover) in [
+        ("redis://localhost", false),
+        ("redlock://localhost:1,localhost:2,localhost:3", false),
+        ("redis-sentinel://localhost/orders", true),
+        ("redis-cluster://localhost", true),
+    ] {
+        let builder = LockManager::builder;
+        let message = refusal(LockManager::connect(url).await);
+        assert_eq!(refusal(builder().connect_lazy(url)), message);
+        // A running service that took the other advice would have two holders.
+        let position = |line| message.find(line).expect(&message);
+        assert!(position(r#"`.key_prefix("")`"#) < position(r#"`.key_prefix("lock:")`"#));
+        assert_eq!(message.contains("`.replicas(0)`"), has_failover, "{message}");
+
+        let with_prefix = builder().key_prefix("").connect_lazy(url);
+        assert_eq!(with_prefix.is_err(), has_failover, "{url}");
+        assert!(!refusal(builder().replicas(0).connect_lazy(url)).contains("replicas"));
+        builder().key_prefix("").replicas(0).connect_lazy(url).unwrap();
+    }
+    let client = redis::Client::open("redis://localhost").unwrap();
+    assert!(refusal(LockManager::connect(client).await).contains("key prefix"));
+}
+
+/// Checks a store whose `servers` may all evict, until the setting is mended.
+async fn assert_refused_until_mended(url: &str, servers: &[Server]) {
+    run_on_all(servers, EVICT).await;
+    assert_evicts(patient().connect(url).await);
+    let accepting = patient().allow_eviction(true).connect(url).await.unwrap();
+    let _held = accepting.lock("held").await.unwrap();
+
+    let lazy = patient().connect_lazy(url).unwrap();
+    assert_evicts(lazy.lock("k").await);
+    assert_evicts(lazy.lock("k").fenced().wait(PATIENCE).await);
+    assert_evicts(lazy.check().await);
+    assert_eq!(lazy.holder("k").await.unwrap(), None);
+    let holder = lazy.holder("held").await.unwrap().unwrap();
+    assert!(lazy.force_release("held", &holder.token).await.unwrap());
+    assert!(!lazy.forget("held").await.unwrap());
+
+    run_on_all(servers, KEEP).await;
+    take_turn(lazy.lock("k")).await;
+}
+
+#[tokio::test]
+async fn refuses_a_server_until_it_no_longer_evicts() {
+    let servers = [Server::start().await];
+    assert_refused_until_mended(&servers[0].url(), &servers).await;
+}
+
+#[tokio::test]
+async fn refuses_a_cluster_until_it_no_longer_evicts() {
+    let cluster = Cluster::start().await;
+    assert_refused_until_mended(&cluster.url(), cluster.nodes()).await;
+}
+
+#[tokio::test]
+async fn refuses_redlock_until_it_no_longer_evicts() {
+    let start = async || Server::builder().durable().start().await;
+    let servers = [start().await, start().await, start().await];
+    let url = redlock_url(servers.iter().map(Server::addr));
+    assert_refused_until_mended(&url, &servers).await;
+
+    // The other two could grant locks, but none of them could fail.
+    run_on_all(&servers[..1], EVICT).await;
+    assert_evicts(patient().connect(url).await);
+}
+
+#[tokio::test]
+async fn goes_on_with_a_server_that_has_passed_once() {
+    let server = Server::start().await;
+    let locks = patient().connect(server.url()).await.unwrap();
+    run_on_all([&server], EVICT).await;
+    kill_clients(&mut server.connection().await).await;
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
+}
+
+#[tokio::test]
+async fn renews_and_releases_on_a_refused_replica() {
+    let sentinels = Sentinels::start("orders").await;
+    let master = sentinels.master().await;
+    let replicas = || sentinels.servers().iter().filter(|it| it.port() != master.port());
+    run_on_all(replicas(), EVICT).await;
+    let locks = patient().connect(sentinels.url()).await.unwrap();
+    let held = locks.lock("held").ttl(RENEWED_TTL * 3).await.unwrap();
+    master.wait_for_replicas(replicas().count()).await;
+
+    sentinels.fail_over().await;
+    wait_until("the new master is refused", async || {
+        matches!(locks.lock("k").await, Err(LockError::NotConfigured { .. }))
+    })
+    .await;
+    for _ in 0..3 {
+        outlast_ttl(&held).await;
+    }
+    held.release().await.unwrap();
+
+    run_on_all(replicas(), KEEP).await;
+    acquire_after_failover(&locks, "held", LONG_TTL).await.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn grants_on_the_healthy_masters_of_a_cluster() {
+    let cluster = Cluster::start_with(|node| node.config("cluster-node-timeout 600000")).await;
+    let (dead, evicting) = (cluster.owner("a").await, cluster.owner("b").await);
+    let healthy = cluster.owner("c").await;
+    assert!(dead != evicting && ![dead, evicting].contains(&healthy));
+    cluster.run(evicting, EVICT).await;
+    cluster.nodes()[dead].kill();
+
+    let lazy = patient().connect_lazy(cluster.url()).unwrap();
+    take_turn(lazy.lock("c")).await;
+    assert_evicts(lazy.lock("b").await);
+    assert!(lazy.lock("a").await.unwrap_err().is_unavailable());
+}
+
+#[tokio::test]
+async fn refuses_a_wrong_role_and_a_missing_command_lazily() {
+    let node = Server::builder().config("cluster-enabled yes").start().await;
+    let lazy = patient().connect_lazy(node.url()).unwrap();
+    assert!(refusal(lazy.lock("k").await).contains("use redis-cluster://"));
+
+    // This user could take a lock, but never release it.
+    let server = Server::start().await;
+    run_on_all([&server], "ACL SETUSER app on >pass ~* &* +@all -del").await;
+    let lazy = patient().connect_lazy(server.url_as("app", "pass")).unwrap();
+    assert!(refusal(lazy.lock("k").await).contains("'del' command"));
+}
+
+#[tokio::test]
+async fn elects_a_leader_once_the_setting_is_mended() {
+    let server = Server::start().await;
+    run_on_all([&server], EVICT).await;
+    let log = server.log();
+    let lazy = patient().connect_lazy(server.url()).unwrap();
+    let (terms, mut begun) = mpsc::unbounded_channel();
+    tokio::spawn(lazy.lead("leader", async move |_| terms.send(())));
+    wait_until("it is refused twice", async || log.count(|entry| entry.is("INFO")) >= 2).await;
+    assert!(begun.is_empty());
+
+    run_on_all([&server], KEEP).await;
+    begun.recv().await.expect("the leader has not given up");
+}
