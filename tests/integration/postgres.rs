@@ -33,6 +33,8 @@ const VERSION_3: &str = include_str!("postgres/version_3.sql");
 const VERSION_5: &str = include_str!("postgres/version_5.sql");
 /// The same for version 6.
 const VERSION_6: &str = include_str!("postgres/version_6.sql");
+/// The same for version 7.
+const VERSION_7: &str = include_str!("postgres/version_7.sql");
 const APP: &str = "CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA lock_runtime TO app";
 const LEASES: &str = "SELECT count(*) FROM lock_runtime.lease";
 const MEMBERS: &str = "SELECT count(*) FROM lock_runtime.member";

@@ -7,8 +7,8 @@ use lock_runtime::{LockError, LockManager, postgres};
 use tokio_postgres::Client;
 
 use super::{
-    APP, VERSION_3, VERSION_5, VERSION_6, WAITERS, client, count, prepare, release_all, run_once,
-    take_all, until, url_as, version_4,
+    APP, VERSION_3, VERSION_5, VERSION_6, VERSION_7, WAITERS, client, count, prepare, release_all,
+    run_once, take_all, until, url_as, version_4,
 };
 use crate::support::{
     Capture, PATIENCE, RENEWED_TTL, SHORTLY, assert_fails, connect, outlast_ttl, patient,
@@ -19,12 +19,13 @@ const VERSION: &str = "SELECT lock_runtime.version()::bigint";
 const CURRENT: i64 = 7;
 
 /// Returns the scripts with which an existing database may have been set up, each with a name for that database.
-fn earlier_scripts() -> [(&'static str, String); 5] {
+fn earlier_scripts() -> [(&'static str, String); 6] {
     [
         ("version_3", VERSION_3.to_owned()),
         ("version_4", version_4()),
         ("version_5", VERSION_5.to_owned()),
         ("version_6", VERSION_6.to_owned()),
+        ("version_7", VERSION_7.to_owned()),
         ("version_5_then_3", format!("{VERSION_5}{VERSION_3}")),
     ]
 }
