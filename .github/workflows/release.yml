@@ -18,7 +18,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the check of the API builds the earlier releases
+          fetch-depth: 0 # the check of the API builds the last release
       - uses: ./.github/actions/rust
       # Before the login, whose token lasts only 30 minutes.
       - run: bash .ci/compat api

@@ -1,7 +1,7 @@
 //! A process that starts a job with one time for each line `<key> <Unix time> <seconds of catch_up>` of its input.
 //!
 //! Its work prints `began`, and then does what the next line says: `succeed`, `fail` or `shut-down`. The process prints
-//! `ended` when the job has returned. `.ci/compat` builds this file with each release that has jobs.
+//! `ended` when the job has returned. `.ci/compat` also builds this file with the release.
 
 use std::error::Error;
 use std::time::{Duration, UNIX_EPOCH};

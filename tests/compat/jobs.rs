@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lock_runtime::LockManager;
 
 use crate::process::Version::{Jobs, ReleasedJobs, Shapes};
-use crate::process::release_has_notes;
 
 /// Each version waits for the run of the other, repeats it after a failure, and skips it after a success.
 pub(crate) async fn share_a_job(url: &str) {
@@ -38,16 +37,14 @@ pub(crate) async fn share_a_note(url: &str) {
         let (mut first, mut second) = (before.connect(url).await, after.connect(url).await);
         first.check(&with_catch_up, "began").await;
         first.check("shut-down", "ended").await;
-        second.check(if release_has_notes() { &without } else { &with_catch_up }, "began").await;
+        second.check(&without, "began").await;
         second.check("succeed", "ended").await;
         before.connect(url).await.check(&with_catch_up, "ended").await;
 
         // The note of either version shows the success, even without the record.
-        if release_has_notes() {
-            let operator =
-                LockManager::builder().timeout(Duration::from_secs(4)).connect(url).await.unwrap();
-            assert!(operator.forget(format!("order:{key}:{due}")).await.unwrap());
-            Jobs.connect(url).await.check(&with_catch_up, "ended").await;
-        }
+        let operator = LockManager::builder().timeout(Duration::from_secs(4));
+        let operator = operator.connect(url).await.unwrap();
+        assert!(operator.forget(format!("order:{key}:{due}")).await.unwrap());
+        Jobs.connect(url).await.check(&with_catch_up, "ended").await;
     }
 }

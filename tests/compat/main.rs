@@ -1,6 +1,6 @@
-//! Processes of a release beside current ones, with no more permissions than that release documents.
+//! Processes of the last release beside current ones, with no more permissions than that release documents.
 //!
-//! `.ci/compat` builds each release, and runs these tests with it. Those of `cases` need only current processes.
+//! `.ci/compat` builds the release, and runs these tests with it. Those of `cases` need only current processes.
 
 mod cases;
 mod jobs;
@@ -12,7 +12,6 @@ use every_store::backends::{self, Postgres};
 use every_store::{Backend as _, Restrict as _};
 
 use process::Version::{Current, Released, ReleasedShapes, Shapes};
-use process::release_has_shapes;
 use promises::check_all;
 use shapes::{check_shapes, exclude_on_each_key, share_shapes};
 
@@ -24,7 +23,7 @@ macro_rules! stores {
             let store = backends::$backend::start().await;
             let url = store.restrict().await;
             check_all::<backends::$backend>(&url).await;
-            // Groups, records and values may have keys that the permissions of the release do not cover.
+            // Groups, records and values may have keys that the permissions for plain locks do not cover.
             let new_url = url.replacen("://app", &format!("://{}", backends::$backend::EXTENDED_USER), 1);
             check_shapes::<backends::$backend>(&url, &new_url).await;
         }
@@ -49,15 +48,7 @@ async fn shares_a_database_that_it_may_not_migrate() {
     check_all::<Postgres>(&url).await;
     let mut new = Shapes.connect(&url).await;
     exclude_on_each_key(&mut Released.connect(&url).await, &mut new).await;
-    if release_has_shapes() {
-        share_shapes::<Postgres>(&mut ReleasedShapes.connect(&url).await, &mut new).await;
-    } else {
-        for option in ["once", "shared", "permits=3"] {
-            new.send(&format!("wait job {option}")).await;
-            let reply = new.reply().await;
-            assert!(reply.starts_with("error") && reply.contains("schema"), "{reply}");
-        }
-    }
+    share_shapes::<Postgres>(&mut ReleasedShapes.connect(&url).await, &mut new).await;
     assert_eq!(version(&database).await, before);
 }
 

@@ -1,6 +1,6 @@
 //! A process that runs one command for each line of its input, and replies with one line.
 //!
-//! `.ci/compat` also builds this file with each release, so it uses nothing newer.
+//! `.ci/compat` also builds this file with the release, so it uses nothing newer.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -16,32 +16,12 @@ pub(crate) enum Version {
     Current,
     /// The current version, with the commands of `shapes_peer.rs`.
     Shapes,
-    /// The release, with the commands of `shapes_peer.rs`. Only if [`release_has_shapes`].
+    /// The release, with the commands of `shapes_peer.rs`.
     ReleasedShapes,
     /// The current version, with the commands of `job_peer.rs`.
     Jobs,
-    /// The release, with the commands of `job_peer.rs`. Only if [`release_has_jobs`].
+    /// The release, with the commands of `job_peer.rs`.
     ReleasedJobs,
-}
-
-/// Whether the release under test has jobs.
-pub(crate) fn release_has_jobs() -> bool {
-    env::var_os("RELEASED_JOB_PEER").is_some()
-}
-
-/// Whether the jobs of the release under test note which run has begun.
-pub(crate) fn release_has_notes() -> bool {
-    env::var_os("RELEASE_HAS_NOTES").is_some()
-}
-
-/// Whether the release under test has `keys`, `once`, `permits` and `shared`.
-pub(crate) fn release_has_shapes() -> bool {
-    env::var_os("RELEASED_SHAPES_PEER").is_some()
-}
-
-/// Whether the release under test has `replay`.
-pub(crate) fn release_has_replay() -> bool {
-    env::var_os("RELEASE_HAS_REPLAY").is_some()
 }
 
 /// A connected process, killed on drop.

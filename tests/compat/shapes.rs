@@ -6,8 +6,8 @@ use every_store::Backend;
 use lock_runtime::LockManager;
 
 use crate::jobs::{share_a_job, share_a_note};
+use crate::process::Peer;
 use crate::process::Version::{Released, ReleasedShapes, Shapes};
-use crate::process::{Peer, release_has_jobs, release_has_replay, release_has_shapes};
 
 /// Checks all that the store can do.
 pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
@@ -17,8 +17,6 @@ pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
     take_turns_with_a_run(&mut old, new_url).await;
     if B::offers("once") {
         ignore_a_record(&mut old, &mut new[0]).await;
-    }
-    if B::offers("once") && release_has_jobs() {
         share_a_job(new_url).await;
         share_a_note(new_url).await;
     }
@@ -26,15 +24,11 @@ pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
         take_turns_with_a_group(&mut old, &mut new, "shared").await;
         take_turns_with_a_group(&mut old, &mut new, "permits=3").await;
     }
-    if release_has_shapes() {
-        let [mut new, ..] = new;
-        share_shapes::<B>(&mut ReleasedShapes.connect(new_url).await, &mut new).await;
-        if B::offers("once") {
-            share_records_with_values(&mut ReleasedShapes.connect(new_url).await, new_url).await;
-        }
-        if B::offers("once") && release_has_replay() {
-            replay_each_other(&mut ReleasedShapes.connect(new_url).await, &mut new).await;
-        }
+    let ([mut new, ..], mut old) = (new, ReleasedShapes.connect(new_url).await);
+    share_shapes::<B>(&mut old, &mut new).await;
+    if B::offers("once") {
+        share_records_with_values(&mut old, new_url).await;
+        replay_each_other(&mut old, &mut new).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! As `peer.rs`, with what the first release lacks: several keys, `once`, `replay`, permits and shared holds.
+//! As `peer.rs`, for several keys, `once`, `replay`, permits and shared holds.
 
 use std::env;
 use std::fs::{self, File};
@@ -50,7 +50,6 @@ async fn run(locks: &LockManager, held: &mut Option<LockGuard>, line: &str) -> R
             }
             guard.release().await.map(|()| "released".to_owned())?
         }
-        #[cfg(feature = "serde")]
         ["replay", key, result] => match request(locks, key, &["once"])?.replay().await {
             Ok(guard) => {
                 guard.mark_done_with(result);
