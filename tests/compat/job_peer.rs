@@ -13,7 +13,7 @@ use lock_runtime::LockManager;
 async fn main() -> Result<(), Box<dyn Error>> {
     let url = env::args().nth(1).ok_or("usage: job_peer URL")?;
     let locks = LockManager::builder().timeout(Duration::from_secs(4)).key_prefix("order:");
-    let locks = locks.connect(url).await?;
+    let locks = locks.replicas(0).connect(url).await?;
     println!("connected");
     let mut lines = io::stdin().lines().map_while(Result::ok);
     while let Some(line) = lines.next() {

@@ -43,7 +43,7 @@ pub(crate) async fn share_a_note(url: &str) {
 
         // The note of either version shows the success, even without the record.
         let operator = LockManager::builder().timeout(Duration::from_secs(4));
-        let operator = operator.connect(url).await.unwrap();
+        let operator = operator.key_prefix("").replicas(0).connect(url).await.unwrap();
         assert!(operator.forget(format!("order:{key}:{due}")).await.unwrap());
         Jobs.connect(url).await.check(&with_catch_up, "ended").await;
     }

@@ -18,7 +18,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<()> {
     let url = env::args().nth(1).ok_or("usage: peer URL")?;
-    let locks = LockManager::builder().timeout(TTL).key_prefix("order:").connect(url).await?;
+    let locks = LockManager::builder().timeout(TTL).key_prefix("order:").replicas(0);
+    let locks = locks.connect(url).await?;
     println!("connected");
     let mut held = BTreeMap::new();
     for line in io::stdin().lines() {

@@ -35,7 +35,7 @@ pub(crate) async fn check_shapes<B: Backend>(old_url: &str, new_url: &str) {
 /// A run of two calls with `hot` waits for the old process, and then keeps it out until the second call has ended.
 async fn take_turns_with_a_run(old: &mut Peer, url: &str) {
     let new = LockManager::builder().key_prefix("order:").timeout(Duration::from_secs(4));
-    let new = new.connect(url).await.unwrap();
+    let new = new.replicas(0).connect(url).await.unwrap();
     let request = || new.lock("rush").wait_forever().hot();
     old.check("wait rush", "granted").await;
     let (first, second, ()) = tokio::join!(
@@ -65,7 +65,7 @@ async fn replay_each_other(old: &mut Peer, new: &mut Peer) {
 /// Without `replay`, the release sees a record with a value as any other, and its own records have no value.
 async fn share_records_with_values(old: &mut Peer, url: &str) {
     let new = LockManager::builder().key_prefix("order:").timeout(Duration::from_secs(4));
-    let new = new.connect(url).await.unwrap();
+    let new = new.replicas(0).connect(url).await.unwrap();
     let request = || new.lock("charge").once(Duration::from_secs(3_600)).replay();
     let guard = request().await.unwrap();
     old.check("try charge once", "busy").await;

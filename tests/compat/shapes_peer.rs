@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use lock_runtime::{LockError, LockGuard, LockManager, LockRequest, redis_lock};
+use lock_runtime::{LockError, LockGuard, LockManager, LockRequest, key, redis_lock};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -17,7 +17,8 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<()> {
     let url = env::args().nth(1).ok_or("usage: shapes_peer URL")?;
-    let locks = LockManager::builder().timeout(TTL).key_prefix("order:").connect(url).await?;
+    let locks = LockManager::builder().timeout(TTL).key_prefix("order:").replicas(0);
+    let locks = locks.connect(url).await?;
     locks.clone().install();
     println!("connected");
     let mut held = None;
@@ -63,7 +64,9 @@ async fn run(locks: &LockManager, held: &mut Option<LockGuard>, line: &str) -> R
             let amount = amount.parse()?;
             at_once(count, || transfer(from.to_owned(), to.to_owned(), amount)).await?
         }
-        ["deliver", count, path] => at_once(count, || deliver(path.to_owned())).await?,
+        ["deliver", count, path] => {
+            at_once(count, || deliver(locks.clone(), path.to_owned())).await?
+        }
         _ => return Err("unknown command".into()),
     })
 }
@@ -103,9 +106,16 @@ async fn transfer(from: String, to: String, amount: i32) -> Result<()> {
     Ok(())
 }
 
-/// Appends a line to a file.
-#[redis_lock(key = "event:<path>", ttl = "30s", wait = "forever", once = PERIOD, done = Ok(()))]
-async fn deliver(path: String) -> Result<()> {
+/// Appends a line to a file, once. It uses the guard, because the attribute's arguments for `once` differ between the
+/// two versions that build this file.
+async fn deliver(locks: LockManager, path: String) -> Result<()> {
+    let request = locks.lock(key!("event:<path>")).ttl(Duration::from_secs(30)).once(PERIOD);
+    let guard = match request.wait_forever().await {
+        Err(error) if error.is_done() => return Ok(()),
+        result => result?,
+    };
     sleep(Duration::from_millis(50)).await;
-    Ok(File::options().append(true).open(path)?.write_all(b"handled\n")?)
+    File::options().append(true).open(path)?.write_all(b"handled\n")?;
+    guard.mark_done();
+    Ok(guard.release().await?)
 }

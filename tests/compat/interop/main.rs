@@ -106,7 +106,8 @@ fn now() -> u128 {
 async fn takes_turns_with_kazoo_in_zookeeper() {
     let mut python = install::python(&["kazoo==2.11.0"]).await;
     let zookeeper = ZooKeeper::start(1).await;
-    let locks = LockManager::connect(zookeeper.url()).await.unwrap();
+    let locks = LockManager::builder().key_prefix("").replicas(0);
+    let locks = locks.connect(zookeeper.url()).await.unwrap();
     let guard = locks.lock("order").await.unwrap();
     let hosts = zookeeper.url().replace("zookeeper://", "");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("interop/kazoo_lock.py");

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 async fn main() -> Result<(), LockError> {
     let args: Vec<String> = std::env::args().collect();
     let [_, url, key] = &args[..] else { panic!("rival URL KEY") };
-    let locks = &LockManager::connect(&**url).await?;
+    let locks = &LockManager::builder().key_prefix("").replicas(0).connect(&**url).await?;
     let rival = || take_turns(locks, key);
     tokio::try_join!(rival(), rival(), rival(), rival())?;
     Ok(())
