@@ -9,6 +9,7 @@ mod connecting;
 mod etcd;
 mod groups;
 mod network;
+mod old_formats;
 mod postgres;
 mod records;
 mod redlock;
