@@ -52,6 +52,8 @@ pub(crate) enum Contender {
     Attribute,
     /// The same with `hot`
     Hot,
+    /// The same with `on_cancel = "finish"`
+    Finish,
     Rslock,
     AsyncRedisLock,
     Rlock,
@@ -66,6 +68,7 @@ pub(crate) enum Contender {
 impl Contender {
     pub(crate) const OF_REDIS: &[Self] = &[
         Self::Attribute,
+        Self::Finish,
         Self::Guard,
         Self::Raw,
         Self::RawNodelay,
@@ -87,6 +90,7 @@ impl Contender {
             Self::Guard => "redis_lock, guard API",
             Self::Attribute => OURS,
             Self::Hot => "redis_lock with hot",
+            Self::Finish => "redis_lock with on_cancel finish",
             Self::RedisLock => "unrelated crate redis-lock",
             Self::Sqlx => "sqlx advisory lock",
             _ => self.package(),
@@ -113,7 +117,7 @@ impl Contender {
     pub(crate) fn package(self) -> &'static str {
         match self {
             Self::Raw | Self::RawNodelay | Self::RawNative => "redis",
-            Self::Guard | Self::Attribute | Self::Hot => "lock-runtime",
+            Self::Guard | Self::Attribute | Self::Hot | Self::Finish => "lock-runtime",
             Self::Rslock => "rslock",
             Self::AsyncRedisLock => "async-redis-lock",
             Self::Rlock => "rlock",
@@ -172,6 +176,7 @@ impl Contender {
             Self::Hot => {
                 Arc::new(attribute::Hot(attribute::Attribute::connect(url, settings).await?))
             }
+            Self::Finish => Arc::new(attribute::Finish(attribute::Attribute::connect(url, settings).await?)),
             Self::Rslock => Arc::new(rslock::Rslock::new(url, settings)),
             Self::AsyncRedisLock => {
                 Arc::new(async_redis_lock::AsyncRedisLock::connect(url, settings).await?)

@@ -71,8 +71,11 @@ async fn main() -> anyhow::Result<()> {
     let prices = Prices::new(locks.clone(), services.clone(), lifetime);
     let routes = Router::new()
         .route("/customers/{customer}/payments", post(payments::pay).with_state(services))
-        .route("/prices/{item}", get(get_price).put(put_price).with_state(prices))
-        .layer(RunToEnd::new(&locks));
+        // A change of a price has two steps, and only the second has a lock. So the whole handler has to run to its end.
+        .route(
+            "/prices/{item}",
+            get(get_price).put(put_price).with_state(prices).layer(RunToEnd::new(&locks)),
+        );
     let server = axum::serve(listener, routes).with_graceful_shutdown(locks.stopping());
     let server = tokio::spawn(server.into_future());
 

@@ -73,7 +73,7 @@ impl Prices {
 
 #[redis_lock(
     key = "price:v1:<item>:<period>", ttl = "5s", wait = wait, once = prices.lifetime, replay,
-    manager = prices.locks,
+    on_cancel = "stop", manager = prices.locks,
 )]
 async fn load_once(
     prices: &Prices,

@@ -15,7 +15,7 @@ use crate::error::AppError;
 type Pieces = HashMap<String, u32>;
 
 /// Locks each product of the cart. Carts with the same products in another order do not deadlock.
-#[redis_lock(keys = cart.keys().map(|sku| key!("stock:<sku>")), ttl = "10s", wait = "10s")]
+#[redis_lock(keys = cart.keys().map(|sku| key!("stock:<sku>")), ttl = "10s", wait = "10s", max_hold = "1m", on_cancel = "finish")]
 pub(crate) async fn check_out(
     State(database): State<Database>,
     Json(cart): Json<Pieces>,

@@ -17,7 +17,14 @@ pub(crate) struct Grab {
 
 /// Serves one customer at a time across all instances; a wait over ten seconds ends in a 409. With `hot`, an
 /// instance that gets the lock serves the customers that were waiting in it, without asking the store for each.
-#[redis_lock(key = "coupon:<id>", ttl = "10s", wait = "10s", hot)]
+#[redis_lock(
+    key = "coupon:<id>",
+    ttl = "10s",
+    wait = "10s",
+    max_hold = "1m",
+    hot,
+    on_cancel = "finish"
+)]
 pub(crate) async fn grab(
     State(database): State<Database>,
     Path(id): Path<u32>,

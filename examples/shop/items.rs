@@ -26,7 +26,7 @@ pub(crate) struct Stock {
 }
 
 /// Makes one deduction at a time per item; different items do not wait for each other.
-#[redis_lock(key = "item:<id>", ttl = "10s", wait = "10s")]
+#[redis_lock(key = "item:<id>", ttl = "10s", wait = "10s", max_hold = "1m", on_cancel = "finish")]
 pub(crate) async fn deduct(
     State(database): State<Database>,
     Path(id): Path<u32>,

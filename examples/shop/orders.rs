@@ -16,7 +16,7 @@ pub(crate) struct Receipt {
 }
 
 /// Charges the card once. Without `wait`, a held lock is an immediate 409 with `Retry-After`.
-#[redis_lock(key = "order:<id>", ttl = "5s")]
+#[redis_lock(key = "order:<id>", ttl = "5s", max_hold = "1m", on_cancel = "finish")]
 pub(crate) async fn pay(
     State(database): State<Database>,
     Path(id): Path<u32>,

@@ -18,7 +18,10 @@ pub(crate) struct Event {
 /// Books each event once. A duplicate gets a 200 as well, so that the supplier stops sending it.
 ///
 /// The records are in the store of the locks, so `--reset` leaves them alone.
-#[redis_lock(key = "webhook:<event.id>", ttl = "10s", wait = "10s", once = "3d", done = Ok(()))]
+#[redis_lock(
+    key = "webhook:<event.id>", ttl = "10s", wait = "10s", max_hold = "1m",
+    once = "3d", done = Ok(()), on_cancel = "finish",
+)]
 pub(crate) async fn receive(
     State(database): State<Database>,
     Json(event): Json<Event>,

@@ -187,7 +187,7 @@ async fn serves_a_late_record_only_within_its_period() {
 async fn caches_with_the_attribute_alone() {
     #[redis_lock(
         key = "price:v1:<item>", ttl = "5s", wait = "30s", once = "10m", replay,
-        done = services.load_price(item).await, or_else = |_| Err("lock"),
+        done = services.load_price(item).await, or_else = |_| Err("lock"), on_cancel = "stop",
     )]
     async fn price(services: &Services, item: u64) -> Result<u64, Error> {
         services.load_price(item).await

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use futures_util::future::join_all;
 use harness::{Child, Server};
-use reqwest::Client;
+use reqwest::{Client, Response};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -39,11 +39,15 @@ async fn start_two(latencies: [&str; 2]) -> ([Instance; 2], (Server, TempDir)) {
 }
 
 impl Instance {
-    async fn pay(&self, customer: u64, key: &str, card: &str, cents: u64) -> (u16, String) {
+    async fn send(&self, customer: u64, key: &str, card: &str, cents: u64) -> Response {
         let request = self.client.post(format!("{}/customers/{customer}/payments", self.url));
         let request =
             request.header("Idempotency-Key", key).json(&json!({ "card": card, "cents": cents }));
-        let response = request.send().await.unwrap();
+        request.send().await.unwrap()
+    }
+
+    async fn pay(&self, customer: u64, key: &str, card: &str, cents: u64) -> (u16, String) {
+        let response = self.send(customer, key, card, cents).await;
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
@@ -79,6 +83,23 @@ async fn repeats_the_first_response_to_a_payment() {
         assert_eq!(a.count(key).await + b.count(key).await, charges, "{key}");
     }
     assert_eq!(a.count("abandoned").await + b.count("abandoned").await, 0);
+}
+
+/// The route has no `RunToEnd`.
+#[tokio::test]
+async fn charges_a_client_once_although_it_hangs_up() {
+    let ([slow, b], _servers) = start_two(["3000", "0"]).await;
+    tokio::select! {
+        _ = slow.pay(7, "impatient", "visa", 900) => panic!("the client has waited"),
+        _ = slow.process.line_matching("7:impatient", LIMIT) => {}
+    }
+
+    let retry = b.send(7, "impatient", "visa", 900).await;
+    assert_eq!(retry.headers()["Idempotent-Replayed"], "true");
+    let receipt = retry.text().await.unwrap();
+    assert_eq!(slow.pay(7, "impatient", "visa", 900).await, (201, receipt));
+    assert_eq!([slow.count("7:impatient").await, b.count("7:impatient").await], [1, 0]);
+    assert_eq!(b.send(7, "new", "visa", 900).await.headers()["Idempotent-Replayed"], "false");
 }
 
 #[tokio::test]

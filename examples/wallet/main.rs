@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use examples::wallet::{Balance, Wallet, WalletServer, Withdrawal};
-use lock_runtime::{LockError, LockManager, key, redis_lock};
+use lock_runtime::{LockError, LockManager, RunToEnd, key, redis_lock};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 use tonic::transport::Server;
@@ -42,6 +42,7 @@ impl Wallet for Accounts {
         key = { let account = &request.get_ref().account; key!("account:<account>") },
         ttl = "10s",
         wait = "2s",
+        max_hold = "1m",
         or_else = |error| refused(&error),
     )]
     // Below the lock, so that the span also covers the wait and a refusal.
@@ -91,7 +92,9 @@ async fn main() -> anyhow::Result<()> {
     println!("wallet: listening on http://{}", listener.local_addr()?);
 
     let service = WalletServer::new(Accounts::default());
-    let server = Server::builder().add_service(service);
+    // tonic drops the handler of a client that leaves, which could stop a withdrawal half way. `withdraw` borrows `self`,
+    // so it cannot have `on_cancel = "finish"`.
+    let server = Server::builder().layer(RunToEnd::new(&locks)).add_service(service);
     server.serve_with_incoming_shutdown(TcpIncoming::from(listener), terminated).await?;
     locks.shutdown_within(Duration::from_secs(9)).await;
     println!("wallet: closed");

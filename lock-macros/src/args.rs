@@ -3,6 +3,7 @@
 //! This step knows the names of the arguments, and takes any expression as a value. `model` decides
 //! whether the values make sense.
 
+use proc_macro2::TokenStream;
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
 use syn::parse::{Parse, ParseStream};
@@ -48,6 +49,7 @@ pub(crate) struct Args {
     pub(crate) max_hold: Option<Expr>,
     pub(crate) min_hold: Option<Expr>,
     pub(crate) on_loss: Option<Expr>,
+    pub(crate) on_cancel: Option<Expr>,
     pub(crate) once: Option<Expr>,
     pub(crate) done: Option<Expr>,
     pub(crate) replay: Option<Expr>,
@@ -59,6 +61,8 @@ pub(crate) struct Args {
     pub(crate) manager: Option<Expr>,
     /// The argument `crate`.
     pub(crate) runtime: Option<Expr>,
+    /// All arguments as they are written.
+    pub(crate) tokens: TokenStream,
     /// The errors for unknown and repeated names. They are stored, not returned, so that the same
     /// compilation also checks the values.
     pub(crate) wrong_names: Option<Error>,
@@ -66,7 +70,7 @@ pub(crate) struct Args {
 
 impl Parse for Args {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
-        let mut args = Self::default();
+        let mut args = Self { tokens: input.cursor().token_stream(), ..Self::default() };
         let mut slots = [
             ("key", &mut args.key),
             ("keys", &mut args.keys),
@@ -76,6 +80,7 @@ impl Parse for Args {
             ("max_hold", &mut args.max_hold),
             ("min_hold", &mut args.min_hold),
             ("on_loss", &mut args.on_loss),
+            ("on_cancel", &mut args.on_cancel),
             ("once", &mut args.once),
             ("done", &mut args.done),
             ("replay", &mut args.replay),

@@ -18,7 +18,7 @@ use proc_macro2::{Delimiter, Group, Span, TokenStream};
 use quote::{ToTokens as _, quote_spanned};
 use syn::spanned::Spanned as _;
 use syn::visit_mut::{self, VisitMut};
-use syn::{Error, Ident, Path, ReturnType, Token, Type, TypeInfer};
+use syn::{Error, Ident, Lifetime, Path, ReturnType, Token, Type, TypeInfer};
 
 use self::request::request;
 pub(crate) use self::request::template;
@@ -26,6 +26,7 @@ use crate::func::{Func, Output, Param};
 use crate::holders::Holders;
 use crate::keys::Keys;
 use crate::model::Lock;
+use crate::on_cancel::OnCancel;
 use crate::once::Duplicate;
 
 // async fn pay(id: u64) -> Result<Receipt, AppError> { BODY }
@@ -34,7 +35,7 @@ use crate::once::Duplicate;
 //     let __redis_lock_request = request("order:<id>", KeyParts::new()….build()).ttl(…);
 //     let (held, __redis_lock_request) = lease(__redis_lock_request);
 //     let __redis_lock_body = pin!(Some(async move { …BODY }));
-//     return run(__redis_lock_request, outcome(), __redis_lock_body).await;
+//     return run(plain(__redis_lock_request), outcome(), __redis_lock_body).await;
 // }
 //
 // The request is built first, because the key borrows parameters that the body then takes.
@@ -54,6 +55,11 @@ pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     let or_else = &lock.or_else;
     let body = body(lock, func, &quote_spanned!(site=> #request #done #or_else));
     let body = conversion::apply(lock, func, "body", body);
+    let runtime = &lock.runtime;
+    let body = match lock.on_cancel {
+        OnCancel::Stop => body,
+        OnCancel::Finish => quote_spanned!(site=> #runtime::__private::movable(#body)),
+    };
     let open_conversion = conversion::open(lock, func);
     let choose_conversion = conversion::choose(lock, func);
     let run = run(lock, func);
@@ -178,12 +184,19 @@ fn done(lock: &Lock, func: &Func) -> Option<TokenStream> {
 // A mention counts as a use, so `order.amount` in the body would hide the warning for an unused
 // parameter `amount`. Immutable plain data needs no mention, so it gets none and keeps that warning.
 //
+// With `on_cancel = "finish"`, it also mentions the parameters that the body does not name. They would
+// otherwise be dropped with the caller, while the body runs.
+//
 // The mentions are in reverse order, to keep the order of drops: a function drops its last
 // parameter first, and an async block drops its captures in the order of their first mention.
 fn body(lock: &Lock, func: &Func, outside_body: &TokenStream) -> TokenStream {
     let site = Span::mixed_site();
-    let named = func.params().into_iter().rev().filter(|param| func.body_names(param));
-    let mentions = named.filter(|param| param.is_mutable || !param.is_plain_data).map(|param| {
+    let moves = |param: &Param| match lock.on_cancel {
+        OnCancel::Stop => func.body_names(param),
+        OnCancel::Finish => !param.needs_caller,
+    };
+    let moved = func.params().into_iter().rev().filter(moves);
+    let mentions = moved.filter(|param| param.is_mutable || !param.is_plain_data).map(|param| {
         let cfgs = param.cfgs;
         let ident = param.ident;
         quote_spanned!(site=> #(#cfgs)* let _ = &#ident;)
@@ -194,7 +207,7 @@ fn body(lock: &Lock, func: &Func, outside_body: &TokenStream) -> TokenStream {
     let (output, body) = match &lock.output {
         Output::Async(output) => (output, quote_spanned!(site=> #[allow()] #body)),
         Output::Boxed(output) => {
-            let future = boxed_future(func, outside_body);
+            let future = boxed_future(lock, func, outside_body);
             (output, quote_spanned!(site=> #future.await))
         }
     };
@@ -215,10 +228,13 @@ fn body(lock: &Lock, func: &Func, outside_body: &TokenStream) -> TokenStream {
 
 /// Evaluates the body of a function that returns a boxed future. It stands in a closure, so that a
 /// `return` in it still returns that future.
-fn boxed_future(func: &Func, outside_body: &TokenStream) -> TokenStream {
+fn boxed_future(lock: &Lock, func: &Func, outside_body: &TokenStream) -> TokenStream {
     let site = Span::mixed_site();
     let mut future = func.sig.output.clone();
     Infer.visit_return_type_mut(&mut future);
+    if lock.on_cancel == OnCancel::Finish {
+        Static.visit_return_type_mut(&mut future);
+    }
     let body = rebinding::mark_used(&func.body, outside_body);
     let closure = quote_spanned!(site=> move || #future #body);
     let is_captured = |param: &Param| func.body_names(param) || func.body_formats(param);
@@ -255,6 +271,16 @@ impl VisitMut for Infer {
     }
 }
 
+/// Replaces each lifetime with `'static`. `#[async_trait]` bounds a future by a lifetime of its own even if it borrows
+/// nothing, and such a future could not move to another task.
+struct Static;
+
+impl VisitMut for Static {
+    fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
+        *lifetime = Lifetime::new("'static", lifetime.span());
+    }
+}
+
 /// Generates the call that runs the body under the lock, and turns a failure of the lock into a
 /// return value: with `or_else` if it is given, and through the trait `Outcome` otherwise.
 ///
@@ -268,38 +294,51 @@ fn run(lock: &Lock, func: &Func) -> TokenStream {
     let runtime = &lock.runtime;
     let or_else =
         lock.or_else.as_ref().map(|or_else| conversion::apply(lock, func, "or_else", or_else));
+    let is_failure = quote_spanned! {site=> {
+        use #runtime::__private::{AnyOutput as _, KnownOutput as _};
+        (&#runtime::__private::Probe::of(&__redis_lock_body)).is_failure()
+    }};
     let on_failure = match or_else {
-        Some(or_else) => quote_spanned! {site=>
-            #runtime::__private::or_else(&__redis_lock_body, #or_else, {
-                use #runtime::__private::{AnyOutput as _, KnownOutput as _};
-                (&#runtime::__private::Probe::of(&__redis_lock_body)).is_failure()
-            })
-        },
+        Some(or_else) => {
+            quote_spanned!(site=> #runtime::__private::or_else(&__redis_lock_body, #or_else, #is_failure))
+        }
         None => at_return_type("outcome", func, runtime),
     };
-    if let Some(Duplicate::Replay { .. }) = lock.duplicate {
-        return quote_spanned! {site=>
-            __redis_lock_replay.run(__redis_lock_acquired, #on_failure, {
-                use #runtime::__private::{ByEquality as _, WithoutEquality as _};
-                (&#runtime::__private::Probe::of(&__redis_lock_body)).recorder()
-            }, __redis_lock_body).await
-        };
+    let lock_and_record = lock_and_record(lock, func);
+    match lock.on_cancel {
+        OnCancel::Stop => quote_spanned! {site=>
+            #runtime::__private::run(#lock_and_record, #on_failure, __redis_lock_body).await
+        },
+        OnCancel::Finish => quote_spanned! {site=>
+            #runtime::__private::run_in_own_task(#lock_and_record, #on_failure, #is_failure, __redis_lock_body).await
+        },
     }
-    if lock.duplicate.is_some() {
-        // With this span, the error for a type that has no notion of success points at that type.
-        let success = Ident::new("success", return_type(func).0);
-        return quote_spanned! {site=>
-            #runtime::__private::run_once(__redis_lock_acquired, #on_failure, {
+}
+
+/// Generates the future of the lock, together with the function that records the output of the body.
+fn lock_and_record(lock: &Lock, func: &Func) -> TokenStream {
+    let site = Span::mixed_site();
+    let runtime = &lock.runtime;
+    let probe = quote_spanned!(site=> #runtime::__private::Probe::of(&__redis_lock_body));
+    // With this span, the error for a type that has no notion of success points at that type.
+    let success = Ident::new("success", return_type(func).0);
+    match lock.duplicate {
+        None => quote_spanned!(site=> #runtime::__private::plain(__redis_lock_request)),
+        Some(Duplicate::Replay { .. }) => quote_spanned! {site=>
+            __redis_lock_replay.record(__redis_lock_acquired, {
+                use #runtime::__private::{ByEquality as _, WithoutEquality as _};
+                (&#probe).recorder()
+            })
+        },
+        Some(Duplicate::Done(_)) => quote_spanned! {site=>
+            #runtime::__private::once(__redis_lock_acquired, {
                 use #runtime::__private::{ByInnerError as _, ByOutcome as _, ByResult as _, ByStatus as _};
-                #runtime::__private::SuccessProbe(#runtime::__private::Probe::of(&__redis_lock_body)).#success()
+                #runtime::__private::SuccessProbe(#probe).#success()
             }, {
                 use #runtime::__private::{OfActix as _, OfAxum as _, OfNoFramework as _};
-                #runtime::__private::Probe::of(&__redis_lock_body).is_response()
-            }, __redis_lock_body).await
-        };
-    }
-    quote_spanned! {site=>
-        #runtime::__private::run(__redis_lock_request, #on_failure, __redis_lock_body).await
+                #probe.is_response()
+            })
+        },
     }
 }
 

@@ -6,6 +6,8 @@
 
 mod param_type;
 
+use std::mem;
+
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
@@ -38,6 +40,7 @@ pub(crate) enum Output {
 }
 
 /// A name that a parameter binds; a pattern can bind several names.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Param {
     pub(crate) ident: Ident,
     /// The `#[cfg]` attributes of the parameter. Generated code that mentions it needs the same
@@ -49,6 +52,8 @@ pub(crate) struct Param {
     pub(crate) is_mutable: bool,
     /// Whether its pattern or its type contains `&`.
     pub(crate) is_borrowed: bool,
+    /// Whether its type shows that it cannot outlive the caller, as `&str` does, and `&'static str` does not.
+    pub(crate) needs_caller: bool,
 }
 
 impl Func {
@@ -114,6 +119,7 @@ impl Func {
                 is_plain_data,
                 is_mutable,
                 is_borrowed,
+                needs_caller: param_type::needs_caller(input),
             }));
         }
         params
@@ -125,6 +131,19 @@ impl Func {
     /// parameter is dropped before the release instead of after it, which programs may rely on.
     pub(crate) fn body_names(&self, param: &Param) -> bool {
         mentions(self.body.stream(), &param.ident.unraw())
+    }
+
+    /// Returns whether the body seems to use `param` as a variable.
+    pub(crate) fn body_uses(&self, param: &Param) -> bool {
+        uses_variable(&self.body, &param.ident.unraw()) || self.body_formats(param)
+    }
+
+    /// Returns the `#[redis_lock]` attributes below this one.
+    pub(crate) fn locks_below(&self) -> impl Iterator<Item = &Attribute> {
+        let is_ours = |attr: &&Attribute| {
+            attr.path().segments.last().is_some_and(|last| last.ident == "redis_lock")
+        };
+        self.attrs.iter().filter(is_ours)
     }
 
     /// Returns whether the body seems to use `param` inside a format string, as in `"{permit:?}"`.
@@ -199,6 +218,27 @@ pub(crate) fn mentions(tokens: TokenStream, name: &Ident) -> bool {
         TokenTree::Ident(ident) => ident.unraw() == *name,
         TokenTree::Group(group) => mentions(group.stream(), name),
         _ => false,
+    })
+}
+
+/// Returns whether `name` occurs in `code`, other than after `.` or `::`. A field or a function
+/// may have the name of a parameter.
+pub(crate) fn uses_variable(code: &Group, name: &Ident) -> bool {
+    let mut operator = String::new();
+    code.stream().into_iter().any(|token| {
+        let before = mem::take(&mut operator);
+        match token {
+            TokenTree::Ident(ident) => {
+                let is_member = before.ends_with('.') && !before.ends_with("..");
+                ident.unraw() == *name && !is_member && !before.ends_with("::")
+            }
+            TokenTree::Group(group) => uses_variable(&group, name),
+            TokenTree::Punct(punct) => {
+                operator = format!("{before}{punct}");
+                false
+            }
+            TokenTree::Literal(_) => false,
+        }
     })
 }
 

@@ -7,7 +7,7 @@
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
-use syn::{Attribute, Expr, ExprArray, ExprMacro, FnArg, Ident, Lit, LitStr, Result};
+use syn::{Expr, ExprArray, ExprMacro, FnArg, Ident, Lit, LitStr, Result};
 
 use crate::args::{Args, string, ungroup};
 use crate::errors::{all, both, refuse};
@@ -217,10 +217,7 @@ fn has_placeholder(lit: &Lit) -> bool {
 /// the lower. Two managers may use different stores, so their keys are not compared.
 fn not_locked_twice(args: &Args, func: &Func) -> Result<()> {
     let manager = |args: &Args| args.manager.to_token_stream().to_string();
-    let is_ours = |attr: &&Attribute| {
-        attr.path().segments.last().is_some_and(|last| last.ident == "redis_lock")
-    };
-    let below = func.attrs.iter().filter(is_ours).filter_map(|attr| attr.parse_args().ok());
+    let below = func.locks_below().filter_map(|attr| attr.parse_args().ok());
     let below: Vec<Args> = below.filter(|other| manager(other) == manager(args)).collect();
     let is_below =
         |key: &&Expr| below.iter().flat_map(key_expressions).any(|other| is_same(other, key));

@@ -36,6 +36,7 @@ mod hot;
 mod keys;
 mod lookalikes;
 mod model;
+mod on_cancel;
 mod on_loss;
 mod once;
 mod placeholder;
@@ -55,8 +56,13 @@ use crate::model::Lock;
 /// Runs an `async fn` under a distributed lock.
 ///
 /// The function acquires the lock, runs its body and releases the lock, even after an early
-/// `return`, a `?` or a panic, and when the caller drops its future. The body never runs without
-/// the lock. If another call holds it, the function fails at once, unless it has a `wait`.
+/// `return`, a `?` or a panic. The body never runs without the lock. If another call holds it, the
+/// function fails at once, unless it has a `wait`.
+///
+/// **If the caller drops the future, the body stops at its current `await`.** axum does that when a
+/// client disconnects, and so does a `timeout`. A payment can then stop between its charge and its
+/// commit, and the client's retry charges again. [`on_cancel = "finish"`](#a-caller-that-is-dropped)
+/// prevents that.
 ///
 /// ```
 /// use lock_runtime::{LockError, LockManager, redis_lock};
@@ -86,7 +92,8 @@ use crate::model::Lock;
 /// - time: [`ttl`, `wait`, `renew`, `max_hold`, `min_hold`](#durations)
 /// - work that must not be repeated: [`once`, `done`, `replay`](#once)
 /// - concurrent calls: [`permits`, `shared`](#several-holders), [`hot`](#contention-on-one-key)
-/// - failures: [`or_else`](#failures), [`on_loss`](#finishing-after-a-loss), [`lease`](#the-lease)
+/// - failures: [`or_else`](#failures), [`on_cancel`](#a-caller-that-is-dropped), [`on_loss`](#finishing-after-a-loss),
+///   [`lease`](#the-lease)
 /// - setup: [`manager`, `crate`](#the-manager-and-the-crate)
 ///
 /// A literal that is out of range is a compile error, which names the range. The page
@@ -169,7 +176,10 @@ use crate::model::Lock;
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager, redis_lock};
-/// #[redis_lock(key = "webhook:<id>", ttl = "30s", wait = "5s", once = "3d", done = Ok("duplicate"))]
+/// #[redis_lock(
+///     key = "webhook:<id>", ttl = "30s", wait = "5s", max_hold = "1m",
+///     once = "3d", done = Ok("duplicate"), on_cancel = "finish",
+/// )]
 /// async fn receive(id: u64) -> Result<&'static str, LockError> {
 ///     Ok("applied")
 /// }
@@ -193,7 +203,10 @@ use crate::model::Lock;
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager, redis_lock};
-/// #[redis_lock(key = "charge:<id>", ttl = "30s", wait = "10s", once = "1d", replay)]
+/// #[redis_lock(
+///     key = "charge:<id>", ttl = "30s", wait = "10s", max_hold = "1m",
+///     once = "1d", replay, on_cancel = "finish",
+/// )]
 /// async fn charge(id: u64, cents: u64) -> Result<String, LockError> {
 ///     Ok(format!("charged {cents} cents"))
 /// }
@@ -302,6 +315,39 @@ use crate::model::Lock;
 /// `or_else` is a path or a closure, and gets every error of the lock. Do not treat them all as
 /// "skipped": after `LockError::Lost`, the body may have done a part of its work.
 ///
+/// # A caller that is dropped
+///
+/// With `on_cancel = "finish"`, the body runs in a task of its own once the lock is granted, together
+/// with its record and its release. A caller that is dropped only stops waiting for it:
+///
+/// ```
+/// # use std::time::Duration;
+/// # use lock_runtime::{LockError, LockManager, redis_lock};
+/// # use tokio::time::{sleep, timeout};
+/// #[redis_lock(key = "order:<id>", ttl = "30s", max_hold = "1m", on_cancel = "finish")]
+/// async fn pay(id: u64) -> Result<(), LockError> {
+///     sleep(Duration::from_secs(2)).await; // the charge
+///     Ok(())
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() {
+/// # LockManager::in_memory().install();
+/// assert!(timeout(Duration::from_secs(1), pay(7)).await.is_err());
+/// assert!(pay(7).await.unwrap_err().is_busy()); // the first call is still at work
+/// # }
+/// ```
+///
+/// With `"stop"`, which is the default, the body is dropped with its caller. A function with `once`
+/// or `on_loss = "finish"` has to name one of the two. For `"finish"`:
+///
+/// - Add a `max_hold`, because a timeout of the caller no longer ends a body that hangs.
+/// - The body and its result have to be `Send`, and all parameters move into the task. A parameter may
+///   be a reference only if it is `&'static`, or if only the arguments of the attribute use it.
+/// - The task has the caller's span and scoped manager, but no other task-local values.
+/// - Under another lock, in a job or in a leader, the call fails with `LockError::InvalidOption`, because
+///   its body could outlive the outer lock. Write `"stop"` there, or spawn the call.
+///
 /// # Finishing after a loss
 ///
 /// When a lock expires or is taken, its body is stopped at an `await`. If stopping halfway is worse
@@ -311,7 +357,7 @@ use crate::model::Lock;
 /// # use lock_runtime::{LockError, redis_lock};
 /// # async fn exchange(_: u64) -> String { String::new() }
 /// # async fn save(_: u64, _: &str) {}
-/// #[redis_lock(key = "token:<tenant>", ttl = "30s", max_hold = "1m", on_loss = "finish")]
+/// #[redis_lock(key = "token:<tenant>", ttl = "30s", max_hold = "1m", on_loss = "finish", on_cancel = "finish")]
 /// async fn refresh(tenant: u64) -> Result<String, LockError> {
 ///     let token = exchange(tenant).await; // the old token is now invalid
 ///     save(tenant, &token).await;
@@ -320,8 +366,7 @@ use crate::model::Lock;
 /// ```
 ///
 /// The caller gets the body's own result, and the loss is logged and counted. `max_hold` and the
-/// limit of a shutdown still stop the body, and so does a caller that drops the future. A job or a
-/// leader does that when it loses its own lock, so let it spawn the call as a separate task.
+/// limit of a shutdown still stop the body.
 ///
 /// # The lease
 ///
@@ -364,7 +409,7 @@ use crate::model::Lock;
 /// # Limits
 ///
 /// - Parameters that the body names are dropped before the release. Parameters that it never names,
-///   such as `_permit`, live until the function returns.
+///   such as `_permit`, live until the function returns, unless it has `on_cancel = "finish"`.
 /// - The return value is kept until the lock is released. If it is not `Send`, as with `Box<dyn Error>`, the future of
 ///   the function is not `Send` either, and cannot be spawned. Return `Box<dyn Error + Send + Sync>` instead.
 /// - A function that calls itself with the same key finds its own lock held, which is an error at

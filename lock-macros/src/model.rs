@@ -2,7 +2,7 @@
 //!
 //! Whatever the attribute can reject has been rejected once a `Lock` exists, so `expand` needs no
 //! error handling. The larger groups of arguments are checked in `keys`, `times`, `holders`,
-//! `hot`, `on_loss` and `once`, and the small ones here.
+//! `hot`, `on_loss`, `on_cancel` and `once`, and the small ones here.
 
 use proc_macro2::Span;
 use quote::ToTokens as _;
@@ -14,6 +14,7 @@ use crate::func::{Func, Output};
 use crate::holders::Holders;
 use crate::hot;
 use crate::keys::Keys;
+use crate::on_cancel::OnCancel;
 use crate::on_loss::OnLoss;
 use crate::once::Duplicate;
 use crate::times::Times;
@@ -25,6 +26,7 @@ pub(crate) struct Lock {
     pub(crate) holders: Holders,
     pub(crate) is_hot: bool,
     pub(crate) on_loss: OnLoss,
+    pub(crate) on_cancel: OnCancel,
     /// Present exactly with `once`.
     pub(crate) duplicate: Option<Duplicate>,
     pub(crate) or_else: Option<Expr>,
@@ -67,19 +69,20 @@ impl Lock {
         };
         let lease = lease(args);
         let runtime = runtime(args);
-        let others =
-            both(both(lease, runtime), both(both(quotes, OnLoss::check(args)), func.output()));
+        let reactions = both(OnLoss::check(args), OnCancel::check(args, func));
+        let others = both(both(lease, runtime), both(both(quotes, reactions), func.output()));
         let holders_and_once =
             both(both(Holders::check(args), hot::check(args)), Duplicate::check(args));
         let (((), (keys, times)), (((holders, is_hot), duplicate), others)) =
             both(both(names, required), both(holders_and_once, others))?;
-        let ((lease, runtime), ((_, on_loss), output)) = others;
+        let ((lease, runtime), ((_, (on_loss, on_cancel)), output)) = others;
         Ok(Self {
             keys,
             times,
             holders,
             is_hot,
             on_loss,
+            on_cancel,
             duplicate,
             or_else: args.or_else.clone(),
             lease,

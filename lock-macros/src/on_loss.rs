@@ -27,6 +27,6 @@ impl OnLoss {
     }
 }
 
-fn is_string(value: &Expr, text: &str) -> bool {
+pub(crate) fn is_string(value: &Expr, text: &str) -> bool {
     matches!(value, Expr::Lit(ExprLit { lit: Lit::Str(lit), .. }) if lit.value() == text)
 }

@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | [`private`] | the functions that generated code calls |
 //! | [`run`] | the future behind them: acquire, poll the body while the lease lasts, release. Start reading here. |
+//! | [`finish`] | moves that future into a task of its own, for `on_cancel = "finish"` |
 //! | [`outcome`] | how a return type expresses a lock failure; `http` has that for web frameworks |
 //! | [`output_probe`], [`success`] | whether the body's output is a failure, and whether `once` records it |
 //! | [`conversion`] | turns an `impl IntoResponse` into a response, whose status `once` can read |
@@ -18,6 +19,7 @@
 //! several traits here exist only to give a wrong type a helpful compile error.
 
 mod conversion;
+mod finish;
 mod hidden_status;
 #[cfg(any(feature = "axum", feature = "actix-web"))]
 mod http;

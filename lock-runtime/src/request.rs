@@ -486,7 +486,7 @@ impl LockRequest {
     }
 
     /// Makes the request fail because of an option, unless it fails already.
-    fn refuse(mut self, reason: String) -> Self {
+    pub(crate) fn refuse(mut self, reason: String) -> Self {
         self.0.manager =
             self.0.manager.and(Err(LockError::invalid_option(self.0.key.clone(), reason)));
         self

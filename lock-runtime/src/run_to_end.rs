@@ -12,7 +12,8 @@ use crate::manager::LockManager;
 /// and a middleware of actix-web (with the `actix-web` feature).
 ///
 /// Without it, the server drops the handler midway and the lock is released. A client that retries then finds its
-/// card charged but its order unpaid, and is charged again.
+/// card charged but its order unpaid, and is charged again. `on_cancel = "finish"` protects one locked function from
+/// that. This protects a whole handler, also one that borrows, or that holds a guard.
 ///
 /// ```text
 /// Router::new().route("/orders/{id}/pay", post(pay)).layer(RunToEnd::new(&locks))
@@ -24,9 +25,15 @@ use crate::manager::LockManager;
 ///
 /// # Outer layers no longer stop the handler
 ///
-/// An outer timeout responds while the handler goes on, and an outer concurrency limit stops counting a request
-/// whose client has left. Put the limit inside this layer, which in axum means adding its layer first. Bound the
-/// handler with `wait` and `max_hold`.
+/// Put a timeout layer outside this one, which in axum means adding it later. Inside, it would drop the handler just as
+/// a disconnect does. Outside, it responds while the handler goes on, so bound the handler with `wait` and `max_hold`.
+///
+/// A concurrency limit belongs inside. Outside, it stops counting a request whose client has left.
+///
+/// # axum does not wait for these handlers
+///
+/// Its graceful shutdown waits only for connections, and the client of such a handler has left. So await
+/// [`LockManager::shutdown_within`] too.
 ///
 /// # actix-web drops its tasks when it stops
 ///

@@ -357,7 +357,7 @@ impl TestStore {
     /// ```
     /// # use lock_runtime::testing::TestStore;
     /// # use lock_runtime::{LockError, redis_lock};
-    /// #[redis_lock(key = "webhook:<id>", ttl = "30s", once = "24h", done = Ok(()))]
+    /// #[redis_lock(key = "webhook:<id>", ttl = "30s", once = "24h", done = Ok(()), on_cancel = "stop")]
     /// async fn deliver(id: u64) -> Result<(), LockError> {
     ///     Ok(())
     /// }
@@ -424,7 +424,7 @@ impl TestStore {
     /// ```
     /// # use lock_runtime::testing::TestStore;
     /// # use lock_runtime::{LockError, redis_lock};
-    /// #[redis_lock(key = "webhook:<id>", ttl = "30s", once = "24h", done = Ok(()))]
+    /// #[redis_lock(key = "webhook:<id>", ttl = "30s", once = "24h", done = Ok(()), on_cancel = "stop")]
     /// async fn deliver(id: u64) -> std::io::Result<()> {
     ///     Err(std::io::Error::other("the receiver is down"))
     /// }

@@ -24,37 +24,59 @@ async fn stopping(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(key = "a", ttl = "5s", max_hold = "1m", on_loss = "finish")]
+#[redis_lock(key = "a", ttl = "5s", max_hold = "1m", on_loss = "finish", on_cancel = "stop")]
 async fn plain(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(keys = ["0", "a"], ttl = "5s", max_hold = "1m", on_loss = "finish")]
+#[redis_lock(keys = ["0", "a"], ttl = "5s", max_hold = "1m", on_loss = "finish", on_cancel = "stop")]
 async fn keys(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(key = "a", ttl = "5s", max_hold = "1m", permits = 2, on_loss = "finish")]
+#[redis_lock(
+    key = "a",
+    ttl = "5s",
+    max_hold = "1m",
+    permits = 2,
+    on_loss = "finish",
+    on_cancel = "stop"
+)]
 async fn permits(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(key = "a", ttl = "5s", max_hold = "1m", shared, on_loss = "finish")]
+#[redis_lock(
+    key = "a",
+    ttl = "5s",
+    max_hold = "1m",
+    shared,
+    on_loss = "finish",
+    on_cancel = "stop"
+)]
 async fn shared(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(key = "a", ttl = "5s", max_hold = "1m", wait = "1s", hot, on_loss = "finish")]
+#[redis_lock(
+    key = "a",
+    ttl = "5s",
+    max_hold = "1m",
+    wait = "1s",
+    hot,
+    on_loss = "finish",
+    on_cancel = "stop"
+)]
 async fn hot(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(key = A, ttl = "5s", max_hold = "1m", once = "1d", replay, on_loss = "finish")]
+#[redis_lock(key = A, ttl = "5s", max_hold = "1m", once = "1d", replay, on_loss = "finish", on_cancel = "stop")]
 async fn replay(seconds: u32) -> Slept {
     work(seconds).await
 }
 
-#[redis_lock(key = A, ttl = "5s", max_hold = "1m", renew = false, once = "1d", done = Ok(0), on_loss = "finish")]
+#[redis_lock(key = A, ttl = "5s", max_hold = "1m", renew = false, once = "1d", done = Ok(0), on_loss = "finish", on_cancel = "stop")]
 async fn unrenewed_once(seconds: u32) -> Slept {
     work(seconds).await
 }
@@ -179,7 +201,7 @@ async fn keeps_the_other_keys_until_the_body_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn passes_no_lost_lock_to_the_next_hot_call() {
-    #[redis_lock(key = "a", ttl = "5s", wait = "1s", hot, on_loss = "finish")]
+    #[redis_lock(key = "a", ttl = "5s", wait = "1s", hot, on_loss = "finish", on_cancel = "stop")]
     async fn briefly() -> Result<(), LockError> {
         sleep(SECOND / 50).await;
         Ok(())
@@ -205,7 +227,7 @@ async fn starts_no_body_whose_lock_is_already_lost() {
     /// `or_else` is evaluated between the grant and the body, if the function has `once`.
     #[redis_lock(
         key = "a", ttl = "5s", renew = false, once = "1d", done = Ok(0), on_loss = "finish",
-        or_else = { sleep(SECOND * 6).await; Err }
+        or_else = { sleep(SECOND * 6).await; Err }, on_cancel = "stop"
     )]
     async fn delayed() -> Slept {
         work(1).await

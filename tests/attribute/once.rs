@@ -19,7 +19,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 type Delivery = Result<&'static str, AppError>;
 
-#[redis_lock(key = "event:<id>", ttl = "30s", wait = "30s", once = "3d", done = Ok("duplicate"))]
+#[redis_lock(key = "event:<id>", ttl = "30s", wait = "30s", once = "3d", done = Ok("duplicate"), on_cancel = "stop")]
 async fn deliver(id: u64, body: impl Future<Output = Delivery>) -> Delivery {
     body.await
 }
@@ -79,7 +79,7 @@ async fn keeps_the_error_done_of_another_lock() {
     assert!(matches!(deliver(5, inner).await, Err(AppError::Lock(error)) if error.is_done()));
 }
 
-#[redis_lock(key = "hang", ttl = "30s", max_hold = "200ms", wait = "30s", once = DAY, done = Ok(()))]
+#[redis_lock(key = "hang", ttl = "30s", max_hold = "200ms", wait = "30s", once = DAY, done = Ok(()), on_cancel = "stop")]
 async fn hang() -> Result<(), LockError> {
     pending().await
 }
@@ -91,7 +91,7 @@ async fn runs_again_after_a_body_was_stopped() {
     assert!(locks.scope(hang()).await.unwrap_err().is_lost());
 }
 
-#[redis_lock(key = RECEIPT, ttl = "30s", once = DAY, done = work(text.parse()?).await)]
+#[redis_lock(key = RECEIPT, ttl = "30s", once = DAY, done = work(text.parse()?).await, on_cancel = "stop")]
 async fn receipt(text: String) -> Result<u64, AppError> {
     drop(text);
     Ok(0)
@@ -122,7 +122,7 @@ impl Outcome for Job {
     }
 }
 
-#[redis_lock(key = OUTCOME, ttl = "30s", wait = "30s", once = "1h", done = Job::Skipped)]
+#[redis_lock(key = OUTCOME, ttl = "30s", wait = "30s", once = "1h", done = Job::Skipped, on_cancel = "stop")]
 async fn job(outcome: Job) -> Job {
     outcome
 }
@@ -135,7 +135,7 @@ async fn asks_an_outcome_whether_it_has_failed() {
     assert_eq!(job(Job::Ran).await, Job::Skipped);
 }
 
-#[redis_lock(key = FOREIGN, ttl = "30s", once = "1h", done = Err("done"), or_else = |_| Err("busy"))]
+#[redis_lock(key = FOREIGN, ttl = "30s", once = "1h", done = Err("done"), or_else = |_| Err("busy"), on_cancel = "stop")]
 async fn foreign<T>(result: Result<T, &'static str>) -> Result<T, &'static str> {
     result
 }
@@ -157,7 +157,7 @@ trait Open {
 
 #[async_trait::async_trait]
 impl Open for Shop {
-    #[redis_lock(key = "opening", ttl = "30s", once = "1h", done = Ok(work(self.base).await? + 1), lease = lease)]
+    #[redis_lock(key = "opening", ttl = "30s", once = "1h", done = Ok(work(self.base).await? + 1), lease = lease, on_cancel = "stop")]
     async fn open(&self) -> Result<u64, AppError> {
         assert_eq!(Some(lease.fence()), lease.try_fence());
         Ok(self.base)

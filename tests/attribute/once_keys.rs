@@ -17,7 +17,7 @@ fn assert_invalid(result: Result<impl Debug, LockError>, way_out: &str) {
 
 #[tokio::test]
 async fn refuses_an_unfilled_placeholder_in_a_str() {
-    #[redis_lock(key = UNFILLED, ttl = "30s", once = "1d", done = Ok(0))]
+    #[redis_lock(key = UNFILLED, ttl = "30s", once = "1d", done = Ok(0), on_cancel = "stop")]
     async fn pay(id: u64) -> Result<u64, LockError> {
         Ok(id)
     }
@@ -37,11 +37,11 @@ async fn refuses_an_unfilled_placeholder_in_a_str() {
 
 #[tokio::test]
 async fn takes_the_text_of_a_client_as_it_is() {
-    #[redis_lock(key = key!("webhook:<id>"), ttl = "30s", once = "1d", done = Ok(false))]
+    #[redis_lock(key = key!("webhook:<id>"), ttl = "30s", once = "1d", done = Ok(false), on_cancel = "stop")]
     async fn filled(id: &str) -> Result<bool, LockError> {
         Ok(true)
     }
-    #[redis_lock(key = id, ttl = "30s", once = "1d", done = Ok(false))]
+    #[redis_lock(key = id, ttl = "30s", once = "1d", done = Ok(false), on_cancel = "stop")]
     async fn passed(id: &str) -> Result<bool, LockError> {
         Ok(true)
     }
@@ -55,18 +55,18 @@ async fn takes_the_text_of_a_client_as_it_is() {
 
 #[tokio::test]
 async fn refuses_a_missing_value_only_at_the_end() {
-    #[redis_lock(key = "pay:<tenant>:<id>:charge", ttl = "30s", once = "1d", done = Ok(()))]
+    #[redis_lock(key = "pay:<tenant>:<id>:charge", ttl = "30s", once = "1d", done = Ok(()), on_cancel = "stop")]
     async fn pay(tenant: &str, id: &str) -> Result<(), LockError> {
         Ok(())
     }
 
     let locks = LockManager::in_memory();
     for id in ["null", "None", "undefined"] {
-        assert_invalid(locks.scope(pay("acme", id)).await, "a template of its own");
+        assert_invalid(locks.scope(pay("acme", id)).await, "as fixed text");
         locks.scope(pay(id, "7")).await.unwrap();
 
         let key = key!("pay:<id>");
-        assert_invalid(locks.lock(&key).once(DAY).await, "a template of its own");
+        assert_invalid(locks.lock(&key).once(DAY).await, "as fixed text");
         locks.lock(&key).await.unwrap().release().await.unwrap();
     }
     let meant = locks.lock(key!("pay:null")).once(DAY).await.unwrap();

@@ -17,7 +17,14 @@ enum Payment {
 
 type Charged = Result<Payment, AppError>;
 
-#[redis_lock(key = "charge:<id>", ttl = "30s", wait = "30s", once = "1d", replay)]
+#[redis_lock(
+    key = "charge:<id>",
+    ttl = "30s",
+    wait = "30s",
+    once = "1d",
+    replay,
+    on_cancel = "stop"
+)]
 async fn charge(id: u64, body: impl Future<Output = Charged>) -> Charged {
     body.await
 }
@@ -26,17 +33,17 @@ async fn pay(id: u64, receipt: u64) -> Payment {
     charge(id, ready(Ok(Payment::Paid { receipt }))).await.unwrap()
 }
 
-#[redis_lock(key = "cached:<name>", ttl = "30s", once = "1d", replay)]
+#[redis_lock(key = "cached:<name>", ttl = "30s", once = "1d", replay, on_cancel = "stop")]
 async fn cached<T: Serialize + DeserializeOwned>(name: &str, value: T) -> Result<T, LockError> {
     Ok(value)
 }
 
-#[redis_lock(key = "cached:<name>", ttl = "30s", once = "1d", replay, done = Ok(ready(name.len()).await))]
+#[redis_lock(key = "cached:<name>", ttl = "30s", once = "1d", replay, done = Ok(ready(name.len()).await), on_cancel = "stop")]
 async fn cached_or_length(name: &str) -> Result<usize, LockError> {
     Ok(0)
 }
 
-#[redis_lock(key = "cached:<name>", ttl = "30s", once = "1d", done = Ok(false))]
+#[redis_lock(key = "cached:<name>", ttl = "30s", once = "1d", done = Ok(false), on_cancel = "stop")]
 async fn without_replay(name: &str) -> Result<bool, LockError> {
     Ok(true)
 }
@@ -94,7 +101,7 @@ async fn works_in_a_trait_with_or_else_and_a_lease() {
     impl Quote for Broker {
         #[redis_lock(
             key = "quote:<id>", ttl = "30s", once = "1d", replay, lease = held,
-            or_else = |error| Err(error.to_string()),
+            or_else = |error| Err(error.to_string()), on_cancel = "stop",
         )]
         async fn quote(&self, id: u64) -> Result<u64, String> {
             Ok(held.fence().get() + id)

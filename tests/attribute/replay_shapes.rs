@@ -20,13 +20,13 @@ macro_rules! values {
     ($($item:item)*) => { $(#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)] $item)* };
 }
 
-#[redis_lock(key = SHAPE, ttl = "30s", once = "1d", replay, manager = locks)]
+#[redis_lock(key = SHAPE, ttl = "30s", once = "1d", replay, manager = locks, on_cancel = "stop")]
 async fn call<T: Value>(locks: &LockManager, value: T) -> Result<T, LockError> {
     Ok(value)
 }
 
 /// The same where the attribute cannot use `PartialEq`.
-#[redis_lock(key = SHAPE, ttl = "30s", once = "1d", replay, manager = locks)]
+#[redis_lock(key = SHAPE, ttl = "30s", once = "1d", replay, manager = locks, on_cancel = "stop")]
 async fn call_without_equality<T: Serialize + DeserializeOwned>(
     locks: &LockManager,
     value: T,

@@ -44,3 +44,17 @@ async fn hot(key: &str, ttl: Duration, wait: Duration, body: Body) -> Result<(),
     body.await;
     Ok(())
 }
+
+pub(super) struct Finish(pub(super) Attribute);
+
+impl Lock for Finish {
+    fn run<'a>(&'a self, key: &'a str, body: Body) -> Call<'a> {
+        Box::pin(async move { Ok(finish(key, self.0.ttl, self.0.wait, body).await?) })
+    }
+}
+
+#[redis_lock(key = "<key>", ttl = ttl, wait = wait, on_cancel = "finish")]
+async fn finish(key: &str, ttl: Duration, wait: Duration, body: Body) -> Result<(), LockError> {
+    body.await;
+    Ok(())
+}

@@ -29,7 +29,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Section> {
                        the server. The ratios are to the lock by hand.";
     // Valgrind is slow, so the other libraries are counted only if `--contender` names them.
     let contenders = match bench.options.contender[..] {
-        [] => vec![Contender::Attribute, Contender::Guard, Contender::Raw],
+        [] => vec![Contender::Attribute, Contender::Finish, Contender::Guard, Contender::Raw],
         _ => bench.chosen(Contender::OF_REDIS),
     };
     let subjects: Vec<_> = contenders.into_iter().map(|it| (it.name(), it)).collect();

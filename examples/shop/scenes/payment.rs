@@ -1,5 +1,6 @@
 //! A payment is sent to two instances at once, and then a third time. All three get the same receipt.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -8,23 +9,32 @@ use tokio::time::sleep;
 
 use super::events::Events;
 
-#[redis_lock(key = "payment:<id>", ttl = "10s", wait = "10s", once = "10m", replay)]
-async fn pay(shop: &Shop<'_>, id: u128) -> Result<Receipt, LockError> {
+#[redis_lock(
+    key = "payment:<id>",
+    ttl = "10s",
+    wait = "10s",
+    max_hold = "1m",
+    once = "10m",
+    replay,
+    on_cancel = "finish"
+)]
+async fn pay(shop: Shop, id: u128) -> Result<Receipt, LockError> {
     Ok(shop.charge_card().await)
 }
 
 type Receipt = String;
 
 /// One instance of the shop.
-struct Shop<'a> {
+#[derive(Clone)]
+struct Shop {
     name: &'static str,
     locks: LockManager,
     /// How often the card was charged, by any instance.
-    charges: &'a AtomicU32,
-    events: &'a Events,
+    charges: Arc<AtomicU32>,
+    events: Events,
 }
 
-impl Shop<'_> {
+impl Shop {
     async fn charge_card(&self) -> Receipt {
         self.events.send(self.name, "charges the card");
         let number = self.charges.fetch_add(1, Ordering::Relaxed) + 1;
@@ -34,7 +44,7 @@ impl Shop<'_> {
 
     async fn handle(&self, id: u128, request: &str) -> Result<(), LockError> {
         self.events.send(self.name, &format!("gets {request}"));
-        let receipt = self.locks.scope(pay(self, id)).await?;
+        let receipt = self.locks.scope(pay(self.clone(), id)).await?;
         self.events.send(self.name, &format!("responds with receipt {receipt}"));
         Ok(())
     }
@@ -45,8 +55,10 @@ pub(super) async fn play(
     id: u128,
     events: Events,
 ) -> anyhow::Result<()> {
-    let (url, charges) = (redis_url.as_deref().unwrap_or("memory://payment"), AtomicU32::new(0));
-    let shop = |name, locks| Shop { name, locks, charges: &charges, events: &events };
+    let (url, charges) =
+        (redis_url.as_deref().unwrap_or("memory://payment"), Arc::new(AtomicU32::new(0)));
+    let shop =
+        |name, locks| Shop { name, locks, charges: Arc::clone(&charges), events: events.clone() };
     let (a, b) = (
         shop("A", LockManager::builder().key_prefix("").connect(url).await?),
         shop("B", LockManager::builder().key_prefix("").connect(url).await?),

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::{send_report, sync_stock};
 
 /// Runs every minute. Returns `false` if another instance has done the run of this time.
-#[redis_lock(key = "sync:<due>", ttl = "30s", wait = "forever", once = "1d", done = Ok(false))]
+#[redis_lock(key = "sync:<due>", ttl = "30s", wait = "forever", once = "1d", done = Ok(false), on_cancel = "stop")]
 #[redis_lock(key = "sync", ttl = "30s", wait = "forever", max_hold = "10m")]
 pub(super) async fn sync(due: i64) -> anyhow::Result<bool> {
     sync_stock(due).await?;
@@ -17,7 +17,7 @@ pub(super) async fn sync(due: i64) -> anyhow::Result<bool> {
 }
 
 /// Runs every night.
-#[redis_lock(key = "nightly:report:<due>", ttl = "30s", wait = "forever", once = "2d", done = Ok(false))]
+#[redis_lock(key = "nightly:report:<due>", ttl = "30s", wait = "forever", once = "2d", done = Ok(false), on_cancel = "stop")]
 #[redis_lock(key = "nightly:report", ttl = "30s", wait = "forever", max_hold = "6h")]
 pub(super) async fn report(due: i64) -> anyhow::Result<bool> {
     send_report(due).await?;

@@ -8,14 +8,12 @@
 //!
 //! The first is what users of such an attribute want, but only the second compiles in every function.
 
-use std::mem;
-
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens as _, quote_spanned};
 use syn::ext::IdentExt as _;
 use syn::{Attribute, Ident, Meta};
 
-use crate::func::{Func, Param, mentions};
+use crate::func::{Func, Param, mentions, uses_variable};
 
 /// Attributes of the compiler, which wrap nothing.
 const BUILT_IN: [&str; 11] = [
@@ -58,27 +56,6 @@ fn fits_into_future(param: &Param, block: &Group, func: &Func) -> bool {
         || uses_variable(block, &param.ident.unraw())
         || func.body_formats(param)
         || (param.is_plain_data && !param.is_borrowed)
-}
-
-/// Returns whether `name` occurs in `code`, other than after `.` or `::`. The generated code calls
-/// functions such as `ttl` and `request`, and a parameter may have the same name.
-fn uses_variable(code: &Group, name: &Ident) -> bool {
-    let mut operator = String::new();
-    code.stream().into_iter().any(|token| {
-        let before = mem::take(&mut operator);
-        match token {
-            TokenTree::Ident(ident) => {
-                let is_member = before.ends_with('.') && !before.ends_with("..");
-                ident.unraw() == *name && !is_member && !before.ends_with("::")
-            }
-            TokenTree::Group(group) => uses_variable(&group, name),
-            TokenTree::Punct(punct) => {
-                operator = format!("{before}{punct}");
-                false
-            }
-            TokenTree::Literal(_) => false,
-        }
-    })
 }
 
 /// Returns whether `attr` is an `#[instrument]` whose span has a field from `param`. If it wraps the

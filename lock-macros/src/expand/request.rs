@@ -8,6 +8,7 @@ use syn::{Error, Expr, Ident, LitStr, Path};
 use crate::holders::Holders;
 use crate::keys::{Key, Keys, templates_in};
 use crate::model::Lock;
+use crate::on_cancel::OnCancel;
 use crate::on_loss::OnLoss;
 use crate::placeholder::Value;
 use crate::template::{Part, Template};
@@ -33,9 +34,13 @@ pub(super) fn request(lock: &Lock) -> TokenStream {
     });
     let request = Ident::new(if manager.is_some() { "request_on" } else { "request" }, site);
     let request = quote_spanned!(site=> #runtime::__private::#request(#manager #name, #keys)#times #holders #hot);
-    match lock.on_loss {
+    let request = match lock.on_loss {
         OnLoss::Stop => request,
         OnLoss::Finish => quote_spanned!(site=> #runtime::__private::finish_on_loss(#request)),
+    };
+    match lock.on_cancel {
+        OnCancel::Stop => request,
+        OnCancel::Finish => quote_spanned!(site=> #runtime::__private::finish_on_cancel(#request)),
     }
 }
 

@@ -15,6 +15,7 @@ pub use contract::internal::KeyParts;
 pub use lock_macros::key_template;
 
 pub use crate::attribute::conversion::{Conversion, Opaque, ToResponse, ToSame};
+pub use crate::attribute::finish::{finish_on_cancel, movable, run_in_own_task};
 use crate::attribute::hidden_status::unless_hidden;
 pub use crate::attribute::hidden_status::{OfActix, OfAxum, OfNoFramework};
 pub use crate::attribute::lease::{lease, lease_of_keys, lease_of_member};
@@ -182,19 +183,23 @@ where
 
 type OrElse<E, R> = (E, fn(&R) -> bool);
 
-/// Runs `body` under the lock.
+/// Runs `body` under the lock. The first argument takes the lock and records the output: [`plain`], [`once`], or its
+/// counterpart for `replay`.
 ///
 /// The bounds on the types are stated where `on_failure` is made: stated here, rustc would report a
 /// missing implementation once for each part of `run(…).await`.
 pub fn run<F: Future, E>(
-    request: LockRequest,
+    (acquiring, record): (Acquiring, impl Fn(&F::Output, &LockGuard)),
     on_failure: OnFailure<E, F::Output>,
     body: Pin<&mut Option<F>>,
 ) -> impl Future<Output = F::Output> {
-    Run::new(request.into_future(), on_failure, record_nothing, body)
+    Run::new(acquiring, on_failure, record, body)
 }
 
-fn record_nothing<R>(_output: &R, _guard: &LockGuard) {}
+/// Takes the lock of a function without `once`, and records nothing.
+pub fn plain<R>(request: LockRequest) -> (Acquiring, impl Fn(&R, &LockGuard)) {
+    (request.into_future(), |_: &R, _: &LockGuard| {})
+}
 
 /// Takes the lock of a function with `once`; `None` for a duplicate.
 ///
@@ -207,22 +212,20 @@ pub async fn acquire_unless_done(request: LockRequest) -> Option<Acquiring> {
     }
 }
 
-/// Runs `body` under the lock, and records its success.
-pub fn run_once<F: Future, E>(
+/// Goes on with the lock of a function with `once`, and records a success.
+pub fn once<R>(
     acquired: Acquiring,
-    on_failure: OnFailure<E, F::Output>,
-    Success { is_success, unread }: Success<F::Output>,
+    Success { is_success, unread }: Success<R>,
     is_response: bool,
-    body: Pin<&mut Option<F>>,
-) -> impl Future<Output = F::Output> {
+) -> (Acquiring, impl Fn(&R, &LockGuard)) {
     let acquired = match unread {
         Some(name) => unless_hidden(acquired, name, is_response),
         None => acquired,
     };
-    let record = move |output: &F::Output, guard: &LockGuard| {
+    let record = move |output: &R, guard: &LockGuard| {
         if is_success(output) {
             guard.mark_done();
         }
     };
-    Run::new(acquired, on_failure, record, body)
+    (acquired, record)
 }

@@ -3,11 +3,10 @@
 //! This module exists without the feature `serde` too. [`Replayable`] then has no implementation, and its message
 //! names the feature. Otherwise, rustc would only report an unknown function in generated code.
 
-use std::future::{Future, ready};
-use std::pin::Pin;
+use std::future::ready;
 
 use crate::attribute::output_probe::Probe;
-use crate::attribute::run::{Acquiring, OnFailure, Run};
+use crate::attribute::run::Acquiring;
 use crate::error::LockError;
 use crate::guard::LockGuard;
 use crate::request::LockRequest;
@@ -122,14 +121,12 @@ impl<R> Replay<R> {
         }
     }
 
-    /// Runs `body` under the lock, and records its success, with the `recorder` of its [`Probe`] if there is one.
-    pub fn run<F: Future<Output = R>, E>(
+    /// Goes on with the lock, and records a success, with the `recorder` of its [`Probe`] if there is one.
+    pub fn record(
         self,
         acquired: Acquiring,
-        on_failure: OnFailure<E, R>,
         recorder: Option<Recorder<R>>,
-        body: Pin<&mut Option<F>>,
-    ) -> impl Future<Output = R> {
-        Run::new(acquired, on_failure, recorder.unwrap_or(self.record), body)
+    ) -> (Acquiring, Recorder<R>) {
+        (acquired, recorder.unwrap_or(self.record))
     }
 }

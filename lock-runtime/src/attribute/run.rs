@@ -9,9 +9,9 @@
 //! generic.
 
 use std::future::Future;
-use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::{mem, thread};
 
 use contract::BoxFuture;
 
@@ -67,6 +67,9 @@ impl<F: Future, E, S> Unpin for Run<'_, F, E, S> {}
 /// dropped after the guard, when the next holder may have started.
 impl<F: Future, E, S> Drop for Run<'_, F, E, S> {
     fn drop(&mut self) {
+        if let (Some(_), Phase::Working(hold)) = (&*self.body, &self.call.phase) {
+            hold.report_cancellation();
+        }
         self.body.discard();
     }
 }
@@ -161,6 +164,13 @@ impl Hold {
         guard.poll_work(stop, body, cx)
     }
 
+    /// Reports that the call is dropped before its body has ended, unless the body has not begun or has panicked.
+    fn report_cancellation(&self) {
+        if let (Self::Holding(guard, Some(_)), false) = (self, thread::panicking()) {
+            guard.report_cancellation();
+        }
+    }
+
     fn release(&mut self) -> Release {
         let Self::Holding(guard, _) = mem::replace(self, Self::Released) else {
             polled_after_return()
@@ -190,6 +200,6 @@ impl Release {
 }
 
 /// Panics, as the future of an `async fn` does in this case.
-fn polled_after_return() -> ! {
+pub(super) fn polled_after_return() -> ! {
     panic!("a locked function was polled after it had returned")
 }

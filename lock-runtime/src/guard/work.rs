@@ -57,6 +57,17 @@ impl LockGuard {
         self.lease.spec.on_loss
     }
 
+    pub(crate) fn template(&self) -> Option<&'static str> {
+        self.lease.spec.template
+    }
+
+    /// Logs that a body was dropped half way, if its options show that this does harm.
+    pub(crate) fn report_cancellation(&self) {
+        if self.lease.spec.once.is_some() || self.on_loss() == OnLoss::Finish {
+            self.lease.report_cancellation();
+        }
+    }
+
     /// Fails if work that has begun has to stop.
     fn check_may_go_on(&self) -> Result<(), LockError> {
         match self.check_held() {

@@ -43,6 +43,11 @@ pub(crate) fn holds_any(manager: usize) -> bool {
     HELD.try_with(|held| held.borrow().iter().any(|(m, _)| *m == manager)).unwrap_or(false)
 }
 
+/// Returns a key of the innermost body that is being polled on this thread, whatever its manager.
+pub(crate) fn innermost() -> Option<Key> {
+    HELD.try_with(|held| Some(held.borrow().last()?.1.clone())).ok()?
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -219,7 +219,7 @@ impl KeyExt for Key {
         if self.origin == Origin::NoValue {
             return Some(
                 "its last value is `null`, `None` or `undefined`, so with `once`, all calls that lack an id would \
-                 count as duplicates; if you mean that value, give it a template of its own, as in `key!(\"pay:null\")`",
+                 count as duplicates; if that is a real id, write it as fixed text, as in `key!(\"pay:null\")`",
             );
         }
         self.has_placeholder().then_some(

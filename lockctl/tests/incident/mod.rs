@@ -222,7 +222,7 @@ async fn shows_a_recorded_value_only_on_request() {
 
 #[tokio::test]
 async fn hints_at_escaping_and_at_a_missing_star() {
-    #[redis_lock(key = "webhook:<id>:paid", ttl = "30s", once = "1h", done = Ok(()), manager = locks)]
+    #[redis_lock(key = "webhook:<id>:paid", ttl = "30s", once = "1h", on_cancel = "stop", done = Ok(()), manager = locks)]
     async fn deliver(locks: &LockManager, id: &str) -> Result<(), lock_runtime::LockError> {
         Ok(())
     }

@@ -18,7 +18,7 @@ pub async fn finishes_a_body_after_its_loss(store: &dyn Store) {
     next_holder.release().await.unwrap();
 }
 
-#[redis_lock(key = "finish", ttl = "5s", wait = SOON, on_loss = "finish", lease = lease, manager = locks)]
+#[redis_lock(key = "finish", ttl = "5s", wait = SOON, on_loss = "finish", lease = lease, manager = locks, on_cancel = "stop")]
 async fn lose_to(locks: &LockManager, rival: &LockManager) -> Result<LockGuard, LockError> {
     assert!(rival.force_release("finish", &lease.token().unwrap().to_string()).await?);
     lease.lost().await;

@@ -38,7 +38,7 @@ async fn refusal<T>(call: impl Future<Output = Result<T, LockError>>) -> Option<
 macro_rules! refusal_of {
     ($output:ty { $body:expr }) => {{
         static HAS_RUN: AtomicBool = AtomicBool::new(false);
-        #[redis_lock(key = "hook", ttl = "30s", once = "1h", done = $body)]
+        #[redis_lock(key = "hook", ttl = "30s", once = "1h", done = $body, on_cancel = "stop")]
         async fn handler() -> Result<$output, LockError> {
             HAS_RUN.store(true, Ordering::Relaxed);
             $body
@@ -90,9 +90,24 @@ async fn records_a_type_without_a_status() {
 }
 
 #[tokio::test]
+async fn reads_an_opaque_status_in_a_task_of_its_own() {
+    #[redis_lock(key = "hook:<status>", ttl = "30s", once = "1h", done = Ok(StatusCode::OK), on_cancel = "finish")]
+    async fn handle(status: u16) -> Result<impl IntoResponse, LockError> {
+        Ok(StatusCode::from_u16(status).unwrap())
+    }
+
+    let locks = LockManager::in_memory();
+    for (status, second) in [(201, 200), (503, 503)] {
+        for expected in [status, second] {
+            assert_eq!(locks.scope(handle(status)).await.into_response().status(), expected);
+        }
+    }
+}
+
+#[tokio::test]
 async fn refuses_a_response_of_a_generic_function() {
     const KEY: &str = "hook";
-    #[redis_lock(key = KEY, ttl = "30s", once = "1h", done = Ok(output))]
+    #[redis_lock(key = KEY, ttl = "30s", once = "1h", done = Ok(output), on_cancel = "stop")]
     async fn handle<R>(output: R) -> Result<R, LockError> {
         Ok(output)
     }

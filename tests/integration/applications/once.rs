@@ -15,7 +15,7 @@ const BELOW: &str = "below";
 /// Checks which statuses leave a record, for a handler with this return type and body.
 macro_rules! check {
     (|$status:ident: $kind:ty| -> $output:ty { $body:expr }) => {{
-        #[redis_lock(key = HOOK, ttl = "30s", once = "1h", done = $body)]
+        #[redis_lock(key = HOOK, ttl = "30s", once = "1h", done = $body, on_cancel = "stop")]
         async fn handler($status: $kind) -> $output {
             $body
         }
@@ -105,7 +105,7 @@ async fn records_no_error_in_a_nested_result() {
 
 #[tokio::test(start_paused = true)]
 async fn records_a_nested_error_that_is_no_response() {
-    #[redis_lock(key = "charge", ttl = "30s", once = "1h", done = Ok(Ok(())))]
+    #[redis_lock(key = "charge", ttl = "30s", once = "1h", done = Ok(Ok(())), on_cancel = "stop")]
     async fn charge() -> Reply<Result<(), String>> {
         Ok(Err("the card was declined".to_owned()))
     }
@@ -117,7 +117,7 @@ async fn records_a_nested_error_that_is_no_response() {
 
 #[tokio::test(start_paused = true)]
 async fn converts_done_and_or_else_like_the_body() {
-    #[redis_lock(key = A, ttl = "30s", once = "1h", done = Err(StatusCode::GONE))]
+    #[redis_lock(key = A, ttl = "30s", once = "1h", done = Err(StatusCode::GONE), on_cancel = "stop")]
     async fn refuses(name: &str) -> Result<impl IntoResponse, StatusCode> {
         Ok(name.to_owned())
     }
@@ -125,7 +125,7 @@ async fn converts_done_and_or_else_like_the_body() {
     #[redis_lock(key = "b", ttl = "30s")]
     #[redis_lock(
         key = "c", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::GONE)),
-        or_else = |_| Ok(reply(StatusCode::LOCKED)),
+        or_else = |_| Ok(reply(StatusCode::LOCKED)), on_cancel = "stop",
     )]
     async fn accepts() -> Reply<impl IntoResponse> {
         Ok(reply(StatusCode::CREATED))
@@ -145,8 +145,8 @@ async fn converts_done_and_or_else_like_the_body() {
 /// Only the last attribute can convert the response, so the first one would not see a 503.
 #[tokio::test(start_paused = true)]
 async fn refuses_a_hidden_status_above_another_done() {
-    #[redis_lock(key = "b", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::ACCEPTED)))]
-    #[redis_lock(key = "c", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::GONE)))]
+    #[redis_lock(key = "b", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::ACCEPTED)), on_cancel = "stop")]
+    #[redis_lock(key = "c", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::GONE)), on_cancel = "stop")]
     async fn fails() -> Reply<impl IntoResponse> {
         Ok(reply(StatusCode::SERVICE_UNAVAILABLE))
     }
@@ -169,12 +169,12 @@ async fn converts_nothing_that_the_signature_fixes() {
 #[tokio::test(start_paused = true)]
 async fn reads_the_status_through_instrument() {
     #[tracing::instrument(err)]
-    #[redis_lock(key = ABOVE, ttl = "30s", once = "1h", done = Ok((status, "done")))]
+    #[redis_lock(key = ABOVE, ttl = "30s", once = "1h", done = Ok((status, "done")), on_cancel = "stop")]
     async fn above(status: StatusCode) -> Reply<impl IntoResponse> {
         Ok((status, "text"))
     }
 
-    #[redis_lock(key = BELOW, ttl = "30s", once = "1h", done = Ok((status, "done")))]
+    #[redis_lock(key = BELOW, ttl = "30s", once = "1h", done = Ok((status, "done")), on_cancel = "stop")]
     #[tracing::instrument(err)]
     async fn below(status: StatusCode) -> Reply<impl IntoResponse> {
         Ok((status, "text"))

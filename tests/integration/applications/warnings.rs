@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager, key, redis_lock};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
@@ -87,6 +87,62 @@ async fn warns_of_a_placeholder_only_in_a_constant() {
     locks.scope(constant()).await.unwrap();
     let [warning] = take_warnings().try_into().unwrap();
     assert!(warning.contains("contains a placeholder"), "{warning}");
+}
+
+#[tokio::test]
+async fn warns_of_what_a_dropped_caller_leaves_undone() {
+    #[redis_lock(key = "pay:<id>", ttl = "30s", wait = "5s", once = "1h", done = Ok(()), on_cancel = "stop")]
+    async fn pay(id: u64) -> anyhow::Result<()> {
+        work(true).await
+    }
+    #[redis_lock(key = "token", ttl = "30s", on_loss = "finish", on_cancel = "stop")]
+    async fn refresh() -> anyhow::Result<()> {
+        work(true).await
+    }
+    #[redis_lock(key = "report", ttl = "30s")]
+    async fn report() -> anyhow::Result<()> {
+        work(true).await
+    }
+    #[redis_lock(key = "book:<succeeds>", ttl = "30s", on_cancel = "finish")]
+    async fn book(succeeds: bool) -> anyhow::Result<()> {
+        work(succeeds).await
+    }
+    async fn work(succeeds: bool) -> anyhow::Result<()> {
+        sleep(Duration::from_secs(2)).await;
+        anyhow::ensure!(succeeds);
+        Ok(())
+    }
+    async fn hang_up(locks: &LockManager, call: impl Future) -> Vec<String> {
+        assert!(timeout(Duration::from_secs(1), locks.scope(call)).await.is_err());
+        sleep(Duration::from_secs(2)).await;
+        take_warnings()
+    }
+
+    if !records_warnings().await {
+        return;
+    }
+    tokio::time::pause();
+    let locks = LockManager::in_memory();
+    locks.scope(pay(1)).await.unwrap();
+    locks.scope(book(false)).await.unwrap_err();
+    let _other = locks.lock("pay:2").await.unwrap();
+    assert_eq!(hang_up(&locks, pay(2)).await, [""; 0], "it has not begun");
+    assert_eq!(hang_up(&locks, report()).await, [""; 0]);
+    assert_eq!(hang_up(&locks, book(true)).await, [""; 0]);
+
+    for warnings in [hang_up(&locks, pay(3)).await, hang_up(&locks, refresh()).await] {
+        let [warning] = warnings.try_into().unwrap();
+        assert!(
+            warning.contains("`on_cancel = \"finish\"`") && warning.contains("`RunToEnd`"),
+            "{warning}"
+        );
+    }
+    assert_eq!(hang_up(&locks, pay(4)).await, [""; 0], "one in a minute for each template");
+    let [warning] = hang_up(&locks, book(false)).await.try_into().unwrap();
+    assert!(
+        warning.contains("has failed after its caller") && warning.contains("book:false"),
+        "{warning}"
+    );
 }
 
 #[tokio::test]

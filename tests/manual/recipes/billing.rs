@@ -50,7 +50,10 @@ async fn bill_all(shop: &Shop, due: SystemTime) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[redis_lock(key = "invoice:<customer>:<month>", ttl = "30s", max_hold = "1m", once = "40d", done = Ok(()))]
+#[redis_lock(
+    key = "invoice:<customer>:<month>", ttl = "30s", max_hold = "1m",
+    once = "40d", done = Ok(()), on_cancel = "stop",
+)]
 async fn bill(shop: &Shop, customer: u64, month: &str) -> anyhow::Result<()> {
     shop.send_invoice(customer, month).await
 }

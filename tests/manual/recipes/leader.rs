@@ -73,7 +73,14 @@ async fn finishes_the_batch_at_a_shutdown() {
     store.assert_free("leader");
 }
 
-#[redis_lock(key = "token:<id>", ttl = "30s", wait = "10s", max_hold = "1m", on_loss = "finish")]
+#[redis_lock(
+    key = "token:<id>",
+    ttl = "30s",
+    wait = "10s",
+    max_hold = "1m",
+    on_loss = "finish",
+    on_cancel = "finish"
+)]
 async fn refresh(accounts: Accounts, id: u64) -> anyhow::Result<()> {
     let token = accounts.exchange_token(id).await?; // the old token is now void
     accounts.save_token(id, token).await
@@ -127,26 +134,30 @@ async fn saves_the_token_after_a_timeout_and_after_a_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn job_that_loses_its_lock_saves_the_token_only_in_a_task() {
-    for has_own_task in [false, true] {
-        let (store, accounts) = (TestStore::new(), Accounts::default());
-        let (locks, state) = (store.manager(), accounts.clone());
-        tokio::spawn(locks.job("sync").every(Duration::from_secs(60), async move |_| {
-            if has_own_task {
-                refresh_step(&state, 7).await
-            } else {
-                refresh(state.clone(), 7).await
-            }
-        }));
-        while accounts.valid.load(Ordering::Relaxed) == 0 {
-            sleep(Duration::from_secs(1)).await;
-        }
-
-        store.take_away("sync");
-        locks.shutdown_within(Duration::from_secs(9)).await;
-
-        assert_eq!(accounts.saved.load(Ordering::Relaxed) == 1, has_own_task);
+async fn saves_the_token_in_a_job_that_loses_its_lock() {
+    let (store, accounts) = (TestStore::new(), Accounts::default());
+    let (locks, state) = (store.manager(), accounts.clone());
+    let job = locks.job("sync");
+    tokio::spawn(job.every(Duration::from_secs(60), async move |_| refresh_step(&state, 7).await));
+    while accounts.valid.load(Ordering::Relaxed) == 0 {
+        sleep(Duration::from_secs(1)).await;
     }
+
+    store.take_away("sync");
+    locks.shutdown_within(Duration::from_secs(9)).await;
+
+    assert_eq!(accounts.saved.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn saves_the_token_for_a_caller_that_is_dropped() {
+    let (locks, accounts) = (LockManager::in_memory(), Accounts::default());
+    let call = locks.scope(refresh(accounts.clone(), 7));
+    assert!(timeout(Duration::from_secs(1), call).await.is_err());
+
+    locks.shutdown_within(Duration::from_secs(9)).await;
+
+    assert_eq!(accounts.saved.load(Ordering::Relaxed), 1);
 }
 
 /// Unlike a job, a leader is elected again after each error, so it needs no loop around its inner lock.

@@ -35,7 +35,7 @@ use futures_util::FutureExt as _;
 
 use self::shop::{Error, Shop};
 
-#[redis_lock(key = "order:<id>", ttl = "30s", wait = "5s", max_hold = "1m")]
+#[redis_lock(key = "order:<id>", ttl = "30s", wait = "5s", max_hold = "1m", on_cancel = "finish")]
 async fn pay(State(shop): State<Shop>, Path(id): Path<u64>) -> Result<(), Error> {
     if !shop.is_paid(id).await? {
         shop.charge(format!("order:{id}:charge")).await?; // the idempotency key
@@ -48,12 +48,15 @@ fn routes(shop: Shop, locks: &LockManager) -> Router {
     Router::new().route("/pay/{id}", post(pay)).with_state(shop).layer(RunToEnd::new(locks))
 }
 
-#[redis_lock(keys = ["account:<from>", "account:<to>"], ttl = "30s", wait = "5s")]
+#[redis_lock(keys = ["account:<from>", "account:<to>"], ttl = "30s", wait = "5s", max_hold = "1m", on_cancel = "finish")]
 async fn transfer(shop: Shop, from: u64, to: u64) -> Result<(), Error> {
     shop.move_money(from, to).await
 }
 
-#[redis_lock(keys = cart.iter().map(|sku| key!("stock:<sku>")), ttl = "30s", wait = "5s")]
+#[redis_lock(
+    keys = cart.iter().map(|sku| key!("stock:<sku>")),
+    ttl = "30s", wait = "5s", max_hold = "1m", on_cancel = "finish",
+)]
 async fn check_out(shop: Shop, cart: Vec<String>) -> Result<(), Error> {
     shop.reserve(&cart).await
 }
@@ -63,7 +66,10 @@ struct Event {
     id: u64,
 }
 
-#[redis_lock(key = "webhook:<event.id>", ttl = "30s", wait = "5s", once = "3d", done = Ok(()))]
+#[redis_lock(
+    key = "webhook:<event.id>", ttl = "30s", wait = "5s", max_hold = "1m",
+    once = "3d", done = Ok(()), on_cancel = "finish",
+)]
 async fn receive(shop: Shop, event: Event) -> Result<(), Error> {
     shop.apply_event(event.id).await
 }

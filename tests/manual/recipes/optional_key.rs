@@ -1,6 +1,7 @@
 //! The optional `Idempotency-Key` of `docs/guide/idempotency.md`.
 
-use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use lock_runtime::{LockError, LockManager, redis_lock};
 use tokio::task::yield_now;
@@ -9,29 +10,36 @@ use crate::support::{IN_A_ROW, setup};
 
 async fn order(shop: &Shop, customer: u64, key: Option<&str>) -> Result<u64, Error> {
     match key {
-        Some(key) => order_once(shop, customer, key).await,
+        Some(key) => order_once(shop.clone(), customer, key).await,
         None => shop.place_order(customer).await,
     }
 }
 
-#[redis_lock(key = "order:<customer>:<key>", ttl = "30s", wait = "10s", once = "1d", replay)]
-async fn order_once(shop: &Shop, customer: u64, key: &str) -> Result<u64, Error> {
+#[redis_lock(
+    key = "order:<customer>:<key>",
+    ttl = "30s",
+    wait = "10s",
+    max_hold = "1m",
+    once = "1d",
+    replay,
+    on_cancel = "finish"
+)]
+async fn order_once(shop: Shop, customer: u64, key: &str) -> Result<u64, Error> {
     shop.place_order(customer).await
 }
 
 type Error = LockError;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Shop {
-    orders: Cell<u64>,
+    orders: Arc<AtomicU64>,
 }
 
 impl Shop {
     /// Returns the number of the new order.
     async fn place_order(&self, _customer: u64) -> Result<u64, Error> {
         yield_now().await;
-        self.orders.set(self.orders.get() + 1);
-        Ok(self.orders.get())
+        Ok(self.orders.fetch_add(1, Ordering::Relaxed) + 1)
     }
 }
 

@@ -10,7 +10,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{IN_A_ROW, setup};
 
-#[redis_lock(key = "coupon:<id>", ttl = "3s", wait = "10s", hot)]
+#[redis_lock(
+    key = "coupon:<id>",
+    ttl = "3s",
+    wait = "10s",
+    max_hold = "1m",
+    hot,
+    on_cancel = "finish"
+)]
 async fn grab(shop: Shop, id: u64, customer: u64) -> Result<bool, Error> {
     let left = shop.coupons_left(id).await?;
     if left > 0 {

@@ -9,7 +9,14 @@ use tokio::sync::{Notify, RwLock};
 
 use crate::support::{IN_A_ROW, setup};
 
-#[redis_lock(key = "token:<id>", ttl = "30s", wait = "10s", max_hold = "1m", on_loss = "finish")]
+#[redis_lock(
+    key = "token:<id>",
+    ttl = "30s",
+    wait = "10s",
+    max_hold = "1m",
+    on_loss = "finish",
+    on_cancel = "finish"
+)]
 async fn refresh(shop: Shop, id: u64) -> Result<Token, Error> {
     let token = shop.load_token(id).await?;
     if !token.expires_soon() {
@@ -71,6 +78,20 @@ async fn saves_the_new_token_although_redis_restarts_empty() {
     shop.reply.notify_one();
 
     assert_eq!(call.await.unwrap().unwrap(), Token(1));
+    assert_eq!(locks.scope(refresh(shop, 7)).await.unwrap(), Token(1));
+}
+
+#[tokio::test]
+async fn saves_the_new_token_although_the_client_hangs_up() {
+    let ((_server, locks), shop) = (setup().await, Shop::default());
+    let handler = tokio::spawn(locks.scope(refresh(shop.clone(), 7)));
+    eventually("the token is exchanged", PATIENCE, async || shop.valid.load(Ordering::SeqCst) == 1)
+        .await;
+
+    handler.abort();
+    handler.await.unwrap_err();
+    shop.reply.notify_one();
+
     assert_eq!(locks.scope(refresh(shop, 7)).await.unwrap(), Token(1));
 }
 

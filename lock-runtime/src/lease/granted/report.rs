@@ -1,10 +1,12 @@
 //! The span, the log events and the metrics of a lease.
 
+use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use contract::internal::{KeyExt as _, events, now};
+use contract::internal::{KeyExt as _, Throttle, events, lock, now};
 use contract::{Fence, StoreError};
 use tracing::Span;
 use tracing::span::Entered;
@@ -94,6 +96,22 @@ impl GrantedLease {
         self.report(|| {
             tracing::warn!(key = %key.logged(), template, %cause, "stopped a body that had lost its lock");
         });
+    }
+
+    /// Logs that the caller has dropped a body that had begun. Each template has its own limit, so that a flood of
+    /// impatient clients of one function does not hide another.
+    pub(crate) fn report_cancellation(&self) {
+        static WARNINGS: Mutex<BTreeMap<Option<&str>, Throttle>> = Mutex::new(BTreeMap::new());
+        if lock(&WARNINGS).entry(self.spec.template).or_default().allows() {
+            self.report(|| {
+                log!(
+                    warn,
+                    self,
+                    "a body was stopped half way, because its caller was dropped; to let it end, write \
+                     `on_cancel = \"finish\"`, or put `RunToEnd` around the handler; under another lock, spawn the call"
+                );
+            });
+        }
     }
 
     pub(crate) fn report_release(&self) {

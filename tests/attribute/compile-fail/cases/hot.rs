@@ -22,7 +22,7 @@ async fn binds_the_lease(id: u64) -> Result<u64, LockError> {
     Ok(id)
 }
 
-#[redis_lock(key = "a:<id>", ttl = "5s", wait = "1s", hot, once = "1d", done = Ok(0))]
+#[redis_lock(key = "a:<id>", ttl = "5s", wait = "1s", hot, once = "1d", done = Ok(0), on_cancel = "stop")]
 async fn runs_once(id: u64) -> Result<u64, LockError> {
     Ok(id)
 }
