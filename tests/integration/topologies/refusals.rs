@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use harness::{Cluster, Sentinels, Server, redlock_url, run_on_all};
+use harness::{Cluster, Proxy, Sentinels, Server, redlock_url, run_on_all};
 use lock_runtime::{LockError, LockManager};
 use tokio::sync::mpsc;
 
@@ -129,6 +129,34 @@ async fn renews_and_releases_on_a_refused_replica() {
 
     run_on_all(replicas(), KEEP).await;
     acquire_after_failover(&locks, "held", LONG_TTL).await.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn leaves_a_refused_node_that_no_longer_owns_the_slot() {
+    let cluster = Cluster::start().await;
+    let (evicting, other) = (cluster.owner("a").await, cluster.owner("b").await);
+    cluster.run(evicting, EVICT).await;
+    let lazy = patient().connect_lazy(cluster.url()).unwrap();
+    assert_evicts(lazy.lock("a").await);
+
+    cluster.begin_move("a", evicting, other).await;
+    cluster.end_move("a", evicting, other).await;
+
+    wait_until("the new owner grants the lock", async || lazy.lock("a").await.is_ok()).await;
+}
+
+/// A provider's host name leads to another server after a failover, and the old connections stay open.
+#[tokio::test]
+async fn leaves_a_refused_server_when_its_address_leads_to_another() {
+    let (evicting, other) = (Server::start().await, Server::start().await);
+    run_on_all([&evicting], EVICT).await;
+    let proxy = Proxy::start(evicting.addr());
+    let lazy = patient().connect_lazy(proxy.url()).unwrap();
+    assert_evicts(lazy.lock("k").await);
+
+    proxy.redirect_to(other.addr());
+
+    wait_until("the other server grants the lock", async || lazy.lock("k").await.is_ok()).await;
 }
 
 #[tokio::test]

@@ -71,7 +71,14 @@ pub(crate) async fn require_approval(
     let limit = connection.latency().growing(Purpose::SetUp);
     // Boxed, because this would be part of the future of every lock.
     let approved = Box::pin(approval.checking.run(limit, check)).await;
-    approved.map_err(|error| if error.is_refused() { error.with_cause(Unfit) } else { error })
+    match approved {
+        Err(error) if error.is_refused() => {
+            // After a failover, the same host name leads to another server, but this connection stays open.
+            connection.ask_for_replacement();
+            Err(error.with_cause(Unfit))
+        }
+        approved => approved,
+    }
 }
 
 /// Approves a server that replies, is a Redis server, accepts writes, permits the commands of a lock and evicts no keys.

@@ -164,13 +164,21 @@ impl Connection {
     /// connection, as at its `maxclients`. So this connection is kept until its replacement works.
     #[cold]
     fn replace_if_without_replicas(&self, error: StoreError) -> StoreError {
-        if !error.is(&Cause::NoReplicas) || self.state().opened.elapsed() < MIN_AGE_TO_RECONNECT {
+        if !error.is(&Cause::NoReplicas) || !self.ask_for_replacement() {
             return error;
         }
-        self.progress().note(Event::ReplacementWanted);
         // Waiters would otherwise reach the new master only with their next poll.
         self.state().wake_waiters();
         error.with_cause(Cause::Stale)
+    }
+
+    /// Makes the pool try a new connection, and returns `true`, unless this one is too young for that.
+    pub(super) fn ask_for_replacement(&self) -> bool {
+        let is_old = self.state().opened.elapsed() >= MIN_AGE_TO_RECONNECT;
+        if is_old {
+            self.progress().note(Event::ReplacementWanted);
+        }
+        is_old
     }
 
     /// Reads a reply with `read`. If that fails, the reply may belong to another request, so the connection is given

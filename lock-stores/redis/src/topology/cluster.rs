@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, mem};
 
 use contract::StoreError;
-use contract::internal::{Backoff, StoreErrorExt as _, Throttle, lock};
+use contract::internal::{Backoff, StoreErrorExt as _, Throttle, Unfit, lock};
 use futures_util::future::join_all;
 use redis::{Cmd, ConnectionInfo, Value, from_redis_value};
 use tokio::time::{sleep, sleep_until, timeout};
@@ -178,8 +178,11 @@ impl Cluster {
                 sleep(TRY_AGAIN_DELAY).await;
                 self.connection(key, Need::Ordinary).await.map(Some)
             }
-            _ if matches!(error, StoreError::NotExecuted(_)) => {
-                self.refresh_soon(); // the node may no longer own the slot
+            _ if matches!(error, StoreError::NotExecuted(_))
+                || error.find_cause::<Unfit>().is_some() =>
+            {
+                // The node may no longer own the slot. One that is refused gets no request that it could redirect.
+                self.refresh_soon();
                 Ok(None)
             }
             _ => Ok(None),
