@@ -7,7 +7,7 @@
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
-use syn::{Expr, ExprArray, ExprMacro, FnArg, Ident, Lit, LitStr, Result};
+use syn::{Block, Expr, ExprArray, ExprIf, ExprMacro, FnArg, Ident, Lit, LitStr, Result, Stmt};
 
 use crate::args::{Args, string, ungroup};
 use crate::errors::{all, both, refuse};
@@ -34,7 +34,7 @@ pub(crate) enum Keys {
 pub(crate) enum Key {
     /// The literal is kept beside its parts, because it names the lock in logs and metrics.
     Template(LitStr, Template),
-    /// An expression that uses a parameter besides `self`.
+    /// An expression whose text may come from a parameter besides `self`.
     Expr(Expr),
     /// Any other expression, such as a `const`. No client chooses its text, so a placeholder in it is a mistake.
     Constant(Expr),
@@ -71,13 +71,37 @@ impl Keys {
 }
 
 fn key(value: &Expr, params: &Scope, example: &str) -> Result<Key> {
-    let is_used =
-        |param: &Ident| param != "self" && mentions(value.to_token_stream(), &param.unraw());
     Ok(match string(value, example)? {
         Some(lit) => Key::Template(lit.clone(), template::parse(lit, params)?),
-        None if params.idents.iter().any(is_used) => Key::Expr(value.clone()),
-        None => Key::Constant(value.clone()),
+        None if is_constant(value, params) => Key::Constant(value.clone()),
+        None => Key::Expr(value.clone()),
     })
+}
+
+/// Whether no parameter besides `self` can supply the text of `value`.
+fn is_constant(value: &Expr, params: &Scope) -> bool {
+    let is_used =
+        |param: &Ident| param != "self" && mentions(value.to_token_stream(), &param.unraw());
+    !params.idents.iter().any(is_used) || has_only_constant_branches(value)
+}
+
+/// Whether `value` is a choice between literals and constants, as in `if is_live { LIVE } else { TEST }`.
+fn has_only_constant_branches(value: &Expr) -> bool {
+    let of_block = |block: &Block| matches!(&block.stmts[..], [Stmt::Expr(value, None)] if has_only_constant_branches(value));
+    match ungroup(value) {
+        Expr::Lit(_) => true,
+        Expr::Path(name) => name
+            .path
+            .segments
+            .last()
+            .is_some_and(|it| !it.ident.to_string().contains(char::is_lowercase)),
+        Expr::Block(inner) => of_block(&inner.block),
+        Expr::If(ExprIf { then_branch, else_branch: Some((_, other)), .. }) => {
+            of_block(then_branch) && has_only_constant_branches(other)
+        }
+        Expr::Match(choice) => choice.arms.iter().all(|arm| has_only_constant_branches(&arm.body)),
+        _ => false,
+    }
 }
 
 /// Rejects a key that seems to lack its value. With `once`, all calls would share one record, and each after the first

@@ -22,8 +22,17 @@ async fn refuses_an_unfilled_placeholder_in_a_str() {
         Ok(id)
     }
 
+    #[redis_lock(
+        key = match id { 0 => "trial:<id>", _ => if is_live { UNFILLED } else { "test:<id>" } },
+        ttl = "30s", once = "1d", done = Ok(0), on_cancel = "stop",
+    )]
+    async fn choose(id: u64, is_live: bool) -> Result<u64, LockError> {
+        Ok(id)
+    }
+
     let locks = LockManager::builder().key_prefix("<app>:").connect("memory://").await.unwrap();
     assert_invalid(locks.scope(pay(7)).await, "key!(");
+    assert_invalid(locks.scope(choose(7, true)).await, "key!(");
     assert_invalid(locks.lock(UNFILLED).once(DAY).await, "Key::from(");
     for request in [
         locks.lock(UNFILLED),

@@ -29,7 +29,7 @@ impl From<&LockError> for ErrorResponse {
             LockError::Unavailable { .. } | LockError::NotConfigured { .. } => {
                 (503, "temporarily unavailable; try again later")
             }
-            LockError::InvalidKey { .. } => (400, "a value in this request is empty or too long"),
+            LockError::InvalidKey { .. } => (400, "a value in this request is missing or too long"),
             LockError::AlreadyHeld { .. }
             | LockError::KeyOccupied { .. }
             | LockError::InvalidOption { .. } => (500, "internal server error"),
