@@ -8,8 +8,8 @@
 //! out that request's wait too.
 //!
 //! In session mode, no request waits for a backend, and a further connection would take one away from the application.
-//! The handshake cannot tell the modes apart. So the connection is opened only once the store's probe has seen its
-//! backend change, which never happens in session mode.
+//! The handshake cannot tell the modes apart. So the connection is opened only once the store's probe has seen that
+//! connections share backends, which never happens in session mode.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -63,10 +63,10 @@ impl Renewer {
         self.own_pool.connection_for(need).now_or_never()?.ok()
     }
 
-    /// Records whether a probe has run on a different backend than the handshake of its connection. Once one has, this
+    /// Records whether a probe has shown a pooler in transaction mode. Once one has, this
     /// also opens the connection for renewals in the background, so that the next renewal can use it.
-    pub(super) fn note_probe(&self, has_other_backend: bool) {
-        self.needs_own.fetch_or(has_other_backend, Ordering::Relaxed);
+    pub(super) fn note_probe(&self, shares_backends: bool) {
+        self.needs_own.fetch_or(shares_backends, Ordering::Relaxed);
         self.own_connection(Need::Ordinary); // starts connecting
     }
 

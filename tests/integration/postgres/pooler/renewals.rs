@@ -13,7 +13,8 @@ use super::command;
 use super::relay::Relay;
 use crate::postgres::{client, prepare, until, url_through};
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, SHORTLY, connect, next_renewal, outlast_ttl, woken_within,
+    LONG_TTL, PATIENCE, RENEWED_TTL, SHORTLY, connect, next_renewal, outlast_ttl, wait_until,
+    woken_within,
 };
 
 /// What a manager sends each second while it holds a lock.
@@ -114,6 +115,18 @@ async fn opens_a_connection_for_renewals_only_in_transaction_mode() {
     };
     // The caller's runtime has one connection, and the manager's thread another.
     assert_eq!(join!(count_connections("session"), count_connections("transaction")), (2, 3));
+}
+
+/// A quiet pool hands out the same backend every time, so the manager never sees its own change.
+#[tokio::test]
+async fn opens_a_connection_for_renewals_in_a_quiet_pool() {
+    let server = Postgres::start().await;
+    let pooler = PgBouncer::start(&server).await;
+    command(&pooler, "SET default_pool_size = 1").await;
+    let proxy = Proxy::start(pooler.addr());
+    let locks = connect(url_through(&proxy)).await;
+    let _held = locks.lock("k").await.unwrap();
+    wait_until("renewals have their connection", async || proxy.connections() == 3).await;
 }
 
 /// The second server stands for a promoted standby that lacks the lock.
